@@ -43,10 +43,12 @@ use meridian_edge_proxy::downstream::counters::EdgeCounters;
 use meridian_edge_proxy::downstream::node_acceptor::NodeTlsAcceptor;
 use meridian_edge_proxy::downstream::tunnel::Tunnels;
 use meridian_edge_proxy::functions::edge_functions::EdgeFunctions;
+use meridian_edge_proxy::handover::{leave, spawn_worker};
 use meridian_edge_proxy::listeners::{CoreSockets, serve_clients};
 use meridian_edge_proxy::request::handler::ClientHandler;
 use meridian_edge_proxy::site::purger::Purger;
 use meridian_edge_proxy::site::settings::EdgeSettings;
+use meridian_edge_proxy::state::handover::HandoverState;
 use meridian_edge_proxy::state::limit_log::LimitLog;
 use meridian_edge_proxy::state::password_checks::PasswordChecks;
 use meridian_edge_proxy::state::seed_queue::SeedQueue;
@@ -250,6 +252,7 @@ pub(crate) fn build_edge(
     let traffic = config.traffic.clone().unwrap_or_default();
     Ok(Arc::new(Edge {
         peers: PeerTable::new(config, &certificate, cores, &clock),
+        handover: HandoverState::new(shield),
         via: build_via(&name)?,
         cdn_loop: CdnLoop::new(&name, rand::random()),
         name,
@@ -328,6 +331,17 @@ impl BoundEdge {
         TestBench::new(&self.edge)
     }
 
+    /// A future that saves the cache before another process replaces this one. Without a disk, it
+    /// moves to the other edges, and returns from there.
+    pub fn prepare_upgrade(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let edge = Arc::downgrade(&self.edge);
+        Box::pin(async move {
+            if let Some(edge) = edge.upgrade().filter(|edge| edge.disk.is_none()) {
+                leave(&edge).await;
+            }
+        })
+    }
+
     /// Serves until `stop`, then drains.
     ///
     /// # Errors
@@ -336,7 +350,7 @@ impl BoundEdge {
         Box::pin(self.serve_until_stopped(stop))
     }
 
-    async fn serve_until_stopped(mut self, stop: CancellationToken) -> Result<(), RunError> {
+    async fn serve_until_stopped(mut self, signal: CancellationToken) -> Result<(), RunError> {
         let edge = self.edge;
         let node_acceptor = NodeTlsAcceptor::new(&edge.certificate);
         let slots = client_slots(&edge, self.core_sockets.len(), self.memory.limit());
@@ -344,6 +358,8 @@ impl BoundEdge {
         let Addresses { listen, tls, admin } = self.addresses;
         info!(%listen, tls = tls.map(display), %admin, "listening");
         let mut tasks = Tasks::new();
+        let stop = CancellationToken::new();
+        tasks.spawn(stop_after_handover(Arc::clone(&edge), signal.clone(), stop.clone()));
         let serving = TaskTracker::new();
         serving.close();
         for (index, sockets) in self.core_sockets.into_iter().enumerate() {
@@ -383,7 +399,7 @@ impl BoundEdge {
             load: Arc::default(),
             tls_acceptor: None,
             node_acceptor,
-            handler: Admin::new(&edge, self.guard, self.reloader, stop.clone()),
+            handler: Admin::new(&edge, self.guard, self.reloader, signal),
         };
         let socket = self.admin;
         let address = self.addresses.admin;
@@ -415,6 +431,25 @@ impl BoundEdge {
         drained.cancel();
         outcome.and(join_tasks(&mut admin_task, &stop).await)
     }
+}
+
+/// Passes `signal` on to `stop` once the cache has moved to other edges. Until then everything runs
+/// as usual, above all the purge stream.
+async fn stop_after_handover(
+    edge: Arc<Edge>,
+    signal: CancellationToken,
+    stop: CancellationToken,
+) -> Result<(), RunError> {
+    let leaving = async {
+        signal.cancelled().await;
+        if !handover::is_replaced() {
+            leave(&edge).await;
+        }
+    };
+    stop.run_until_cancelled(leaving).await;
+    signal.cancel(); // a failed task may have stopped the edge
+    stop.cancel();
+    Ok(())
 }
 
 /// The client connection slots: `accept.max_connections`, capped by the open file limit.
@@ -549,6 +584,9 @@ fn spawn_core(
         core.edge.runtimes.add(&Handle::current());
         seeder::spawn_seed_worker(&core);
         let Drain { stop, core_token, all_cores } = drain;
+        if core.index == 0 {
+            spawn_worker(&core, stop.clone());
+        }
         serve_clients(listener, sockets, stop).await?;
         core.tasks.close();
         // Fetches are shared: one from this core may still serve clients of another core.

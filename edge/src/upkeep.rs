@@ -71,6 +71,8 @@ pub(crate) async fn run_maintenance(
             disk.maintain_writes(&edge.store);
         }
         let upstreams = edge.list_upstreams();
+        edge.peers.update(|_| {}); // expires what siblings have reported
+        edge.peers.load().siblings.siblings.iter().for_each(|it| it.upstream.close_idle(now));
         for upstream in upstreams.iter().chain(&edge.peers.load().others) {
             upstream.close_idle(now);
             upstream.guard.tick(now);

@@ -1,5 +1,7 @@
 //! The edges of a region as one cache, in a complete cluster.
 
+mod handover;
+
 use bytes::Bytes;
 use http::Method;
 use http_body_util::BodyExt;

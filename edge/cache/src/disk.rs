@@ -507,6 +507,12 @@ impl Disk {
         content
     }
 
+    /// The keys on disk in one of 256 shards. Blocks.
+    pub fn list_keys(&self, shard: u8) -> Vec<Arc<str>> {
+        let keys = self.content.load_full().map(|content| content.list_keys(shard));
+        keys.iter().flatten().filter_map(|key| Some(str::from_utf8(key).ok()?.into())).collect()
+    }
+
     /// The current value of `disk.capacity`.
     pub fn capacity(&self) -> u64 {
         self.dir.capacity()

@@ -45,6 +45,7 @@ mod table_traces;
 pub(crate) mod tests;
 pub mod ticket;
 mod tier;
+pub mod tombstones;
 pub mod withdrawal;
 
 use std::cmp::Reverse;
@@ -71,6 +72,7 @@ use crate::store::pins::Pins;
 use crate::store::quota::Quotas;
 use crate::store::table::{Table, TableEvent, TableUpdate, TableValue};
 use crate::store::ticket::Tickets;
+use crate::store::tombstones::Tombstones;
 
 /// All variants of one URL. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -154,6 +156,7 @@ pub struct Store {
     pub replaced: AtomicU64,
     /// Records why recent keys left the cache.
     history: KeyHistory,
+    pub tombstones: Tombstones,
 }
 
 impl Store {
@@ -179,6 +182,7 @@ impl Store {
             min_uses,
             replaced,
             history,
+            tombstones: Tombstones::default(),
         }
     }
 
@@ -242,6 +246,11 @@ impl Store {
         self.slots.peek(key).or_else(|| self.pins.get(key)).is_some_and(|slot| slot.is_available())
     }
 
+    /// Whether something is stored under `key`, or was recently.
+    pub fn was_cached(&self, key: &str) -> bool {
+        self.contains(key) || self.removal_cause(key).is_some()
+    }
+
     /// Changes the entry of `key` atomically, in the table or among the pins.
     fn modify(
         &self,
@@ -288,6 +297,22 @@ impl Store {
     /// Iterates over the first variant of each key.
     pub fn list(&self) -> impl Iterator<Item = CacheObject> {
         self.slots.values().filter_map(|slot| slot.first().cloned())
+    }
+
+    /// Calls `visit` with each key, its variants and its use count, under no lock.
+    pub fn visit_entries(&self, mut visit: impl FnMut(&str, &[CacheObject], u8)) {
+        let pinned = self.pins.entries().into_iter().map(|slot| (1, slot));
+        for (uses, slot) in self.slots.values_with_uses().chain(pinned) {
+            visit(slot.key_str(), slot.variants(), uses);
+        }
+    }
+
+    /// Gives `key` the use count that it had at another edge.
+    pub fn raise_uses(&self, key: &str, uses: u8) {
+        self.slots.raise_uses(key, uses);
+        if uses >= self.min_uses {
+            self.persist(key);
+        }
     }
 
     /// The first variants of the `max` most used keys among those that pass `filter`, the most used

@@ -189,6 +189,12 @@ impl Index {
         self.lock_each().for_each(|mut shard| *shard = Shard::default());
     }
 
+    pub(crate) fn list_locations(&self, shard: u8) -> Vec<Location> {
+        let shard = self.shards[usize::from(shard)].lock();
+        let locations = shard.slots.iter().map(|slot| Location(slot[1]));
+        locations.filter(|location| !location.is_tombstone()).collect() // nor a free slot
+    }
+
     /// Number of keys.
     pub(crate) fn len(&self) -> u64 {
         self.lock_each().map(|shard| shard.count as u64).sum()

@@ -257,6 +257,16 @@ impl DiskStore {
         record.cost().is_some_and(|cost| cost <= max_record_len(capacity))
     }
 
+    /// The keys of the readable records in one of 256 shards. Blocks, and counts as no use.
+    pub fn list_keys(&self, shard: u8) -> Vec<Vec<u8>> {
+        let read_key = |location| {
+            let segment = self.segments.segment(location)?;
+            let (header, _) = segment.read_header(location.offset(), location.units()).ok()?;
+            Some(header.key.to_vec())
+        };
+        self.segments.index.list_locations(shard).into_iter().filter_map(read_key).collect()
+    }
+
     /// Bytes queued for writing.
     pub fn queued_bytes(&self) -> u64 {
         self.queue.cost()

@@ -8,6 +8,7 @@
 //! - [`request`] the phases of a request, in order
 //! - [`function_call`] runs a site's function for one request
 //! - [`access_rules`] access control and other rules that run before the cache lookup
+//! - [`handover`] moves cached responses to their new owners
 //! - [`seeding`] prefills the cache
 //! - [`range`] ranges and slices
 //! - [`fetch`] sends requests to origins, judges their responses, and receives the bodies
@@ -28,6 +29,7 @@ pub mod downstream;
 pub mod fetch;
 pub mod function_call;
 pub mod functions;
+pub mod handover;
 mod http3;
 pub mod listeners;
 pub mod range;

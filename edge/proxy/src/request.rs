@@ -18,12 +18,14 @@
 //! - [`trial`]: copies requests for `site try`
 //! - [`side_effects`]: how uncached responses change the cache; [`invalidation`]: after unsafe
 //!   requests; [`parent_invalidation`]: also at shields and owners
+//! - [`edge_message`]: invalidations and handovers from other edges
 //! - [`span`]: what traces record
 
 mod check_access;
 mod check_miss;
 mod delta;
 mod driver;
+mod edge_message;
 pub mod handler;
 mod hit;
 mod https;

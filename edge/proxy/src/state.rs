@@ -1,5 +1,6 @@
 //! The state that all cores share ([`Edge`]) and the state of each core ([`Core`]).
 
+pub mod handover;
 pub mod limit_log;
 pub mod miss_count;
 pub mod owner;
@@ -67,6 +68,7 @@ use crate::functions::edge_functions::EdgeFunctions;
 use crate::site::purger::Purger;
 use crate::site::settings::{EdgeSettings, SharedSettings};
 use crate::site::{Site, Sites};
+use crate::state::handover::HandoverState;
 use crate::state::limit_log::LimitLog;
 use crate::state::password_checks::PasswordChecks;
 use crate::state::purge_relay::PurgeRelay;
@@ -105,6 +107,7 @@ pub struct Edge {
     pub shield_protocol: Option<ShieldProtocol>,
     /// The members of the region cache, and announced shields.
     pub peers: PeerTable,
+    pub handover: HandoverState,
     /// The edge's position in the change stream.
     pub cursors: Arc<Cursors>,
     pub epochs: Arc<Epochs>,

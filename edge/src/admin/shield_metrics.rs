@@ -65,8 +65,20 @@ pub(crate) fn encode_peers(edge: &Edge, encoder: &mut DescriptorEncoder<'_>) -> 
             ("unconfirmed", &counters.invalidations_unconfirmed),
         ],
     )?;
+    let handover = &edge.handover.counters;
+    encode_family(
+        encoder,
+        "edge_handover_responses",
+        "Cached responses that this edge has fetched from former owners: cached here, not needed or \
+         not cacheable here, or failed. A rise of failed: compare the sites and purges of the edges",
+        "result",
+        &[("moved", &handover.moved), ("skipped", &handover.skipped), ("failed", &handover.failed)],
+    )?;
     let peers = edge.peers.load();
+    let senders = peers.siblings.siblings.iter().filter(|sibling| sibling.is_handing_over());
+    let running = if edge.handover.is_enabled() { senders.count() } else { 0 };
     let gauges = [
+        ("edge_handovers_running", "Edges that may still have responses for this one", running),
         ("edge_peers", "Members of the region cache, with this edge", peers.count_members()),
         ("edge_shields", "Shields that the control plane has announced", peers.shields.all().len()),
     ];

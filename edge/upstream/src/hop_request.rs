@@ -31,6 +31,8 @@ pub enum HopKind {
     ToOwner,
     /// Reports URLs that an unsafe request has changed.
     Invalidation,
+    /// From a [sibling](crate::siblings). It is answered from the cache or not at all.
+    Handover,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,9 +58,9 @@ pub struct HopRequest {
 }
 
 impl HopRequest {
-    pub fn for_invalidation(site: &str) -> Self {
+    pub fn for_message(kind: HopKind, site: &str) -> Self {
         Self {
-            kind: HopKind::Invalidation,
+            kind,
             site: site.to_owned(),
             fingerprint: None,
             rollout: None,
@@ -90,6 +92,7 @@ impl HopRequest {
             HopKind::ToShield => None,
             HopKind::ToOwner => Some("fetch"),
             HopKind::Invalidation => Some("invalidate"),
+            HopKind::Handover => Some("handover"),
         };
         // A shield of an older release caches the response anyway, so give it a unique key that is
         // never requested again.
@@ -121,6 +124,7 @@ impl HopRequest {
             kind: match text(PEER) {
                 None => HopKind::ToShield,
                 Some("invalidate") => HopKind::Invalidation,
+                Some("handover") => HopKind::Handover,
                 Some(_) => HopKind::ToOwner,
             },
             site: text(SITE)?.to_owned(),

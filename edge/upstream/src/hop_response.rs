@@ -11,6 +11,7 @@ pub const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-curso
 const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
 const AFFINITY: HeaderName = HeaderName::from_static("meridian-affinity");
 const BEHIND: HeaderName = HeaderName::from_static("meridian-behind");
+const WITHDRAWN: HeaderName = HeaderName::from_static("meridian-withdrawn");
 /// How releases before 0.5.0 mark a last-resort copy.
 const LAST_RESORT: HeaderName = HeaderName::from_static("meridian-last-resort");
 
@@ -58,22 +59,33 @@ pub struct HopResponse {
     pub affinity_cookie: Option<HeaderValue>,
     /// The parent has bypassed its cache, because it lacks the required purges.
     pub is_behind: bool,
+    /// With an error: how long ago the origin withdrew the page, so that no older copy replaces it.
+    pub withdrawn: Option<Duration>,
 }
 
 impl HopResponse {
-    /// For a response that the child must not cache.
-    pub const fn uncacheable(verdict: HopVerdict) -> Self {
+    pub const fn new(verdict: HopVerdict) -> Self {
         Self {
             verdict,
-            fill_cursor: Some(UNKNOWN_CURSOR),
-            lifetime: Some(Duration::ZERO),
+            fill_cursor: None,
+            lifetime: None,
             affinity_cookie: None,
             is_behind: false,
+            withdrawn: None,
+        }
+    }
+
+    /// For a response that the child must not cache.
+    pub fn uncacheable(verdict: HopVerdict) -> Self {
+        Self {
+            fill_cursor: Some(UNKNOWN_CURSOR),
+            lifetime: Some(Duration::ZERO),
+            ..Self::new(verdict)
         }
     }
 
     pub(crate) fn write(self, headers: &mut HeaderMap) {
-        let Self { verdict, fill_cursor, lifetime, affinity_cookie, is_behind } = self;
+        let Self { verdict, fill_cursor, lifetime, affinity_cookie, is_behind, withdrawn } = self;
         let values = [
             (VERDICT, Some(HeaderValue::from_static(verdict.token()))),
             (LAST_RESORT, (verdict == HopVerdict::LastResort).then_some(YES)),
@@ -81,6 +93,7 @@ impl HopResponse {
             (LIFETIME, lifetime.map(|lifetime| lifetime.as_secs().into())),
             (AFFINITY, affinity_cookie),
             (BEHIND, is_behind.then_some(YES)),
+            (WITHDRAWN, withdrawn.map(|age| u64::try_from(age.as_millis()).unwrap_or(0).into())),
         ];
         for (name, value) in values {
             if let Some(value) = value {
@@ -105,6 +118,7 @@ impl HopResponse {
             lifetime: text(LIFETIME).and_then(|text| text.parse().ok()).map(Duration::from_secs),
             affinity_cookie: headers.get(AFFINITY).cloned(),
             is_behind: headers.contains_key(BEHIND),
+            withdrawn: text(WITHDRAWN).map(|text| Duration::from_millis(text.parse().unwrap_or(0))),
         }
     }
 }
@@ -128,6 +142,7 @@ mod tests {
                 lifetime: Some(Duration::from_secs(60)),
                 affinity_cookie: Some(HeaderValue::from_static("server=1")),
                 is_behind: verdict == Shared,
+                withdrawn: (verdict == Error).then_some(Duration::from_millis(1_500)),
             };
             let mut headers = HeaderMap::new();
             sent.clone().write(&mut headers);

@@ -13,7 +13,7 @@
 //! - [`resilience`] breaker, retries, limits, deadlines · [`health_check`] active health checks
 //! - [`stale_timeout`] how long a client waits before it gets a stale response
 //! - [`shields`], [`shield_response`] other edges as upstreams · [`peers`] the region cache ·
-//!   [`owner_key`] the hash of both
+//!   [`owner_key`] the hash of both · [`siblings`] the edges that exchange their caches
 //! - [`shield_protocol`] authenticates edges · [`hop_request`], [`hop_response`] their messages
 //! - [`bypasses`] parents whose cache is not used · [`backlog`] invalidations that they lack
 
@@ -43,6 +43,7 @@ pub mod server;
 pub mod shield_protocol;
 pub mod shield_response;
 pub mod shields;
+pub mod siblings;
 mod spare;
 pub mod stale_timeout;
 pub mod subrequest;

@@ -19,12 +19,15 @@ use meridian_control_node::identity::Identity;
 use meridian_control_wire::peers::{MAX_PEERS, Peer, PeerList};
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::open_files;
+use parking_lot::Mutex;
+use tokio::sync::watch;
 use tracing::warn;
 
 use crate::backlog::Backlogs;
 use crate::owner_key::OwnerKey;
 use crate::server::{Discovered, LocalEdge, Upstream};
 use crate::shields::Shields;
+use crate::siblings::{Roster, SiblingView};
 
 /// An edge stores one in this many hits of owners. So a popular URL is soon at every edge, while
 /// rare ones take up memory only at their owner.
@@ -36,6 +39,8 @@ const MAX_ABSENCE: Duration = Duration::from_secs(3_600);
 /// The current lists, and what is needed to connect to their edges.
 pub struct PeerTable {
     current: ArcSwap<Peers>,
+    roster: Mutex<Roster>,
+    sibling_changes: watch::Sender<()>,
     has_region_cache: bool,
     uses_announced_shields: bool,
     local: LocalEdge,
@@ -68,6 +73,7 @@ pub struct Peers {
     pub shields: Shields,
     /// The edges of earlier lists, the latest first.
     departed: Vec<DepartedEdge>,
+    pub siblings: Arc<SiblingView>,
 }
 
 /// An edge that is stopped or drained, and may return with its cache.
@@ -89,6 +95,8 @@ impl PeerTable {
         let shield = config.shield.as_ref();
         Self {
             current: ArcSwap::default(),
+            roster: Mutex::default(),
+            sibling_changes: watch::Sender::new(()),
             has_region_cache: shield.is_some_and(|shield| shield.region_cache),
             uses_announced_shields: shield.is_some_and(|shield| !shield.announce),
             local: LocalEdge {
@@ -115,8 +123,27 @@ impl PeerTable {
     /// Replaces the lists of the edge `own_name`. An unchanged edge keeps its connections and its
     /// health state.
     pub fn replace(&self, own_name: &str, list: &PeerList) {
+        self.update(|roster| {
+            own_name.clone_into(&mut roster.own_name);
+            roster.list = list.clone();
+        });
+    }
+
+    /// Notifies of changes that call for a handover.
+    pub fn watch_siblings(&self) -> watch::Receiver<()> {
+        self.sibling_changes.subscribe()
+    }
+
+    /// Applies `change`, and builds the lists again.
+    pub fn update(&self, change: impl FnOnce(&mut Roster)) {
+        let mut roster = self.roster.lock();
+        change(&mut roster);
+        let now = self.local.clock.mono();
+        roster.expire(now);
+        let Roster { own_name, list, .. } = &*roster;
         let old = self.load_full();
-        let members = if self.has_region_cache { &list.peers[..] } else { &[] };
+        let mut members = if self.has_region_cache { list.peers.clone() } else { Vec::new() };
+        members.retain(|member| !roster.has_left(member.name.as_str()));
         let shields = if self.uses_announced_shields { &list.shields[..] } else { &[] };
         let connect = |edges: &[Peer], role, existing: &[Arc<Upstream>]| -> Vec<_> {
             let others = edges.iter().take(MAX_PEERS).filter(|edge| edge.name.as_str() != own_name);
@@ -124,11 +151,15 @@ impl PeerTable {
         };
         let is_member = members.iter().any(|member| member.name.as_str() == own_name);
         let shields = connect(shields, Discovered::Shield, old.shields.all());
-        let others = connect(members, Discovered::Peer, &old.others);
+        let others = connect(&members, Discovered::Peer, &old.others);
+        let former_siblings = old.siblings.siblings.iter().map(|sibling| &sibling.upstream);
+        let known: Vec<_> = others.iter().chain(former_siblings).cloned().collect();
+        let connect_sibling = |edge: &Peer| self.find_or_build(edge, Discovered::Peer, &known);
+        let siblings = Arc::new(roster.build_view(&old.siblings, connect_sibling, now));
+        let has_changed = !siblings.has_same_edges(&old.siblings);
 
-        let left_at = self.local.clock.mono();
         let former = old.others.iter().chain(old.shields.all()).filter_map(|edge| {
-            Some(DepartedEdge { name: edge.name.clone(), role: edge.discovered?, left_at })
+            Some(DepartedEdge { name: edge.name.clone(), role: edge.discovered?, left_at: now })
         });
         let mut departed: Vec<_> = former.chain(old.departed.iter().cloned()).collect();
         departed.retain(|gone| !others.iter().chain(&shields).any(|edge| edge.name == gone.name));
@@ -138,7 +169,11 @@ impl PeerTable {
             others,
             shields: Shields::from_upstreams(&shields),
             departed,
+            siblings,
         }));
+        if has_changed {
+            self.sibling_changes.send_replace(());
+        }
     }
 
     /// The names of the edges that have recently left a list.

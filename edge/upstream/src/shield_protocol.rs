@@ -329,7 +329,7 @@ mod tests {
             assert_eq!(fields, sent, "without the secret nothing changes");
         }
         let mut shield = HeaderMap::new();
-        ours.write_request(&HopRequest::for_invalidation("shop"), &mut shield);
+        ours.write_request(&HopRequest::for_message(HopKind::Invalidation, "shop"), &mut shield);
         shield.insert(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.7"));
         assert!(ours.take_front_client(&mut shield).is_none(), "an edge that asks its shield");
     }
@@ -338,7 +338,7 @@ mod tests {
     fn a_need_that_cannot_be_read_is_one_that_is_not_met() {
         let nodes = nodes("0123456789abcdef");
         let mut fields = HeaderMap::new();
-        nodes.write_request(&HopRequest::for_invalidation("shop"), &mut fields);
+        nodes.write_request(&HopRequest::for_message(HopKind::Invalidation, "shop"), &mut fields);
         let child = nodes.authenticate_child(&fields).unwrap();
         assert!(child.hop.required_cursor.is_none() && !child.is_behind);
         fields.insert(NEED_CURSOR, HeaderValue::from_static("no cursor!"));

@@ -1,4 +1,4 @@
-//! A request of the edge itself, with a small response that is not cached.
+//! Requests of the edge itself, which no client shares.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -67,4 +67,28 @@ pub async fn send_subrequest(
         .map_err(timed_out)?;
     let body = body.map_err(|error| format!("its body, which may have 64KiB: {error}"))?;
     Ok(Response::from_parts(head, body.to_bytes()))
+}
+
+/// Sends `request` once, past the circuit breaker and the health state. The caller limits the time.
+///
+/// # Errors
+/// If there is no response head.
+pub async fn send_unreported(
+    upstream: &Arc<Upstream>,
+    request: OriginRequest<'_>,
+    core: usize,
+    tasks: &TaskTracker,
+) -> Result<Response<UpstreamBody>, String> {
+    let clock = &*upstream.clock;
+    let permit = upstream.bulkhead.try_acquire_background();
+    let permit = permit.map_err(|full| format!("the limit {} is reached", full.limit))?;
+    let mut call = upstream.guard.admit_unreported(upstream.guard.call_key((), "*"));
+    let started_at = clock.mono();
+    let deadline = Deadline::after(started_at, upstream.limits.total);
+    let mut timer = CallTimer { started_at, deadline, slow_at: None, call: &mut call, clock };
+    let sent = send_request(upstream, core, permit, request, &|_, _| {}, &mut timer, tasks).await;
+    let (response, lease) = sent.map_err(|failure| failure.error.to_string())?;
+    let (mut head, ()) = response.into_parts();
+    let body = UpstreamBody::new(lease, upstream, &mut head.headers, clock.mono());
+    Ok(Response::from_parts(head, body))
 }

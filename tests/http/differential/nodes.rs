@@ -236,14 +236,20 @@ impl Nodes {
         assert!(reply.status.is_success(), "{target}: {}", reply.text());
     }
 
-    /// Leaves the edges with only what is on their disks.
+    /// Leaves the edges with only what is on their disks. Of two members, one stops first and loses
+    /// its disk, so that its responses move twice.
     pub(super) async fn restart(&mut self) {
         self.check_running();
         self.front_door = None;
-        self.edges.iter().for_each(|edge| edge.process.signal(Signal::TERM));
-        for edge in &mut self.edges {
+        for edge in self.edges.iter_mut().rev() {
+            edge.process.signal(Signal::TERM);
             let ended = edge.process.wait().await;
             assert!(ended.status.success(), "{ended:?}");
+        }
+        if let Some(last) = self.edges.last().filter(|_| self.topology.edges > 1) {
+            std::fs::remove_dir_all(last.home.path().join("disk")).unwrap();
+        }
+        for edge in &mut self.edges {
             edge.process = start_process("edge", &edge.home);
         }
         self.wait_for_edges().await;

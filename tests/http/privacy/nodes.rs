@@ -86,6 +86,7 @@ pub(super) struct Nodes {
     frozen: Option<FrozenProcess>,
     /// Keeps other tests from the port of the dead peer.
     dead_port: Option<Socket>,
+    has_moved: bool,
     front_door: Node,
     /// The edge, and its peer if it has one.
     edges: Vec<Node>,
@@ -197,6 +198,7 @@ impl Nodes {
         Self {
             frozen: None,
             dead_port: None,
+            has_moved: false,
             front_door,
             edges,
             shield,
@@ -220,6 +222,8 @@ impl Nodes {
     pub(super) async fn lose_tier(&mut self) {
         if self.edges.len() > 1 {
             let mut peer = self.edges.remove(1);
+            let moved = r#"edge_handover_responses_total{result="moved"}"#;
+            self.has_moved = metric(&peer.admin_url(), moved).await > 0.0;
             peer.check_running();
             peer.process.signal(Signal::KILL);
             peer.process.wait().await;
@@ -230,18 +234,24 @@ impl Nodes {
     }
 
     /// Leaves the edge and its peer with only what is on their disks, and returns the contents of
-    /// those files.
+    /// those files. The peer stops first and loses its disk, so its responses move twice.
     pub(super) async fn restart_edges(&mut self) -> Vec<Vec<u8>> {
         for node in self.edges.iter().chain(&self.shield) {
             node.check_traffic().await;
         }
-        self.edges.iter().for_each(|edge| edge.process.signal(Signal::TERM));
+
         let mut contents = Vec::new();
-        for edge in &mut self.edges {
+        for edge in self.edges.iter_mut().rev() {
+            edge.process.signal(Signal::TERM);
             let ended = edge.process.wait().await;
             assert!(ended.status.success() && !ended.stderr.contains("panicked"), "{ended:?}");
             let files = std::fs::read_dir(edge.home.path().join("disk")).unwrap();
             contents.extend(files.map(|file| std::fs::read(file.unwrap().path()).unwrap()));
+        }
+        if let Some(peer) = self.edges.get(1) {
+            std::fs::remove_dir_all(peer.home.path().join("disk")).unwrap();
+        }
+        for edge in &mut self.edges {
             edge.process = start_process("edge", &edge.home);
         }
         wait_for_edges(&mut self.edges).await;
@@ -261,6 +271,7 @@ impl Nodes {
         if metric(&admin, r#"edge_peer_fetches_total{result="failed"}"#).await > 0.0 {
             outcomes.push("edge that left its dead peer");
         }
+        outcomes.extend(self.has_moved.then_some("peer that got its cache back"));
         let nodes = self.edges.iter_mut().chain(&mut self.shield).chain([&mut self.front_door]);
         nodes.for_each(Node::check_running);
         outcomes

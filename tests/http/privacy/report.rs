@@ -83,6 +83,7 @@ const OUTCOMES: &[&str] = &[
     "edge that read from its disk",
     "edge that left its frozen shield",
     "edge that left its dead peer",
+    "peer that got its cache back",
 ];
 
 /// Kinds of violations that are printed with a transcript, unless all are listed.

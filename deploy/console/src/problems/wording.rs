@@ -136,6 +136,18 @@ const WORDINGS: &[Wording] = &[
         "Other edges take over its URLs. The origin gets more requests.",
     ),
     warning(
+        "handover_incomplete",
+        About::Peer,
+        "{} stopped before its whole cache had moved",
+        "The origin gets more requests, and in an outage those pages are missing.",
+    ),
+    warning(
+        "handover_stalled",
+        About::Reporter,
+        "{} cannot move cached responses to their new owner",
+        "They are lost if this edge stops.",
+    ),
+    warning(
         "tier_bypassed",
         About::Peer,
         "Other edges cannot use the cache of {}",

@@ -13,6 +13,7 @@ use meridian_edge_function::sys::{HAS_SANDBOX, NO_SANDBOX};
 use tokio_util::sync::CancellationToken;
 
 use crate::commands::run::joined::run_joined;
+use crate::commands::run::upgrade::set_preparation;
 
 /// Why an edge could not start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +35,7 @@ pub(crate) async fn run_edge(
     meridian_edge::set_file_server(meridian_origin::file_server::serve_directory);
     let bound =
         meridian_edge::bind(&reloader.running()).map_err(wrap_error)?.with_reloader(reloader);
+    set_preparation(bound.prepare_upgrade());
     let Some(acme_orders) = acme_orders else {
         let running = run_joined(identity, bound.identity(), bound.replicas(), bound.serve(stop));
         return running.await.map_err(wrap_error);

@@ -22,6 +22,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::{CommandExt, parent_id};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::process::{self, ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys::handover::{self, Step};
 use meridian_control_node::sys::socket_passing::{MAX_PASSED, receive_sockets, send_sockets};
 use meridian_control_node::upgrade::{self, START_TIMEOUT, UpgradeRequest};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -187,6 +189,10 @@ impl Upgrader {
         }
         tracing::info!(by, "starting a new process in place of this one");
         let mut successor = Successor::start(stop).await.map_err(|error| report_failure(&error))?;
+        let preparation = PREPARATION.lock().take();
+        if let Some(preparation) = preparation {
+            preparation.await;
+        }
         successor.hand_over(stop).await.map_err(|error| {
             tracing::error!(%error, process = successor.id(), "the new process has exited");
             Problem::new(Code::Internal, "the new process exited after the handover")
@@ -229,6 +235,15 @@ pub(super) fn exec_binary() -> CommandError {
     let mut arguments = env::args_os();
     let source = process::Command::new(arguments.next().unwrap_or_default()).args(arguments).exec();
     CommandError::System { action: "restart the replica", source }
+}
+
+type Preparation = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+static PREPARATION: Mutex<Option<Preparation>> = Mutex::new(None);
+
+/// Sets what the node does once a new process is ready, while this one still serves.
+pub(super) fn set_preparation(preparation: Preparation) {
+    *PREPARATION.lock() = Some(preparation);
 }
 
 /// Why an upgrade failed.

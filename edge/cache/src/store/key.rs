@@ -37,6 +37,9 @@ const FUNCTION_LABEL: &str = ";function=";
 /// Starts that part for an entry of the Cache API.
 pub const CACHE_API_PREFIX: &str = "cache-";
 
+/// The subkey of an error page, within the key of its URL.
+pub const ERROR_PAGE: &str = "error-page";
+
 /// A cache key. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct CacheKey(Arc<str>);
@@ -78,8 +81,14 @@ pub fn is_subkey(key: &str) -> bool {
     memchr(SUBKEY_SEPARATOR, key.as_bytes()).is_some()
 }
 
+/// The key that `key` belongs to, and the name of the subkey if it is one.
+pub fn split_subkey(key: &str) -> (&str, Option<&str>) {
+    key.split_once(char::from(SUBKEY_SEPARATOR))
+        .map_or((key, None), |(key, name)| (key, Some(name)))
+}
+
 /// The site of `key`, if it is the key of a Cache API entry.
-pub(crate) fn find_cache_api_site(key: &str) -> Option<&str> {
+pub fn find_cache_api_site(key: &str) -> Option<&str> {
     let (site, rest) = split_at_space(key);
     let (scheme, _rest) = split_at_space(rest);
     let label_start = scheme.bytes().rposition(|byte| byte == b';')?;

@@ -186,6 +186,14 @@ impl<V: TableValue> Table<V> {
         Some(entry.value.clone())
     }
 
+    pub(crate) fn raise_uses(&self, key: &str, uses: u8) {
+        let hash = self.hasher.hash_one(key.as_bytes());
+        let shard = self.shard(hash).0.read();
+        if let Some(entry) = shard.find(hash, |entry| entry.value.key() == key.as_bytes()) {
+            entry.uses.fetch_max(uses.min(MAX_USES), Ordering::Relaxed);
+        }
+    }
+
     /// Like [`Table::modify`], without a callback for events.
     #[cfg(test)]
     pub(crate) fn change(&self, key: &str, change: impl FnOnce(Option<&V>) -> TableUpdate<V>) {

@@ -15,6 +15,7 @@ use crate::store::key::CacheKey;
 use crate::store::lower_tier::CopyState;
 use crate::store::table::TableUpdate;
 use crate::store::ticket::Ticket;
+use crate::store::tombstones::Tombstone;
 use crate::store::{CacheObject, Store, VariantUpdate};
 
 impl Store {
@@ -81,9 +82,28 @@ impl Store {
                 }
                 stored.set_copy_state(CopyState::Missing); // so that all variants are rewritten to disk
             }
+            if *count > 0 {
+                self.tombstones.remove(key.as_str());
+            }
             TableUpdate::Put(existing.clone())
         });
         count
+    }
+
+    /// Drops the responses that another edge's `tombstone` covers, and a record that is only on disk.
+    pub fn apply_tombstone(&self, key: &CacheKey, tombstone: Tombstone) {
+        // Those that are withdrawn here wait for their recheck.
+        let is_covered = |old: &CacheObject| !old.is_withdrawn() && tombstone.covers(old.head());
+        if self.variants(key.as_str()).iter().any(is_covered) {
+            self.tickets.void_others(key.as_str(), &Ticket::none());
+        }
+        self.update(key, |old| {
+            if !is_covered(old) {
+                return VariantUpdate::Keep;
+            }
+            old.set_withdrawn(true); // for the requests that hold it
+            VariantUpdate::Drop
+        });
     }
 
     /// Frees the withdrawn public variants of a page that the origin has closed to everyone.

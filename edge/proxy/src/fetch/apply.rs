@@ -4,6 +4,7 @@ use http::HeaderMap;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::ticket::Ticket;
+use meridian_edge_cache::store::tombstones::Tombstone;
 use meridian_edge_cache::store::withdrawal::is_withdrawn_public;
 use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
@@ -79,12 +80,13 @@ impl Fetch {
             self;
         let Some(outcome) = *client.owner_outcome.lock() else { return };
         let edge = &core.edge;
-        // The operator wants these at this edge, whoever owns them.
+        // The operator wants these at this edge, even if another one owns them.
         if core.source == RequestSource::Seeding || edge.store.is_pinned(key.as_str()) {
             return;
         }
         // One copy on disk is enough for a region: the owner's.
         head.memory_only = true;
+        head.is_hot_copy = true;
         let has_copy = forward.validate.is_some()
             || forward.stale.is_some()
             || matches!(forward.reason, Fwd::Stale | Fwd::Request);
@@ -132,8 +134,16 @@ pub(super) fn apply_finding(
     }
     let store = &core.edge.store;
     let identity = context.identity();
+    // Before the tickets are voided, so that no sibling's copy slips in between.
+    if finding.withdraws_page(identity) {
+        record_tombstone(context, key, finding);
+    }
     let withdrawn =
         store.apply_finding(key, ticket, finding, &client.headers, identity, core.now());
+    let was_public = withdrawn.iter().any(is_withdrawn_public);
+    if was_public && !finding.withdraws_page(identity) {
+        record_tombstone(context, key, finding);
+    }
     let is_worth_a_recheck = |old: &CacheObject| {
         is_withdrawn_public(old)
             && old.head().status.as_u16() < 400
@@ -142,5 +152,25 @@ pub(super) fn apply_finding(
     // The origin may have refused only this client, so find out whether the page is still public.
     if withdrawn.iter().any(is_worth_a_recheck) {
         start_recheck(context, key);
+    } else if was_public {
+        core.edge.handover.announce_withdrawal(key);
     }
+}
+
+/// Remembers a withdrawal for the copies at other edges, unless the URL's owner has reported it.
+fn record_tombstone(context: &RequestContext, key: &CacheKey, finding: &UrlFinding) {
+    let RequestContext { core, client, .. } = context;
+    if core.edge.shield_protocol.is_none() || client.owner_outcome.lock().is_some() {
+        return;
+    }
+    let store = &core.edge.store;
+    let spared = finding.stored_status();
+    // A cached 404 is in the history too, and crawlers request many of those.
+    let variants = store.variants(key.as_str());
+    let was_cached = if variants.is_empty() {
+        store.was_cached(key.as_str())
+    } else {
+        variants.iter().any(|old| Some(old.head().status) != spared)
+    };
+    store.tombstones.record(key, Tombstone { at: core.mono(), spared, was_cached });
 }

@@ -8,6 +8,7 @@ use meridian_edge_semantics::decide::{Decision, Forward};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
 
+use crate::fetch::sibling::is_absent;
 use crate::site::evaluate;
 use crate::site::fallback::Fallback;
 use crate::state::request_context::RequestContext;
@@ -21,6 +22,14 @@ pub(crate) fn find_fallback(
 ) -> Option<Fallback> {
     let RequestContext { site, client, .. } = context;
     if let Some(own) = find_own_variant(context, key, forward, failure) {
+        return Some(own);
+    }
+    // A sibling may have supplied one since the lookup.
+    if failure != FallbackCause::Slow
+        && is_absent(forward)
+        && let Some(moved) = look_up(context, key, &client.headers)
+        && let Some(own) = check_fallback(context, &moved, failure)
+    {
         return Some(own);
     }
     // The anonymous page is better than an error, but worse than a wait for the client's own.

@@ -19,7 +19,6 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::exchange::ExchangeTimes;
-use meridian_edge_semantics::groups::CACHE_GROUPS;
 use meridian_edge_semantics::partial::if_range;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::verdict::{Draft, Storable};
@@ -29,7 +28,7 @@ use tracing::debug;
 use crate::collapse::flight::FetchResult;
 use crate::collapse::shared_body::{EndGuard, PushResult, SharedBody};
 use crate::collapse::slice_runs::SliceRun;
-use crate::fetch::storing::{prepare_head, set_length};
+use crate::fetch::storing::{prepare_head, set_length, strip_slice_head};
 use crate::fetch::task::Fetch;
 use crate::state::request_context::RequestContext;
 
@@ -41,12 +40,10 @@ pub(crate) struct SliceHead {
 }
 
 impl SliceHead {
-    /// Keeps validators, `Vary` and the headers with purge tags, from which the disk restores the tags.
     pub(crate) fn new(fetch: &Fetch, mut head: Storable, surrogate: HeaderMap) -> Self {
         let epochs = &fetch.context.core.edge.epochs;
         let tags = hash_labels(epochs, || fetch.key.resource(), &surrogate, &head);
-        let groups = head.headers.get_all(CACHE_GROUPS).iter();
-        head.headers = groups.map(|value| (CACHE_GROUPS, value.clone())).collect();
+        strip_slice_head(&mut head);
         Self { head, surrogate, tags }
     }
 }

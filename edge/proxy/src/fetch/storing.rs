@@ -8,6 +8,7 @@ use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_http::http1::writer::set_content_length;
 use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_semantics::groups::CACHE_GROUPS;
 use meridian_edge_semantics::lookup::has_header;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::targeted::SURROGATE_CONTROL;
@@ -100,4 +101,11 @@ pub(crate) fn build_entry(
     }
     let encodings = init_encodings(site, key, &mut head, &body);
     NewEntry::new(key, head, surrogate, body, mark).with_encodings(encodings)
+}
+
+/// Reduces the head of a file to that of its slices: validators, `Vary`, and the groups, which the
+/// disk restores from their header.
+pub(super) fn strip_slice_head(head: &mut StoredHead) {
+    let groups = head.headers.get_all(CACHE_GROUPS).iter();
+    head.headers = groups.map(|value| (CACHE_GROUPS, value.clone())).collect();
 }

@@ -20,6 +20,7 @@ use crate::fetch::diagnosis::record_removal;
 use crate::fetch::fallback::has_stale_fallback;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
+use crate::fetch::sibling::search_after_failure;
 use crate::state::request_context::RequestContext;
 
 /// A fetch that clients may share.
@@ -79,6 +80,10 @@ impl Fetch {
         {
             validated = None;
             reply = send(purpose(None)).await;
+        }
+        if let Some(search) = search_after_failure(&self.context, &self.key, &self.forward, &reply)
+        {
+            search.await;
         }
         match reply {
             Ok(reply) => {

@@ -25,6 +25,7 @@ use crate::collapse::shared_body::SharedBodyReader;
 use crate::collapse::slice_runs::{SliceError, SliceResult, SliceRun};
 use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::fetch::disk_read::{self, DiskLookup};
+use crate::fetch::sibling;
 use crate::fetch::slice_run::RunTask;
 use crate::fetch::task::Fetch;
 use crate::range::slice_fetch::fetch_run;
@@ -137,6 +138,15 @@ impl SliceSource {
 
     /// The slice with the first byte of `range`.
     pub(super) async fn get_slice(&self, range: ByteRange) -> Result<Slice, SliceError> {
+        let result = self.find_or_fetch(range).await;
+        let Err(SliceError::Failed(_)) = result else { return result };
+        let index = range.first / self.size;
+        let key = self.key.for_slice(self.size, index);
+        Box::pin(sibling::search(&self.context.core, &self.context.site, &key, true)).await;
+        self.peek_slice(&key, index).map_or(result, |body| Ok(Slice::Stored(body)))
+    }
+
+    async fn find_or_fetch(&self, range: ByteRange) -> Result<Slice, SliceError> {
         let RequestContext { core, client, .. } = &self.context;
         let index = range.first / self.size;
         let end = range.last / self.size + 1;
@@ -182,6 +192,17 @@ impl SliceSource {
     }
 
     async fn find_cached(&self, key: &CacheKey, index: u64) -> Option<StoredBody> {
+        let RequestContext { core, site, client, .. } = &self.context;
+        if let Some(body) = self.find_local(key, index).await {
+            return Some(body);
+        }
+        if sibling::may_be_moving(core, site, key.as_str(), client.child.is_some()) {
+            Box::pin(sibling::search(core, site, key, false)).await;
+        }
+        self.peek_slice(key, index)
+    }
+
+    async fn find_local(&self, key: &CacheKey, index: u64) -> Option<StoredBody> {
         let RequestContext { core, site, .. } = &self.context;
         if let Some(body) = self.peek_slice(key, index) {
             return Some(body);

@@ -17,7 +17,7 @@ use crate::downstream::request_state::RequestState;
 use crate::function_call::subrequest::SubrequestFuture;
 use crate::request::check_access::check_access;
 use crate::request::check_miss::{check_miss, intercept_purge};
-use crate::request::invalidation;
+use crate::request::edge_message;
 use crate::request::lookup::{look_up, look_up_after_disk};
 use crate::request::prepare::{prepare_request, prepare_subrequest};
 use crate::request::reject::validate_request;
@@ -57,7 +57,7 @@ pub(super) fn handle_request(
     hit_format: HitFormat,
 ) -> Handled {
     if let Some(response) = validate_request(&core.edge, settings, request, &state.peer) {
-        return Handled::Response(invalidation::apply_if_requested(core, request, state, response));
+        return Handled::Response(edge_message::handle_if_message(core, request, state, response));
     }
     let sites = core.edge.sites.load();
     let (site, wait) = match route_request(core, settings, &sites, request, state) {

@@ -1,24 +1,21 @@
 //! Invalidates what an unsafe request has changed, whether this edge or a child has forwarded it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
-use meridian_control_tls::node_role::NodeRole;
+use http::{HeaderMap, HeaderValue, Response};
 use meridian_edge_cache::purge::epochs::{Stamp, Tags};
 use meridian_edge_cache::purge::selector::{Group, PurgeStrength, Selector};
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_cache::store::tombstones::{Tombstone, name_group, name_url};
 use meridian_edge_semantics::groups::{CACHE_GROUP_INVALIDATION, parse_groups};
 use meridian_edge_upstream::backlog::Change;
-use meridian_edge_upstream::hop_request::HopKind;
+use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::downstream::body::Body;
-use crate::downstream::request_state::RequestState;
 use crate::request::parent_invalidation::KEY;
 use crate::request::response_future::ResponseFuture;
 use crate::site::Site;
-use crate::state::{Core, Edge};
+use crate::state::Edge;
 
 /// What an unsafe request has changed.
 pub(super) struct Invalidation<'a> {
@@ -56,6 +53,26 @@ impl Invalidation<'_> {
         stamp
     }
 
+    /// Keeps older copies from moving to this edge. Call it before [`Self::apply`], which stops those
+    /// that are on their way.
+    pub(super) fn record_tombstones(&self, edge: &Edge) {
+        let Some(own) = self.keys.first().filter(|_| edge.handover.is_enabled()) else { return };
+        let tombstone = Tombstone { at: edge.clock.mono(), spared: None, was_cached: true };
+        for group in parse_groups(self.headers, &CACHE_GROUP_INVALIDATION) {
+            edge.store.tombstones.record(&name_group(&own.resource(), &group), tombstone);
+        }
+        for key in &self.keys {
+            // A child's message has the scheme `http` for both.
+            let with_tls = key.as_str().replacen(" http ", " https ", 1);
+            let was_cached = [key.as_str(), &with_tls].iter().any(|key| edge.store.was_cached(key));
+            for url in key.resource().split_targets() {
+                edge.store
+                    .tombstones
+                    .record(&name_url(&url), Tombstone { was_cached, ..tombstone });
+            }
+        }
+    }
+
     /// The message for shields and owners.
     pub(super) fn to_change(&self, site: &Site) -> Change {
         // Purges ignore the rest of a key, which may contain a client's cookie.
@@ -74,33 +91,22 @@ impl Invalidation<'_> {
     }
 }
 
-/// Completes a request that the edge has answered itself with `response`. If it is a child's
-/// invalidation, applies and confirms it.
-#[cold]
-pub(super) fn apply_if_requested(
-    core: &Arc<Core>,
-    request: &Request<ClientBody>,
-    state: &RequestState<'_>,
+/// Applies a child's invalidation, and confirms it with `response`.
+pub(super) fn apply_message(
+    edge: &Arc<Edge>,
+    headers: &HeaderMap,
+    child: &ChildEdge,
     mut response: Response<Body>,
 ) -> ResponseFuture {
-    let edge = &core.edge;
-    let headers = request.headers();
-    if response.status() == StatusCode::NO_CONTENT
-        && edge.certificate.is_authorized(state.peer.connection.node(), &[NodeRole::Edge])
-        && let Some(protocol) = &edge.shield_protocol
-        && let Some(child) = protocol.authenticate_child(headers)
-        && child.hop.kind == HopKind::Invalidation
-    {
-        state.peer.connection.is_from_node.store(true, Ordering::Relaxed);
-        let keys = headers.get_all(KEY).iter().map(HeaderValue::as_bytes);
-        let keys = keys.map(|key| CacheKey::from(&*String::from_utf8_lossy(key))).collect();
-        Invalidation { keys, headers }.apply(edge, &child.hop.site, None);
-        child.write_response(&mut response);
-        let edge = Arc::clone(edge);
-        return ResponseFuture::pending(async move {
-            edge.journal.sync_local_purge().await;
-            response
-        });
-    }
-    ResponseFuture::ready(response)
+    let keys = headers.get_all(KEY).iter().map(HeaderValue::as_bytes);
+    let keys = keys.map(|key| CacheKey::from(&*String::from_utf8_lossy(key))).collect();
+    let change = Invalidation { keys, headers };
+    change.record_tombstones(edge);
+    change.apply(edge, &child.hop.site, None);
+    child.write_response(&mut response);
+    let edge = Arc::clone(edge);
+    ResponseFuture::pending(async move {
+        edge.journal.sync_local_purge().await;
+        response
+    })
 }

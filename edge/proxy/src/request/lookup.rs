@@ -26,6 +26,7 @@ use crate::downstream::client_request::Recipient;
 use crate::downstream::request_state::RequestState;
 use crate::downstream::tunnel::find_upgrade_protocol;
 use crate::fetch::disk_read::{self, DiskLookup};
+use crate::fetch::sibling;
 use crate::functions::cache_sources::{CacheSources, STALE};
 use crate::range::slices;
 use crate::request::response_future::ResponseFuture;
@@ -92,9 +93,12 @@ pub(super) fn look_up(session: &mut Session<'_, '_>) -> Step {
             }
             Decision::Forward(_) | Decision::Unsatisfiable => None,
         };
-        if prefix.is_some() || matches!(disk, DiskLookup::Pending(_)) {
+        let is_from_edge = session.state.child.is_some();
+        let may_be_moving = matches!(&decision, Decision::Forward(forward) if sibling::is_absent(forward))
+            && sibling::may_be_moving(session.core, session.site, key, is_from_edge);
+        if may_be_moving || prefix.is_some() || matches!(disk, DiskLookup::Pending(_)) {
             let key = CacheKey::from(key.as_str());
-            return Step::Wait(Wait::Disk(Box::new(DiskRead { key, disk, prefix })));
+            return Step::Wait(Wait::Disk(Box::new(DiskRead { key, disk, prefix, may_be_moving })));
         }
         follow_decision(session, key, decision, now)
     })

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use http::{HeaderName, HeaderValue, Method, header};
 use meridian_edge_semantics::groups::CACHE_GROUP_INVALIDATION;
 use meridian_edge_upstream::backlog::{Added, Change, PendingChange};
-use meridian_edge_upstream::hop_request::HopRequest;
+use meridian_edge_upstream::hop_request::{HopKind, HopRequest};
 use meridian_edge_upstream::owner_key::OwnerKey;
 use meridian_edge_upstream::request::OriginRequest;
 use meridian_edge_upstream::request_headers::RequestHeaderLines;
@@ -206,7 +206,7 @@ async fn send_change(core: &Core, parent: &Arc<Upstream>, change: &Change) -> Op
     core.edge
         .shield_protocol
         .as_ref()?
-        .write_request(&HopRequest::for_invalidation(&change.site), &mut lines);
+        .write_request(&HopRequest::for_message(HopKind::Invalidation, &change.site), &mut lines);
     lines.push(&UNCOUNTED, &COUNTED_BY_PEER);
     lines
         .extend(change.keys.iter().filter_map(|key| Some((KEY, HeaderValue::try_from(key).ok()?))));

@@ -14,6 +14,7 @@ use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::fallback::has_stale_fallback;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
+use crate::fetch::sibling::search_after_failure;
 use crate::fetch::task::remember_passed_error;
 use crate::fetch::waiting_request::Waiter;
 use crate::request::side_effects::{self, SendSnapshot};
@@ -114,6 +115,9 @@ async fn send_or_serve_stale(
     let sending = pin!(send_upstream(context, body, purpose, options));
     let reply =
         if has_fallback { waiter.wait_or_serve_stale(sending).await? } else { sending.await };
+    if let Some(search) = search_after_failure(context, waiter.key, waiter.forward, &reply) {
+        search.await;
+    }
     // Also without `has_fallback`, which does not count a last-resort copy.
     let stale = match &reply {
         Ok(reply) => {

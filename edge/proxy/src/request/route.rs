@@ -3,9 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use http::{Method, Request, Response, StatusCode};
 use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::message::host;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
@@ -17,7 +19,7 @@ use crate::request::session::MissingPurges;
 use crate::respond;
 use crate::site::settings::EdgeSettings;
 use crate::site::{Site, Sites};
-use crate::state::Core;
+use crate::state::{Core, Edge};
 
 pub(super) enum Route<'s> {
     Site(&'s Arc<Site>),
@@ -102,12 +104,9 @@ pub(super) fn accept_edge<'s>(
     state: &mut RequestState<'_>,
     mut child: ChildEdge,
 ) -> Result<&'s Arc<Site>, Box<Response<Body>>> {
-    let current = sites.by_name(&child.hop.site);
-    let Some(site) = current.and_then(|site| select_version(core, site, &child)) else {
+    let Some(site) = select_site(core, sites, &mut child) else {
         return Err(Box::new(decline_request(method, &child)));
     };
-    child.has_other_version =
-        child.hop.rollout != current.and_then(|site| Some(site.stage.as_ref()?.id));
     if let Some(client) = child.hop.client {
         state.peer.address = SocketAddr::new(client, 0);
     }
@@ -116,6 +115,25 @@ pub(super) fn accept_edge<'s>(
     state.client_targets = child.hop.client_targets.clone();
     state.child = Some(Arc::new(child));
     Ok(site)
+}
+
+/// Waits briefly for the purges up to `cursor`. `false`: they have not arrived.
+pub(super) async fn catch_up(edge: &Edge, cursor: &Cursor) -> bool {
+    // An edge without a control plane receives no purges, so waiting is useless.
+    let protocol = edge.shield_protocol.as_ref().filter(|_| edge.ready_after.is_some());
+    let timeout = protocol.map_or(Duration::ZERO, |protocol| protocol.catch_up_timeout);
+    edge.cursors.wait_until_applied(cursor, timeout).await
+}
+
+/// The site that serves `child`. Records whether this edge is at another stage of its rollout.
+pub(super) fn select_site<'s>(
+    core: &Core,
+    sites: &'s Sites,
+    child: &mut ChildEdge,
+) -> Option<&'s Arc<Site>> {
+    let current = sites.by_name(&child.hop.site)?;
+    child.has_other_version = child.hop.rollout != current.stage.as_ref().map(|stage| stage.id);
+    select_version(core, current, child)
 }
 
 /// The version of `site` that serves `child`. `None`: it has other routes, origins or cache keys than

@@ -131,6 +131,8 @@ pub(super) struct DiskRead {
     pub(super) disk: DiskLookup,
     /// Set if the head is known, but the start of the body is not in memory.
     pub(super) prefix: Option<BodyPrefix>,
+    /// Whether to ask former owners if the disk has nothing.
+    pub(super) may_be_moving: bool,
 }
 
 /// How a request goes upstream.

@@ -43,6 +43,7 @@ use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::state::Core;
+use crate::state::owner::find_owner;
 use crate::state::request_context::RequestContext;
 use crate::{fetch, respond};
 
@@ -115,6 +116,10 @@ async fn invalidate(
     spared: Option<Spared>,
 ) -> Option<Stamp> {
     let RequestContext { core, site, client, .. } = context;
+    let is_owner = |key: &CacheKey| find_owner(&core.edge, site, key.as_str()).is_none();
+    if client.child.is_some() || change.keys.iter().any(is_owner) {
+        change.record_tombstones(&core.edge);
+    }
     let has_parents = site.shielded
         && client.child.is_none()
         && core.edge.peers.load().has_parents(&core.edge.settings().shields);

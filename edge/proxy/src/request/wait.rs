@@ -2,7 +2,6 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::Response;
 use meridian_edge_semantics::decide::Lookup;
@@ -14,7 +13,8 @@ use crate::access_rules::forward_auth;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Recipient;
 use crate::fetch::disk_read::{self, DiskLookup};
-use crate::request::route::accept_edge;
+use crate::fetch::sibling;
+use crate::request::route::{accept_edge, catch_up};
 use crate::request::session::{DiskRead, FetchPlan, MissingPurges, Phase, Suspended, Wait};
 
 /// The phase at which the request resumes, or its rejection.
@@ -36,10 +36,7 @@ async fn wait_for_purges(suspended: &mut Suspended, missing: MissingPurges) -> R
     let Suspended { core, site, request, state, .. } = suspended;
     let MissingPurges { mut child, cursor } = missing;
     let edge = &core.edge;
-    // An edge without a control plane receives no purges, so waiting is useless.
-    let protocol = edge.shield_protocol.as_ref().filter(|_| edge.ready_after.is_some());
-    let timeout = protocol.map_or(Duration::ZERO, |protocol| protocol.catch_up_timeout);
-    let has_caught_up = edge.cursors.wait_until_applied(&cursor, timeout).await;
+    let has_caught_up = catch_up(edge, &cursor).await;
     if let Some(ShieldProtocol { counters, .. }) = &edge.shield_protocol {
         let counter = if has_caught_up { &counters.caught_up } else { &counters.bypassed };
         core.meters.shield.increment(counter);
@@ -88,7 +85,7 @@ async fn wait_for_miss_auth(suspended: &mut Suspended, plan: FetchPlan) -> Resum
 
 async fn wait_for_disk(suspended: &mut Suspended, read: DiskRead) -> Phase {
     let Suspended { core, site, request, state, .. } = suspended;
-    let DiskRead { key, disk, prefix } = read;
+    let DiskRead { key, disk, prefix, may_be_moving } = read;
     if let Some(prefix) = prefix {
         disk_read::read_prefix(core, site, state.matched, &prefix).await;
     }
@@ -115,6 +112,9 @@ async fn wait_for_disk(suspended: &mut Suspended, read: DiskRead) -> Phase {
     });
     if let Some(prefix) = prefix {
         disk_read::read_prefix(core, site, state.matched, &prefix).await;
+    }
+    if may_be_moving && found.is_none() {
+        Box::pin(sibling::search(core, site, &key, false)).await;
     }
     Phase::LookUpAfterDisk(key, found)
 }

@@ -37,6 +37,7 @@ pub(crate) fn add_for_origin<B>(
         lifetime: fill.and_then(ShieldFill::lifetime),
         affinity_cookie,
         is_behind: false,
+        withdrawn: None,
     });
 }
 
@@ -101,6 +102,7 @@ fn mark_shared<B, F>(
         lifetime: Some(head.lifetime.get()),
         affinity_cookie: None,
         is_behind: false,
+        withdrawn: None,
     });
 }
 
@@ -108,7 +110,7 @@ fn find_cursor(core: &Core, stamp: u64) -> Option<HeaderValue> {
     HeaderValue::from_str(core.edge.cursors.cursor_for_stamp(stamp)?.as_str()).ok()
 }
 
-fn add_tags(surrogate: &HeaderMap, headers: &mut HeaderMap) {
+pub(crate) fn add_tags(surrogate: &HeaderMap, headers: &mut HeaderMap) {
     let missing: Vec<&HeaderName> =
         surrogate.keys().filter(|name| !headers.contains_key(*name)).collect();
     for name in missing {

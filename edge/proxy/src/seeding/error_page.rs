@@ -11,7 +11,7 @@ use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::key::{CacheKey, ERROR_PAGE};
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::ResponseView;
 use meridian_edge_semantics::fallback::FallbackCause;
@@ -25,6 +25,7 @@ use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::last_resort::store_when_read;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
+use crate::fetch::sibling;
 use crate::seeding::prefetch::{
     Prefetcher, hash_body, permanent_failure, resolve_seed_url, transient_failure,
 };
@@ -32,8 +33,6 @@ use crate::site::Site;
 use crate::site::fallback::Fallback;
 use crate::state::Core;
 
-/// The name of the entry within the key of its URL.
-pub const ERROR_PAGE: &str = "error-page";
 /// How long a page stays pinned after its site has stopped using it.
 const PIN_TIME: Duration = Duration::from_secs(600);
 
@@ -122,8 +121,12 @@ impl PageRequest {
         let fetched = !self.lookup(key).is_some_and(|page| {
             may_serve_fresh(page.head(), core.now()) && !site.is_unconfirmed(&page)
         });
-        if fetched {
-            self.fetch_page().await?;
+        if fetched && let Err(failure) = self.fetch_page().await {
+            // An edge that starts during an outage needs the page most.
+            if self.lookup(key).is_none() {
+                sibling::search(core, site, key, true).await;
+            }
+            return Err(failure);
         }
         core.edge.store.persist(key.as_str());
         let body =

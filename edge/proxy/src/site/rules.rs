@@ -15,6 +15,7 @@ pub(crate) mod access_matching;
 mod glob;
 mod hash;
 mod index;
+mod moved_keys;
 mod request_headers;
 mod response_effects;
 mod rule;

@@ -7,12 +7,17 @@
 //! - The edge that a client contacts counts its request, with the owner's outcome. The owner does not.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use http::Response;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_control_wire::traffic::Cause;
+use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::tombstones::Tombstone;
 use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
+use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 use meridian_edge_upstream::owner_key::OwnerKey;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shields::Shields;
@@ -86,4 +91,45 @@ pub(crate) fn record_report(core: &Core, client: &ClientRequest, headers: &Heade
     // This edge may know more than `First`: it also sees the other queries of a path.
     let cause = Cause::ALL.into_iter().find(|cause| cause.name() == name && *cause != Cause::First);
     *client.miss.lock() = cause.map(|cause| MissDetail::new(cause, detail.to_owned()));
+}
+
+/// Adds to an error for another edge that the origin has withdrawn the page, if it has.
+pub(crate) fn report_withdrawal<B>(
+    core: &Core,
+    site: &Site,
+    client: &ClientRequest,
+    response: &mut Response<B>,
+) {
+    let Some(key) = client.build_key(site) else { return };
+    let store = &core.edge.store;
+    let is_withdrawn =
+        |old: &CacheObject| old.is_withdrawn() && old.head().vary.matches(&client.headers);
+    let age = match store.tombstones.get(key.as_str()) {
+        Some(tombstone) => core.mono().saturating_duration_since(tombstone.at),
+        // The variant of one client has no tombstone.
+        None if store.variants(key.as_str()).iter().any(is_withdrawn) => Duration::ZERO,
+        None => return,
+    };
+    let own_error = || HopResponse::uncacheable(HopVerdict::Error);
+    response.extensions_mut().get_or_insert_with(own_error).withdrawn = Some(age);
+}
+
+/// Drops this edge's copy of a page that was withdrawn at `parent`, `age` ago.
+pub(crate) fn accept_withdrawal(
+    core: &Core,
+    site: &Site,
+    client: &ClientRequest,
+    parent: &Upstream,
+    age: Duration,
+) {
+    let Some(key) = client.build_key(site) else { return };
+    let store = &core.edge.store;
+    let now = core.mono();
+    let at = now.checked_sub(age).unwrap_or(now);
+    let tombstone = Tombstone { at, spared: None, was_cached: store.was_cached(key.as_str()) };
+    // An owner passes on what its shield reports.
+    if !parent.is_peer() {
+        store.tombstones.record(&key, tombstone);
+    }
+    store.apply_tombstone(&key, tombstone);
 }

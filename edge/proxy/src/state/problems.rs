@@ -26,6 +26,8 @@ use crate::tls::unix_time;
 /// A shorter disconnection is not reported: an election, or a switch to another replica, takes less
 /// time.
 const RECONNECT_TIME: Duration = Duration::from_secs(3);
+/// How long an incomplete handover is reported.
+const HANDOVER_REPORT_TIME: Duration = Duration::from_secs(300);
 /// The default of `max_control_lag`.
 const MAX_PURGE_LAG: Duration = Duration::from_secs(10);
 
@@ -44,6 +46,7 @@ pub fn list(edge: &Edge) -> Vec<NodeProblem> {
     check_sites(edge, &mut history, now, &mut problems);
     check_upstreams(edge, &mut history, now, &mut problems);
     check_bypasses(edge, now, &mut problems);
+    check_handover(edge, now, &mut problems);
     check_memory(edge, &mut problems);
     check_disk(edge, &mut problems);
     check_certificates(edge, &mut problems);
@@ -243,6 +246,15 @@ fn check_bypasses(edge: &Edge, now: Instant, problems: &mut Problems) {
         };
         let message = format_args!("its cache is bypassed for the site {site}: {reason}");
         problems.add("tier_bypassed", &parent.name, message);
+    }
+}
+
+fn check_handover(edge: &Edge, now: Instant, problems: &mut Problems) {
+    if let Some((sibling, at)) = &*edge.handover.incomplete.lock()
+        && now < *at + HANDOVER_REPORT_TIME
+    {
+        let message = "it stopped before its whole cache had moved: see shield.handover_timeout";
+        problems.add("handover_incomplete", sibling, message);
     }
 }
 

@@ -101,6 +101,9 @@ impl RequestContext {
             _ => outcome,
         };
         let mut response = core.count_response(site, outcome, response);
+        if client.child.is_some() && response.status().is_server_error() {
+            owner::report_withdrawal(core, site, client, &mut response);
+        }
         let waited = core.mono().saturating_duration_since(client.received_at);
         let cause = match outcome {
             Outcome::Forwarded(reason) if client.is_from_peer() => {

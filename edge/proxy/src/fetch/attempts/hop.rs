@@ -93,6 +93,9 @@ impl Attempts<'_> {
         if parent.is_peer() {
             owner::record_report(core, client, &head.headers);
         }
+        if let Some(age) = hop.withdrawn.filter(|_| is_read(client)) {
+            owner::accept_withdrawal(core, site, client, parent, age);
+        }
         let discarded = ShieldCounters::default();
         let counters = core.meters.shield.select(&protocol.counters).unwrap_or(&discarded);
         head.extensions.insert(ShieldFill::new(&hop, required, &core.edge.cursors, counters));

@@ -1,0 +1,179 @@
+//! Remembers withdrawals and invalidations, for the copies that other edges still have.
+//!
+//! This edge's own responses need none: they are removed at once.
+//!
+//! # Invariants
+//! - Memory is bounded. The time of the newest forgotten tombstone stays known, so that callers can
+//!   refuse what it might have covered.
+//! - A flood of URLs that were never cached displaces no tombstone of one that was.
+
+use std::collections::HashMap;
+use std::mem;
+use std::time::Instant;
+
+use http::StatusCode;
+use meridian_edge_semantics::stored::StoredHead;
+use parking_lot::Mutex;
+
+use crate::purge::selector::Resource;
+use crate::store::key::{CacheKey, resource};
+
+/// Max memory of each of the four generations.
+const MAX_BYTES: usize = 2 << 20;
+/// The memory of a tombstone in addition to its name.
+const OVERHEAD: usize = 96;
+
+/// Voids the responses that arrived before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Tombstone {
+    pub at: Instant,
+    /// The status of the redirect or error that was cached instead, which stays valid.
+    pub spared: Option<StatusCode>,
+    /// Whether this edge has had the URL, so that another one probably has a copy.
+    pub was_cached: bool,
+}
+
+impl Tombstone {
+    pub fn covers<F>(&self, head: &StoredHead<F>) -> bool {
+        head.arrived <= self.at && self.spared != Some(head.status)
+    }
+}
+
+/// The name of a tombstone for all keys of a URL. That of a withdrawal is the cache key itself.
+pub fn name_url(url: &Resource<'_>) -> CacheKey {
+    format!("{} * {} {}", url.site, url.host, url.target).as_str().into()
+}
+
+/// The name of a tombstone for a cache group at the host of `url`.
+pub fn name_group(url: &Resource<'_>, group: &str) -> CacheKey {
+    format!("{} group {} {group}", url.site, url.host).as_str().into()
+}
+
+/// The names of the tombstones that apply to `key`, apart from those of groups.
+pub fn list_names(key: &str) -> impl Iterator<Item = CacheKey> {
+    resource(key).split_targets().map(|url| name_url(&url)).chain([key.into()])
+}
+
+#[derive(Debug, Default)]
+struct Generations {
+    newer: HashMap<CacheKey, Tombstone>,
+    older: HashMap<CacheKey, Tombstone>,
+    newer_bytes: usize,
+    forgotten_at: Option<Instant>,
+}
+
+impl Generations {
+    fn get(&self, name: &str) -> Option<Tombstone> {
+        self.newer.get(name).or_else(|| self.older.get(name)).copied()
+    }
+
+    fn insert(&mut self, name: &CacheKey, tombstone: Tombstone) {
+        self.older.remove(name);
+        if self.newer.insert(name.clone(), tombstone).is_none() {
+            self.newer_bytes += name.as_str().len() + OVERHEAD;
+        }
+        if self.newer_bytes > MAX_BYTES {
+            let forgotten = mem::replace(&mut self.older, mem::take(&mut self.newer));
+            self.forgotten_at = self.forgotten_at.max(forgotten.values().map(|old| old.at).max());
+            self.newer_bytes = 0;
+        }
+    }
+
+    fn remove(&mut self, name: &str) {
+        self.older.remove(name);
+        if self.newer.remove(name).is_some() {
+            self.newer_bytes -= name.len() + OVERHEAD;
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Tables {
+    cached: Generations,
+    uncached: Generations,
+}
+
+impl Tables {
+    fn get(&self, name: &str) -> Option<Tombstone> {
+        self.cached.get(name).or_else(|| self.uncached.get(name))
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Tombstones(Mutex<Tables>);
+
+impl Tombstones {
+    pub fn record(&self, name: &CacheKey, mut tombstone: Tombstone) {
+        let mut tables = self.0.lock();
+        if let Some(known) = tables.get(name.as_str()) {
+            let was_cached = known.was_cached || tombstone.was_cached;
+            if known.at > tombstone.at {
+                tombstone = known;
+            }
+            tombstone.was_cached = was_cached;
+        }
+        if tombstone.was_cached {
+            tables.uncached.remove(name.as_str());
+            tables.cached.insert(name, tombstone);
+        } else {
+            tables.uncached.insert(name, tombstone);
+        }
+    }
+
+    pub fn get(&self, name: &str) -> Option<Tombstone> {
+        self.0.lock().get(name)
+    }
+
+    pub fn remove(&self, name: &str) {
+        let mut tables = self.0.lock();
+        tables.cached.remove(name);
+        tables.uncached.remove(name);
+    }
+
+    /// The time of the newest tombstone with this `was_cached` that was dropped for lack of memory.
+    pub fn find_forgotten(&self, was_cached: bool) -> Option<Instant> {
+        let tables = self.0.lock();
+        if was_cached { tables.cached.forgotten_at } else { tables.uncached.forgotten_at }
+    }
+
+    pub fn list(&self) -> Vec<(CacheKey, Tombstone)> {
+        let Tables { cached, uncached } = &*self.0.lock();
+        let all = [&cached.older, &cached.newer, &uncached.older, &uncached.newer];
+        all.into_iter().flatten().map(|(name, tombstone)| (name.clone(), *tombstone)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use meridian_edge_base::sys::clock::{Clock, SystemClock};
+
+    use super::*;
+
+    #[test]
+    fn a_flood_is_bounded_and_spares_pages_that_were_cached() {
+        let tombstones = Tombstones::default();
+        let page = Tombstone { at: SystemClock.mono(), spared: None, was_cached: true };
+        tombstones.record(&"s http  /page".into(), page);
+        let later = Tombstone { at: page.at + Duration::from_secs(1), was_cached: false, ..page };
+        tombstones.record(&"s http  /page".into(), later);
+        for number in 0..6_000 {
+            tombstones.record(&format!("s http  /{number:01000}").as_str().into(), later);
+        }
+        assert!(tombstones.list().len() < 2 * MAX_BYTES / 1_000);
+        assert_eq!(tombstones.get("s http  /page"), Some(Tombstone { at: later.at, ..page }));
+        assert_eq!(tombstones.find_forgotten(false), Some(later.at));
+        assert_eq!(tombstones.find_forgotten(true), None);
+    }
+
+    #[test]
+    fn an_older_tombstone_does_not_replace_a_newer_one() {
+        let tombstones = Tombstones::default();
+        let older = Tombstone { at: SystemClock.mono(), spared: None, was_cached: false };
+        let newer = Tombstone { at: older.at + Duration::from_secs(1), ..older };
+        tombstones.record(&"key".into(), newer);
+        tombstones.record(&"key".into(), older);
+        assert_eq!(tombstones.get("key"), Some(newer));
+    }
+}

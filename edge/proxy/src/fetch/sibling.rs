@@ -1,0 +1,135 @@
+//! Looks for a response in the caches of [siblings](meridian_edge_upstream::siblings), on behalf of
+//! a client. [`import`] fetches one, with a [`message`]; [`copy`] is its format.
+//!
+//! # Invariants
+//! - A sibling answers from its cache or not at all, so a search causes no origin request and no loop.
+//! - A search only fills the cache. The usual functions then decide whether the client gets the response.
+
+pub(crate) mod copy;
+pub(crate) mod import;
+pub(crate) mod message;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_edge_base::error::FetchError;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::decide::{Forward, Fwd};
+use tokio::time::timeout;
+
+use crate::fetch::attempts::UpstreamResponse;
+use crate::fetch::sibling::import::Import;
+use crate::fetch::sibling::message::MoveResult;
+use crate::site::Site;
+use crate::state::handover::Search;
+use crate::state::owner::find_owner;
+use crate::state::request_context::RequestContext;
+use crate::state::{Core, Edge};
+
+/// How long a search after a failure is not repeated.
+const SEARCH_TTL: Duration = Duration::from_secs(1);
+/// Max running and recent searches. So a crawler in an outage cannot multiply its requests freely.
+const MAX_SEARCHES: usize = 1_024;
+/// How long clients do not wait for a sibling that has hung.
+const SKIP_TIME: Duration = Duration::from_secs(10);
+
+/// Whether `key` may be on its way to this edge, so that a miss should ask for it before it goes upstream.
+pub(crate) fn may_be_moving(core: &Core, site: &Site, key: &str, is_from_edge: bool) -> bool {
+    let edge = &core.edge;
+    may_search(core, site)
+        && (is_from_edge || find_owner(edge, site, key).is_none())
+        && !edge.peers.load().siblings.list_sources(key, false, core.mono()).is_empty()
+}
+
+fn may_search(core: &Core, site: &Site) -> bool {
+    core.edge.handover.is_enabled() && site.may_use_edges() && !core.is_rehearsal()
+}
+
+/// Searches all siblings if upstream has failed, and this edge has nothing to serve instead.
+pub(crate) fn search_after_failure<'a>(
+    context: &'a RequestContext,
+    key: &'a CacheKey,
+    forward: &Forward<CacheObject>,
+    reply: &Result<UpstreamResponse, FetchError>,
+) -> Option<impl Future<Output = ()> + use<'a>> {
+    let has_failed = match reply {
+        // An owner has searched already.
+        Ok(reply) => reply.response.status().is_server_error() && !reply.upstream.is_peer(),
+        Err(error) => !error.is_client_error() && !matches!(error, FetchError::Cancelled),
+    };
+    let RequestContext { core, site, .. } = context;
+    let is_needed = has_failed && is_absent(forward) && may_search(core, site);
+    // Boxed, so that the future of every fetch stays small.
+    is_needed.then(|| Box::pin(search(core, site, key, true)))
+}
+
+/// Whether the lookup found no response for the request.
+pub(crate) fn is_absent(forward: &Forward<CacheObject>) -> bool {
+    matches!(forward.reason, Fwd::UriMiss | Fwd::VaryMiss)
+}
+
+/// Caches what siblings have under `key`. Hot copies count only if upstream `has_failed`.
+pub(crate) async fn search(core: &Arc<Core>, site: &Arc<Site>, key: &CacheKey, has_failed: bool) {
+    let edge = &core.edge;
+    if !may_search(core, site) || edge.peers.load().siblings.siblings.is_empty() {
+        return;
+    }
+    let id = (key.clone(), has_failed);
+    let Some(search) = join_search(edge, &id) else { return };
+    let run = async || {
+        ask_in_order(core, site, key, has_failed).await;
+        if !has_failed {
+            edge.handover.searches.lock().remove(&id);
+        }
+        core.mono()
+    };
+    search.get_or_init(run).await;
+}
+
+/// `None`: there are too many searches.
+fn join_search(edge: &Edge, id: &(CacheKey, bool)) -> Option<Search> {
+    let now = edge.clock.mono();
+    let is_current = |search: &Search| match search.get() {
+        Some(ended_at) => now < *ended_at + SEARCH_TTL,
+        None => Arc::strong_count(search) > 1, // or else all its clients have left
+    };
+    let mut searches = edge.handover.searches.lock();
+    if let Some(search) = searches.get(id).filter(|search| is_current(search)) {
+        return Some(Arc::clone(search));
+    }
+    // A crawler must not crowd out the searches for responses that are moving.
+    let &(_, has_failed) = id;
+    let max = if has_failed { MAX_SEARCHES } else { 4 * MAX_SEARCHES };
+    if searches.len() >= max {
+        searches.retain(|_, search| is_current(search));
+    }
+    if searches.len() >= max {
+        return None;
+    }
+    let search = Search::default();
+    searches.insert(id.clone(), Arc::clone(&search));
+    Some(search)
+}
+
+async fn ask_in_order(core: &Arc<Core>, site: &Arc<Site>, key: &CacheKey, has_failed: bool) {
+    let edge = &core.edge;
+    let Some(protocol) = &edge.shield_protocol else { return };
+    let peers = edge.peers.load_full();
+    let mut has_waited = false;
+    for sibling in peers.siblings.list_sources(key.as_str(), has_failed, core.mono()) {
+        let import = Import { core, site, sibling, accepts_hot_copy: has_failed };
+        match timeout(protocol.probe_timeout, import.fetch_variants(key)).await {
+            Ok(MoveResult::Moved) => return,
+            Ok(_) => {}
+            Err(_elapsed) => {
+                let until = Some(core.mono() + SKIP_TIME);
+                edge.peers
+                    .update(|roster| roster.edit_contact(sibling.name()).skipped_until = until);
+                if std::mem::replace(&mut has_waited, true) {
+                    return; // this edge may be cut off from all of them
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The head of a cached response on its way to a sibling: the origin's headers, which the sibling
+//! judges again, and the state that they do not show.
+//!
+//! # Invariants
+//! - Moving never extends a life: each limit is the lower of the two edges', and the age only grows.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::header_lines::unpack_head;
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_semantics::vary::Vary;
+use meridian_edge_semantics::verdict::{Source, Storable};
+use serde::{Deserialize, Serialize};
+
+use crate::respond::shield_headers::add_tags;
+use crate::site::Site;
+use crate::site::verdict::SiteRequest;
+
+/// Has a [`CopyHead`] as JSON. The body of that reply is the cached one.
+pub(crate) const COPY: HeaderName = HeaderName::from_static("meridian-copy");
+
+/// Headers whose values have one character for each byte.
+#[derive(Debug, Serialize, Deserialize)]
+struct Lines(Vec<(String, String)>);
+
+impl Lines {
+    fn from_map(headers: &HeaderMap) -> Self {
+        let decode =
+            |value: &HeaderValue| value.as_bytes().iter().copied().map(char::from).collect();
+        Self(headers.iter().map(|(name, value)| (name.to_string(), decode(value))).collect())
+    }
+
+    fn to_map(&self) -> Option<HeaderMap> {
+        let mut headers = HeaderMap::new();
+        for (name, value) in &self.0 {
+            let bytes: Result<Vec<u8>, _> = value.chars().map(u8::try_from).collect();
+            let value = HeaderValue::try_from(bytes.ok()?).ok()?;
+            headers.try_append(HeaderName::try_from(name).ok()?, value).ok()?;
+        }
+        Some(headers)
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum BodyLayout {
+    Whole,
+    /// The body has these ranges in turn, each given by its first and last byte.
+    Parts {
+        length: u64,
+        ranges: Vec<(u64, u64)>,
+    },
+    /// The body is empty: each slice has a key of its own.
+    Sliced {
+        length: u64,
+        size: u64,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CopyHead {
+    /// Whether the key has further variants.
+    pub(crate) has_more: bool,
+    pub(crate) layout: BodyLayout,
+    pub(crate) is_hot_copy: bool,
+    status: u16,
+    headers: Lines,
+    /// The request and response headers that rebuild its `Vary`.
+    selecting: [Lines; 2],
+    memory_only: bool,
+    initial_age: Duration,
+    /// The time since it first arrived at an edge of the group.
+    resident: Duration,
+    lifetime: Duration,
+    stale_while_revalidate: Duration,
+    stale_if_error: Duration,
+    stale_if_disconnected: Duration,
+    no_cache: bool,
+    may_be_last_resort: bool,
+}
+
+impl CopyHead {
+    /// Describes `stored`, with these tags and this body. A slice has the head of its file.
+    pub(crate) fn new(stored: &CacheObject, tags: &HeaderMap, body: &StoredBody, now: Now) -> Self {
+        let head = stored.head();
+        let mut headers = unpack_head(head).original_headers();
+        add_tags(tags, &mut headers);
+        let (request, response) = head.vary.to_headers();
+        let layout = match body {
+            StoredBody::Parts(parts) => BodyLayout::Parts {
+                length: body.len(),
+                ranges: parts.ranges().map(|range| (range.first, range.last)).collect(),
+            },
+            &StoredBody::Sliced { len, size } => BodyLayout::Sliced { length: len, size },
+            _ => BodyLayout::Whole,
+        };
+        Self {
+            has_more: false,
+            layout,
+            is_hot_copy: head.is_hot_copy,
+            status: head.status.as_u16(),
+            headers: Lines::from_map(&headers),
+            selecting: [Lines::from_map(&request), Lines::from_map(&response)],
+            memory_only: head.memory_only,
+            initial_age: head.initial_age.get(),
+            resident: now.mono.saturating_duration_since(head.arrived),
+            lifetime: head.lifetime.get(),
+            stale_while_revalidate: head.stale_while_revalidate.get(),
+            stale_if_error: head.stale_if_error.get(),
+            stale_if_disconnected: head.stale_if_disconnected.get(),
+            no_cache: head.no_cache,
+            may_be_last_resort: head.may_be_last_resort(),
+        }
+    }
+
+    /// Lets the response replace only a failure, because the origin may have a newer one.
+    pub(crate) fn outdate(&mut self) {
+        self.lifetime = self.lifetime.min(self.initial_age + self.resident);
+        self.stale_while_revalidate = Duration::ZERO;
+    }
+
+    /// The head to cache under `key`, and request headers that select it. `None`: `site` does not
+    /// allow that.
+    pub(super) fn judge(
+        &self,
+        site: &Site,
+        key: &str,
+        source: Source<'_>,
+        times: &ExchangeTimes,
+    ) -> Option<(Storable, HeaderMap)> {
+        let [request, varying] = &self.selecting;
+        let request = request.to_map()?;
+        let mut headers = self.headers.to_map()?;
+        headers.insert(header::AGE, self.initial_age.as_secs().saturating_add(1).into());
+        let response =
+            ResponseView { status: StatusCode::from_u16(self.status).ok()?, headers: &headers };
+        let matched = site.rules.match_cached(key);
+        let identity = &Identity::default(); // personal responses do not move
+        let asking = SiteRequest { site, matched, headers: &request, identity, options: None };
+        let verdict = asking.judge(source, &response, times);
+        let mut head = match verdict.new {
+            Ok(draft) => draft.finish(|| headers),
+            Err(_) => *verdict.last_resort?,
+        };
+        // The `Vary` header also names what only selects the edge's own compression.
+        head.vary = Vary::from_headers(&request, &varying.to_map()?, site.policy.language).ok()?;
+        head.arrived = times.sent.mono.checked_sub(self.resident)?;
+        head.initial_age = self.initial_age.into();
+        self.limit_use(&mut head);
+        Some((head, request))
+    }
+
+    fn limit_use(&self, head: &mut Storable) {
+        head.lifetime = head.lifetime.min(self.lifetime.into());
+        head.stale_while_revalidate =
+            head.stale_while_revalidate.min(self.stale_while_revalidate.into());
+        head.stale_if_error = head.stale_if_error.min(self.stale_if_error.into());
+        head.stale_if_disconnected =
+            head.stale_if_disconnected.min(self.stale_if_disconnected.into());
+        if self.no_cache {
+            head.require_validation();
+        }
+        // The first edge knows whether its client was anonymous.
+        if !self.may_be_last_resort {
+            head.is_public = false;
+            head.last_resort = Duration::ZERO.into();
+        }
+        head.is_hot_copy = self.is_hot_copy;
+        head.memory_only |= self.memory_only || self.is_hot_copy;
+    }
+}

@@ -1,0 +1,291 @@
+//! Fetches the responses of one key from a sibling's cache, and caches them here.
+//!
+//! # Invariants
+//! - As on any hop, the sibling must have this edge's purges and its version of the site, and the
+//!   response needs a verdict and a ticket.
+//! - A copy undoes nothing newer: no response, withdrawal or invalidation.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use meridian_edge_cache::purge::epochs::PurgeMark;
+use meridian_edge_cache::purge::tags::{hash_labels, list_groups};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::{Rope, StoredBody};
+use meridian_edge_cache::store::commit::{MergeAction, NewEntry};
+use meridian_edge_cache::store::key::{CacheKey, ERROR_PAGE, resource, split_subkey};
+use meridian_edge_cache::store::memory::Reservation;
+use meridian_edge_cache::store::ticket::Ticket;
+use meridian_edge_cache::store::tombstones::{list_names, name_group};
+use meridian_edge_semantics::decide::Lookup;
+use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_semantics::partial::{ContentRange, PartLimits};
+use meridian_edge_semantics::ranges::ByteRange;
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::hop_request::{HopKind, HopRequest};
+use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
+use meridian_edge_upstream::siblings::Sibling;
+use tokio::time::timeout;
+use tracing::debug;
+
+use crate::fetch::disk_read::read_variants;
+use crate::fetch::sibling::copy::{BodyLayout, COPY, CopyHead};
+use crate::fetch::sibling::message::{CopyRequest, Message, MoveResult, send_message};
+use crate::fetch::storing::{build_entry, prepare_head, strip_slice_head};
+use crate::site::Site;
+use crate::site::rules::RuleSet;
+use crate::state::Core;
+
+/// Max time for one response.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30);
+/// By how much a hot copy may seem younger than its original: `Age` has whole seconds.
+const AGE_TOLERANCE: Duration = Duration::from_secs(2);
+
+pub(crate) struct Import<'a> {
+    pub(crate) core: &'a Arc<Core>,
+    pub(crate) site: &'a Arc<Site>,
+    pub(crate) sibling: &'a Sibling,
+    pub(crate) accepts_hot_copy: bool,
+}
+
+impl Import<'_> {
+    pub(crate) async fn fetch_variants(&self, key: &CacheKey) -> MoveResult {
+        let Self { core, site, sibling, .. } = *self;
+        let edge = &core.edge;
+        // Until it has caught up, this edge does not know which purges to require.
+        if edge.counters.caught_up.load(Relaxed) == 0
+            || edge.peers.backlogs.affects(sibling.name(), key.as_str()) && sibling.is_owner
+        {
+            return MoveResult::Failed;
+        }
+        read_variants(core, site, RuleSet::NONE, key).await; // the disk may have newer ones
+        let max_variants = usize::from(edge.settings().cache.max_variants.get());
+        let mut overall = MoveResult::Absent;
+        for variant in 0..max_variants {
+            let mut has_more = false;
+            let fetching = timeout(COPY_TIMEOUT, self.fetch_variant(key, variant, &mut has_more));
+            let result = match fetching.await {
+                Ok(Ok(())) => MoveResult::Moved,
+                Ok(Err(result)) => result,
+                Err(_elapsed) => MoveResult::Failed,
+            };
+            self.count_result(result);
+            overall = overall.max(result);
+            if !has_more {
+                break;
+            }
+        }
+        overall
+    }
+
+    fn count_result(&self, result: MoveResult) {
+        let counters = &self.core.edge.handover.counters;
+        let counter = match result {
+            MoveResult::Absent => return,
+            MoveResult::Moved => &counters.moved,
+            MoveResult::Obsolete | MoveResult::Refused => &counters.skipped,
+            MoveResult::Failed => &counters.failed,
+        };
+        counter.fetch_add(1, Relaxed);
+    }
+
+    async fn fetch_variant(
+        &self,
+        key: &CacheKey,
+        variant: usize,
+        has_more: &mut bool,
+    ) -> Result<(), MoveResult> {
+        let Self { core, site, .. } = *self;
+        let (public_key, subkey) = split_subkey(key.as_str());
+        // Both before the request, so that purges and withdrawals during the transfer apply.
+        let stamp = core.edge.epochs.stamp();
+        let ticket = core.issue_ticket(&public_key.into());
+        let sent = core.now();
+        let (copy, body) = self.request_copy(key, variant).await?;
+        *has_more = copy.has_more;
+        let body = self.receive_body(&copy.layout, body).await?;
+
+        let times = ExchangeTimes { sent, received: core.now(), is_age_reliable: true };
+        let source = if subkey == Some(ERROR_PAGE) { Source::ErrorPage } else { Source::Get };
+        let (mut head, request) =
+            copy.judge(site, public_key, source, &times).ok_or(MoveResult::Refused)?;
+        self.check_tombstones(public_key, &head)?;
+        let surrogate = prepare_head(site, &mut head, &times);
+        let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head);
+        let mark = PurgeMark::new(stamp.epoch(), tags);
+        let entry = if subkey.is_some_and(|name| name != ERROR_PAGE) {
+            strip_slice_head(&mut head);
+            NewEntry::new(key, head, &surrogate, body, mark)
+        } else if body.is_complete() {
+            build_entry(site, key, head, &surrogate, body, mark)
+        } else {
+            NewEntry::new(key, head, &surrogate, body, mark)
+        };
+        if site.retired.get().is_some() {
+            return Err(MoveResult::Failed); // the stamp may be newer than the purge of its change
+        }
+        self.commit(&ticket, entry, &request)
+    }
+
+    async fn request_copy(
+        &self,
+        key: &CacheKey,
+        variant: usize,
+    ) -> Result<(CopyHead, UpstreamBody), MoveResult> {
+        let Self { core, site, sibling, accepts_hot_copy } = *self;
+        let protocol = core.edge.shield_protocol.as_ref().ok_or(MoveResult::Refused)?;
+        let hop = HopRequest {
+            fingerprint: Some(site.fingerprint.to_wire(&protocol.digest)),
+            rollout: site.stage.as_ref().map(|stage| stage.id),
+            required_cursor: core.edge.cursors.required_cursor(),
+            ..HopRequest::for_message(HopKind::Handover, &site.name)
+        };
+        let message =
+            Message::Fetch(CopyRequest { key: key.to_string(), variant, accepts_hot_copy });
+        let response = send_message(core, sibling, &hop, &message).await.map_err(|error| {
+            debug!(sibling = sibling.name(), %error, "cannot fetch a cached response");
+            MoveResult::Failed
+        })?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Err(MoveResult::Absent);
+        }
+        if HopResponse::read(response.headers()).verdict != HopVerdict::Shared {
+            return Err(MoveResult::Failed);
+        }
+        let json = response.headers().get(COPY);
+        let copy = json.and_then(|json| serde_json::from_slice(json.as_bytes()).ok());
+        Ok((copy.ok_or(MoveResult::Refused)?, response.into_body()))
+    }
+
+    async fn receive_body(
+        &self,
+        layout: &BodyLayout,
+        mut body: UpstreamBody,
+    ) -> Result<StoredBody, MoveResult> {
+        let edge = &self.core.edge;
+        let max = edge.settings().cache.max_body.get().max(self.site.ranges.slice_size);
+        let length = body.size_hint().exact().filter(|length| *length <= max);
+        let length = length.ok_or(MoveResult::Refused)?;
+        if let Some(disk) = &edge.disk {
+            disk.wait_for_writer(|| disk.has_short_queue()).await;
+        }
+        let mut reservation = Reservation::new(Arc::clone(&edge.memory));
+        if length > 0 && !reservation.grow_to(length) {
+            return Err(MoveResult::Failed);
+        }
+        let mut chunks = Vec::new();
+        while let Some(frame) = body.frame().await {
+            chunks.extend(frame.map_err(|_incomplete| MoveResult::Failed)?.into_data());
+        }
+        match layout {
+            BodyLayout::Whole => {
+                Ok(StoredBody::from_chunks(&chunks, &edge.memory_files, &edge.memory).await)
+            }
+            BodyLayout::Sliced { size: 0, .. } => Err(MoveResult::Refused),
+            &BodyLayout::Sliced { length, size } => Ok(StoredBody::Sliced { len: length, size }),
+            BodyLayout::Parts { length, ranges } => self
+                .split_parts(chunks.concat().into(), *length, ranges)
+                .await
+                .ok_or(MoveResult::Refused),
+        }
+    }
+
+    /// `None`: the ranges do not fit the bytes.
+    async fn split_parts(
+        &self,
+        mut bytes: Bytes,
+        length: u64,
+        ranges: &[(u64, u64)],
+    ) -> Option<StoredBody> {
+        let limits = PartLimits { parts: ranges.len(), bytes: u64::MAX };
+        let mut body: Option<StoredBody> = None;
+        for &(first, last) in ranges {
+            if first > last || last >= length || last - first >= bytes.len() as u64 {
+                return None;
+            }
+            let part = ContentRange { range: ByteRange { first, last }, complete_length: length };
+            let content = bytes.split_to(usize::try_from(part.range.length()).ok()?);
+            let content = Rope::compact(&[content]).await.track(&self.core.edge.memory);
+            body = Some(match body {
+                None => StoredBody::from_part(part, content),
+                Some(earlier) => earlier.with_part(part, content, limits)?,
+            });
+        }
+        body
+    }
+
+    /// Checks that this edge has not seen the response withdrawn or invalidated.
+    fn check_tombstones(&self, key: &str, head: &Storable) -> Result<(), MoveResult> {
+        let edge = &self.core.edge;
+        let tombstones = &edge.store.tombstones;
+        let url = resource(key);
+        let groups = list_groups(head);
+        let names = list_names(key).chain(groups.iter().map(|group| name_group(&url, group)));
+        if names.filter_map(|name| tombstones.get(name.as_str())).any(|it| it.covers(head)) {
+            return Err(MoveResult::Obsolete);
+        }
+        // A former owner has seen all that happened before the owners changed. An edge with a hot
+        // copy has not, but its URL was cached here.
+        let changed_at = edge.peers.load().siblings.changed_at;
+        for was_cached in [true, false] {
+            let forgotten_at = tombstones.find_forgotten(was_cached);
+            let may_be_unseen = forgotten_at >= changed_at || was_cached && head.is_hot_copy;
+            if may_be_unseen && forgotten_at >= Some(head.arrived) {
+                return Err(MoveResult::Refused);
+            }
+        }
+        Ok(())
+    }
+
+    fn commit(
+        &self,
+        ticket: &Ticket,
+        entry: NewEntry,
+        request: &HeaderMap,
+    ) -> Result<(), MoveResult> {
+        let store = &self.core.edge.store;
+        let now = self.core.now();
+        let new = CacheObject::clone(&entry);
+        let is_better = |old: &CacheObject| {
+            let is_as_young =
+                new.head().current_age(now) <= old.head().current_age(now) + AGE_TOLERANCE;
+            should_replace(old.head(), new.head(), is_as_young)
+        };
+        // Also a variant with another `Vary`, which the commit would remove.
+        if let Lookup::Found(old) =
+            store.select(new.key(), &store.variants(new.key()), request, now)
+            && !is_better(&old)
+            && old.head().vary.names().ne(new.head().vary.names())
+        {
+            return Err(MoveResult::Obsolete);
+        }
+        let mut result = Ok(());
+        store.commit_with(ticket, entry, request, |old| {
+            if is_better(old) {
+                return MergeAction::Replace;
+            }
+            result = Err(MoveResult::Obsolete);
+            MergeAction::KeepOld
+        });
+        result
+    }
+}
+
+/// Whether a sibling's response `new` replaces `old`. A hot copy arrives later than its original,
+/// so only their ages can be compared.
+fn should_replace<F>(old: &StoredHead<F>, new: &StoredHead<F>, is_as_young: bool) -> bool {
+    if old.status.is_server_error() {
+        return true;
+    }
+    if new.is_hot_copy {
+        return false;
+    }
+    if old.is_hot_copy { is_as_young } else { new.arrived > old.arrived }
+}

@@ -1,0 +1,118 @@
+//! Moves cached responses to their new owners when an edge joins, is drained or stops.
+//!
+//! The edge that has the responses leads, because only it knows when it is done:
+//!
+//! 1. It reports its state to each sibling, and sends its [`tombstones`] ([`sender`]).
+//! 2. It lists the keys that others own, and offers them in batches ([`offers`]).
+//! 3. The new owner ([`receiver`]) fetches each key with [`crate::fetch::sibling`], and [`export`]
+//!    answers that.
+//! 4. It reports that it has finished. Until then, a miss at the new owner asks it first.
+//!
+//! # Invariants
+//! - A response is dropped only after its new owner has confirmed it, and only by an edge that
+//!   stays an owner. One that is drained or stops may return.
+
+pub(crate) mod export;
+mod offers;
+pub(crate) mod receiver;
+mod sender;
+pub(crate) mod tombstones;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_control_node::backoff::Backoff;
+use meridian_edge_upstream::siblings::Role;
+use tokio::select;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::handover::sender::Sender;
+use crate::state::{Core, Edge};
+
+/// The delay before another attempt. The first ones mostly wait for a sibling's list of owners.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(60));
+/// A stopping edge gives up after this many attempts in a row that move nothing: about 6 s.
+const MAX_IDLE_ATTEMPTS: u32 = 8;
+/// The time for the last report of a stopping edge.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+const STALLED: &str = "handover_stalled";
+
+/// Runs the handovers of this edge on `core`, until `stop`.
+pub fn spawn_worker(core: &Arc<Core>, stop: CancellationToken) {
+    if !core.edge.handover.is_enabled() {
+        return;
+    }
+    let core = Arc::clone(core);
+    drop(core.tasks.clone().spawn(stop.run_until_cancelled_owned(async move {
+        tokio::join!(send_cache(&core), tombstones::announce_withdrawals(&core));
+    })));
+}
+
+/// Gives up this edge's URLs, and waits until their responses have moved or the timeout ends.
+pub async fn leave(edge: &Edge) {
+    if !edge.handover.is_enabled() {
+        return;
+    }
+    edge.peers.update(|roster| roster.is_leaving = true);
+    let limit = edge.handover.timeout + REPORT_TIMEOUT;
+    drop(timeout(limit, edge.handover.has_left.cancelled()).await);
+}
+
+async fn send_cache(core: &Arc<Core>) {
+    let edge = &core.edge;
+    let mut changes = edge.peers.watch_siblings();
+    let mut sender = Sender::new(core);
+    while edge.peers.load().siblings.role != Role::Leaving {
+        select! {
+            biased;
+            _ = changes.changed() => {}
+            () = send_until_done(edge, &mut sender) => drop(changes.changed().await),
+        }
+    }
+    let leaving = async {
+        loop {
+            select! {
+                biased;
+                _ = changes.changed() => {}
+                () = send_before_stop(edge, &mut sender) => return,
+            }
+        }
+    };
+    drop(timeout(edge.handover.timeout, leaving).await);
+    drop(timeout(REPORT_TIMEOUT, sender.report_unfinished()).await);
+    edge.handover.has_left.cancel();
+}
+
+async fn send_until_done(edge: &Edge, sender: &mut Sender<'_>) {
+    let started_at = edge.clock.mono();
+    let mut backoff = BACKOFF;
+    while let Err(cause) = sender.send_once().await {
+        if edge.clock.mono() > started_at + edge.handover.timeout {
+            let message = format!("cached responses do not reach their new owner: {cause}");
+            edge.counters.problems.set(STALLED, "", Some(message));
+        }
+        sleep(backoff.next_delay()).await;
+    }
+    edge.counters.problems.set(STALLED, "", None);
+}
+
+async fn send_before_stop(edge: &Edge, sender: &mut Sender<'_>) {
+    let mut backoff = BACKOFF;
+    let mut idle_attempts = 0;
+    loop {
+        let moved_before = sender.count_moved();
+        // A successor that has just started may be the only edge that can take the cache.
+        if sender.send_once().await.is_ok() && !edge.peers.load().siblings.expects_sibling {
+            return;
+        }
+        idle_attempts += 1;
+        if sender.count_moved() > moved_before {
+            idle_attempts = 0;
+            backoff.reset();
+        } else if idle_attempts == MAX_IDLE_ATTEMPTS {
+            return;
+        }
+        sleep(backoff.next_delay()).await;
+    }
+}

@@ -1,0 +1,69 @@
+//! The state of [`crate::handover`] that all cores share.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::{Duration, Instant};
+
+use meridian_config::edge::shield::Shield;
+use meridian_edge_cache::store::key::CacheKey;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OnceCell};
+use tokio_util::sync::CancellationToken;
+
+/// Max withdrawals that wait to be announced. Siblings learn of others when they next ask the owner.
+const MAX_WITHDRAWALS: usize = 4_096;
+
+/// A search for one key at the siblings, which requests share. It holds the time of its end.
+pub(crate) type Search = Arc<OnceCell<Instant>>;
+
+#[derive(Debug, Default)]
+pub struct HandoverState {
+    /// Zero: handovers are off.
+    pub(crate) timeout: Duration,
+    /// Tells siblings that this edge has restarted.
+    pub(crate) process: u64,
+    /// This edge is drained and has moved its cache, so what it still has are only copies.
+    pub(crate) is_retired: AtomicBool,
+    pub(crate) has_left: CancellationToken,
+    /// Running and recent searches, by key and by whether upstream had failed.
+    pub(crate) searches: Mutex<HashMap<(CacheKey, bool), Search>>,
+    /// The latest sibling that stopped before its handover was complete, and when.
+    pub(crate) incomplete: Mutex<Option<(String, Instant)>>,
+    withdrawals: Mutex<Vec<CacheKey>>,
+    has_withdrawals: Notify,
+    pub counters: HandoverCounters,
+}
+
+/// Counts the responses that siblings have for this edge.
+#[derive(Debug, Default)]
+pub struct HandoverCounters {
+    pub moved: AtomicU64,
+    pub skipped: AtomicU64,
+    pub failed: AtomicU64,
+}
+
+impl HandoverState {
+    pub fn new(config: Option<&Shield>) -> Self {
+        let timeout = config.map(|shield| shield.effective_handover_timeout().get());
+        Self { timeout: timeout.unwrap_or_default(), process: rand::random(), ..Self::default() }
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        !self.timeout.is_zero()
+    }
+
+    /// Makes the siblings drop their copies of `key`, unless it has been reinstated.
+    pub(crate) fn announce_withdrawal(&self, key: &CacheKey) {
+        let mut withdrawals = self.withdrawals.lock();
+        if self.is_enabled() && withdrawals.len() < MAX_WITHDRAWALS {
+            withdrawals.push(key.clone());
+            self.has_withdrawals.notify_one();
+        }
+    }
+
+    pub(crate) async fn take_withdrawals(&self) -> Vec<CacheKey> {
+        self.has_withdrawals.notified().await;
+        std::mem::take(&mut *self.withdrawals.lock())
+    }
+}

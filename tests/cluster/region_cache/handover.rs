@@ -1,0 +1,186 @@
+//! What a response takes along to its new owner, and what must not arrive there.
+
+use http::Method;
+use meridian_tests::client::{Client, metric};
+use meridian_tests::cluster::{Cluster, Node};
+use meridian_tests::control::Control;
+use meridian_tests::origin::{Script, ScriptedOrigin, ok, status};
+use meridian_tests::process::freeze;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::json;
+
+use super::{Region, is_local_hit, post, public};
+
+impl Region {
+    /// Sets the intent of `edge`, and waits until all responses have moved.
+    async fn set_intent(&self, edge: &Node, state: &str) {
+        let target = format!("/v1/edges/{}/intent", edge.name);
+        let headers = [("content-type", "application/json")];
+        let body = json!({ "state": state }).to_string();
+        let reply =
+            Control::for_cluster(&self.cluster).call(Method::PUT, &target, &headers, body).await;
+        assert_eq!(reply.status, 204, "{reply:?}");
+        let members = if state == "drained" { 2.0 } else { 3.0 };
+        for edge in &self.edges {
+            eventually("the handovers have ended", WAIT_TIMEOUT, async || {
+                let has_list = metric(edge.admin(), "edge_peers").await == members;
+                (has_list && metric(edge.admin(), "edge_handovers_running").await == 0.0)
+                    .then_some(())
+            })
+            .await;
+        }
+    }
+}
+
+async fn make_hot_copy(edge: &Node, path: &str) {
+    for _ in 0..12 {
+        edge.get(path).await;
+    }
+    assert!(is_local_hit(edge, &edge.get(path).await));
+}
+
+#[tokio::test]
+async fn a_moved_response_answers_like_the_original() {
+    let region = Region::start().await;
+    let [former, other] = [0, 1].map(|index| &region.edges[index]);
+    let text = public(&"text ".repeat(1_000)).header("content-type", "text/html");
+    let rows: [(Script, &[(&str, &str)]); 6] = [
+        (public("old").header("age", "500").header_bytes("x-name", b"caf\xe9"), &[]),
+        (text, &[("accept-encoding", "gzip")]),
+        (public("de").header("vary", "accept-language"), &[("accept-language", "de")]),
+        (status(301).header("location", "/new").header("cache-control", "max-age=600"), &[]),
+        (status(204).header("cache-control", "max-age=600"), &[]),
+        (public(&"large".repeat(300_000)).header("surrogate-key", "tagged"), &[]),
+    ];
+    let paths: Vec<_> = region.list_paths(former).take(rows.len()).collect();
+    let mut originals = Vec::new();
+    for (path, (script, headers)) in paths.iter().zip(&rows) {
+        region.origin.script(path, script.clone());
+        originals.push(Client::get_with(&format!("{}{path}", former.url), headers).await);
+    }
+    for (state, rank) in [("drained", 1), ("active", 0)] {
+        region.set_intent(former, state).await;
+        for ((path, (_, headers)), original) in paths.iter().zip(&rows).zip(&originals) {
+            let owner = region.rank(path)[rank];
+            let moved = Client::get_with(&format!("{}{path}", owner.url), headers).await;
+            assert!(is_local_hit(owner, &moved), "{path} when {state}: {:?}", moved.headers);
+            assert_eq!((moved.status, region.origin.count(path)), (original.status, 1));
+            if moved.header("content-encoding").is_none() {
+                assert!(moved.body == original.body, "{path}");
+            }
+            for name in ["date", "vary", "x-name", "location", "cache-control", "surrogate-key"] {
+                assert_eq!(moved.headers.get(name), original.headers.get(name), "{name} of {path}");
+            }
+            let [age, before] =
+                [&moved, original].map(|it| it.header("age").unwrap().parse::<u64>().unwrap());
+            assert!(age >= before, "{path} became younger");
+        }
+    }
+    region.set_intent(former, "drained").await;
+    Control::for_cluster(&region.cluster).purge_everywhere(&json!({"tag": "tagged"})).await;
+    for path in [&paths[2], &paths[5]] {
+        other.get(path).await;
+        assert_eq!(region.origin.count(path), 2, "another language, or a purged tag");
+    }
+}
+
+#[tokio::test]
+async fn only_anonymous_variants_move() {
+    let region = Region::start().await;
+    let [former, next, _] = region.rank("/page");
+    region.origin.script("/page", public("page").header("vary", "cookie"));
+    let log_in = async |edge: &Node| {
+        Client::get_with(&format!("{}/page", edge.url), &[("cookie", "user=anna")]).await
+    };
+    former.get("/page").await;
+    log_in(former).await;
+    assert!(log_in(former).await.is_hit());
+    region.set_intent(former, "drained").await;
+    assert!(next.get("/page").await.is_hit());
+    assert!(!log_in(next).await.is_hit());
+}
+
+#[tokio::test]
+async fn a_returning_owner_learns_what_has_happened_to_its_pages() {
+    let region = Region::start().await;
+    let former = &region.edges[0];
+    let paths: Vec<_> = region.list_paths(former).take(3).collect();
+    let [posted, edited, kept] = &paths[..] else { unreachable!() };
+    for path in &paths {
+        former.get(path).await;
+    }
+    // The response that follows an invalidation must not be taken for an older one.
+    post(former, edited).await;
+    region.origin.script(edited, public("edited"));
+    former.get(edited).await;
+    region.set_intent(former, "drained").await;
+    let successor = region.rank(posted)[1];
+    post(successor, posted).await;
+
+    for path in &paths {
+        region.origin.script(path, status(503));
+    }
+    assert_eq!(successor.get(posted).await.status, 503, "the drained edge still has it");
+    assert_eq!(successor.get(edited).await.text(), "edited");
+    region.set_intent(former, "active").await;
+    for edge in &region.edges {
+        assert_eq!(edge.get(posted).await.status, 503);
+        assert_eq!(edge.get(edited).await.text(), "edited");
+        assert_eq!(edge.get(kept).await.text(), "page");
+    }
+}
+
+#[tokio::test]
+async fn a_hot_copy_outlives_its_owner_unless_it_was_withdrawn() {
+    let region = Region::start().await;
+    let [owner, holder, third] = [0, 1, 2].map(|index| &region.edges[index]);
+    let paths: Vec<_> = region.list_paths(owner).take(2).collect();
+    let [kept, withdrawn] = &paths[..] else { unreachable!() };
+    for path in &paths {
+        region.origin.script(path, public("page").header("vary", "x-device"));
+        make_hot_copy(holder, path).await;
+    }
+    // Another variant misses, so that the owner sees the refusal.
+    region.origin.script(withdrawn, status(403));
+    let refused =
+        Client::get_with(&format!("{}{withdrawn}", owner.url), &[("x-device", "phone")]).await;
+    assert_eq!(refused.status, 403);
+    eventually("the copy is gone", WAIT_TIMEOUT, async || {
+        let url = format!("{}{withdrawn}", holder.url);
+        let reply = Client::get_with(&url, &[("cache-control", "only-if-cached")]).await;
+        (reply.status != 200).then_some(())
+    })
+    .await;
+
+    for path in &paths {
+        region.origin.script(path, status(503));
+    }
+    region.cluster.kill(&owner.name);
+    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
+    for edge in [third, holder] {
+        assert_eq!(edge.get(kept).await.text(), "page");
+        assert_eq!(edge.get(withdrawn).await.status, 503);
+    }
+}
+
+#[tokio::test]
+async fn the_error_of_a_shield_reports_a_withdrawal() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "max-age=0, stale-if-error=600"));
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "iad,fra", "--shield", "iad"]).await;
+    let [shield, child] = ["iad", "fra"].map(|region| cluster.edge(region));
+    let refusals = [
+        status(404),
+        status(403),
+        status(302).header("location", "/login"),
+        ok("").header("cache-control", "private"),
+    ];
+    for (number, refusal) in refusals.into_iter().enumerate() {
+        let path = format!("/{number}");
+        assert_eq!(child.get(&path).await.text(), "page");
+        origin.script(&path, refusal.header("cache-control", "no-store"));
+        shield.get(&path).await;
+        origin.script(&path, status(500));
+        assert_eq!(child.get(&path).await.status, 500, "{path}");
+    }
+}
