@@ -123,6 +123,15 @@ async fn demo_restart() {
     holds("restart").await;
 }
 
+#[tokio::test]
+async fn demo_replace() {
+    let ended = play(&["replace", "--seconds", "1"]).await;
+    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+    assert!(ended.stdout.contains("40 of 40 pages are served"), "{ended:?}");
+    assert!(ended.stdout.lines().all(|line| line.chars().count() <= 100), "{ended:?}");
+    assert!(ended.stdout.trim_end().ends_with("before it exits."), "{ended:?}");
+}
+
 /// Runs a demo with its guarantee turned off, and expects that the claim about it fails.
 async fn fails(name: &str, claim: &str) {
     let ended = play(&[name, "--seconds", "1", "--json", "--broken"]).await;
@@ -194,6 +203,11 @@ async fn broken_cold_region_fails() {
 #[tokio::test]
 async fn broken_restart_fails() {
     fails("restart", "back: URLs whose old content").await;
+}
+
+#[tokio::test]
+async fn broken_replace_fails() {
+    fails("replace", "after: pages that are served").await;
 }
 
 /// On a running cluster that serves no stale responses.
@@ -306,7 +320,7 @@ async fn lists_demos_and_rejects_unknown_ones() {
     assert_eq!(list.status.code(), Some(0), "{list:?}");
     let offered = ["outage", "slow-origin", "flapping", "retry-storm", "herd", "lost-reply"];
     let control = ["stale-purge", "partition-cp", "partition-ap", "partition"];
-    let changes = ["release", "cold-region", "restart"];
+    let changes = ["release", "cold-region", "restart", "replace"];
     for name in offered.iter().chain(&control).chain(&changes) {
         assert!(list.stdout.lines().any(|line| line.starts_with(*name)), "{name}: {list:?}");
     }

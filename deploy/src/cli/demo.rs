@@ -111,6 +111,8 @@ pub(crate) enum DemoName {
     ColdRegion,
     /// An edge is killed under load: its cache survives, except what was purged meanwhile
     Restart,
+    /// Every edge is replaced while the origin is down: the site stays up
+    Replace,
 }
 
 impl DemoName {
@@ -130,6 +132,7 @@ impl DemoName {
             Self::Release => "release",
             Self::ColdRegion => "cold-region",
             Self::Restart => "restart",
+            Self::Replace => "replace",
         }
     }
 }

@@ -25,6 +25,7 @@ mod partition;
 mod partition_ap;
 mod partition_cp;
 mod release;
+mod replace;
 mod replica;
 mod report;
 mod restart;
@@ -102,6 +103,7 @@ async fn dispatch(
         DemoName::Release => release::run(running, report).await,
         DemoName::ColdRegion => cold_region::run(running, report).await,
         DemoName::Restart => restart::run(running, report).await,
+        DemoName::Replace => replace::run(running, report).await,
     }
 }
 
@@ -143,5 +145,6 @@ fn format_checks(report: &Report) -> String {
     let measured = report.verdicts.iter().any(|check| check.verdict == Verdict::Measured);
     let note =
         if measured { " Times depend on the machine: they are measured, not judged." } else { "" };
-    format!("\n{table}\n{summary}{note}\n")
+    let lesson = report.lesson.map(|lesson| format!("{lesson}\n")).unwrap_or_default();
+    format!("\n{table}\n{summary}{note}\n{lesson}")
 }

@@ -19,12 +19,13 @@ use meridian_lab::workdir::Workdir;
 use meridian_links::change::{Action, LinkChange};
 use meridian_links::view::Links;
 use meridian_load::endpoint::Endpoint;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, EdgeEntry};
 use crate::commands::demo::edge_stats::EdgeStats;
 use crate::commands::demo::wait::{TIMEOUT, connect, repeat_until, retry, wait_until};
 use crate::error::CommandError;
@@ -47,10 +48,14 @@ probe_timeout = \"30s\"
 /// The cluster that a demo needs.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterOptions {
-    /// The regions, comma-separated. Each gets one edge.
+    /// The regions, comma-separated.
     pub(crate) regions: String,
+    /// Edges in each region.
+    pub(crate) edges: u16,
     /// Keys of `[[origin]]` for the edges, as TOML.
     pub(crate) settings: String,
+    /// Keys for the replicas, as TOML.
+    pub(crate) control_settings: Option<&'static str>,
     pub(crate) replicas: u16,
     pub(crate) consistency: &'static str,
     pub(crate) has_disk: bool,
@@ -63,7 +68,16 @@ impl ClusterOptions {
     pub(crate) fn new(regions: impl Into<String>) -> Self {
         let regions = regions.into();
         let settings = String::new();
-        Self { regions, settings, replicas: 1, consistency: "cp", has_disk: false, site: None }
+        Self {
+            regions,
+            edges: 1,
+            settings,
+            control_settings: None,
+            replicas: 1,
+            consistency: "cp",
+            has_disk: false,
+            site: None,
+        }
     }
 
     /// A cluster with three replicas in the mode `consistency`.
@@ -225,13 +239,25 @@ impl DemoCluster {
         self.private.is_some()
     }
 
-    fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.info.token_file.parent().unwrap_or(Path::new("."))
     }
 
     /// The current description, with nodes that were added later.
     pub(crate) fn reload_info(&self) -> Result<Cluster, CommandError> {
         Ok(Cluster::read(self.dir())?)
+    }
+
+    /// Waits until `up` has restarted the edge, and it is ready.
+    pub(crate) async fn wait_for_restart(&self, old: &EdgeEntry) -> Result<(), CommandError> {
+        let is_new =
+            |edge: &EdgeEntry| edge.name == old.name && edge.pid.is_some() && edge.pid != old.pid;
+        if wait_until(async || self.reload_info().is_ok_and(|now| now.edges.iter().any(is_new)))
+            .await
+        {
+            return Ok(());
+        }
+        Err(CommandError::Failed(format!("{} does not come back", old.name)))
     }
 
     /// The client listeners of all edges.
@@ -379,6 +405,15 @@ impl DemoCluster {
     }
 }
 
+pub(crate) fn signal_edge(edge: &EdgeEntry, signal: Signal) -> Result<(), CommandError> {
+    let pid = edge.pid.and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
+    let pid = pid.ok_or_else(|| {
+        CommandError::Usage(format!("{} is not a process of this machine", edge.name))
+    })?;
+    kill_process(pid, signal)
+        .map_err(|error| CommandError::System { action: "stop an edge", source: error.into() })
+}
+
 /// A new idempotency key.
 pub(crate) fn random_key() -> String {
     format!("demo-{:032x}", rand::random::<u128>())
@@ -396,13 +431,19 @@ fn spawn_cluster(options: &ClusterOptions) -> Result<PrivateCluster, CommandErro
     let settings =
         options.merge_origin_settings().map_err(|error| CommandError::Failed(error.to_string()))?;
     fs::write(&file, settings).map_err(system("write the settings of a cluster"))?;
+    let control_file = workdir.path().join("control.toml");
+    fs::write(&control_file, options.control_settings.unwrap_or_default())
+        .map_err(system("write the settings of a cluster"))?;
     let program = env::current_exe().map_err(system("find this program"))?;
     PrivateCluster::spawn(&program, workdir, |up| {
         up.args(["--regions", &options.regions, "--consistency", options.consistency])
+            .args(["--edges", &options.edges.to_string()])
             .args(["--replicas", &options.replicas.to_string()])
             .args(["--disk", if options.has_disk { "1GiB" } else { "off" }])
             .arg("--origin-settings")
             .arg(&file)
+            .arg("--control-settings")
+            .arg(&control_file)
             .stdout(Stdio::null())
     })
     .map_err(system("start a cluster"))

@@ -38,6 +38,9 @@ pub(crate) struct Report {
     pub(crate) timeline: Vec<Sample>,
     /// Claims with their measurements.
     pub(crate) verdicts: Vec<Check>,
+    /// The last sentence of the text output.
+    #[serde(skip)]
+    pub(crate) lesson: Option<&'static str>,
     #[serde(skip)]
     format: Format,
     #[serde(skip)]
@@ -168,6 +171,7 @@ impl Report {
             marks: Vec::new(),
             timeline: Vec::new(),
             verdicts: Vec::new(),
+            lesson: None,
             format,
             started: Instant::now(),
         }

@@ -8,13 +8,13 @@ use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use meridian_load::client_stats::ClientStats;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::cluster::EdgeEntry;
-use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
+use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster, signal_edge};
 use crate::commands::demo::load::{CACHED_PATHS, Load, Paths};
 use crate::commands::demo::report::{Bound, Report, milliseconds};
-use crate::commands::demo::wait::{TIMEOUT, connect, repeat_until, wait_until};
+use crate::commands::demo::wait::{TIMEOUT, connect, repeat_until};
 use crate::error::CommandError;
 
 /// Number of URLs that stay cached, and of those that are purged. The background load uses other
@@ -69,10 +69,10 @@ pub(crate) async fn run(
         &format!("{} gets SIGKILL, and {URLS} of its URLs are purged.", edge.name),
     )?;
     let killed = Instant::now();
-    kill(&edge)?;
+    signal_edge(&edge, Signal::KILL)?;
     purge(&cluster, &purged_urls).await?;
     let purged = Instant::now();
-    wait_for_restart(&cluster, &edge).await?;
+    cluster.wait_for_restart(&edge).await?;
     let is_loaded = |disk: &DiskStatus| disk.state != "loading";
     wait_for_status(&edge, |status, queried_at| {
         disk_matches(status, is_loaded) && has_purges_until(status, queried_at, purged)
@@ -197,28 +197,6 @@ async fn purge(cluster: &DemoCluster, paths: &[PathAndQuery]) -> Result<(), Comm
     let request = PurgeSpec::new(selectors, false);
     // Not "effective": the killed edge could not acknowledge it.
     cluster.purge(&request, "none", |_| true).await.map(drop)
-}
-
-/// Kills the process immediately, like a crash.
-fn kill(edge: &EdgeEntry) -> Result<(), CommandError> {
-    let pid = edge.pid.and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| {
-        CommandError::Usage(format!("{} is not a process of this machine", edge.name))
-    })?;
-    kill_process(pid, Signal::KILL)
-        .map_err(|error| CommandError::System { action: "kill an edge", source: error.into() })
-}
-
-/// Waits until `up` has restarted the edge, and it is ready.
-async fn wait_for_restart(cluster: &DemoCluster, killed: &EdgeEntry) -> Result<(), CommandError> {
-    let is_new =
-        |edge: &EdgeEntry| edge.name == killed.name && edge.pid.is_some() && edge.pid != killed.pid;
-    if wait_until(async || cluster.reload_info().is_ok_and(|now| now.edges.iter().any(is_new)))
-        .await
-    {
-        return Ok(());
-    }
-    Err(CommandError::Failed(format!("{} does not come back", killed.name)))
 }
 
 /// The hit ratio of cached paths, in percent.
