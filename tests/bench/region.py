@@ -73,6 +73,7 @@ class Setup(contextlib.ExitStack):
         self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(prefix="meridian-bench-")))
         self.trace = Trace(self.folder, requests)
         self.nodes = []
+        self.edge_numbers = itertools.count(1)
         self.token = secrets.token_hex(16)
         for name, secret in (("token", self.token), ("node-secret", secrets.token_hex(16))):
             (self.folder / name).touch(0o600)
@@ -96,24 +97,26 @@ rule = [{ path = "/*", cache_control = "max-age=86400" }]
         wait_until(f"the {role} is ready", lambda: is_ready(node))
         return node
 
-    def start_edges(self, count, memory, region_cache=True):
+    def start_edges(self, count, memory, region_cache=True, settings=""):
         self.control = self.start_node("control", "control-1", """
 data = "control"
 replicas = ["control-1"]
 token = [{ name = "bench", scopes = ["read", "operate", "edge"], file = "token" }]
 """)
-        self.add_edges(count, memory, region_cache)
+        self.add_edges(count, memory, region_cache, settings)
 
-    def add_edges(self, count, memory, region_cache=True):
+    def add_edges(self, count, memory, region_cache=True, settings=""):
+        if region_cache:
+            settings += '\nshield.secret_file = "node-secret"\nshield.region_cache = true'
         for _ in range(count):
-            self.nodes.append(self.start_node("edge", f"fra-{len(self.nodes) + 1}", f"""
+            self.nodes.append(self.start_node("edge", f"fra-{next(self.edge_numbers)}", f"""
 cores = 1
 cache = {{ capacity = "{memory}B", max_body = "{memory}B" }}
 control = {{ replicas = ["control-1"], token_file = "token" }}
 peers = {{ control-1 = "{self.control.address}", origin-1 = "{self.origin.address}" }}
 origin = [{{ name = "origin-1" }}]
 site = [{{ name = "bench", default = true, origins = ["origin-1"] }}]
-{'shield = { secret_file = "node-secret", region_cache = true }' if region_cache else ""}
+{settings}
 """))
         if region_cache:
             wait_until("all edges are members", lambda: has_members(self.nodes))
@@ -311,13 +314,13 @@ def measure_hot_url(program):
 
 
 def measure_growth(program):
-    """The new edge has no copies, so exactly the URLs with another owner reach the origin again."""
+    """Without a handover, exactly the URLs with another owner reach the origin again."""
     paths = [f"/o/{number}" for number in range(2_000)]
     with Setup(program, [(path, 1024) for path in paths]) as setup:
         setup.start_edges(EDGES, AMPLE_MEMORY)
         fetch_all(setup, setup.nodes, paths)
         before = setup.count_origin_requests()
-        setup.add_edges(1, AMPLE_MEMORY)
+        setup.add_edges(1, AMPLE_MEMORY, settings='shield.handover_timeout = "0s"')
         fetch_all(setup, setup.nodes[-1:], paths)
         moved = (setup.count_origin_requests() - before) / len(paths)
         yield Row("a fifth edge: URLs that change owner", f"{moved:.1%}", "17% to 23%", 0.17 <= moved <= 0.23)
@@ -382,6 +385,16 @@ def run_measure(name, options):
         yield Row(name, str(failure), "runs to its end", False)
 
 
+def print_rows(rows):
+    """Returns the exit status."""
+    missed = 0
+    for row in rows:
+        verdict = f"goal: {row.goal:20}{'ok' if row.is_met else 'MISSED'}" if row.goal else ""
+        print(f"{row.name:50}{row.result:20} {verdict}".rstrip(), flush=True)
+        missed += bool(row.goal) and not row.is_met
+    return 1 if missed else 0
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=os.path.abspath)
@@ -392,13 +405,7 @@ def main():
         parser.error("the rows `traces` need a trace and varnishd (Debian: varnish); --only selects others")
     servers.open_more_files()
     servers.own_network()
-    missed = 0
-    for name in options.only:
-        for row in run_measure(name, options):
-            verdict = f"goal: {row.goal:20}{'ok' if row.is_met else 'MISSED'}" if row.goal else ""
-            print(f"{row.name:50}{row.result:20} {verdict}".rstrip(), flush=True)
-            missed += bool(row.goal) and not row.is_met
-    return 1 if missed else 0
+    return print_rows(row for name in options.only for row in run_measure(name, options))
 
 
 if __name__ == "__main__":
