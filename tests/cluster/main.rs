@@ -34,6 +34,7 @@ mod network_faults;
 mod openapi;
 mod operations;
 mod origin_failures;
+mod outage_steps;
 mod publish;
 mod purges;
 mod region;

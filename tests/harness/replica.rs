@@ -1,6 +1,7 @@
 //! A single control replica, for edges that a test starts itself.
 
 use std::net::SocketAddr;
+use std::path::Path;
 
 use http::Method;
 use socket2::Socket;
@@ -9,7 +10,7 @@ use tempfile::TempDir;
 use crate::client::{Client, metric};
 use crate::control::Control;
 use crate::ports::{bound_address, reserve_port};
-use crate::process::Process;
+use crate::process::{Process, Signal};
 use crate::wait::{WAIT_TIMEOUT, eventually};
 
 const TOKEN: &str = "a-token-for-everything";
@@ -26,7 +27,7 @@ token = [{ name = 'all', scopes = ['purge', 'config', 'operate', 'edge'], file =
 /// The replica `control-1`.
 #[derive(Debug)]
 pub struct Replica {
-    _process: Process,
+    process: Process,
     port: Socket,
     home: TempDir,
 }
@@ -36,19 +37,32 @@ impl Replica {
     pub async fn start() -> Self {
         let home = tempfile::tempdir().unwrap();
         let port = reserve_port();
-        let address = bound_address(&port);
-        let file = home.path().join("control.toml");
         std::fs::write(home.path().join("token"), TOKEN).unwrap();
-        std::fs::write(&file, format!("listen = '{address}'{SETTINGS}")).unwrap();
-        let mut process =
-            Process::start(home.path(), &["control", "--config", file.to_str().unwrap()]);
-        let ready = format!("http://{address}/readyz");
-        eventually("the replica is ready", WAIT_TIMEOUT, async || {
-            assert!(process.is_running(), "the replica has ended:\n{}", process.stderr());
-            Client::try_get(&ready).await.ok().filter(|reply| reply.status == 200)
-        })
-        .await;
-        Self { _process: process, port, home }
+        let process = start_process(home.path(), bound_address(&port)).await;
+        Self { process, port, home }
+    }
+
+    /// Runs a command of `meridian` against it, which must succeed.
+    pub async fn run(&self, words: &[&str]) {
+        let url = format!("http://{}", self.address());
+        let arguments = [words, &["--control", &url]].concat();
+        let ended = Process::run_with(&[("MERIDIAN_TOKEN", TOKEN)], &arguments).await;
+        assert!(ended.status.success(), "{words:?}: {ended:?}");
+    }
+
+    /// Kills it, and starts a new control plane at its address. As after `init --restore`, edges
+    /// reach that only once it has the backup.
+    pub async fn replace_from_backup(&mut self, file: &str) {
+        self.process.signal(Signal::KILL);
+        self.process.wait().await;
+        let mut successor = Self::start().await;
+        successor.run(&["restore", file]).await;
+        successor.process.signal(Signal::TERM);
+        successor.process.wait().await;
+        let data = self.home.path().join("data");
+        std::fs::remove_dir_all(&data).unwrap();
+        std::fs::rename(successor.home.path().join("data"), data).unwrap();
+        self.process = start_process(self.home.path(), self.address()).await;
     }
 
     /// The value of `peers.control-1` for its edges.
@@ -78,6 +92,19 @@ impl Replica {
         let reply = control.call(Method::PUT, &target, &headers, r#"{"state":"drained"}"#).await;
         assert_eq!(reply.status, 204, "{}", reply.text());
     }
+}
+
+async fn start_process(home: &Path, address: SocketAddr) -> Process {
+    let file = home.join("control.toml");
+    std::fs::write(&file, format!("listen = '{address}'{SETTINGS}")).unwrap();
+    let mut process = Process::start(home, &["control", "--config", file.to_str().unwrap()]);
+    let ready = format!("http://{address}/readyz");
+    eventually("the replica is ready", WAIT_TIMEOUT, async || {
+        assert!(process.is_running(), "the replica has ended:\n{}", process.stderr());
+        Client::try_get(&ready).await.ok().filter(|reply| reply.status == 200)
+    })
+    .await;
+    process
 }
 
 /// Waits until the edge with this admin listener uses `count` members, itself included if it is one.

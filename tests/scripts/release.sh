@@ -50,12 +50,14 @@ test_over_tls() { # VARIABLE=VALUE
     test_http_semantics
 }
 
-# Only the tests that use a seed: property tests, and the generated requests of `http`.
+# Only the tests that use a seed: property tests, the generated requests of `http`, and the steps in an outage.
 test_seed() { # SEED
     local test_targets=(--lib --test config)
     PROPTEST_RNG_SEED=$1 PROPTEST_CASES=1024 run_tests
     test_targets=(--test http)
     MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$1 run_tests reports::explain:: outage::report:: hostile::fuzzing:: matrix:: privacy::
+    test_targets=(--test cluster)
+    MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$1 run_tests outage_steps::generated
 }
 
 run_clippy() {

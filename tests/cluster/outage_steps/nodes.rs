@@ -1,0 +1,218 @@
+//! The processes of a case. Nothing here waits for a handover: pages must be served during one.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::SocketAddr;
+
+use meridian_tests::client::{Client, metric};
+use meridian_tests::origin::ScriptedOrigin;
+use meridian_tests::ports::{bound_address, reserve_port};
+use meridian_tests::process::{Process, Signal, is_meridian_process, send_signal, wait_for_exits};
+use meridian_tests::replica::{Replica, wait_for_members};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::{Value, json};
+use socket2::Socket;
+use tempfile::TempDir;
+
+use crate::outage_steps::case::{Id, Setup};
+use crate::outage_steps::pages::{HOST, RULES, SITE};
+
+pub(super) const MAX_SELECTORS: usize = 1_000;
+pub(super) const DOWNLOAD_HOST: &str = "downloads.example";
+
+pub(super) struct Nodes {
+    pub(super) edges: BTreeMap<Id, Edge>,
+    pub(super) replica: Replica,
+    /// Where the edges that start from now on find the replica.
+    pub(super) replica_address: SocketAddr,
+    /// The origin of a second site, which has no outage.
+    pub(super) downloads: ScriptedOrigin,
+    origin_address: String,
+    setup: Setup,
+    home: TempDir,
+}
+
+pub(super) struct Edge {
+    pub(super) url: String,
+    pub(super) is_drained: bool,
+    admin: String,
+    /// `None` while it is stopped. After an upgrade, this is no longer the id of `process`.
+    pid: Option<u32>,
+    process: Option<Process>,
+    _ports: [Socket; 2],
+    home: TempDir,
+}
+
+impl Nodes {
+    /// Starts all but the edges.
+    pub(super) async fn start(setup: Setup, origin: &ScriptedOrigin) -> Self {
+        let replica = Replica::start().await;
+        let nodes = Self {
+            edges: BTreeMap::new(),
+            replica_address: replica.address(),
+            replica,
+            downloads: ScriptedOrigin::start().await,
+            origin_address: origin.address(),
+            setup,
+            home: tempfile::tempdir().unwrap(),
+        };
+        if !setup.has_site_in_file {
+            nodes.put_site(RULES).await;
+        }
+        nodes
+    }
+
+    /// Returns when all edges use these rules.
+    pub(super) async fn put_site(&self, rules: &str) {
+        let file = self.home.path().join("site.toml");
+        fs::write(&file, format_site(rules)).unwrap();
+        self.replica.run(&["site", "put", "pages", file.to_str().unwrap()]).await;
+    }
+
+    pub(super) async fn start_edge(&mut self, id: Id) {
+        let mut edge = self.edges.remove(&id).unwrap_or_else(|| self.prepare_edge(id));
+        edge.start().await;
+        self.edges.insert(id, edge);
+    }
+
+    /// The timeouts that differ from the defaults are those that a stall of the machine would reach.
+    fn prepare_edge(&self, id: Id) -> Edge {
+        let ports = [reserve_port(), reserve_port()];
+        let [listen, admin] = ports.each_ref().map(bound_address);
+        let mut config = format!(
+            "name = '{name}'\nregion = '{region}'\nlisten = '{listen}'\nadmin = '{admin}'\n\
+             cores = 1\naccept.drain_timeout = '10m'\npurge.max_selectors = {MAX_SELECTORS}\n\
+             [shield]\nsecret_file = 'secret'\n{role} = true\nprobe_timeout = '1m'\n\
+             [control]\n{control}\
+             [peers]\ncontrol-1 = '{replica}'\norigin-1 = '{origin}'\ndownloads = '{downloads}'\n\
+             [[origin]]\nname = 'origin-1'\nconnect_timeout = '30s'\n\
+             [[origin]]\nname = 'downloads'\nbetween_bytes_timeout = '10m'\nrate_grace = '10m'\n\
+             [[site]]\nname = 'downloads'\nhosts = ['{DOWNLOAD_HOST}']\norigins = ['downloads']\n\
+             shielded = false\n",
+            name = id.name(),
+            region = id.region(),
+            role = if matches!(id, Id::Shield(_)) { "announce" } else { "region_cache" },
+            control = self.replica.format_table(),
+            replica = self.replica_address,
+            origin = self.origin_address,
+            downloads = self.downloads.address(),
+        );
+        if self.setup.has_site_in_file {
+            config += "[[site]]\nname = 'pages'\n";
+            config += &format_site(RULES).replace("[[rule]]", "[[site.rule]]");
+        }
+        if self.setup.has_disks {
+            config += "[disk]\nfolder = 'disk'\ncapacity = '1GiB'\nkeep_free = '1MiB'\n";
+        }
+        let home = tempfile::tempdir().unwrap();
+        fs::write(home.path().join("secret"), "a-secret-of-all-the-nodes").unwrap();
+        fs::write(home.path().join("edge.toml"), config).unwrap();
+        Edge {
+            url: format!("http://{listen}"),
+            is_drained: false,
+            admin: format!("http://{admin}"),
+            pid: None,
+            process: None,
+            _ports: ports,
+            home,
+        }
+    }
+
+    pub(super) fn edge_mut(&mut self, id: Id) -> &mut Edge {
+        self.edges.get_mut(&id).unwrap()
+    }
+
+    fn list_running(&self) -> impl Iterator<Item = (Id, &Edge)> {
+        self.edges.iter().filter(|(_, edge)| edge.pid.is_some()).map(|(id, edge)| (*id, edge))
+    }
+
+    /// The edges that have clients, with their URLs.
+    pub(super) fn list_entrances(&self) -> Vec<(Id, String)> {
+        let edges = self.list_running().filter(|(id, _)| !matches!(id, Id::Shield(_)));
+        edges.map(|(id, edge)| (id, edge.url.clone())).collect()
+    }
+
+    pub(super) async fn wait_for_membership(&self) {
+        let count_members = |region: &str| {
+            let members = self.list_running().filter(|(_, edge)| !edge.is_drained);
+            u32::try_from(members.filter(|(id, _)| id.region() == region).count()).unwrap()
+        };
+        let shields = f64::from(count_members(Id::Shield(1).region()));
+        for (id, _) in self.list_entrances() {
+            let admin = &self.edges[&id].admin;
+            wait_for_members(admin, count_members(id.region())).await;
+            eventually(format!("{id:?} has {shields} shields"), WAIT_TIMEOUT, async || {
+                (metric(admin, "edge_shields").await == shields).then_some(())
+            })
+            .await;
+        }
+    }
+
+    pub(super) async fn restore_replica(&mut self) {
+        let file = self.home.path().join("backup.json");
+        let backup = file.to_str().unwrap();
+        self.replica.run(&["backup", backup]).await;
+        self.replica.replace_from_backup(backup).await;
+        fs::remove_file(&file).unwrap();
+        let control = self.replica.control();
+        eventually("all edges follow the new replica", WAIT_TIMEOUT, async || {
+            let receipt = control.purge(&json!({"url": "/unused"}), "ack=effective").await;
+            (receipt["edges"]["acked"] == self.list_running().count()).then_some(())
+        })
+        .await;
+    }
+
+    /// The lines about handovers in the logs of all edges.
+    pub(super) fn format_handovers(&self) -> String {
+        let mut lines = Vec::new();
+        for (id, edge) in &self.edges {
+            let log = edge.process.as_ref().unwrap().stderr();
+            let found = log.lines().filter(|line| line.contains("handover"));
+            lines.extend(found.map(|line| format!("    {}: {line}\n", id.name())));
+        }
+        lines.concat()
+    }
+}
+
+fn format_site(rules: &str) -> String {
+    format!("hosts = ['{HOST}']\norigins = ['origin-1']\nserve_stale_after = '30s'{SITE}{rules}")
+}
+
+impl Edge {
+    async fn start(&mut self) {
+        let file = self.home.path().join("edge.toml");
+        let arguments = ["edge", "--config", file.to_str().unwrap()];
+        let process = self.process.insert(Process::start(self.home.path(), &arguments));
+        self.pid = Some(process.pid());
+        let ready = format!("{}/readyz", self.admin);
+        eventually("the edge is ready", WAIT_TIMEOUT, async || {
+            assert!(process.is_running(), "the edge has ended");
+            Client::try_get(&ready).await.ok().filter(|reply| reply.status == 200)
+        })
+        .await;
+    }
+
+    pub(super) async fn stop(&mut self) {
+        let pid = self.pid.unwrap();
+        assert!(is_meridian_process(pid), "the edge has ended, or is not named `meridian`");
+        send_signal(pid, Signal::TERM);
+        wait_for_exits(&[pid]).await;
+        self.pid = None;
+    }
+
+    /// Returns the id of the old process, which may still run.
+    pub(super) async fn upgrade(&mut self) -> u32 {
+        let ended = Process::run(&["upgrade", &self.admin, "--json"]).await;
+        assert!(ended.status.success(), "{ended:?}");
+        let result: Value = serde_json::from_str(&ended.stdout).unwrap();
+        self.pid.replace(result["process"].as_u64().unwrap().try_into().unwrap()).unwrap()
+    }
+}
+
+impl Drop for Edge {
+    fn drop(&mut self) {
+        if let Some(pid) = self.pid {
+            send_signal(pid, Signal::KILL); // SIGTERM would start another handover
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Takes the steps of a case, with a client running.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Request;
+use http_body_util::BodyExt;
+use meridian_tests::client::Client;
+use meridian_tests::control::Control;
+use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
+use meridian_tests::process::wait_for_exits;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause};
+use serde_json::json;
+
+use crate::outage_steps::case::{Case, Id, Setup, Step};
+use crate::outage_steps::nodes::{DOWNLOAD_HOST, MAX_SELECTORS, Nodes};
+use crate::outage_steps::pages::{HOST, Kind, Page, Pages, RULES, State};
+
+/// An edge copies one in ten of the owners' hits.
+const REQUESTS_FOR_A_COPY: usize = 10;
+
+/// The client's pause between requests, which leaves the CPU to the step.
+const THINK_TIME: Duration = Duration::from_millis(20);
+
+const BOT_RULE: &str = "
+[[rule]]
+when.header = [{ name = 'user-agent', regex = 'BadBot' }]
+respond = { status = 403 }
+";
+
+const MAINTENANCE_RULE: &str = "
+[[rule]]
+name = 'maintenance'
+unless.network = ['10.0.0.0/8']
+respond = { status = 503, content_type = 'text/html', body = 'Back at noon' }
+response_set = ['Retry-After: 3600', 'Cache-Control: no-store']
+";
+
+const API_RULE: &str = "
+[[rule]]
+when.path = ['/api/*']
+request_set = ['X-Version: 2']
+";
+
+/// Fails with a report on the first step that has a violation.
+pub(super) async fn play_case(case: &Case) -> Result<(), String> {
+    println!("MERIDIAN_OUTAGE_CASE='{}'", serde_json::to_string(case).unwrap());
+    let mut player = Player::new(case.setup).await;
+    player.begin_outage(case.setup).await;
+    assert_eq!(player.report_violations("before the outage"), Ok(()));
+    for (number, step) in (1..).zip(&case.steps) {
+        player.take_step_with_client(*step).await;
+        player.report_violations(&format!("during step {number}, {step:?}"))?;
+        player.visit_edges(|page| page.is_busy() || !page.is_available()).await;
+        player.report_violations(&format!("after step {number}, {step:?}"))?;
+    }
+    if case.setup.shields > 0 {
+        player.take_step(Step::Start(Id::Remote(1))).await;
+    }
+    player.visit_edges(|_| true).await;
+    player.report_violations("at the end")
+}
+
+pub(super) struct Player {
+    pub(super) nodes: Nodes,
+    pages: Rc<Pages>,
+    origin: Option<ScriptedOrigin>,
+    rules: String,
+}
+
+impl Player {
+    pub(super) async fn new(setup: Setup) -> Self {
+        let origin = ScriptedOrigin::start().await;
+        origin.script_default(status(204)); // for POSTs
+        Self {
+            nodes: Nodes::start(setup, &origin).await,
+            pages: Rc::new(Pages::publish(&origin)),
+            origin: Some(origin),
+            rules: RULES.to_owned(),
+        }
+    }
+
+    /// Starts the edges, fills their caches, and makes the origin fail.
+    pub(super) async fn begin_outage(&mut self, setup: Setup) {
+        for id in (1..=setup.shields).map(Id::Shield).chain((1..=setup.edges).map(Id::Edge)) {
+            self.nodes.start_edge(id).await;
+        }
+        self.nodes.wait_for_membership().await;
+        self.visit_edge(Id::Edge(1), |_| true).await;
+        let is_hot = |page: &&Page| page.is_busy() && page.kind == Kind::Fresh;
+        for page in self.pages.all.iter().filter(is_hot) {
+            for _ in 0..REQUESTS_FOR_A_COPY {
+                self.visit_edges(|other| other.path == page.path).await;
+            }
+        }
+        for page in &self.pages.all {
+            self.origin.as_ref().unwrap().script(&page.path, status(500));
+        }
+    }
+
+    async fn visit_edge(&self, id: Id, select: impl Fn(&Page) -> bool) {
+        self.pages.visit(&id.name(), &self.nodes.edges[&id].url, select).await;
+    }
+
+    pub(super) async fn visit_edges(&self, select: impl Fn(&Page) -> bool) {
+        for (id, _) in self.nodes.list_entrances() {
+            self.visit_edge(id, &select).await;
+        }
+    }
+
+    pub(super) fn report_violations(&self, when: &str) -> Result<(), String> {
+        let result = self.pages.report_violations();
+        result.map_err(|report| format!("{when}:\n{report}{}", self.nodes.format_handovers()))
+    }
+
+    async fn take_step_with_client(&mut self, step: Step) {
+        let mut entrances = self.nodes.list_entrances();
+        match step {
+            // As a load balancer does.
+            Step::Stop(id) | Step::StopDuringPurge(id, _) => entrances.retain(|one| one.0 != id),
+            Step::ShowMaintenance => entrances.clear(),
+            _ => {}
+        }
+        let pages = Rc::clone(&self.pages);
+        let is_done = Cell::new(false);
+        let client = async {
+            let busy = pages.all.iter().filter(|page| page.is_busy() || !page.is_available());
+            let requests = busy.cycle().zip(entrances.iter().cycle());
+            for (page, (id, url)) in requests.take_while(|_| !is_done.get()) {
+                pages.check_page(page, &id.name(), url).await;
+                pause(THINK_TIME).await;
+            }
+        };
+        tokio::join!(client, async {
+            Box::pin(self.take_step(step)).await;
+            is_done.set(true);
+        });
+    }
+
+    pub(super) async fn take_step(&mut self, step: Step) {
+        let control = self.nodes.replica.control();
+        match step {
+            Step::StopOrigin => self.origin = None,
+            Step::Start(id) => self.nodes.start_edge(id).await,
+            Step::Stop(id) => self.nodes.edge_mut(id).stop().await,
+            Step::StopDuringPurge(id, group) => {
+                let purge = purge_group(&control, &self.pages, group);
+                tokio::join!(self.nodes.edge_mut(id).stop(), purge);
+            }
+            Step::Drain(id) => self.set_drained(id, true).await,
+            Step::Undrain(id) => self.set_drained(id, false).await,
+            Step::Upgrade(id) => self.upgrade_during_download(id).await,
+            Step::Restore => self.nodes.restore_replica().await,
+            Step::RaiseLastResort => {
+                self.rules = self.rules.replace("'1d'", "'2d'");
+                self.nodes.put_site(&self.rules).await;
+            }
+            Step::ToggleBotRule => self.toggle_rule(BOT_RULE).await,
+            Step::ChangeOtherPaths => self.toggle_rule(API_RULE).await,
+            Step::ShowMaintenance => {
+                self.toggle_rule(MAINTENANCE_RULE).await;
+                for (_, url) in self.nodes.list_entrances() {
+                    let reply = self.pages.all[0].request(&url).await.unwrap();
+                    assert_eq!(reply.text(), "Back at noon");
+                }
+                self.toggle_rule(MAINTENANCE_RULE).await;
+            }
+            Step::Purge(group) => purge_group(&control, &self.pages, group).await,
+            Step::SoftPurge => {
+                control.purge_everywhere(&json!({"prefix": "/", "soft": true})).await;
+            }
+            Step::Withdraw(id, group) => self.withdraw_group(id, group).await,
+            Step::FloodWithPosts(id) => send_posts(&self.nodes.edges[&id].url).await,
+            Step::Visit(id) => self.visit_edge(id, |_| true).await,
+        }
+        self.nodes.wait_for_membership().await;
+    }
+
+    async fn set_drained(&mut self, id: Id, is_drained: bool) {
+        let action = if is_drained { "drain" } else { "undrain" };
+        self.nodes.replica.run(&["node", action, &id.name()]).await;
+        self.nodes.edge_mut(id).is_drained = is_drained;
+    }
+
+    /// A new rule comes first, so that the positions of all others change.
+    async fn toggle_rule(&mut self, rule: &str) {
+        if self.rules.contains(rule) {
+            self.rules = self.rules.replace(rule, "");
+        } else {
+            self.rules.insert_str(0, rule);
+        }
+        self.nodes.put_site(&self.rules).await;
+    }
+
+    async fn upgrade_during_download(&mut self, id: Id) {
+        let gate = Gate::closed();
+        let script = ok("start, ").header("cache-control", "no-store").then_wait_for(&gate, "end");
+        self.nodes.downloads.script_default(script);
+        let mut client = Client::http1(&self.nodes.edges[&id].url).await.unwrap();
+        let request = Request::get("/").header("host", DOWNLOAD_HOST).body(Bytes::new()).unwrap();
+        let download = client.send_streaming(request).await.unwrap();
+        let old = self.nodes.edge_mut(id).upgrade().await;
+        self.visit_edges(Page::is_busy).await;
+        gate.open();
+        assert_eq!(download.into_body().collect().await.unwrap().to_bytes(), "start, end");
+        drop(client);
+        wait_for_exits(&[old]).await;
+    }
+
+    async fn withdraw_group(&self, id: Id, group: usize) {
+        let origin = self.origin.as_ref().unwrap();
+        let url = &self.nodes.edges[&id].url;
+        // Fresh pages have copies at other members, but must expire to reach the origin.
+        let expire = json!({"url": format!("{HOST}/Fresh/{group}"), "soft": true});
+        self.nodes.replica.control().purge_everywhere(&expire).await;
+        let refusal = [403, 404, 410][group % 3];
+        let pages = self.pages.all.iter().filter(|page| page.group == group && page.is_available());
+        for page in pages.filter(|page| page.is_expired() || page.kind == Kind::Fresh) {
+            page.state.set(State::Leaving);
+            origin.script(&page.path, status(refusal));
+            // An edge remembers the last failure for `failure_ttl`.
+            eventually(format!("{} is refused", page.path), WAIT_TIMEOUT, async || {
+                page.request(url).await.ok().filter(|reply| reply.status == refusal)
+            })
+            .await;
+            origin.script(&page.path, status(500));
+            page.state.set(State::Withdrawn);
+        }
+    }
+}
+
+async fn purge_group(control: &Control, pages: &Pages, group: usize) {
+    let members = || pages.all.iter().filter(|page| page.group == group);
+    members().filter(|page| page.is_available()).for_each(|page| page.state.set(State::Leaving));
+    control.purge_everywhere(&json!({"tag": format!("group-{group}")})).await;
+    members().for_each(|page| page.state.set(State::Purged));
+}
+
+async fn send_posts(edge: &str) {
+    let mut client = Client::http1(edge).await.unwrap();
+    for number in 0..MAX_SELECTORS + 10 {
+        let request = Request::post(format!("/comments/{number}")).header("host", HOST);
+        let reply = client.send(request.body(Bytes::new()).unwrap()).await.unwrap();
+        assert_eq!(reply.status, 204, "{reply:?}");
+    }
+}

@@ -1,0 +1,105 @@
+//! The usual steps of an operator, each on the smallest cluster that shows its effect.
+
+use std::fs;
+
+use meridian_tests::cluster::Cluster;
+use meridian_tests::origin::ScriptedOrigin;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+
+use crate::outage_steps::case::Id::{Edge, Shield};
+use crate::outage_steps::case::Step::{
+    Drain, FloodWithPosts, Purge, Restore, ShowMaintenance, Start, Stop, StopOrigin, ToggleBotRule,
+    Upgrade, Withdraw,
+};
+use crate::outage_steps::case::{Case, Setup, Step};
+use crate::outage_steps::pages::{Pages, RULES, SITE};
+use crate::outage_steps::player::play_case;
+
+const ONE_EDGE: Setup = Setup { edges: 1, shields: 0, has_disks: false, has_site_in_file: false };
+const WITH_DISK: Setup = Setup { has_disks: true, ..ONE_EDGE };
+
+async fn assert_safe(setup: Setup, steps: &[Step]) {
+    let case = Case { setup, steps: steps.to_vec() };
+    play_case(&case).await.unwrap_or_else(|report| panic!("{report}"));
+}
+
+#[tokio::test]
+async fn raising_last_resort_under_up_keeps_every_page() {
+    let origin = ScriptedOrigin::start().await;
+    let pages = Pages::publish(&origin);
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("site.toml");
+    let site = format!("origin = '{}'{SITE}{RULES}", origin.url());
+    fs::write(&file, &site).unwrap();
+    let cluster = Cluster::start(&[file.to_str().unwrap(), "--console", "off"]).await;
+    let edge = cluster.edge("fra");
+    pages.visit(&edge.name, &edge.url, |_| true).await;
+    drop(origin);
+
+    fs::write(file.with_extension("new"), site.replace("'1d'", "'2d'")).unwrap();
+    fs::rename(file.with_extension("new"), &file).unwrap();
+    let is_applied = async || cluster.up().stderr().contains("is applied").then_some(());
+    eventually("the file is applied", WAIT_TIMEOUT, is_applied).await;
+    pages.visit(&edge.name, &edge.url, |_| true).await;
+    pages.report_violations().unwrap_or_else(|report| panic!("{report}"));
+}
+
+#[tokio::test]
+async fn blocking_a_bot_keeps_every_page() {
+    assert_safe(ONE_EDGE, &[StopOrigin, ToggleBotRule]).await;
+}
+
+#[tokio::test]
+async fn a_maintenance_rule_keeps_every_page() {
+    assert_safe(ONE_EDGE, &[StopOrigin, ShowMaintenance]).await;
+}
+
+#[tokio::test]
+async fn scaling_from_two_edges_to_four_keeps_every_page() {
+    let steps = [StopOrigin, Start(Edge(3)), Start(Edge(4))];
+    assert_safe(Setup { edges: 2, ..ONE_EDGE }, &steps).await;
+}
+
+#[tokio::test]
+async fn draining_one_of_three_edges_keeps_every_page() {
+    assert_safe(Setup { edges: 3, ..ONE_EDGE }, &[StopOrigin, Drain(Edge(2))]).await;
+}
+
+/// As with the chart's default storage: each successor has a new name and an empty disk.
+#[tokio::test]
+async fn a_rolling_restart_keeps_every_page() {
+    let steps = [StopOrigin, Start(Edge(3)), Stop(Edge(1)), Start(Edge(4)), Stop(Edge(2))];
+    assert_safe(Setup { edges: 2, has_site_in_file: true, ..WITH_DISK }, &steps).await;
+}
+
+#[tokio::test]
+async fn replacing_the_only_edge_keeps_all_but_purged_pages() {
+    assert_safe(ONE_EDGE, &[StopOrigin, Start(Edge(2)), Purge(5), Stop(Edge(1))]).await;
+}
+
+#[tokio::test]
+async fn replacing_the_only_shield_keeps_every_page() {
+    let steps = [StopOrigin, Start(Shield(2)), Stop(Shield(1))];
+    assert_safe(Setup { shields: 1, ..ONE_EDGE }, &steps).await;
+}
+
+#[tokio::test]
+async fn an_upgrade_during_a_download_keeps_every_page() {
+    assert_safe(WITH_DISK, &[StopOrigin, Upgrade(Edge(1))]).await;
+}
+
+#[tokio::test]
+async fn a_restore_keeps_all_but_purged_pages() {
+    assert_safe(WITH_DISK, &[StopOrigin, Purge(5), Restore]).await;
+}
+
+#[tokio::test]
+async fn posts_to_many_urls_keep_every_page() {
+    assert_safe(WITH_DISK, &[FloodWithPosts(Edge(1)), StopOrigin]).await;
+}
+
+#[tokio::test]
+async fn a_withdrawn_page_returns_at_no_member() {
+    let steps = [Withdraw(Edge(1), 0), Withdraw(Edge(2), 1), StopOrigin, Stop(Edge(1))];
+    assert_safe(Setup { edges: 3, ..ONE_EDGE }, &steps).await;
+}
