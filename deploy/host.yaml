@@ -18,7 +18,7 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   pids_limit: 256
-  stop_grace_period: 15s # above every drain_timeout
+  stop_grace_period: 35s # above an edge's handover_timeout plus drain_timeout
 
 x-replicas: &replicas
   CONTROL_1: ${HOST_1:?}:8082

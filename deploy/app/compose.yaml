@@ -12,7 +12,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   pids_limit: 256
   mem_limit: 256m
-  stop_grace_period: 15s # above every drain_timeout
+  stop_grace_period: 35s # above an edge's handover_timeout plus drain_timeout
   logging: {driver: json-file, options: {max-size: 10m, max-file: "3"}}
   healthcheck: {interval: 5s, timeout: 20s, retries: 12} # on a busy host, `up` waits instead of failing
   networks: [cluster]

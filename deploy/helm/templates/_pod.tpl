@@ -32,7 +32,8 @@ metadata:
   annotations: {{ merge (dict "checksum/config" (sha256sum $config)) (.values.podAnnotations | default dict) | toJson }}
 spec:
   {{- include "meridian.podSettings" . | nindent 2 }}
-  terminationGracePeriodSeconds: {{ ternary 50 15 $servesClients }}
+  {{- /* Above the sum of preStop, an edge's handover_timeout, and drain_timeout. */}}
+  terminationGracePeriodSeconds: {{ get (dict "edge" 70 "front" 50) .role | default 15 }}
   {{- include "meridian.placement" . | nindent 2 }}
   containers:
     - {{- include "meridian.containerSettings" . | nindent 6 }}

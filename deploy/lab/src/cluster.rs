@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::workdir::Workdir;
 
-/// Time for the nodes to drain before `up` is killed.
-const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+/// Time for the nodes to drain, with the handover of the edges, before `up` is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

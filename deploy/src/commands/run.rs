@@ -72,12 +72,16 @@ pub(crate) trait NodeConfig: Role + Clone + Send + 'static {
     fn log(&self) -> &Log;
     /// Timeout for in-flight requests after the stop signal.
     fn drain_timeout(&self) -> Duration;
+    /// How long the node may keep serving after the stop signal, before it drains.
+    fn handover_timeout(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Whether a changed file is reloaded without a signal.
     fn watch(&self) -> bool;
 }
 
 macro_rules! node {
-    ($role:ty, $limits:ident, $health:ident, $ready:literal, $workers:expr, $own:expr) => {
+    ($role:ty, $limits:ident, $health:ident, $ready:literal, $workers:expr, $own:expr $(, $handover:expr)?) => {
         impl NodeConfig for $role {
             const READY_PATH: &'static str = $ready;
             fn workers(&self) -> usize {
@@ -103,6 +107,9 @@ macro_rules! node {
             fn drain_timeout(&self) -> Duration {
                 self.$limits.drain_timeout.get()
             }
+            $(fn handover_timeout(&self) -> Duration {
+                $handover(self)
+            })?
             fn watch(&self) -> bool {
                 self.watch
             }
@@ -110,10 +117,18 @@ macro_rules! node {
     };
 }
 
-node!(Edge, accept, admin, "/readyz", |_| 2, |edge| {
-    let tls = edge.tls.as_ref().map(|tls| tls.listen);
-    [edge.listen, edge.admin].into_iter().chain(tls).collect()
-});
+node!(
+    Edge,
+    accept,
+    admin,
+    "/readyz",
+    |_| 2,
+    |edge| {
+        let tls = edge.tls.as_ref().map(|tls| tls.listen);
+        [edge.listen, edge.admin].into_iter().chain(tls).collect()
+    },
+    find_handover_timeout
+);
 node!(Origin, limits, admin, "/readyz", |_| 2, |origin| vec![origin.listen, origin.admin]);
 // One thread: a purge passes through a dozen tasks, which then never have to wake another thread.
 // `/healthz` instead of `/readyz`: the first replica is not ready until others have started, so a
@@ -133,6 +148,10 @@ node!(
         }
     }
 );
+
+pub(crate) fn find_handover_timeout(edge: &Edge) -> Duration {
+    edge.shield.as_ref().map_or(Duration::ZERO, |shield| shield.effective_handover_timeout().get())
+}
 
 /// Runs a node until a stop signal. `run` is the entry point of its role.
 pub(crate) fn run_node<C, F, E>(
@@ -160,7 +179,7 @@ where
     reloader.set_process_hook(|config| telemetry::set_level(config.log()));
     let name = config.name().to_string();
     traces::start_tracing(&config, &name)?;
-    let stop_timeout = config.drain_timeout() + CLEANUP_GRACE;
+    let stop_timeout = config.handover_timeout() + config.drain_timeout() + CLEANUP_GRACE;
     tracing::info!(role = C::NAME, node = name, listen = %config.listen(), "starting");
 
     let stop = CancellationToken::new();

@@ -12,8 +12,8 @@ use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::output::write_text;
 
-/// Timeout for all nodes to drain.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for all nodes to drain, with the handover of the edges.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(50);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

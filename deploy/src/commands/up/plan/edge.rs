@@ -20,6 +20,7 @@ use meridian_config::shared::traces::Traces;
 use meridian_config::units::{ByteSize, HumanDuration, NodeName, Ratio};
 use meridian_edge_function::sys::HAS_SANDBOX;
 
+use crate::commands::run::find_handover_timeout;
 use crate::commands::up::addresses::{EdgeAddresses, Listeners, http_url, node_name, region_label};
 use crate::commands::up::dir::ClusterDir;
 use crate::commands::up::error::UpError;
@@ -111,7 +112,8 @@ impl Planner<'_> {
             access_log: self.access_log(&edge.name),
         };
         let name = edge.name.clone();
-        build_node(NodeKind::Edge, name, Some(edge.place), listen, admin, EDGE_DRAIN, &config)
+        let drain = (find_handover_timeout(&config) + EDGE_DRAIN.get()).into();
+        build_node(NodeKind::Edge, name, Some(edge.place), listen, admin, drain, &config)
     }
 
     /// Gives a bucket site a default TTL of one hour: S3 objects seldom have `Cache-Control`, and
