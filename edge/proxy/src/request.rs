@@ -17,10 +17,12 @@
 //! - [`upgrade`](mod@upgrade): tunnels, such as WebSockets
 //! - [`trial`]: copies requests for `site try`
 //! - [`side_effects`]: how uncached responses change the cache; [`invalidation`]: after unsafe
-//!   requests; [`parent_invalidation`]: also at shields and owners
+//!   requests; [`parent_invalidation`]: also at shields and owners; [`abandoned`]: also if the client
+//!   has left
 //! - [`edge_message`]: invalidations and handovers from other edges
 //! - [`span`]: what traces record
 
+mod abandoned;
 mod check_access;
 mod check_miss;
 mod delta;

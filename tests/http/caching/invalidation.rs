@@ -10,6 +10,7 @@ use meridian_config::edge::{Edge, Profile};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
+use meridian_tests::raw_client::RawClient;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
@@ -267,4 +268,32 @@ async fn post_answers_for_unkeyed_hosts_are_not_stored() {
     let posted = Client::request(Method::POST, &url, &strange, "x".into()).await;
     assert_eq!(posted.text(), "evil.example");
     assert_ne!(edge.get("/a").await.text(), "evil.example");
+}
+
+#[tokio::test]
+async fn a_post_invalidates_after_its_client_has_left() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    warm(&edge, &origin, &[("/article", &[])]).await;
+    let saved = Gate::closed();
+    origin.script("/comment", status(303).header("location", "/article").wait_for(&saved));
+    let mut client = RawClient::connect(edge.url()).await;
+    let host = edge.address();
+    let post = format!("POST /comment HTTP/1.1\r\nHost: {host}\r\nContent-Length: 1\r\n\r\nx");
+    client.send(post.as_bytes()).await;
+    eventually("the origin has the POST", WAIT_TIMEOUT, async || {
+        (origin.count("/comment") == 1).then_some(())
+    })
+    .await;
+    drop(client);
+    eventually("the edge notices that the client has left", WAIT_TIMEOUT, async || {
+        (edge.metric("edge_requests_in_flight").await == 0.0).then_some(())
+    })
+    .await;
+    assert!(edge.get("/article").await.is_hit(), "leaving alone must not remove a page");
+    saved.open();
+    eventually("the page is invalidated", WAIT_TIMEOUT, async || {
+        (!edge.get("/article").await.is_hit()).then_some(())
+    })
+    .await;
 }

@@ -1,6 +1,7 @@
 //! A client's request, split into the parts that forwarding it upstream needs.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -101,6 +102,8 @@ pub(crate) struct ClientRequest {
     pub(crate) miss: Mutex<Option<MissDetail>>,
     /// The outcome at the URL's owner, if that has answered the latest fetch.
     pub(crate) owner_outcome: Mutex<Option<Outcome>>,
+    /// An upstream may be processing the request: it has left the queue, and has not failed.
+    pub(crate) is_sent: AtomicBool,
     /// Set during a trial of its site.
     pub(crate) shadow: Option<Arc<Shadow>>,
     /// The client's identity, computed lazily when a cache decision needs it.
@@ -146,6 +149,7 @@ impl ClientRequest {
             login,
             miss: Mutex::default(),
             owner_outcome: Mutex::default(),
+            is_sent: AtomicBool::new(false),
             shadow: extensions.remove(),
             identity: OnceLock::new(),
             ticket: OnceLock::new(),
@@ -180,6 +184,7 @@ impl ClientRequest {
             login: None,
             miss: Mutex::default(),
             owner_outcome: Mutex::default(),
+            is_sent: AtomicBool::new(false),
             shadow: None,
             identity: OnceLock::new(),
             ticket: OnceLock::new(),

@@ -14,6 +14,7 @@ use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 
 use crate::downstream::client_request::ClientRequest;
+use crate::request::abandoned::{UnsafeRequest, must_outlive_client};
 use crate::request::miss::{FullFetch, rehearse_miss, serve_miss};
 use crate::request::pass::{forward_request, reject_too_large};
 use crate::request::response_future::ResponseFuture;
@@ -79,11 +80,16 @@ fn start_pass(session: &mut Session<'_, '_>, reason: Fwd, limits: AccessEffects)
     }
     let (context, body) = take_request(session, limits);
     let body = RequestBody::new(body, limit, &session.state.peer.connection.rate);
+    let unsafe_context = must_outlive_client(&context.client).then(|| context.clone());
     let fetch = || async move {
         let purpose = choose_uncached_purpose(&context, &body);
         forward_request(&context, body, purpose, reason, None).await
     };
-    Step::Respond(ResponseFuture::Pending(pin_in_place(fetch)))
+    let pending = pin_in_place(fetch);
+    Step::Respond(match unsafe_context {
+        Some(context) => ResponseFuture::pending(UnsafeRequest::new(context, pending)),
+        None => ResponseFuture::Pending(pending),
+    })
 }
 
 /// Splits the request into the parts that upstream needs.

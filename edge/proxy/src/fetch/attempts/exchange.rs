@@ -2,6 +2,7 @@
 //! breaker and health state.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, Response, StatusCode};
@@ -65,6 +66,7 @@ impl Attempts<'_> {
                 Ok(response)
             }
             Err(failed) => {
+                self.client.is_sent.store(false, Ordering::Relaxed);
                 self.record_failure(upstream, call, &failed.error);
                 Err(failed)
             }
@@ -107,6 +109,7 @@ impl Attempts<'_> {
         // Held until the response: a gRPC call stays a stream after its request has ended.
         let upload = request.body.open_ended_rate();
         let upload_failed = request.body.watch_failure();
+        self.client.is_sent.store(true, Ordering::Relaxed);
         let core_index = core.index;
         let tasks = &core.tasks;
         core.meters.edge.increment(&upstream.counters.requests);
