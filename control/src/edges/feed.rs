@@ -11,6 +11,7 @@
 
 mod ap_sites;
 mod leasing;
+mod restore;
 #[cfg(test)]
 mod tests;
 
@@ -366,8 +367,8 @@ impl StreamWriter {
             }
             StreamStart::Foreign(cursor) => {
                 tracing::warn!(edge = %self.edge, "the edge has the purges of another log: it must \
-                    invalidate its whole cache");
-                self.write_reset(&cursor, &mut first);
+                    revalidate its whole cache");
+                self.send_restore(&cursor, &mut first).await?;
             }
         }
         self.enqueue(first).await?;
@@ -396,15 +397,6 @@ impl StreamWriter {
         // The edge's cursor stays at the beginning until all sites are sent.
         let beginning = self.broadcaster.store.cursor(0);
         self.write_sites(&beginning, out);
-    }
-
-    /// Writes a command to drop all cached responses, and the current state.
-    fn write_reset(&mut self, edge_cursor: &Cursor, out: &mut Vec<u8>) {
-        self.write_sites(edge_cursor, out); // keeps the edge's cursor until the snapshot ends
-        let cursor = self.broadcaster.store.cursor(self.sent_seq);
-        Frame::SnapBegin { cursor: cursor.clone(), purge_all: true, restored: false }.write(out);
-        Frame::SnapEnd { cursor }.write(out);
-        self.reported = Some(self.sent_seq);
     }
 
     fn write_sites(&mut self, cursor: &Cursor, out: &mut Vec<u8>) {

@@ -189,7 +189,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn a_replica_restored_from_an_old_copy_drops_everything_once() {
+async fn a_replica_restored_from_an_old_copy_sends_all_its_purges_once() {
     let replica = Replica::start().await;
     let edge = FakeEdge::start(replica.address, "fra-1", "fra").await;
     let mut stream = Listening::open(replica.address, &edge, None).await;
@@ -217,7 +217,11 @@ async fn a_replica_restored_from_an_old_copy_drops_everything_once() {
     assert_eq!(ack(replica.address, &edge, &lost).await.code(), "bad_request");
     let mut stream = Listening::open(replica.address, &edge, Some(&lost)).await;
     let begin = stream.news().await;
-    assert!(matches!(begin, Frame::SnapBegin { purge_all: true, .. }), "{begin:?}");
+    assert!(matches!(begin, Frame::SnapBegin { purge_all: true, restored: true, .. }), "{begin:?}");
+    for tag in ["shared", "x", "y", "z"] {
+        let Frame::SnapItem(item) = stream.news().await else { panic!("no purge of {tag}") };
+        assert_eq!(serde_json::json!(item.selectors), serde_json::json!([{"tag": tag}]));
+    }
     let end = stream.news().await;
     let Frame::SnapEnd { cursor } = end else { panic!("{end:?}") };
     // Only once: after that the edge has a valid cursor. An edge with a cursor from before the copy
