@@ -24,6 +24,7 @@ use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
 use meridian_edge_base::sys::memory_file::MemoryFiles;
 use meridian_edge_base::sys::{net, open_files};
 use meridian_edge_cache::disk;
+use meridian_edge_cache::disk::upgrade::Predecessor;
 use meridian_edge_cache::purge::control_lag::ControlLag;
 use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::epochs::EpochLimits;
@@ -120,6 +121,7 @@ pub struct BoundEdge {
     memory: MemoryMonitor,
     /// Number of compression threads.
     compressors: u16,
+    predecessor: Option<Predecessor>,
 }
 
 /// The future of a running edge.
@@ -155,6 +157,7 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
         let udp = udp.map(|tls| bind_udp(tls.listen)).transpose()?;
         core_sockets.push(CoreSockets { plain, tls, udp, misrouted: Arc::clone(&misrouted) });
     }
+    let predecessor = takeover::request_disk(config);
     let lag = Arc::new(ControlLag::new(clock.mono()));
     let registry = Arc::new(SiteRegistry::open(config, cores, &lag));
     let edge = build_edge(config, &registry, cores, clock, lag)?;
@@ -195,6 +198,7 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
         admin_connections: open_files::clamp_admin_connections(to_usize(config.admin_connections)),
         memory: MemoryMonitor::new(config),
         compressors,
+        predecessor,
     })
 }
 
@@ -414,8 +418,14 @@ impl BoundEdge {
                 .await
                 .map_err(|source| RunError::Listen { address, source })
         });
+        let may_register = CancellationToken::new();
         if let Some(registrar) = self.registrar {
-            tasks.spawn(run_registrar(registrar, background_stop.clone(), serving));
+            tasks.spawn(run_registrar(
+                registrar,
+                may_register.clone(),
+                background_stop.clone(),
+                serving,
+            ));
         }
         tasks.spawn(run_maintenance(Arc::clone(&edge), background_stop.clone()));
         tasks.spawn(self.memory.run(
@@ -423,7 +433,12 @@ impl BoundEdge {
             Arc::clone(&slots.permits),
             background_stop.clone(),
         ));
-        tasks.spawn(takeover::take_over(Arc::clone(&edge), background_stop.clone()));
+        tasks.spawn(takeover::take_over(
+            Arc::clone(&edge),
+            self.predecessor,
+            may_register.drop_guard(),
+            background_stop.clone(),
+        ));
         let sweeper = Sweeper(edge);
         let interval = self.sweep_interval;
         tasks.spawn(async move { sweeper.run(interval, background_stop).await });
@@ -464,9 +479,11 @@ fn client_slots(edge: &Edge, cores: usize, memory_limit: u64) -> Arc<ConnectionS
 /// Follows the control plane until `stop`, and unregisters when the last request has ended.
 async fn run_registrar(
     registrar: Registrar,
+    may_register: CancellationToken,
     stop: CancellationToken,
     serving: TaskTracker,
 ) -> Result<(), RunError> {
+    may_register.cancelled().await;
     registrar.run(stop, serving).await;
     Ok(())
 }
@@ -498,7 +515,7 @@ fn spawn_compressors(
     Ok(())
 }
 
-/// Starts the thread that writes to the disk, until the last request has ended after `stop`.
+/// Starts the thread that writes to the disk, until that is released after `stop`.
 fn spawn_disk_writer(
     edge: &Arc<Edge>,
     stop: &CancellationToken,
@@ -514,17 +531,12 @@ fn spawn_disk_writer(
     let deadline =
         disk::wait_for_close_timeout(stop.clone(), edge.settings().accept.drain_timeout.get());
     spawn_thread("disk-keeper".to_owned(), work, deadline, tasks)?;
-    let edge = Arc::clone(edge);
-    let disk = Arc::clone(disk);
-    let stop = stop.clone();
-    let serving = serving.clone();
-    tasks.spawn(async move {
-        stop.cancelled().await;
-        serving.wait().await; // running requests may read bodies from disk
-        edge.store.persist_popular();
-        disk.close();
-        Ok(())
-    });
+    tasks.spawn(takeover::release_disk(
+        Arc::clone(edge),
+        Arc::clone(disk),
+        stop.clone(),
+        serving.clone(),
+    ));
     Ok(())
 }
 

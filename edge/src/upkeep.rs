@@ -19,7 +19,7 @@ use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::functions::file_watcher::watch_function_files;
 use meridian_edge_proxy::state::{Edge, problems};
 use meridian_edge_proxy::tls::unix_time;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::upkeep::origin_checks::OriginChecks;
@@ -62,6 +62,7 @@ pub(crate) async fn run_maintenance(
     while stop.run_until_cancelled(sleep(TICK_INTERVAL)).await.is_some() {
         let now = edge.clock.mono();
         edge.store.expire_pins(now);
+        edge.cursors.expire_interim(now);
         for site in edge.sites.load().all() {
             site.limits().for_each(|limit| limit.state().counters.sweep());
         }
@@ -106,25 +107,33 @@ fn has_reloadable_files(edge: &Edge) -> bool {
             .any(|upstream| upstream.tls.is_some() || upstream.bucket.is_some())
 }
 
-/// Acquires the disk cache directory once another process has released it, and queues the responses
-/// that have become popular meanwhile for writing.
+/// Acquires the disk cache directory once another process has released it.
 async fn acquire_disk(edge: Arc<Edge>) -> Option<Infallible> {
-    handover::wait_for(Step::OldExited).await;
-    while edge.disk.as_ref()?.is_waiting() {
-        let edge = Arc::clone(&edge);
-        let acquire = move || {
-            let Some(disk) = &edge.disk else { return };
-            if let Some(acquired) = disk.try_acquire_dir() {
-                disk.take_over(acquired, &edge.journal);
-                edge.store.persist_popular();
-            }
-        };
-        if let Err(error) = sys::blocking(acquire).await {
-            tracing::error!(%error, "cannot check the disk cache folder");
+    let disk = edge.disk.as_ref()?;
+    handover::wait_for(Step::Accepting).await;
+    while disk.is_waiting() {
+        // An old process of 0.4.0 or earlier releases it only when it exits.
+        let has_exited = timeout(TICK_INTERVAL, handover::wait_for(Step::OldExited)).await.is_ok();
+        try_acquire_disk(&edge).await;
+        if has_exited {
+            sleep(TICK_INTERVAL).await;
         }
-        sleep(TICK_INTERVAL).await;
     }
     None
+}
+
+/// Acquires the disk cache directory if it is free, and queues the responses that have become popular
+/// meanwhile for writing.
+pub(crate) async fn try_acquire_disk(edge: &Arc<Edge>) {
+    let edge = Arc::clone(edge);
+    let acquire = move || {
+        if edge.disk.as_ref().is_some_and(|disk| disk.try_take_over(&edge.journal)) {
+            edge.store.persist_popular();
+        }
+    };
+    if let Err(error) = sys::blocking(acquire).await {
+        tracing::error!(%error, "cannot check the disk cache folder");
+    }
 }
 
 /// Periodically queues popular responses for the disk again. While memory serves them, their disk

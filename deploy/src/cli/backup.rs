@@ -34,7 +34,7 @@ consistency mode. After an error, run the command again to resume. If a cluster 
 has lost all replicas, use `meridian init --restore` instead.
 
 No purge is undone: a running control plane keeps its purges, and edges that connect to a new one
-empty their caches first.
+revalidate their caches. Repeat a purge that had not reached all edges.
 
 Examples:
   meridian restore control.json

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - Purges are not restored, so a restore cannot undo one: a running control plane keeps its log,
-//!   and edges drop their entire cache when they see a new log.
+//!   and edges revalidate their entire cache when they see a new log.
 //! - Nothing changes before the entire file has been read, and nothing is overwritten without
 //!   `--replace`. Certificates and histories are never overwritten.
 

@@ -4,6 +4,7 @@
 //! - [`record`] format of a URL on disk · [`admission`] which URLs are written · [`writes`],
 //!   [`write_queue`] the write path
 //! - [`pending_reads`] collapsed reads · [`recent_keys`] use counts · [`open_bodies`]
+//! - [`sweep`] removes invalidated records · [`upgrade`] passes the disk to a new process
 //!
 //! The package `meridian_edge_disk` manages the files, and [`crate::purge`] decides which records
 //! may be used.
@@ -21,8 +22,10 @@ mod open_bodies;
 pub mod pending_reads;
 pub(crate) mod recent_keys;
 mod record;
+mod sweep;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 mod write_queue;
 mod writes;
 
@@ -30,7 +33,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SendError, sync_channel};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -56,8 +59,9 @@ use crate::disk::recent_keys::RecentKeys;
 use crate::disk::record::Timestamp;
 use crate::disk::write_queue::{PendingWrite, WriteFn, WriteOutcome, WriteQueue};
 use crate::purge::disk_validity::{DiskUsability, DiskValidity};
-use crate::purge::epochs::{EpochLimits, Epochs, PurgeState, Stamp};
+use crate::purge::epochs::{DiskHold, EpochLimits, Epochs, PurgeState};
 use crate::purge::journal::{self, PurgeJournal};
+use crate::purge::relay::Relay;
 use crate::store::CacheObject;
 use crate::store::key::CacheKey;
 use crate::store::lower_tier::LowerTier as _;
@@ -108,6 +112,10 @@ pub struct Disk {
     /// Alive while the startup thread is still opening the directory, after startup has continued
     /// without it.
     opening: Weak<()>,
+    /// Held while the directory is being acquired after the start.
+    acquiring: Mutex<()>,
+    /// Set once the directory goes to a new process.
+    relay: OnceLock<Relay>,
     pub counters: Counters,
 }
 
@@ -118,7 +126,7 @@ pub struct LoadedVariants {
     pub segment: u32,
     /// The stamp of their record, mapped to this process's purge numbers.
     pub stamp: u64,
-    _guard: Stamp,
+    _guard: DiskHold,
 }
 
 /// The result of opening the disk at startup.
@@ -244,6 +252,8 @@ impl Disk {
             recent_keys: RecentKeys::new(RECENT_READS),
             open_bodies: Arc::default(),
             opening,
+            acquiring: Mutex::default(),
+            relay: OnceLock::new(),
             counters: Counters::default(),
         };
         if let Some(acquired) = acquired {
@@ -252,9 +262,15 @@ impl Disk {
         Arc::new(disk)
     }
 
-    /// Takes over the directory from another process, once [`Disk::try_acquire_dir`] has acquired
-    /// it. Blocks.
-    pub fn take_over(&self, acquired: AcquiredDir, journal: &PurgeJournal) {
+    /// Takes over the directory if the edge waits for it, and it is free. Returns whether it was. Blocks.
+    pub fn try_take_over(&self, journal: &PurgeJournal) -> bool {
+        let _acquiring = self.acquiring.lock();
+        let Some(acquired) = self.try_acquire_dir() else { return false };
+        self.take_over(acquired, journal);
+        true
+    }
+
+    fn take_over(&self, acquired: AcquiredDir, journal: &PurgeJournal) {
         let take = |keep_content| {
             self.open_content(&acquired, keep_content);
             !self.is_waiting()
@@ -314,7 +330,7 @@ impl Disk {
 
     /// Acquires the directory if the edge is still waiting for it, and the other process has
     /// released it or the disk has recovered. Blocks.
-    pub fn try_acquire_dir(&self) -> Option<AcquiredDir> {
+    fn try_acquire_dir(&self) -> Option<AcquiredDir> {
         let is_opening = self.opening.strong_count() > 0;
         if self.is_waiting() && !is_opening { self.dir.try_acquire() } else { None }
     }
@@ -346,7 +362,10 @@ impl Disk {
     /// Writes queued responses until [`Disk::close`]. Runs on its own thread.
     pub fn run_writer(&self) {
         self.write_queue.run(|| self.clock.mono(), |key, pending| self.prepare_write(key, pending));
-        if let Some(content) = self.content.swap(None) {
+        if self.relay.get().is_some() {
+            // Running requests still read from it.
+            self.content.load_full().iter().for_each(|content| content.stop_writing());
+        } else if let Some(content) = self.content.swap(None) {
             content.close();
         }
     }
@@ -360,7 +379,9 @@ impl Disk {
         let content = self.content.load_full()?;
         let key = Bytes::copy_from_slice(key.as_bytes());
         let encoded = record::encode(&pending.variants, &self.timestamp());
-        let stamp = pending.stamp.epoch();
+        let checked = pending.stamp.epoch();
+        let marks = pending.variants.iter().map(CacheObject::mark);
+        let stamp = marks.fold(checked, |stamp, mark| self.epochs.choose_disk_stamp(mark, stamp));
         let keep_old = pending.keep_old;
         Some(Box::new(move || {
             let Some((meta, bodies)) = encoded else {
@@ -454,12 +475,12 @@ impl Disk {
 
     /// Retains the purge selectors needed to check the record that is read next. `None`: the record
     /// is out of date.
-    fn hold_purges(&self, content: &DiskStore, key: &CacheKey) -> Option<Stamp> {
+    fn hold_purges(&self, content: &DiskStore, key: &CacheKey) -> Option<DiskHold> {
         if self.write_queue.supersedes(key.as_str()) {
             return None; // a newer response was evicted from memory and is still queued for writing
         }
         let oldest = content.oldest_stamp().unwrap_or_else(|| self.epochs.current());
-        Some(self.epochs.hold_stamp(oldest))
+        Some(self.epochs.hold_for_disk(oldest))
     }
 
     /// Decodes the variants of a record, without the purged ones.
@@ -467,7 +488,7 @@ impl Disk {
         &self,
         key: &CacheKey,
         entry: StoredRecord,
-        guard: Stamp,
+        guard: DiskHold,
         reading: LanguagePolicy,
     ) -> Option<LoadedVariants> {
         let StoredRecord { stamp, meta, bodies, segment, .. } = entry;

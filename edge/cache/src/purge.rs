@@ -5,7 +5,8 @@
 //! - [`tags`] tags and groups of a response · [`client_targets`] its URLs before rewrites
 //! - [`cursors`] positions in the purge log · [`staleness`], [`control_lag`] how far behind the log
 //!   the edge is
-//! - [`journal`] persists purges for the next start, as [`journal_records`]
+//! - [`journal`] persists purges for the next start, as [`journal_records`]; after an upgrade,
+//!   [`relay`] takes its place
 //! - [`disk_validity`] whether responses from before a restart may be used
 
 pub mod client_targets;
@@ -18,6 +19,7 @@ mod epochs_laws;
 pub mod journal;
 mod journal_records;
 mod prefix_lengths;
+pub(crate) mod relay;
 pub mod selector;
 mod selector_hashes;
 pub mod selector_table;

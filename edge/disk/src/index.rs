@@ -185,6 +185,14 @@ impl Index {
         }
     }
 
+    /// Iterates over the key hashes, without holding a lock in between.
+    pub(crate) fn list_hashes(&self) -> impl Iterator<Item = u64> {
+        self.lock_each().flat_map(|shard| {
+            let occupied = shard.slots.iter().filter(|slot| slot[1] != 0);
+            occupied.map(|slot| slot[0]).collect::<Vec<_>>()
+        })
+    }
+
     pub(crate) fn clear(&self) {
         self.lock_each().for_each(|mut shard| *shard = Shard::default());
     }

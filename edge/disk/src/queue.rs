@@ -53,6 +53,8 @@ pub(crate) enum WriterCommand {
     Tombstones(Vec<u64>),
     /// The queue is empty: make the written records readable.
     Commit,
+    /// Make everything so far durable, and report whether it is.
+    Sync(Sender<bool>),
     /// Remove everything, and report the result.
     Clear(Option<Sender<io::Result<()>>>),
     /// The total number of ticks so far.
@@ -90,6 +92,7 @@ struct State {
     clears: Vec<Option<Sender<io::Result<()>>>>,
     /// Each sender is dropped once the index is loaded and all earlier writes are committed.
     flushes: Vec<Sender<()>>,
+    syncs: Vec<Sender<bool>>,
     ticks: u64,
     delivered_ticks: u64,
     is_loaded: bool,
@@ -159,8 +162,8 @@ impl WriteQueue {
         }
     }
 
-    /// Removes an unreadable record, unless it was replaced in the meantime.
-    pub(crate) fn remove_corrupt(&self, hash: u64, location: Location, index: &Index) {
+    /// Removes a record, unless it was replaced in the meantime.
+    pub(crate) fn remove_at(&self, hash: u64, location: Location, index: &Index) {
         let mut state = self.lock();
         if state.is_loaded && index.remove_if_at(hash, location)
             || !state.is_loaded && index.replace(hash, location, Location::TOMBSTONE)
@@ -201,6 +204,16 @@ impl WriteQueue {
         let mut state = self.lock();
         if !state.is_closed {
             state.flushes.push(done);
+            drop(state);
+            self.wake.notify_one();
+        }
+    }
+
+    /// Like [`Self::flush`], and reports whether all earlier writes and removals are durable.
+    pub(crate) fn sync(&self, done: Sender<bool>) {
+        let mut state = self.lock();
+        if !state.is_closed {
+            state.syncs.push(done);
             drop(state);
             self.wake.notify_one();
         }
@@ -265,6 +278,9 @@ impl WriteQueue {
             state.min_stamp = None;
             if state.is_loaded {
                 state.flushes.clear();
+                if let Some(done) = state.syncs.pop() {
+                    return WriterCommand::Sync(done);
+                }
             }
             if state.is_stopping {
                 return WriterCommand::Stop;
@@ -334,5 +350,6 @@ impl WriteQueue {
         (state.is_stopping, state.is_closed) = (true, true);
         state.flushes.clear();
         state.clears.clear();
+        state.syncs.clear();
     }
 }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tracing::{debug, warn};
 
 use crate::cache_dir::{CacheDir, OpenError, Options, io_error};
+use crate::index::Location;
 use crate::loading::load_index;
 use crate::queue::WriteQueue;
 use crate::readers::ReaderPool;
@@ -39,6 +40,8 @@ pub struct DiskStore {
     write_rate: u64,
     /// Disconnected when the last thread has ended.
     threads: Mutex<Receiver<Infallible>>,
+    /// Disconnected when the threads that write have ended.
+    writers: Mutex<Receiver<Infallible>>,
 }
 
 /// Whether the disk cache serves and accepts records.
@@ -93,15 +96,17 @@ impl DiskStore {
         let segments =
             SegmentSet::open(dir, options.capacity).map_err(io_error("list", dir.path()))?;
         let (alive, threads) = channel();
+        let (writing, writers) = channel();
         let store = Self {
             segments: Arc::new(segments),
             queue: Arc::default(),
             readers: Arc::default(),
             write_rate: options.write_rate,
             threads: Mutex::new(threads),
+            writers: Mutex::new(writers),
         };
         // If a thread cannot start, dropping the store stops the others.
-        let spawned = store.spawn(options, tick, alive);
+        let spawned = store.spawn(options, tick, alive, writing);
         spawned.map_err(io_error("start the threads for", dir.path()))?;
         Ok(store)
     }
@@ -111,6 +116,7 @@ impl DiskStore {
         options: &Options,
         tick: Option<Duration>,
         alive: Sender<Infallible>,
+        writing: Sender<Infallible>,
     ) -> io::Result<()> {
         let spawn = |name: &str, work: Box<dyn FnOnce() + Send>| {
             let alive = alive.clone();
@@ -126,17 +132,22 @@ impl DiskStore {
         let queue = Arc::clone(&self.queue);
         let seconds = Arc::clone(&self.readers.clock);
         segments.dir.begin_writing();
+        let loading = writing.clone();
         let load_and_tick = move || {
             load_index(&segments, &queue);
             segments.dir.end_writing(true);
-            drop(segments);
+            drop((segments, loading));
             while tick.is_some_and(|tick| queue.sleep(tick)) {
                 seconds.fetch_add(1, Ordering::Relaxed);
                 queue.tick();
             }
         };
         spawn("disk-lists", Box::new(load_and_tick))?;
-        spawn("disk-writer", Box::new(move || writer.run()))?;
+        let write = move || {
+            writer.run();
+            drop(writing);
+        };
+        spawn("disk-writer", Box::new(write))?;
         (0..options.readers.clamp(1, MAX_READERS)).try_for_each(|_| {
             let readers = Arc::clone(&self.readers);
             spawn("disk-reader", Box::new(move || readers.run()))
@@ -293,6 +304,41 @@ impl DiskStore {
         self.queue.remove_key(hash, &self.segments.index);
     }
 
+    /// Reads all records without their bodies, and removes those that `keep` rejects. Blocks. Returns
+    /// whether it has seen every record written before the call, and the removals are durable.
+    pub fn retain(&self, mut keep: impl FnMut(&StoredRecord) -> bool) -> bool {
+        if !self.sync() {
+            return false;
+        }
+        let index = &self.segments.index;
+        for hash in index.list_hashes() {
+            if self.queue.is_stopping() {
+                return false;
+            }
+            // Repeated if an eviction moves the record meanwhile.
+            while let Some(location) = index.get(hash) {
+                if self.read_metadata(location).is_some_and(|record| keep(&record)) {
+                    break;
+                }
+                self.queue.remove_at(hash, location, index);
+            }
+        }
+        self.sync()
+    }
+
+    fn read_metadata(&self, location: Location) -> Option<StoredRecord> {
+        let segment = self.segments.segment(location)?;
+        let (header, _) = segment.read_header(location.offset(), location.units()).ok()?;
+        let RecordHeader { stamp, key, meta, .. } = header;
+        Some(StoredRecord { key, stamp, meta, bodies: Vec::new(), segment: segment.number })
+    }
+
+    fn sync(&self) -> bool {
+        let (done, synced) = channel();
+        self.queue.sync(done);
+        synced.recv().unwrap_or(false)
+    }
+
     /// Removes all records, and blocks until that is durable. After an error, some may reappear at
     /// the next start.
     pub fn clear(&self) -> io::Result<()> {
@@ -315,7 +361,17 @@ impl DiskStore {
     pub fn close(&self) {
         self.queue.stop();
         self.readers.close();
-        let threads = self.threads.lock();
+        self.wait_for_threads(&self.threads.lock());
+    }
+
+    /// Like [`Self::close`], but reads continue. That is safe while another process has the directory,
+    /// because segments are only appended to or unlinked.
+    pub fn stop_writing(&self) {
+        self.queue.stop();
+        self.wait_for_threads(&self.writers.lock());
+    }
+
+    fn wait_for_threads(&self, threads: &Receiver<Infallible>) {
         if threads.recv_timeout(CLOSE_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             let folder = self.segments.dir.path().display();
             warn!(%folder, "stopped the disk cache before all writes finished: the disk does not respond");
@@ -382,7 +438,7 @@ fn read_record(
             debug!(%error, segment = segment.number, "dropped a record that cannot be read");
             increment(&segments.counters.errors, 1);
             segment.count_error();
-            queue.remove_corrupt(hash, location, &segments.index);
+            queue.remove_at(hash, location, &segments.index);
             None
         }
     }

@@ -107,6 +107,10 @@ impl Writer {
                     self.unlisted.extend(keys.into_iter().map(Entry::tombstone))
                 }
                 WriterCommand::Commit => self.commit(),
+                WriterCommand::Sync(done) => {
+                    self.sync();
+                    done.send(!self.is_paused() && self.unlisted.is_empty()).ok();
+                }
                 WriterCommand::Clear(done) => {
                     let result = self.clear();
                     if let Some(done) = done {

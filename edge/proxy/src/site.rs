@@ -45,7 +45,7 @@ use meridian_edge_access::rewrite::Rewrite;
 use meridian_edge_access::target::RequestUrl;
 use meridian_edge_base::message::destination::normalize_path;
 use meridian_edge_base::message::header_edits::{HeaderAction, HeaderEdit};
-use meridian_edge_cache::purge::control_lag::{ControlLag, LagLimit, LagPolicy};
+use meridian_edge_cache::purge::control_lag::{ControlLag, LagLimit, LagPolicy, UNKNOWN_LAG};
 use meridian_edge_cache::purge::epochs::Stamp;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::encoder::CompressionSettings;
@@ -336,8 +336,30 @@ impl Site {
         (!control.lag.is_within(policy, now)).then(|| control.lag.loss_action(policy))
     }
 
-    /// Whether `stored` is from before a restart, and neither the origin nor the control plane has
-    /// confirmed it since. If so, [`Self::control_loss`] is in effect for all routes.
+    /// The `ControlLoss` mode that applies to `stored` because it is unconfirmed, whatever the lag is now.
+    pub(crate) fn find_unconfirmed_loss(
+        &self,
+        matched: RuleSet,
+        stored: &CacheObject,
+    ) -> Option<ControlLoss> {
+        let control = self.control.as_ref().filter(|_| self.is_unconfirmed(stored))?;
+        Some(control.lag.loss_action(control.policy_for(&self.rules, matched)))
+    }
+
+    /// Like [`Self::describe_lag`], if `stored` is unconfirmed.
+    pub(crate) fn describe_unconfirmed(
+        &self,
+        stored: &CacheObject,
+        now: Instant,
+    ) -> Option<String> {
+        let lag = &self.control.as_ref()?.lag;
+        if lag.is_before_restore(stored.mark().stamp()) {
+            return Some(UNKNOWN_LAG.to_owned());
+        }
+        self.is_unconfirmed(stored).then(|| lag.format_detail(now))
+    }
+
+    /// Whether `stored` is from before a restart or a restore, and may have missed a purge.
     pub(crate) fn is_unconfirmed(&self, stored: &CacheObject) -> bool {
         let control = self.control.as_ref();
         control.is_some_and(|control| control.lag.is_unconfirmed(stored.mark().stamp()))

@@ -403,7 +403,7 @@ impl EdgeCollector {
             (
                 "edge_purge_drops",
                 "Times that the whole cache was invalidated because purges may have been missed. A \
-                 rise: the control plane lost its log, or was unreachable when this edge started",
+                 rise: this edge fell far behind the log, or started without the control plane",
                 load(&counts.dropped_all),
             ),
             (

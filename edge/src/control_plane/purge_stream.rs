@@ -18,6 +18,7 @@
 
 mod batch;
 mod batching;
+mod restore;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -93,6 +94,8 @@ struct Progress {
     merges_cursors: bool,
     /// Start of the stream, or its last change.
     last_progress: Option<Instant>,
+    /// After a restore: the leading entries of the new log that the edge had already applied.
+    shared_entries: u64,
 }
 
 impl Progress {
@@ -133,6 +136,7 @@ impl ChangeStream {
         if let Some(Ok(lineage)) = stored.cloned().map(serde_json::from_value) {
             edge.cursors.set_lineage(lineage);
         }
+        restore::resume(&edge);
         let progress = Mutex::new(Progress { cursor, ..Progress::default() });
         Self {
             edge,
@@ -380,6 +384,9 @@ impl ChangeStream {
                 edge.journal.record_register(LINEAGE_KEY, value.as_ref());
                 edge.cursors.set_lineage(lineage);
             }
+            Frame::SnapBegin { restored: true, cursor, .. } if progress.cursor.is_some() => {
+                self.begin_restore(&mut progress, &cursor);
+            }
             // The log no longer reaches back to this edge, so a summary replaces its purges.
             Frame::SnapBegin { purge_all, cursor, .. } => {
                 edge.cursors.begin_snapshot(&cursor, edge.epochs.current(), purge_all);
@@ -390,7 +397,10 @@ impl ChangeStream {
                     edge.purger.purge_all();
                 }
             }
+            Frame::SnapItem(item) if item.seq.is_some_and(|seq| seq <= progress.shared_entries) => {
+            }
             Frame::SnapItem(item) => {
+                edge.cursors.end_interim();
                 let site = item.site.as_deref();
                 edge.purger.purge(&edge.sites.load(), site, &item.selectors, item.soft);
             }
@@ -433,7 +443,7 @@ impl ChangeStream {
     fn retain_keys(&self, mut keys: BTreeSet<String>) {
         self.registry.retain_keys(&self.edge, &keys);
         self.edge.secrets.retain_keys(&keys);
-        keys.insert(LINEAGE_KEY.to_owned());
+        keys.extend([LINEAGE_KEY, restore::STAMP_KEY].map(str::to_owned));
         self.edge.journal.retain_registers(&keys);
     }
 

@@ -47,6 +47,7 @@ impl ShieldFill {
             // An edge that requires no cursor has not caught up yet, and drops everything when it
             // does.
             (None, None) => (Some(u64::MAX), &counters.filled),
+            (_, Some(required)) if cursors.is_before_restore(required) => (None, &counters.unknown),
             (Some(cursor), Some(required)) if cursor == required.as_str() => {
                 (Some(u64::MAX), &counters.filled)
             }

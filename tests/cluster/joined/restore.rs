@@ -112,6 +112,44 @@ async fn nodes_return_to_a_restored_cluster_and_no_request_fails() {
 }
 
 #[tokio::test]
+async fn a_restore_in_an_outage_loses_only_purged_pages() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    let mut cluster = InitCluster::start().await;
+    for _ in 0..2 {
+        cluster.add("edge", "fra").await;
+    }
+    cluster.put_site(&origin.url(), "").await;
+    let backup = cluster.home().join("backup.json");
+    cluster.run_json(&["backup", backup.to_str().unwrap()]).await;
+    let key = cluster.home().join("key");
+    write_key(&key, &cluster.node("control-1").read_secret("encryption-key"));
+    let paths: Vec<String> = (0..12).map(|n| format!("/{n}")).collect();
+    for path in paths.iter().map(String::as_str).chain(["/before", "/after"]) {
+        assert_eq!(cluster.node("fra-2").get(path).await.text(), "page");
+    }
+    origin.script_default(status(503));
+    let purge = |url| ["purge", url, "--wait", "effective", "--timeout", "60s"];
+    cluster.run_json(&purge("http://shop.example/before")).await;
+
+    let replica = cluster.node_mut("control-1");
+    lose_replica(replica).await;
+    assert!(restore(replica, &backup, &key, &[]).await.status.success());
+    replica.start().await;
+    cluster.run_json(&purge("http://shop.example/after")).await;
+    for edge in ["fra-1", "fra-2"].map(|name| cluster.node(name)) {
+        for path in &paths {
+            let reply = edge.get(path).await;
+            assert_eq!(reply.text(), "page", "{reply:?}");
+            assert!(reply.cache_statuses().contains("control-lag=unknown"), "{reply:?}");
+        }
+        for path in ["/before", "/after"] {
+            assert!(edge.get(path).await.status.is_server_error(), "{path}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_backup_of_0_3_0_becomes_a_new_cluster() {
     let restored = restore_released_backup("00dd6080", &["--origin-networks", "127.0.0.0/8"]).await;
     assert!(restored.stderr.contains("new cluster"), "{restored:?}");

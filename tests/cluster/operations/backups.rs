@@ -95,8 +95,8 @@ async fn a_new_control_plane_gets_the_copy(options: &[&str]) {
     lose_control(&mut cluster).await;
     drop(edge);
 
-    eventually("the edge has dropped what it stored", WAIT_TIMEOUT, async || {
-        cached(&cluster, "/style.css").await.contains("fwd=uri-miss").then_some(())
+    eventually("the edge revalidates what it stored", WAIT_TIMEOUT, async || {
+        cached(&cluster, "/style.css").await.contains("fwd-status=304").then_some(())
     })
     .await;
     assert_eq!(cluster.edge("fra").pid, pid, "a restarted edge would be empty anyway");

@@ -3,11 +3,13 @@
 //! - [`clients`] clients of every kind, who notice each error and each answer that is cut
 //! - [`command`] `meridian upgrade`
 //! - [`content`] what the new process has from the old one: stored responses, purges, its place in the register
+//! - [`outage`] the disk while the old process still drains
 //! - [`systemd`] which of them a service manager follows
 
 mod clients;
 mod command;
 mod content;
+mod outage;
 mod systemd;
 
 use std::path::Path;
@@ -30,6 +32,13 @@ impl Service {
 
     /// Has a new process take over, and waits until the old one has ended.
     async fn upgrade(&mut self) {
+        let old = self.begin_upgrade().await;
+        wait_for_exits(&[old]).await;
+        assert!(is_meridian_process(self.pid), "{}", self.edge.process().stderr());
+    }
+
+    /// Has a new process take over, and returns the old one, which may still drain.
+    async fn begin_upgrade(&mut self) -> u32 {
         let old = std::mem::take(&mut self.pid);
         send_signal(old, Signal::USR2);
         // From the log, because it is a child of the old process only until that ends.
@@ -40,8 +49,7 @@ impl Service {
         })
         .await;
         self.pid = new;
-        wait_for_exits(&[old]).await;
-        assert!(is_meridian_process(self.pid), "{}", self.edge.process().stderr());
+        old
     }
 }
 

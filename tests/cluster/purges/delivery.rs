@@ -207,20 +207,23 @@ async fn order_alone(control: &Control, tags: Vec<String>) {
     writers.join_all().await;
 }
 
-/// A control node restored from a backup does not know its latest purges, so edges drop everything
-/// once. After a normal restart nothing is dropped.
+/// A control node restored from a backup does not know its latest purges, so edges revalidate
+/// everything once. A normal restart costs nothing.
 #[tokio::test]
-async fn restoring_the_control_node_drops_everything_once() {
+async fn restoring_the_control_node_revalidates_everything_once() {
     let origin = ScriptedOrigin::start().await;
     script(&origin, "/page", "page");
     let words = [&origin.url(), "--regions", "fra,iad", "--replicas", "1"];
     let mut cluster = Cluster::start(&words).await;
     let control = Control::for_cluster(&cluster);
     let edges = cluster.file().edges;
+    script(&origin, "/purged", "purged");
+    // The copy has this purge, which must not apply a second time.
+    control.purge_everywhere(&json!({"tag": "page"})).await;
     for edge in &edges {
         warm(edge, "/page").await;
+        warm(edge, "/purged").await;
     }
-    control.purge_everywhere(&json!({"tag": "before-the-copy"})).await;
     let killed = cluster.kill("control-1");
     let control_node = cluster.wait_for_restart(&killed).await;
     control.purge_everywhere(&json!({"tag": "after-a-restart"})).await;
@@ -234,6 +237,7 @@ async fn restoring_the_control_node_drops_everything_once() {
     copy(&data, &older);
     drop(frozen);
     control.purge_everywhere(&json!({"tag": "after-the-copy"})).await;
+    let absent: Vec<_> = edges.iter().map(|edge| freeze(edge.pid.unwrap())).collect();
     let frozen = freeze(control_node.pid.unwrap());
     std::fs::rename(&data, cluster.dir().join("newer")).unwrap();
     std::fs::rename(&older, &data).unwrap();
@@ -241,15 +245,18 @@ async fn restoring_the_control_node_drops_everything_once() {
     drop(frozen);
     cluster.wait_for_restart(&control_node).await;
 
-    for edge in &edges {
-        eventually("everything is dropped", WAIT_TIMEOUT, async || {
-            (!edge.get("/page").await.is_hit()).then_some(())
-        })
-        .await;
-    }
+    control.purge(&json!({"tag": "purged"}), "").await;
+    drop(absent);
     control.purge_everywhere(&json!({"tag": "after-the-restore"})).await;
     for edge in &edges {
-        assert!(edge.get("/page").await.is_hit(), "it was dropped more than once");
+        let reply = edge.get("/page").await;
+        assert!(
+            reply.cache_status().contains("control-lag=unknown") && !reply.is_hit(),
+            "{reply:?}"
+        );
+        let reply = edge.get("/purged").await;
+        assert!(reply.cache_status().contains("fwd=uri-miss"), "{reply:?}");
+        assert!(edge.get("/page").await.is_hit(), "it was revalidated more than once");
     }
     assert_eq!(origin.count("/page"), 2 * edges.len());
 }

@@ -1,6 +1,7 @@
 //! The disk behind the store: what outlives a restart of the edge, and what does not.
 
 mod larger_than_memory;
+mod many_posts;
 
 use std::fs;
 use std::path::Path;

@@ -6,6 +6,7 @@ mod console_requests;
 mod decisions;
 mod origin_failures;
 mod purge_race;
+mod restore;
 mod site_mismatch;
 
 use std::sync::Arc;

@@ -33,7 +33,7 @@ use meridian_control_node::sys::handover::{self, Step};
 use meridian_control_node::sys::socket_passing::{MAX_PASSED, receive_sockets, send_sockets};
 use meridian_control_node::upgrade::{self, START_TIMEOUT, UpgradeRequest};
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -47,11 +47,15 @@ use crate::service_manager;
 
 /// Environment variable with the PID of the old process, which is the parent of the new one.
 const REPLACES_VAR: &str = "MERIDIAN_REPLACES";
+/// Has the same value if the old process understands [`MSG_LINK`].
+const LINK_VAR: &str = "MERIDIAN_REPLACES_WITH_LINK";
 
 /// Accompanies each batch of sockets.
 const MSG_SOCKETS: u8 = b's';
 /// Follows the last batch of sockets.
 const MSG_SOCKETS_END: u8 = b'.';
+/// Accompanies the old process's end of the link: see [`handover`].
+const MSG_LINK: u8 = b'l';
 /// The new process is ready to serve.
 const MSG_READY: u8 = b'r';
 /// The old process has stopped accepting connections, and the new one may start.
@@ -71,14 +75,19 @@ impl Predecessor {
     /// Finds the old process and inherits its sockets. `None` on a normal start.
     pub(super) fn find() -> Result<Option<Self>, CommandError> {
         // A program that this process starts inherits the variable, too, but has another parent.
-        let replaced = env::var(REPLACES_VAR).ok().and_then(|id| id.parse().ok());
-        if replaced != Some(parent_id()) {
+        let names_parent = |name| env::var(name).is_ok_and(|id| id == parent_id().to_string());
+        if !names_parent(REPLACES_VAR) {
             return Ok(None);
         }
         let take = || {
             let channel = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
             channel.set_read_timeout(Some(SOCKETS_TIMEOUT))?;
             handover::inherit(receive_listeners(&channel)?)?;
+            if names_parent(LINK_VAR) {
+                let (ours, theirs) = StdStream::pair()?;
+                send_sockets(&channel, MSG_LINK, &[theirs])?;
+                handover::set_predecessor_link(ours);
+            }
             channel.set_nonblocking(true)?;
             Ok(Some(Self(channel)))
         };
@@ -274,9 +283,9 @@ impl Successor {
         let (ours, theirs) = StdStream::pair()?;
         send_listeners(&ours, &handover::offered_sockets()?)?;
         ours.set_nonblocking(true)?;
-        let mut channel = UnixStream::from_std(ours)?;
+        let channel = UnixStream::from_std(ours)?;
         let mut child = spawn_successor(theirs)?;
-        let ready = async { matches!(channel.read_u8().await, Ok(MSG_READY)) };
+        let ready = wait_until_ready(&channel);
         let error = tokio::select! {
             true = ready => return Ok(Self { child, channel }),
             status = child.wait() => return Err(UpgradeError::Exited(status?)),
@@ -308,6 +317,19 @@ impl Successor {
     }
 }
 
+/// Reads the messages of the new process. `false`: it has closed the channel before it was ready.
+async fn wait_until_ready(channel: &UnixStream) -> bool {
+    loop {
+        let mut tag = [0];
+        let received = channel.async_io(Interest::READABLE, || receive_sockets(channel, &mut tag));
+        let Ok((_, mut sockets)) = received.await else { return false };
+        match sockets.pop() {
+            Some(link) if tag == [MSG_LINK] => handover::set_successor_link(link.into()),
+            _ => return tag == [MSG_READY],
+        }
+    }
+}
+
 /// Starts the binary that is now on disk, with the arguments of this process.
 fn spawn_successor(channel: StdStream) -> Result<Child, UpgradeError> {
     let mut arguments = env::args_os();
@@ -315,6 +337,7 @@ fn spawn_successor(channel: StdStream) -> Result<Child, UpgradeError> {
     let spawned = Command::new(&program)
         .args(arguments)
         .env(REPLACES_VAR, process::id().to_string())
+        .env(LINK_VAR, process::id().to_string())
         .env_remove("WATCHDOG_PID") // it names this process; if unset, the watchdog applies to the new one
         .stdin(Stdio::from(OwnedFd::from(channel)))
         .spawn();

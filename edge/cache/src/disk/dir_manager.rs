@@ -18,7 +18,7 @@ pub(super) const UNUSABLE: &str = "the disk cache cannot be used: the edge works
 
 /// A directory that this process holds.
 #[derive(Debug)]
-pub struct AcquiredDir {
+pub(crate) struct AcquiredDir {
     pub(crate) dir: CacheDir,
     /// Wall-clock time of the previous process's last write.
     pub(super) modified_at: Option<SystemTime>,
@@ -114,7 +114,7 @@ impl DirManager {
 
     /// Opens a standby view of the directory that another process holds, unless one is already
     /// open.
-    fn begin_handover(&self) {
+    pub(super) fn begin_handover(&self) {
         let mut handover = self.handover.lock();
         if handover.is_none() {
             match StandbyDir::open(&self.options(), &self.owner, self.boot_id) {

@@ -22,6 +22,7 @@ use meridian_edge_semantics::language::LanguagePolicy;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits};
 use meridian_edge_semantics::persisted::PersistedHead;
 use meridian_edge_semantics::ranges::ByteRange;
+use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::sync::oneshot;
@@ -187,12 +188,7 @@ pub(super) async fn decode(
     bodies: Vec<RecordBody>,
     decoder: &RecordDecoder<'_>,
 ) -> Option<Vec<CacheObject>> {
-    let (version, meta) = meta.split_first()?;
-    let (url, last_resort): (UrlRecord<'_>, Vec<u64>) = match *version {
-        1 => (postcard::from_bytes(meta).ok()?, Vec::new()),
-        VERSION => postcard::from_bytes(meta).ok()?,
-        _ => return None,
-    };
+    let (url, last_resort) = parse_meta(meta)?;
     let mut last_resort = last_resort.into_iter().map(Duration::from_millis);
     let mut bodies = bodies.into_iter();
     let mut variants = Vec::with_capacity(url.variants.len());
@@ -203,7 +199,45 @@ pub(super) async fn decode(
     Some(variants)
 }
 
+fn parse_meta(meta: &[u8]) -> Option<(UrlRecord<'_>, Vec<u64>)> {
+    let (version, meta) = meta.split_first()?;
+    match *version {
+        1 => Some((postcard::from_bytes(meta).ok()?, Vec::new())),
+        VERSION => postcard::from_bytes(meta).ok(),
+        _ => None,
+    }
+}
+
 impl RecordDecoder<'_> {
+    /// Whether the record is readable, and no hard purge has removed any of its variants.
+    pub(super) fn is_unpurged(&self, meta: &[u8]) -> bool {
+        let is_unpurged = |record: &VariantRecord<'_>| {
+            let Some(head) = self.decode_head(record, Duration::ZERO) else { return false };
+            self.epochs.newest(&self.key.resource(), &self.hash_tags(&head)).hard <= self.stamp
+        };
+        parse_meta(meta).is_some_and(|(url, _)| url.variants.iter().all(is_unpurged))
+    }
+
+    fn decode_head(
+        &self,
+        record: &VariantRecord<'_>,
+        elapsed: Duration,
+    ) -> Option<StoredHead<HeaderLines>> {
+        let lines = HeaderLines::from_bytes(self.key.as_str(), &record.fields, &record.surrogate)?;
+        record.head.restore(lines, self.reading, elapsed, self.timestamp.now)
+    }
+
+    fn hash_tags(&self, head: &StoredHead<HeaderLines>) -> Tags {
+        let lines = &head.headers;
+        let has_groups =
+            lines.contains(&CACHE_GROUPS) || head.find_replaced(&CACHE_GROUPS).is_some();
+        // Most responses have no tags or groups, and need no header map.
+        if lines.surrogate_bytes().is_empty() && !has_groups {
+            return Tags::default();
+        }
+        hash_labels(self.epochs, || self.key.resource(), &lines.surrogate(), &unpack_head(head))
+    }
+
     async fn decode_variant(
         &self,
         record: &VariantRecord<'_>,
@@ -213,23 +247,8 @@ impl RecordDecoder<'_> {
     ) -> Option<CacheObject> {
         let now = self.timestamp.now;
         let elapsed = self.elapsed_since(record.arrived, boot);
-        let lines = HeaderLines::from_bytes(self.key.as_str(), &record.fields, &record.surrogate)?;
-        let mut head =
-            record.head.restore(lines, self.reading, elapsed.unwrap_or_default(), now)?;
-        let lines = &head.headers;
-        let has_groups =
-            lines.contains(&CACHE_GROUPS) || head.find_replaced(&CACHE_GROUPS).is_some();
-        // Most responses have no tags or groups, and need no header map.
-        let tags = if lines.surrogate_bytes().is_empty() && !has_groups {
-            Tags::default()
-        } else {
-            hash_labels(
-                self.epochs,
-                || self.key.resource(),
-                &lines.surrogate(),
-                &unpack_head(&head),
-            )
-        };
+        let mut head = self.decode_head(record, elapsed.unwrap_or_default())?;
+        let tags = self.hash_tags(&head);
         if let Some(limit) = last_resort {
             head.last_resort = limit.into();
         }

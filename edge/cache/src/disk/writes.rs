@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use crate::disk::Disk;
 use crate::disk::write_queue::PendingWrite;
 use crate::purge::epochs::PurgeState;
+use crate::purge::relay::LateChange;
 use crate::store::key::resource;
 use crate::store::lower_tier::{CopyState, LowerTier};
 use crate::store::{CacheObject, Store};
@@ -139,6 +140,12 @@ impl LowerTier<CacheObject> for Disk {
         self.pending_reads.invalidate(key);
         if let Some(content) = self.content_for(key) {
             self.write_queue.cancel(key, || content.remove(key.as_bytes()));
+        }
+    }
+
+    fn report_withdrawal(&self, key: &str) {
+        if let Some(relay) = self.relay.get() {
+            relay.send(LateChange::Withdrawal(key.to_owned()));
         }
     }
 

@@ -20,6 +20,9 @@ use std::time::{Duration, Instant};
 use meridian_config::control_loss::ControlLoss;
 use meridian_control_wire::drift::DRIFT_DIVISOR;
 
+/// The `detail` of `Cache-Status` if purges of any age may be missing.
+pub const UNKNOWN_LAG: &str = "control-lag=unknown";
+
 /// No lease: only the route's own limit applies.
 const NO_LEASE: u64 = u64::MAX;
 
@@ -50,6 +53,8 @@ pub struct ControlLag {
     inherited_sync: AtomicU64,
     /// Responses with a lower stamp are unconfirmed; 0 after the first sync.
     first_stamp: AtomicU64,
+    /// Responses with a lower stamp are from before a restore of the control plane.
+    restore_stamp: AtomicU64,
 }
 
 /// A route's max lag, and its behaviour when the lag exceeds it.
@@ -96,6 +101,7 @@ impl ControlLag {
             is_replaced: AtomicBool::new(false),
             inherited_sync: AtomicU64::new(0),
             first_stamp: AtomicU64::new(0),
+            restore_stamp: AtomicU64::new(0),
         };
         lag.record_absence(started_at);
         lag
@@ -113,10 +119,21 @@ impl ControlLag {
         self.inherited_sync.store(synced_at.map_or(0, |at| self.encode(at)), Ordering::Release);
     }
 
-    /// Whether a response with this stamp is from before the restart, and the edge has not caught
-    /// up since. A purge that was reported as effective may then have removed it.
+    /// Records that purges of responses with stamps below `first_stamp` may be lost for good.
+    pub fn record_restore(&self, first_stamp: u64) {
+        self.restore_stamp.fetch_max(first_stamp, Ordering::AcqRel);
+    }
+
+    #[inline]
+    pub fn is_before_restore(&self, stamp: u64) -> bool {
+        stamp < self.restore_stamp.load(Ordering::Acquire)
+    }
+
+    /// Whether the edge may have missed a purge of a response with this stamp: it is from before a
+    /// restore, or from before the restart and the edge has not caught up since.
+    #[inline]
     pub fn is_unconfirmed(&self, stamp: u64) -> bool {
-        stamp < self.first_stamp.load(Ordering::Acquire)
+        stamp < self.first_stamp.load(Ordering::Acquire) || self.is_before_restore(stamp)
     }
 
     /// From now on, purges reach another process of this edge, not this one. [`Self::record_sync`]
@@ -205,7 +222,7 @@ impl ControlLag {
                 let seconds = bound.as_secs() + u64::from(bound.subsec_nanos() > 0); // rounded up
                 format!("control-lag={seconds}s")
             }
-            None => "control-lag=unknown".to_owned(),
+            None => UNKNOWN_LAG.to_owned(),
         }
     }
 }

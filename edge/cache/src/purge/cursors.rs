@@ -19,13 +19,16 @@
 //! `meridian_control_wire` compares cursors, across elections by the [`Lineage`] of the log.
 
 use std::collections::{HashMap, VecDeque};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::lineage::Lineage;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::timeout;
+
+/// The time in which all edges find a restored control plane.
+const RETURN_TIME: Duration = Duration::from_secs(5);
 
 pub struct Cursors {
     table: Mutex<Table>,
@@ -51,6 +54,28 @@ struct Table {
     /// The end of the batch whose site changes are being applied.
     batch_end: Option<Cursor>,
     lineage: Lineage,
+    /// The last replaced lineage that included the edge's position.
+    previous_lineage: Lineage,
+    former: Option<FormerLog>,
+    /// Until then, the edge still requires its position in the former log, unless it applies a purge. A
+    /// parent that has not returned yet would bypass its cache for one in the new log.
+    interim_until: Option<Instant>,
+}
+
+/// The log that the edge followed before a restore. Children that have not returned yet still require
+/// its positions.
+#[derive(Debug)]
+struct FormerLog {
+    newest: Cursor,
+    required: Option<Cursor>,
+    lineage: Lineage,
+}
+
+impl FormerLog {
+    fn has_applied(&self, cursor: &Cursor) -> bool {
+        self.required.as_ref() == Some(cursor)
+            || self.lineage.covers(&self.newest, cursor) == Some(true)
+    }
 }
 
 #[derive(Debug)]
@@ -75,6 +100,7 @@ impl Table {
     fn has_applied(&self, cursor: &Cursor) -> bool {
         self.by_cursor.contains_key(cursor)
             || self.newest().is_some_and(|newest| self.covers(newest, cursor))
+            || self.former.as_ref().is_some_and(|former| former.has_applied(cursor))
     }
 
     /// The index of `cursor`, or of the last position that it covers: an edge that follows another
@@ -90,6 +116,7 @@ impl Table {
 
     /// Raises the required position to include `cursor`. It never goes back within one history.
     fn require(&mut self, cursor: &Cursor) {
+        self.interim_until = None;
         self.required = Some(match &self.required {
             Some(required) if self.covers(required, cursor) => return,
             Some(required) => required.merge(cursor),
@@ -100,6 +127,16 @@ impl Table {
     fn announce(&mut self, cursor: &Cursor, applied: u64) {
         self.announced.get_or_insert(applied);
         self.require(cursor);
+    }
+
+    fn begin_snapshot(&mut self, cursor: &Cursor, applied: u64, reset: bool) {
+        if reset {
+            self.positions.clear();
+            self.by_cursor.clear();
+            self.required = None;
+        }
+        self.announce(cursor, applied);
+        self.is_unfinished = true;
     }
 
     /// Ends an unfinished snapshot or batch once the stream is at `cursor`, unless that is before it.
@@ -134,7 +171,12 @@ impl Cursors {
 
     /// Makes the cursors of the incarnations in `lineage` comparable.
     pub fn set_lineage(&self, lineage: Lineage) {
-        self.table().lineage = lineage;
+        let mut table = self.table();
+        let previous = std::mem::replace(&mut table.lineage, lineage);
+        if table.newest().is_some_and(|newest| previous.find_seq(newest).is_some()) {
+            table.previous_lineage = previous;
+        }
+        drop(table);
         self.wake_waiters();
     }
 
@@ -171,14 +213,41 @@ impl Cursors {
 
     /// Call it before applying a snapshot up to `cursor`. `reset` drops all earlier positions.
     pub fn begin_snapshot(&self, cursor: &Cursor, applied: u64, reset: bool) {
+        self.table().begin_snapshot(cursor, applied, reset);
+    }
+
+    /// Like [`Self::begin_snapshot`], if `cursor` belongs to another log than `own`, the edge's position.
+    /// Returns how many leading entries of that log the edge has already applied.
+    pub fn begin_restore(&self, own: &Cursor, cursor: &Cursor, applied: u64, now: Instant) -> u64 {
         let mut table = self.table();
-        if reset {
-            table.positions.clear();
-            table.by_cursor.clear();
-            table.required = None;
-        }
-        table.announce(cursor, applied);
-        table.is_unfinished = true;
+        // A log with a single incarnation sends no lineage.
+        let has_new_lineage = table.lineage.find_seq(cursor).is_some();
+        let lineage =
+            if has_new_lineage { &table.previous_lineage } else { &table.lineage }.clone();
+        let shared = if has_new_lineage { table.lineage.count_shared(own, &lineage) } else { 0 };
+        // Unfinished: a site of the new log has already caused a purge.
+        let required = table.required.clone().filter(|_| !table.is_unfinished);
+        table.begin_snapshot(cursor, applied, true);
+        table.interim_until = required.is_some().then(|| now + RETURN_TIME);
+        table.former = Some(FormerLog { newest: own.clone(), required, lineage });
+        shared
+    }
+
+    /// Requires the position in the restored log from now on. Call it before a purge of the snapshot.
+    pub fn end_interim(&self) {
+        self.table().interim_until = None;
+    }
+
+    /// Like [`Self::end_interim`], once the other edges have had time to return. Call it regularly.
+    pub fn expire_interim(&self, now: Instant) {
+        self.table().interim_until.take_if(|until| *until <= now);
+    }
+
+    /// Whether `required` is from before a restore. A parent that has reached it confirms nothing.
+    pub fn is_before_restore(&self, required: &Cursor) -> bool {
+        let table = self.table();
+        let former = table.former.as_ref().and_then(|former| former.required.as_ref());
+        former == Some(required) && former != table.required.as_ref()
     }
 
     /// Records that all purges up to `cursor` are applied, `applied` in total.
@@ -205,7 +274,11 @@ impl Cursors {
     /// The position that covers every purge whose number any reader has seen. Take the stamp first.
     /// `None` if there was no purge.
     pub fn required_cursor(&self) -> Option<Cursor> {
-        self.table().required.clone()
+        let table = self.table();
+        match &table.former {
+            Some(former) if table.interim_until.is_some() => former.required.clone(),
+            _ => table.required.clone(),
+        }
     }
 
     /// Whether everything up to `cursor` is known to be applied here.
@@ -399,6 +472,33 @@ mod tests {
         cursors.mark_applied(&entry(1, 5), 3);
         cursors.announce_site_purge(3); // a change that has waited for its code
         assert_eq!(cursors.required_cursor(), Some(entry(1, 5)));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    fn a_restore_keeps_the_former_positions_in_use_for_a_while() {
+        let now = Instant::now();
+        let cursors = Cursors::new(100);
+        cursors.set_lineage(lineage(7));
+        purge_at(&cursors, &entry(2, 9), 1);
+        // The copy is from entry 5 of the first incarnation.
+        cursors.set_lineage(Lineage { current: 3, ..lineage(5) });
+        assert_eq!(cursors.begin_restore(&entry(2, 9), &entry(3, 8), 1, now), 5);
+        cursors.mark_applied(&entry(3, 8), 2);
+        assert!(cursors.has_applied(&entry(1, 7)) && !cursors.has_applied(&entry(2, 10)));
+        cursors.expire_interim(now);
+        assert_eq!(cursors.required_cursor(), Some(entry(2, 9)));
+        assert!(
+            cursors.is_before_restore(&entry(2, 9)) && !cursors.is_before_restore(&entry(3, 8))
+        );
+        cursors.expire_interim(now + RETURN_TIME);
+        assert_eq!(cursors.required_cursor(), Some(entry(3, 8)));
+
+        // A new log, without a lineage.
+        assert_eq!(cursors.begin_restore(&entry(3, 8), &entry(4, 1), 2, now), 0);
+        cursors.mark_applied(&entry(4, 1), 3);
+        purge_at(&cursors, &entry(4, 2), 4);
+        assert_eq!(cursors.required_cursor(), Some(entry(4, 2)));
     }
 
     #[test]

@@ -19,6 +19,7 @@
 //! Out of scope: clocks, cursors, operation ids, files.
 
 use std::collections::BTreeMap;
+use std::convert::identity;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -26,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::purge::prefix_lengths::PrefixCounts;
 use crate::purge::selector::{Group, PurgeStrength, Resource, Selector};
-use crate::purge::selector_table::{Entry, NewestEpochs, SelectorTable};
+use crate::purge::selector_table::{Entry, NewestEpochs, PruneLimits, SelectorTable};
 use crate::purge::sync::{AtomicU64, Mutex, Ordering};
 
 /// Sentinels that replace the epoch in a [`PurgeMark`], so that the selector of its soft or hard
@@ -130,21 +131,51 @@ impl fmt::Debug for Stamp {
 
 impl Drop for Stamp {
     fn drop(&mut self) {
-        let mut live_stamps = self.epochs.live_stamps.lock();
-        if let Some(count) = live_stamps.get_mut(&self.epoch) {
-            *count -= 1;
-            if *count == 0 {
-                live_stamps.remove(&self.epoch);
-            }
+        release_one(&mut self.epochs.live_stamps.lock(), &self.epoch);
+    }
+}
+
+/// Retains the selectors that a record needs while it is read from disk.
+pub(crate) struct DiskHold {
+    limits: PruneLimits,
+    epochs: Arc<Epochs>,
+}
+
+impl Drop for DiskHold {
+    fn drop(&mut self) {
+        release_one(&mut self.epochs.disk.lock().reads, &self.limits);
+    }
+}
+
+fn release_one<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
+    if let Some(count) = counts.get_mut(key) {
+        *count -= 1;
+        if *count == 0 {
+            counts.remove(key);
         }
+    }
+}
+
+/// The selectors that records on disk still need.
+#[derive(Default)]
+struct DiskNeeds {
+    /// The disk has no record that an invalidation up to this number matches.
+    swept_to: u64,
+    /// Number of running reads, by what they need.
+    reads: BTreeMap<PruneLimits, usize>,
+}
+
+impl DiskNeeds {
+    fn find_limits(&self, oldest: u64) -> PruneLimits {
+        PruneLimits { purges: oldest, invalidations: oldest.max(self.swept_to) }
     }
 }
 
 /// A running sweep of the whole store.
 #[derive(Debug, Clone, Copy)]
 pub struct Sweep {
-    /// Selectors up to this purge number may be removed at its end.
-    up_to: u64,
+    /// The selectors that may be removed at its end.
+    up_to: PruneLimits,
 }
 
 /// Persisted purge state: the whole table, or the part of it that one purge changed.
@@ -190,6 +221,9 @@ pub struct Epochs {
     /// Number of running fetches, by stamp.
     live_stamps: Mutex<BTreeMap<u64, usize>>,
     stamps_taken: AtomicU64,
+    disk: Mutex<DiskNeeds>,
+    /// See [`Self::mark_unconfirmed`].
+    confirmed_from: AtomicU64,
 }
 
 impl fmt::Debug for Epochs {
@@ -227,6 +261,8 @@ impl Epochs {
             writer: Mutex::new(PrefixCounts::default()),
             live_stamps: Mutex::new(BTreeMap::new()),
             stamps_taken: AtomicU64::new(0),
+            disk: Mutex::new(DiskNeeds::default()),
+            confirmed_from: AtomicU64::new(0),
         }
     }
 
@@ -244,24 +280,35 @@ impl Epochs {
     /// process started are applied again now. `false`: its purge numbers overlap with those of this
     /// process.
     pub(crate) fn merge_previous(&self, previous: &PersistedEpochs) -> bool {
-        let mut writer = self.writer.lock();
         if previous.number >= self.first_epoch {
             return false;
         }
+        self.repeat_purges(previous, self.restored_epoch);
+        true
+    }
+
+    /// Applies the purges after number `after` of another process with the same seed, as one new purge.
+    pub(crate) fn repeat_purges(&self, other: &PersistedEpochs, after: u64) {
+        let mut writer = self.writer.lock();
         let epoch = self.current.load(Ordering::Relaxed) + 1;
         let renumber = |newest: NewestEpochs| {
-            let renumber = |number| if number > self.restored_epoch { epoch } else { 0 };
+            let renumber = |number| if number > after { epoch } else { 0 };
             NewestEpochs { hard: renumber(newest.hard), soft: renumber(newest.soft) }
         };
-        self.table.raise_global(renumber(previous.all));
-        for (hash, entry) in &previous.selectors {
-            let newest = renumber(entry.newest);
-            if newest.latest() > 0 {
-                self.table.raise(&mut writer, *hash, Entry { newest, ..*entry });
+        let mut purge =
+            PersistedEpochs { number: epoch, all: renumber(other.all), selectors: Vec::new() };
+        self.table.raise_global(purge.all);
+        for (hash, entry) in &other.selectors {
+            let entry = Entry { newest: renumber(entry.newest), ..*entry };
+            if entry.newest.latest() > 0 {
+                self.table.raise(&mut writer, *hash, entry);
+                purge.selectors.push((*hash, entry));
             }
         }
+        if let Some(log) = self.log.get() {
+            log.append(purge);
+        }
         self.current.store(epoch, Ordering::Release);
-        true
     }
 
     /// The state to persist for the next process. It may include purges that are still being
@@ -318,10 +365,41 @@ impl Epochs {
         selectors: impl IntoIterator<Item = Selector<'s>>,
         strength: PurgeStrength,
     ) -> u64 {
-        self.apply_locked(&mut self.writer.lock(), selectors, strength)
+        self.apply_locked(&mut self.writer.lock(), selectors, strength, identity)
     }
 
-    /// Applies a hard purge that spares the response that caused it, and returns a new stamp for
+    /// Applies the hard purge of the URLs and groups that an unsafe method has changed.
+    pub fn invalidate<'s>(&self, selectors: impl IntoIterator<Item = Selector<'s>>) {
+        self.apply_locked(
+            &mut self.writer.lock(),
+            selectors,
+            PurgeStrength::Hard,
+            Entry::into_invalidation,
+        );
+    }
+
+    /// Records that purges of everything fetched so far may be lost. Returns the first stamp that is not
+    /// affected.
+    pub fn mark_unconfirmed(&self) -> u64 {
+        let mut writer = self.writer.lock();
+        // Before the number is published, like a selector.
+        self.set_confirmed_from(self.current() + 1);
+        self.apply_locked(&mut writer, [], PurgeStrength::Hard, identity)
+    }
+
+    /// Restores the result of [`Self::mark_unconfirmed`] in an earlier process.
+    pub fn set_confirmed_from(&self, stamp: u64) {
+        self.confirmed_from.fetch_max(stamp, Ordering::AcqRel);
+    }
+
+    /// The stamp on disk for a response that was checked against the purges up to `checked`. An
+    /// unconfirmed one must still be so when it is read back.
+    pub(crate) fn choose_disk_stamp(&self, mark: &PurgeMark, checked: u64) -> u64 {
+        let confirmed_from = self.confirmed_from.load(Ordering::Acquire);
+        if mark.stamp < confirmed_from { checked.min(confirmed_from - 1) } else { checked }
+    }
+
+    /// Applies an invalidation that spares the response that caused it, and returns a new stamp for
     /// that response. `None`: another purge has matched it since its request was `sent`.
     pub fn apply_and_restamp<'s>(
         self: &Arc<Self>,
@@ -333,7 +411,12 @@ impl Epochs {
         // One lock for both steps, or the new stamp would hide a purge that came between them.
         let mut writer = self.writer.lock();
         let is_current = self.newest(resource, tags).latest() <= sent.epoch;
-        let epoch = self.apply_locked(&mut writer, selectors, PurgeStrength::Hard);
+        let epoch = self.apply_locked(
+            &mut writer,
+            selectors,
+            PurgeStrength::Hard,
+            Entry::into_invalidation,
+        );
         drop(writer);
         is_current.then(|| self.hold_stamp(epoch))
     }
@@ -343,6 +426,7 @@ impl Epochs {
         writer: &mut PrefixCounts,
         selectors: impl IntoIterator<Item = Selector<'s>>,
         strength: PurgeStrength,
+        set_kind: fn(Entry) -> Entry,
     ) -> u64 {
         let epoch = self.current.load(Ordering::Relaxed) + 1;
         let newest = NewestEpochs::new(epoch, strength);
@@ -355,6 +439,7 @@ impl Epochs {
                 purge.all = newest;
                 continue;
             };
+            let entry = set_kind(entry);
             self.table.raise(writer, hash, entry);
             if log.is_some() {
                 purge.selectors.push((hash, entry));
@@ -380,11 +465,18 @@ impl Epochs {
     }
 
     /// Retains the selectors of all purges after `stamp` until the result is dropped, for a
-    /// response that is being written to or read from disk. Call it before the last check of its
-    /// purge state, or before reading.
+    /// response that is being written to disk. Call it before the last check of its purge state.
     pub fn hold_stamp(self: &Arc<Self>, stamp: u64) -> Stamp {
         *self.live_stamps.lock().entry(stamp).or_default() += 1;
         Stamp { epoch: stamp, epochs: Arc::clone(self) }
+    }
+
+    /// Retains the selectors for a record that is read next. `oldest` is the minimum stamp on disk.
+    pub(crate) fn hold_for_disk(self: &Arc<Self>, oldest: u64) -> DiskHold {
+        let mut disk = self.disk.lock();
+        let limits = disk.find_limits(oldest);
+        *disk.reads.entry(limits).or_default() += 1;
+        DiskHold { limits, epochs: Arc::clone(self) }
     }
 
     /// Hashes the tags of a response.
@@ -471,7 +563,12 @@ impl Epochs {
     ) -> bool {
         // Only the newest matching purge is known, so assume that an earlier one may lie between
         // `stamp` and `required`.
-        stamp >= required.0 || stamp >= self.newest(resource, tags).latest()
+        stamp >= required.0
+            || stamp
+                >= self
+                    .newest(resource, tags)
+                    .latest()
+                    .max(self.confirmed_from.load(Ordering::Acquire))
     }
 
     /// The newest epochs of all matching selectors.
@@ -495,9 +592,37 @@ impl Epochs {
 
     /// Begins a sweep: then call [`Epochs::update_mark`] for every stored response.
     pub fn begin_sweep(&self) -> Sweep {
+        Sweep { up_to: self.find_prune_limits(None) }
+    }
+
+    /// The stamp of the oldest running fetch or queued write, or else the newest purge number.
+    fn find_oldest_live(&self) -> u64 {
         let live_stamps = self.live_stamps.lock();
         let current = self.current();
-        Sweep { up_to: live_stamps.keys().next().copied().unwrap_or(current).min(current) }
+        live_stamps.keys().next().copied().unwrap_or(current).min(current)
+    }
+
+    /// The selectors that only responses in memory may need. `oldest` is the minimum stamp on disk.
+    fn find_prune_limits(&self, oldest: Option<u64>) -> PruneLimits {
+        let live = PruneLimits::up_to(self.find_oldest_live());
+        let disk = self.disk.lock();
+        let records = oldest.map(|oldest| disk.find_limits(oldest));
+        disk.reads.keys().copied().chain(records).fold(live, PruneLimits::lower_to)
+    }
+
+    /// Whether a sweep of the memory would remove so many invalidations that it should not wait.
+    pub fn is_sweep_urgent(&self, oldest: Option<u64>) -> bool {
+        self.table.has_many_invalidations(0, self.find_prune_limits(oldest).invalidations)
+    }
+
+    /// Calls `remove_purged` if many invalidations stay only for the records on disk. That returns
+    /// whether it has durably removed all purged ones.
+    pub(crate) fn sweep_disk_if_due(&self, oldest: u64, remove_purged: impl FnOnce() -> bool) {
+        let after = self.disk.lock().find_limits(oldest).invalidations;
+        let up_to = self.find_oldest_live();
+        if self.table.has_many_invalidations(after, up_to) && remove_purged() {
+            self.disk.lock().swept_to = up_to;
+        }
     }
 
     /// Stores the effect of all purges so far in `mark`.
@@ -525,8 +650,7 @@ impl Epochs {
     pub fn end_sweep(&self, sweep: Sweep, oldest: Option<u64>) -> usize {
         // Check live stamps again: a response read from disk during the sweep may no longer be in
         // any file.
-        let oldest_live = self.live_stamps.lock().keys().next().copied();
-        let up_to = [oldest, oldest_live].into_iter().flatten().fold(sweep.up_to, u64::min);
+        let up_to = sweep.up_to.lower_to(self.find_prune_limits(oldest));
         let mut removed = 0;
         // Locked for each shard separately, so that a purge waits for one shard, not for all.
         let prune = |shard| self.table.prune_shard(&mut self.writer.lock(), shard, up_to);

@@ -555,3 +555,65 @@ fn finds_the_race_without_either_defence() {
         assert!(found.is_some(), "{selector:?}");
     }
 }
+
+const TINY: EpochLimits = EpochLimits { selectors: 8, shards: 1 };
+
+fn post_to_many(apply: impl Fn(Selector<'_>)) {
+    for n in 0..100 {
+        apply(Selector::Url(Resource { site: "shop", host: "", target: &format!("/cart/{n}") }));
+    }
+}
+
+fn is_purged_on_disk(epochs: &Epochs, target: &'static str) -> bool {
+    epochs.newest(&resource(target), &Tags::default()).hard > 0
+}
+
+#[test]
+fn invalidations_fold_nothing_even_after_a_restart() {
+    let epochs = Epochs::new(TINY, 1);
+    epochs.apply([Selector::Tag("red")], PurgeStrength::Hard);
+    post_to_many(|url| epochs.invalidate([url]));
+    for epochs in [Epochs::restore(TINY, 1, epochs.snapshot()), epochs] {
+        assert!(is_purged_on_disk(&epochs, "/cart/0") && !is_purged_on_disk(&epochs, "/page"));
+    }
+    let broken = Epochs::new(TINY, 1);
+    post_to_many(|url| {
+        broken.apply([url], PurgeStrength::Hard);
+    });
+    assert!(is_purged_on_disk(&broken, "/page"), "as purges, they fold");
+}
+
+#[test]
+fn invalidations_stay_while_a_fetch_or_a_record_needs_them() {
+    let epochs = Epochs::new(TINY, 1);
+    let sweep = |is_durable| {
+        epochs.sweep_disk_if_due(0, || is_durable);
+        epochs.end_sweep(epochs.begin_sweep(), Some(0))
+    };
+    let fetch = epochs.stamp();
+    epochs.apply([Selector::Tag("red")], PurgeStrength::Soft);
+    post_to_many(|url| epochs.invalidate([url]));
+    assert_eq!(sweep(true), 0, "an older fetch runs");
+    drop(fetch);
+    assert_eq!(sweep(false), 0, "the disk has failed");
+    let read = epochs.hold_for_disk(0);
+    assert_eq!(sweep(true), 0, "a removed record is still being read");
+    drop(read);
+    let _later_read = epochs.hold_for_disk(0);
+    assert!(epochs.is_sweep_urgent(Some(0)));
+    assert_eq!((sweep(false), epochs.selector_count()), (100, 1));
+}
+
+#[test]
+fn neither_a_shared_fetch_nor_a_write_confirms_a_response_after_a_restore() {
+    let epochs = Epochs::new(TINY, 1);
+    let first = epochs.mark_unconfirmed();
+    epochs.apply([Selector::Tag("red")], PurgeStrength::Hard);
+    for stamp in [first - 1, first] {
+        let mark = PurgeMark::new(stamp, Tags::default());
+        let is_shared =
+            epochs.may_share(epochs.required_epoch(), stamp, &resource("/"), mark.tags());
+        assert_eq!(is_shared, stamp == first);
+        assert_eq!(epochs.choose_disk_stamp(&mark, epochs.current()) >= first, stamp == first);
+    }
+}

@@ -35,10 +35,11 @@ use tracing::{info, warn};
 use crate::purge::disk_validity::DiskValidity;
 use crate::purge::epochs::{EpochLimits, Epochs, PersistedEpochs, PurgeLog};
 use crate::purge::journal_records::{JournalMeta, JournalState, PersistedTimestamp, Record};
+use crate::purge::relay::{LateChange, Relay};
 use crate::purge::selector_table::NewestEpochs;
 
 /// How long a response waits for a hung disk.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often the journal records that the edge is in sync.
 const SYNC_RECORD_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,6 +100,8 @@ struct JournalWriter {
     is_stalled: Arc<AtomicBool>,
     /// The last sync time that was written.
     synced_at: Mutex<Option<Instant>>,
+    /// Set once the journal goes to a new process.
+    relay: OnceLock<Relay>,
 }
 
 fn millis(time: Duration) -> u64 {
@@ -107,7 +110,11 @@ fn millis(time: Duration) -> u64 {
 
 impl PurgeLog for Arc<JournalWriter> {
     fn append(&self, purge: PersistedEpochs) {
-        self.journal.append(Record::Purge(purge).encode());
+        // In this order, a purge that comes too late for the journal finds the relay.
+        self.journal.append(Record::Purge(purge.clone()).encode());
+        if let Some(relay) = self.relay.get() {
+            relay.send(LateChange::Purge(purge));
+        }
     }
 }
 
@@ -343,6 +350,7 @@ impl PurgeJournal {
                     local_settled,
                     is_stalled: Arc::default(),
                     synced_at: Mutex::default(),
+                    relay: OnceLock::new(),
                 });
                 drop(self.log.set(Arc::clone(&log)));
                 Some(Box::new(log))
@@ -358,6 +366,13 @@ impl PurgeJournal {
             log.journal.wait_for_snapshot();
         } else if !Journal::remove(dir) {
             warn!("could not remove the journal: do not start this edge with this folder again");
+        }
+    }
+
+    /// Sends all further purges to `relay`, too. Call it before [`Self::close`].
+    pub(crate) fn attach_relay(&self, relay: Relay) {
+        if let Some(log) = self.log.get() {
+            drop(log.relay.set(relay));
         }
     }
 
@@ -488,6 +503,10 @@ impl PurgeJournal {
     /// and before responding to the client.
     pub async fn sync_local_purge(&self) {
         let Some(log) = self.log.get() else { return };
+        if let Some(relay) = log.relay.get() {
+            let _elapsed = timeout(SYNC_TIMEOUT, relay.flush()).await;
+            return;
+        }
         let mut number = 0;
         self.update_meta(|meta| {
             meta.local_purges += 1;

@@ -6,6 +6,8 @@
 //! # Invariants
 //! - Bounded: if the table is full, the older half of a shard is folded into the containing
 //!   selector, the site or everything. That purges more, never less.
+//! - Invalidations, which visitors cause, have their own room, so they never make purges fold. Sweeps
+//!   remove them long before that is full.
 //! - Only the owner of the [`PrefixCounts`] changes the table; others read it at any time.
 
 use std::cell::OnceCell;
@@ -56,7 +58,63 @@ pub(crate) struct Entry {
     pub(crate) length: Option<PrefixLength>,
 }
 
-type Shard = RwLock<HashMap<u64, Entry, foldhash::fast::FixedState>>;
+/// Marks an invalidation within the released journal format. No selector has this length: the empty
+/// prefix of all sites is purge-all.
+const INVALIDATION: Option<PrefixLength> = Some(PrefixLength { any_site: true, bytes: 0 });
+
+/// The min room for invalidations: however small the table is, they must fit while a sweep runs.
+const MIN_INVALIDATIONS: usize = 500_000;
+
+impl Entry {
+    /// Marks the entry of a URL or a group as caused by an unsafe method.
+    pub(crate) fn into_invalidation(self) -> Self {
+        Self { length: self.length.or(INVALIDATION), ..self }
+    }
+
+    fn is_invalidation(&self) -> bool {
+        self.length == INVALIDATION
+    }
+
+    fn prefix_length(&self) -> Option<PrefixLength> {
+        self.length.filter(|_| !self.is_invalidation())
+    }
+}
+
+/// The purge numbers up to which selectors are no longer needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PruneLimits {
+    pub(crate) purges: u64,
+    pub(crate) invalidations: u64,
+}
+
+impl PruneLimits {
+    pub(crate) fn up_to(number: u64) -> Self {
+        Self { purges: number, invalidations: number }
+    }
+
+    pub(crate) fn lower_to(self, other: Self) -> Self {
+        Self {
+            purges: self.purges.min(other.purges),
+            invalidations: self.invalidations.min(other.invalidations),
+        }
+    }
+}
+
+type Entries = HashMap<u64, Entry, foldhash::fast::FixedState>;
+type Shard = RwLock<ShardEntries>;
+
+#[derive(Default)]
+struct ShardEntries {
+    purges: Entries,
+    invalidations: Entries,
+}
+
+impl ShardEntries {
+    /// The entries of the same kind as `entry`.
+    fn select_kind(&mut self, entry: &Entry) -> &mut Entries {
+        if entry.is_invalidation() { &mut self.invalidations } else { &mut self.purges }
+    }
+}
 
 pub(crate) struct SelectorTable {
     hard_all: AtomicU64,
@@ -64,6 +122,8 @@ pub(crate) struct SelectorTable {
     shards: Vec<Shard>,
     /// Limit of selectors in one shard.
     shard_capacity: usize,
+    /// Limit of invalidations in one shard.
+    invalidation_capacity: usize,
     /// Lengths of the prefixes in the table.
     lengths: PrefixLengths,
     pub(crate) hashes: SelectorHashes,
@@ -78,8 +138,9 @@ impl SelectorTable {
         Self {
             hard_all: AtomicU64::new(0),
             soft_all: AtomicU64::new(0),
-            shards: (0..shards).map(|_| RwLock::new(HashMap::default())).collect(),
+            shards: (0..shards).map(|_| RwLock::new(ShardEntries::default())).collect(),
             shard_capacity: (max / shards).max(2),
+            invalidation_capacity: max.max(MIN_INVALIDATIONS) / shards,
             lengths: PrefixLengths::new(),
             hashes: SelectorHashes::new(seed),
             selectors: AtomicU64::new(0),
@@ -112,8 +173,21 @@ impl SelectorTable {
     fn collect_entries(&self, all: &mut Vec<(u64, Entry)>) {
         for shard in &self.shards {
             let table = shard.read();
-            all.extend(table.iter().map(|(hash, entry)| (*hash, *entry)));
+            let entries = table.purges.iter().chain(&table.invalidations);
+            all.extend(entries.map(|(hash, entry)| (*hash, *entry)));
         }
+    }
+
+    /// Whether the invalidations after `after` and up to `up_to` are worth a sweep: they would fill half
+    /// of the table.
+    pub(crate) fn has_many_invalidations(&self, after: u64, up_to: u64) -> bool {
+        let many = self.shard_capacity * self.shards.len() / 2;
+        let count = |shard: &Shard| {
+            let is_within =
+                |entry: &&Entry| after < entry.newest.hard && entry.newest.hard <= up_to;
+            shard.read().invalidations.values().filter(is_within).count()
+        };
+        self.selector_count() >= many as u64 && self.shards.iter().map(count).sum::<usize>() >= many
     }
 
     /// Removes from one shard the selectors with no purge after `up_to`, and returns how many were
@@ -122,18 +196,19 @@ impl SelectorTable {
         &self,
         writer: &mut PrefixCounts,
         shard: usize,
-        up_to: u64,
+        up_to: PruneLimits,
     ) -> Option<usize> {
         let mut table = self.shards.get(shard)?.write();
-        let before = table.len();
-        table.retain(|_, entry| {
-            let keep = entry.newest.latest() > up_to;
+        let before = table.purges.len() + table.invalidations.len();
+        table.invalidations.retain(|_, entry| entry.newest.latest() > up_to.invalidations);
+        table.purges.retain(|_, entry| {
+            let keep = entry.newest.latest() > up_to.purges;
             if !keep {
                 self.lengths.remove(writer, entry.length);
             }
             keep
         });
-        let removed = before - table.len();
+        let removed = before - table.purges.len() - table.invalidations.len();
         self.selectors.fetch_sub(removed as u64, Ordering::Relaxed);
         Some(removed)
     }
@@ -235,7 +310,12 @@ impl SelectorTable {
 
     fn find(&self, hash: u64) -> NewestEpochs {
         let shard = self.shard(hash).read();
-        shard.get(&hash).map_or(NewestEpochs::default(), |entry| entry.newest)
+        let mut newest =
+            shard.purges.get(&hash).map_or(NewestEpochs::default(), |entry| entry.newest);
+        if let Some(entry) = shard.invalidations.get(&hash) {
+            newest.raise(entry.newest);
+        }
+        newest
     }
 
     pub(crate) fn newest_global(&self) -> NewestEpochs {
@@ -282,26 +362,30 @@ impl SelectorTable {
     /// Raises the newest purge of the selector with this hash, or adds it.
     pub(crate) fn raise(&self, writer: &mut PrefixCounts, hash: u64, new: Entry) {
         let mut shard = self.shard(hash).write();
-        if let Some(entry) = shard.get_mut(&hash) {
+        let entries = shard.select_kind(&new);
+        if let Some(entry) = entries.get_mut(&hash) {
             entry.newest.raise(new.newest);
             return;
         }
-        let full = shard.len() >= self.shard_capacity;
-        self.lengths.add(writer, new.length);
-        shard.insert(hash, new);
+        let capacity =
+            if new.is_invalidation() { self.invalidation_capacity } else { self.shard_capacity };
+        let full = entries.len() >= capacity;
+        self.lengths.add(writer, new.prefix_length());
+        entries.insert(hash, new);
         self.selectors.fetch_add(1, Ordering::Relaxed);
         drop(shard);
         if full {
-            self.fold(writer, self.shard(hash));
+            self.fold(writer, self.shard(hash), &new);
         }
     }
 
     /// Folds the older half of a shard into the containing selectors. Site selectors stay: they are
-    /// few, and could only be folded into purge-all.
-    fn fold(&self, writer: &mut PrefixCounts, shard: &Shard) {
+    /// few, and could only be folded into purge-all. Only entries of the kind of `new` are folded.
+    fn fold(&self, writer: &mut PrefixCounts, shard: &Shard, new: &Entry) {
         let site = PrefixLength { any_site: false, bytes: 0 };
         let table = shard.read();
-        let mut oldest: Vec<(u64, Entry)> = table
+        let entries = if new.is_invalidation() { &table.invalidations } else { &table.purges };
+        let mut oldest: Vec<(u64, Entry)> = entries
             .iter()
             .filter(|(_, entry)| entry.length != Some(site))
             .map(|(hash, entry)| (*hash, *entry))
@@ -324,8 +408,8 @@ impl SelectorTable {
         for (hash, entry) in &oldest {
             // Raising the containing selector may have folded this shard already; count each
             // selector once.
-            if table.remove(hash).is_some() {
-                self.lengths.remove(writer, entry.length);
+            if table.select_kind(entry).remove(hash).is_some() {
+                self.lengths.remove(writer, entry.prefix_length());
                 folded += 1;
             }
         }

@@ -23,6 +23,9 @@ pub trait LowerTier<S>: Debug + Send + Sync {
     /// Removes `key`, so that its responses are never served again.
     fn invalidate(&self, key: &str);
 
+    /// Reports that the origin has withdrawn `key`. Unlike the others, it is called without the lock.
+    fn report_withdrawal(&self, _key: &str) {}
+
     /// A lower bound for the stamps in this tier. `None`: it is empty.
     fn oldest_stamp(&self) -> Option<u64>;
 }

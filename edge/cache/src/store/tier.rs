@@ -84,6 +84,15 @@ impl Store {
         }
     }
 
+    /// Writes all URLs that have changed since they were last written, however rarely they were used.
+    pub(crate) fn persist_changed(&self) {
+        for slot in self.slots.values() {
+            if slot.variants().iter().any(|stored| stored.copy_state() != CopyState::Current) {
+                self.persist(slot.key_str());
+            }
+        }
+    }
+
     /// Writes `key` to the lower tier, however rarely it was used.
     pub fn persist(&self, key: &str) {
         self.slots.modify(

@@ -62,7 +62,16 @@ impl Store {
                 VariantUpdate::Replace(old.clone())
             }
         });
+        if withdraws && let Some(tier) = &self.lower_tier {
+            tier.report_withdrawal(key.as_str());
+        }
         withdrawn
+    }
+
+    /// Removes a page whose withdrawal another process of this edge has seen.
+    pub(crate) fn repeat_withdrawal(&self, key: &str) {
+        self.tickets.void_others(key, &Ticket::none());
+        self.invalidate(key);
     }
 
     /// Ends the withdrawal of the public variants with this `status`. Returns how many with that status are usable now;

@@ -462,7 +462,7 @@ impl Waiter<'_> {
             return Some(self.finish_fallback(copy));
         }
         let is_breaker_open = detail == Some(BREAKER_OPEN);
-        let lag = if site.is_unconfirmed(stored) { site.describe_lag(now.mono) } else { None };
+        let lag = site.describe_unconfirmed(stored, now.mono);
         let detail = lag.as_deref().or(detail);
         if is_breaker_open {
             // No request was forwarded.

@@ -97,7 +97,11 @@ impl CacheSlot<'_> {
             return None;
         };
         let ttl = stored.head().ttl(now);
-        if ttl <= 0 || may_miss_purges || site.rules.bypasses(matched) {
+        if ttl <= 0
+            || may_miss_purges
+            || site.is_unconfirmed(&stored)
+            || site.rules.bypasses(matched)
+        {
             return None;
         }
         self.sources.add_key(key.as_str());

@@ -381,8 +381,9 @@ impl<'a> SlicedRequest<'a> {
         let is_hit = is_probably_cached && !matches!(first, Some(Slice::Arriving(_)));
         let now = core.now();
         let ttl = head.ttl(now);
-        let lag =
-            site.control_loss(client.matched, now.mono).and_then(|_| site.describe_lag(now.mono));
+        let lag = site.describe_unconfirmed(stored, now.mono).or_else(|| {
+            site.control_loss(client.matched, now.mono).and_then(|_| site.describe_lag(now.mono))
+        });
         let status = CacheStatus {
             hit: is_hit,
             fwd: (!is_hit).then_some(reason),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Response};
 use meridian_edge_cache::purge::epochs::{Stamp, Tags};
-use meridian_edge_cache::purge::selector::{Group, PurgeStrength, Selector};
+use meridian_edge_cache::purge::selector::{Group, Selector};
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::tombstones::{Tombstone, name_group, name_url};
 use meridian_edge_semantics::groups::{CACHE_GROUP_INVALIDATION, parse_groups};
@@ -44,7 +44,7 @@ impl Invalidation<'_> {
         let stamp = if let Some(Spared { key, tags, sent }) = spared {
             edge.epochs.apply_and_restamp(selectors, sent, &key.resource(), tags)
         } else {
-            edge.epochs.apply(selectors, PurgeStrength::Hard);
+            edge.epochs.invalidate(selectors);
             None
         };
         for key in &self.keys {

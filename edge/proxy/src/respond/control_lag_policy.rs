@@ -5,7 +5,7 @@
 //! `revalidate`: each request validates the stored response. It may share a running fetch that
 //! started within the route's `max_control_lag`, since that can only miss purges that are newer
 //! than its start. `fail_closed`: nothing stored is used, and nothing is shared. With `serve_stale`,
-//! a response from before a restart is treated as with `revalidate`, until it is confirmed.
+//! a response from before a restart or restore is treated as with `revalidate`, until it is confirmed.
 
 use std::time::{Duration, Instant};
 
@@ -46,14 +46,15 @@ impl ControlLagPolicy {
         now: Instant,
     ) -> Self {
         let stored = forward.validate.as_ref().or(forward.stale.as_ref());
-        let is_unconfirmed = stored.is_some_and(|stored| site.is_unconfirmed(stored));
-        if !is_unconfirmed && !must_revalidate(site, client.matched, now) {
+        let unconfirmed = stored.and_then(|stored| site.describe_unconfirmed(stored, now));
+        if unconfirmed.is_none() && !must_revalidate(site, client.matched, now) {
             return Self { lag: None, max_shared_age: Duration::MAX };
         }
         if stored.is_some() {
             core.count_lag_action(site, LagAction::Revalidated);
         }
-        Self { lag: site.describe_lag(now), max_shared_age: site.max_control_lag(client.matched) }
+        let lag = unconfirmed.or_else(|| site.describe_lag(now));
+        Self { lag, max_shared_age: site.max_control_lag(client.matched) }
     }
 
     /// Whether a fetch that started at `started_at` may be shared.

@@ -133,19 +133,18 @@ pub fn decide_cache(
 ) -> Decision<CacheObject> {
     let loss = site.control_loss(matched, now.mono);
     if loss != Some(ControlLoss::FailClosed) && !site.rules.bypasses(matched) {
-        let is_unconfirmed =
-            || matches!(&found, Lookup::Found(stored) if site.is_unconfirmed(stored));
-        return match loss {
-            Some(ControlLoss::Revalidate) => {
-                decide_with_validation(request, found, &site.policy, now)
-            }
-            Some(ControlLoss::ServeStale) if is_unconfirmed() => {
-                decide_with_validation(request, found, &site.policy, now)
-            }
-            Some(ControlLoss::ServeStale | ControlLoss::FailClosed) | None => {
-                decide(request, found, &site.policy, now)
-            }
+        let unconfirmed = if let Lookup::Found(stored) = &found {
+            site.find_unconfirmed_loss(matched, stored)
+        } else {
+            None
         };
+        if unconfirmed == Some(ControlLoss::FailClosed) {
+            return decide(request, Lookup::UriMiss, &site.policy, now);
+        }
+        if unconfirmed.is_some() || loss == Some(ControlLoss::Revalidate) {
+            return decide_with_validation(request, found, &site.policy, now);
+        }
+        return decide(request, found, &site.policy, now);
     }
     match decide(request, Lookup::UriMiss, &site.policy, now) {
         Decision::Forward(Forward { reason: Fwd::UriMiss, validate, stale, .. }) => {

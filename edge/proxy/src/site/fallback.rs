@@ -32,7 +32,9 @@ impl Fallback {
         failure: FallbackCause,
         now: Now,
     ) -> Option<Self> {
-        let loss = site.control_loss(matched, now.mono);
+        let loss = site
+            .control_loss(matched, now.mono)
+            .or_else(|| site.find_unconfirmed_loss(matched, stored));
         if stored.is_withdrawn()
             || loss == Some(ControlLoss::FailClosed)
             // A slow origin has not failed, and may be about to replace a purged response.

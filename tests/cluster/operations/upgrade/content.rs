@@ -21,7 +21,7 @@ use super::Service;
 /// Requests after which a response goes to the disk.
 const REQUESTS: usize = 3;
 
-fn with_disk(edge: &mut Edge) {
+pub(super) fn with_disk(edge: &mut Edge) {
     edge.accept.drain_timeout = timer(5_000); // a slow disk has this time, too
     edge.disk = Some(toml::from_str("folder = \"disk\"\nkeep_free = \"0B\"").unwrap());
 }
@@ -62,7 +62,10 @@ async fn an_upgrade_keeps_the_disk_cache_and_http3() {
 }
 
 /// A control replica, and an edge that follows it.
-async fn cluster(origin: &ScriptedOrigin) -> (Process, Control, EdgeProcess, tempfile::TempDir) {
+pub(super) async fn cluster(
+    origin: &ScriptedOrigin,
+    change: fn(&mut Edge),
+) -> (Process, Control, EdgeProcess, tempfile::TempDir) {
     let (home, own, token) =
         (tempfile::tempdir().unwrap(), reserve_port(), "a-token-for-everything");
     let (address, secret) = (bound_address(&own), home.path().join("token"));
@@ -87,7 +90,7 @@ async fn cluster(origin: &ScriptedOrigin) -> (Process, Control, EdgeProcess, tem
     let edge = EdgeProcess::start(origin, |edge| {
         edge.peers.insert("control-1".parse().unwrap(), address.to_string().parse().unwrap());
         edge.control = Some(toml::from_str(&follow).unwrap());
-        with_disk(edge);
+        change(edge);
     })
     .await;
     (replica, control, edge, home)
@@ -144,7 +147,7 @@ async fn an_upgrade_keeps_purges_and_the_registration() {
         let page = ok(format!("version {}", shown.load(Ordering::Relaxed)));
         page.header("cache-control", "max-age=600")
     });
-    let (_replica, control, edge, _home) = cluster(&origin).await;
+    let (_replica, control, edge, _home) = cluster(&origin, with_disk).await;
     let (url, mut service) = (edge.url().to_owned(), Service::of(edge));
     let publisher = Arc::new(Publisher { control, url, version, rounds: AtomicUsize::new(0) });
     let (mut publishing, stop) = (JoinSet::new(), CancellationToken::new());

@@ -1,0 +1,33 @@
+//! Removes purged records from the disk, so that the invalidations of unsafe methods can be forgotten.
+//!
+//! One URL has many cache keys (schemes, rules, slices, rewrites), and the index has only their
+//! hashes. So this reads the metadata of every record, once for very many invalidations.
+
+use meridian_edge_disk::StoredRecord;
+use meridian_edge_semantics::language::LanguagePolicy;
+
+use crate::disk::Disk;
+use crate::disk::record::RecordDecoder;
+use crate::store::key::CacheKey;
+
+impl Disk {
+    /// Sweeps the disk if enough invalidations wait for that. Blocks.
+    pub fn sweep_if_due(&self) {
+        let Some(content) = self.content.load_full() else { return };
+        let Some(oldest) = content.oldest_stamp() else { return };
+        self.epochs.sweep_disk_if_due(oldest, || content.retain(|record| self.is_unpurged(record)));
+    }
+
+    fn is_unpurged(&self, record: &StoredRecord) -> bool {
+        let Ok(key) = str::from_utf8(&record.key) else { return false };
+        let decoder = RecordDecoder {
+            key: &CacheKey::from(key),
+            epochs: &self.epochs,
+            stamp: self.epochs.map_disk_stamp(record.stamp),
+            // It affects only the choice of a variant.
+            reading: LanguagePolicy { order_matters: false, match_content: false },
+            timestamp: self.timestamp(),
+        };
+        decoder.is_unpurged(&record.meta)
+    }
+}
