@@ -270,11 +270,7 @@ impl DiskStore {
 
     /// The keys of the readable records in one of 256 shards. Blocks, and counts as no use.
     pub fn list_keys(&self, shard: u8) -> Vec<Vec<u8>> {
-        let read_key = |location| {
-            let segment = self.segments.segment(location)?;
-            let (header, _) = segment.read_header(location.offset(), location.units()).ok()?;
-            Some(header.key.to_vec())
-        };
+        let read_key = |location| Some(self.read_metadata(location)?.key.to_vec());
         self.segments.index.list_locations(shard).into_iter().filter_map(read_key).collect()
     }
 

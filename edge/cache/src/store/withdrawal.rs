@@ -103,7 +103,9 @@ impl Store {
     pub fn apply_tombstone(&self, key: &CacheKey, tombstone: Tombstone) {
         // Those that are withdrawn here wait for their recheck.
         let is_covered = |old: &CacheObject| !old.is_withdrawn() && tombstone.covers(old.head());
-        if self.variants(key.as_str()).iter().any(is_covered) {
+        let variants = self.variants(key.as_str());
+        let has_covered = variants.iter().any(is_covered);
+        if has_covered {
             self.tickets.void_others(key.as_str(), &Ticket::none());
         }
         self.update(key, |old| {
@@ -113,6 +115,11 @@ impl Store {
             old.set_withdrawn(true); // for the requests that hold it
             VariantUpdate::Drop
         });
+        if (has_covered || variants.is_empty())
+            && let Some(tier) = &self.lower_tier
+        {
+            tier.report_withdrawal(key.as_str());
+        }
     }
 
     /// Frees the withdrawn public variants of a page that the origin has closed to everyone.
