@@ -28,4 +28,5 @@ pub use crate::run::test_bench::{EdgeTotals, TestBench};
 pub use crate::run::{Addresses, BoundEdge, EdgeFuture, bind};
 pub use meridian_edge_proxy::functions::code_store::suggest_bundling;
 pub use meridian_edge_proxy::functions::{code_parts, standalone};
+pub use meridian_edge_proxy::site::fingerprint;
 pub use meridian_edge_upstream::directory::set_file_server;

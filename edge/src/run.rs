@@ -403,7 +403,7 @@ impl BoundEdge {
             load: Arc::default(),
             tls_acceptor: None,
             node_acceptor,
-            handler: Admin::new(&edge, self.guard, self.reloader, signal),
+            handler: Admin::new(&edge, self.registry, self.guard, self.reloader, signal),
         };
         let socket = self.admin;
         let address = self.addresses.admin;

@@ -1,7 +1,9 @@
 //! One address that browsers stay on, while the edges behind it come and go; site files, their secrets and tests.
 
 pub(crate) mod changes;
+mod dropped_paths;
 mod files;
+mod outage_edits;
 mod outage_report;
 mod presets;
 mod secrets;

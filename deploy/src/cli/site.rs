@@ -181,12 +181,16 @@ With --stages, the exit status is 1 if the rollout is rolled back or aborted. Ct
 
 Examples:
   meridian site put shop shop.toml
+  meridian site put shop shop.toml --dry-run
   meridian site put shop shop.toml --stages nrt,fra,rest --hold 5m")]
 pub(crate) struct SitePutArgs {
     /// The name of the site
     pub(crate) name: SiteName,
     /// The site file, or the output of `site get` with or without --json
     pub(crate) file: PathBuf,
+    /// Only report what would change, and which cached responses it would drop
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     /// Also purge the site, so that cached responses follow the new rules
     #[arg(long)]
     pub(crate) purge: bool,

@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::cluster::{self, Cluster};
 use crate::commands::run::runtime;
+use crate::commands::site::preview::describe_dropped;
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
@@ -154,12 +155,15 @@ async fn list_nodes(dir: PathBuf) -> Result<Vec<NodeTarget>, CommandError> {
 }
 
 fn format_result(ReloadResult { node, receipt }: &ReloadResult) -> String {
-    let ReloadReceipt { applied, needs_restart, .. } = receipt;
+    let ReloadReceipt { applied, needs_restart, dropped } = receipt;
     let mut lines = match applied.as_slice() {
         [] if needs_restart.is_empty() => format!("{node}: nothing has changed"),
         [] => format!("{node}: no change has taken effect yet"),
         applied => format!("{node}: changed {}", applied.join(", ")),
     };
+    for paths in dropped {
+        lines.push_str(&format!("\n{node}: dropped {}", describe_dropped([paths])));
+    }
     if !needs_restart.is_empty() {
         lines.push_str(&format!("\n{node}: needs a restart for {}", needs_restart.join(", ")));
     }

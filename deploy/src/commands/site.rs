@@ -2,6 +2,7 @@
 
 mod confirm;
 mod history;
+pub(crate) mod preview;
 mod rollout;
 mod site_file;
 pub(crate) mod test;
@@ -18,6 +19,7 @@ use meridian_control_wire::purge::PurgeReceipt;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_purge::pick_host;
+use meridian_edge::fingerprint::ALL_PATHS;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -33,6 +35,7 @@ use crate::commands::config::{
 use crate::commands::purge::list_pending;
 use crate::commands::run::runtime;
 use crate::commands::site::confirm::Confirmation;
+use crate::commands::site::preview::Preview;
 use crate::commands::site::site_file::{LoadedSite, format_site, read_site};
 use crate::error::CommandError;
 use crate::numbers::format_count;
@@ -91,7 +94,12 @@ async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
     }
     let target = Target::find(&args.write.target)?;
     restore_file_secrets(&target, &format_key(&args.name), &mut value).await?;
+    if args.dry_run {
+        return preview::print_preview(&target, args, &value).await;
+    }
     if !args.stages.is_empty() {
+        let preview = Preview::fetch(&target, &args.name, &value, false).await?;
+        print_notice(&preview.describe("drops"));
         return rollout::start_rollout(target, args, value).await;
     }
     write_site(&target, &site, value, &args.write, args.purge).await
@@ -108,7 +116,11 @@ async fn write_site(
     let key = format_key(&site.name);
     check_origins(target, &key, &value).await?;
     let before = fetch_value(&target.control, &key).await?.map(|(before, _)| before);
-    let confirmation = Confirmation::begin(target, &site.name).await?;
+    // Together, so that a hung edge costs one wait.
+    let (confirmation, preview) = tokio::try_join!(
+        Confirmation::begin(target, &site.name),
+        Preview::fetch(target, &site.name, &value, purge)
+    )?;
     write_register(
         &target.control,
         &key,
@@ -118,23 +130,40 @@ async fn write_site(
     .await?;
     let edges = confirmation.wait(&value, args.timeout.get()).await?;
     if purge {
-        purge_site(&target.control, site).await?;
-    } else if before.is_some_and(|before| list_upstream_urls(&before) != list_upstream_urls(&value))
+        purge_paths(&target.control, site, &[ALL_PATHS.to_owned()], false).await?;
+    } else if preview.dropped.is_empty()
+        && before.is_some_and(|before| list_upstream_urls(&before) != list_upstream_urls(&value))
     {
         print_notice("responses from the earlier upstreams stay cached; --purge removes them");
     }
-    let result = json!({"site": site.name, "edges": edges, "purged": purge});
+    let result = json!({
+        "site": site.name,
+        "edges": edges,
+        "purged": purge,
+        "dropped": preview.dropped,
+        "unknown": preview.unknown,
+    });
     write_result(&result, Format::from_flag(args.target.json), |_| {
         if edges.is_empty() {
             return format!("site {} is saved; no edge has confirmed it", site.name);
         }
-        format!("site {} is in use at {}", site.name, format_count(edges.len() as u64, "edge"))
+        let edges = format_count(edges.len() as u64, "edge");
+        format!("site {} is in use at {edges}\n{}", site.name, preview.describe("dropped"))
     })
 }
 
-/// Purges all responses of `site`, and waits for the edges.
-pub(crate) async fn purge_site(control: &Client, site: &Site) -> Result<(), CommandError> {
-    let request = json!({"selectors": [Selector::Host(pick_host(&site.hosts))]});
+/// Purges these prefixes of `site`, and waits for the edges.
+pub(crate) async fn purge_paths(
+    control: &Client,
+    site: &Site,
+    prefixes: &[String],
+    soft: bool,
+) -> Result<(), CommandError> {
+    let selectors = prefixes.iter().map(|path| match path.as_str() {
+        ALL_PATHS => Selector::Host(pick_host(&site.hosts)),
+        _ => Selector::Prefix { host: Some(pick_host(&site.hosts)), path: path.clone() },
+    });
+    let request = json!({"selectors": selectors.collect::<Vec<_>>(), "soft": soft});
     let receipt: PurgeReceipt =
         control.post("/v1/purges?ack=effective&timeout=5s", &request).await?;
     let pending = list_pending(&receipt.edges);

@@ -30,13 +30,14 @@ use meridian_edge_proxy::access_rules::describe::describe_layers;
 use meridian_edge_proxy::access_rules::limits;
 use meridian_edge_proxy::respond::can_satisfy;
 use meridian_edge_proxy::respond::from_store::forward_for_missing;
-use meridian_edge_proxy::site::fallback::find_last_resort_time;
+use meridian_edge_proxy::site::fallback::{find_current_stale_limit, find_last_resort_time};
 use meridian_edge_proxy::site::rules::RuleSet;
 use meridian_edge_proxy::site::{Site, evaluate};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::owner::find_owner;
 use meridian_edge_semantics::decide::{Decision, Forward, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::time::{CompactDuration, Now};
 use meridian_edge_upstream::server::Upstream;
 use serde_json::json;
@@ -232,6 +233,9 @@ fn explain_variant(
             head.time_left(limit, now).as_secs()
         }
     };
+    let raised =
+        |cause| CompactDuration::from(find_current_stale_limit(site, matched, stored, cause));
+    let stale_if_error = head.stale_if_error.max(raised(FallbackCause::ServerError));
     let resident = now.mono.saturating_duration_since(head.arrived);
     let arrived = now.wall.checked_sub(resident).unwrap_or(UNIX_EPOCH);
     let (parts, slice_bytes) = describe_body_layout(stored.body());
@@ -262,13 +266,13 @@ fn explain_variant(
         resident_seconds: resident.as_secs(),
         no_cache: head.no_cache,
         stale_while_revalidate_ends_in_seconds: ends_in(head.stale_while_revalidate),
-        stale_if_error_ends_in_seconds: ends_in(head.stale_if_error),
+        stale_if_error_ends_in_seconds: ends_in(stale_if_error),
         stale_if_disconnected_ends_in_seconds: ends_in(
-            head.stale_if_error.max(head.stale_if_disconnected),
+            stale_if_error.max(head.stale_if_disconnected).max(raised(FallbackCause::Disconnected)),
         ),
         last_resort_ends_in_seconds: find_last_resort_time(site, matched, stored, now).as_secs(),
         stale_while_revalidate_seconds: head.stale_while_revalidate.get().as_secs(),
-        stale_if_error_seconds: head.stale_if_error.get().as_secs(),
+        stale_if_error_seconds: stale_if_error.get().as_secs(),
         arrived_unix_seconds: secs_since(UNIX_EPOCH),
         etag: header_text("etag"),
         last_modified: header_text("last-modified"),

@@ -38,6 +38,7 @@ use crate::admin::explain::explain;
 use crate::admin::metrics;
 use crate::admin::resolve::ProbeRequest;
 use crate::admin::status::build_status;
+use crate::control_plane::site_updates::SiteRegistry;
 
 /// Max body size of a breaker update.
 const MAX_BODY: usize = 4_096;
@@ -56,6 +57,7 @@ pub(crate) struct Admin {
     pub(crate) guard: Arc<LoopbackGuard>,
     /// Applies a changed configuration file.
     pub(crate) reloader: Arc<Reloader<EdgeConfig>>,
+    pub(crate) sites: Arc<SiteRegistry>,
     pub(crate) require_read_token: bool,
 }
 
@@ -81,13 +83,14 @@ impl Admin {
     /// Creates the admin handler of `edge`.
     pub(crate) fn new(
         edge: &Arc<Edge>,
+        sites: Arc<SiteRegistry>,
         guard: Arc<LoopbackGuard>,
         reloader: Arc<Reloader<EdgeConfig>>,
         stop: CancellationToken,
     ) -> Self {
         let registry = Arc::new(metrics::build_registry(Arc::clone(edge)));
         let require_read_token = reloader.running().require_read_token;
-        Self { edge: Arc::clone(edge), registry, stop, guard, reloader, require_read_token }
+        Self { edge: Arc::clone(edge), registry, stop, guard, reloader, sites, require_read_token }
     }
 
     /// Stores an uploaded response: see `meridian_edge_proxy::seeding::upload`.

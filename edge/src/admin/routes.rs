@@ -18,6 +18,7 @@ use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::seed::SeedUrl;
 use meridian_control_wire::series::EdgeSeries;
+use meridian_control_wire::site_change::SitePreview;
 use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::{EdgeTraffic, TailPage, UnstablePage};
 use meridian_control_wire::trial::{TrialReport, TrialRequest};
@@ -108,6 +109,17 @@ pub(super) const ROUTES: &[Route] = &[
             .parameters(&[Parameter::query("secrets", "`stored`: no placeholders for secrets")])
             .returns::<Value>(),
         handler: Handler::Immediate(Admin::get_site),
+    },
+    Route {
+        endpoint: Endpoint::change(
+            "POST",
+            "/v1/sites/{name}/preview",
+            OPERATE,
+            "Reports what another version of a site would change and purge",
+        )
+        .takes::<Value>()
+        .returns::<SitePreview>(),
+        handler: Handler::Async(|admin, change| Box::pin(admin.preview_site(change))),
     },
     Route {
         endpoint: Endpoint::get(

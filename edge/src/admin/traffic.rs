@@ -158,7 +158,7 @@ impl Admin {
     }
 }
 
-async fn run_blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, AdminError> {
     let failed = |_panic| (StatusCode::INTERNAL_SERVER_ERROR, "internal", "it failed".into());

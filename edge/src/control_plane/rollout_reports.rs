@@ -24,6 +24,8 @@ pub(crate) struct RolloutReports {
     running: BTreeMap<String, (RolloutReport, RolloutCounts)>,
     /// The id of each site's last failed rollout that has reached this edge.
     failed: BTreeMap<String, u64>,
+    /// The id of each site's last rollout whose responses this edge has purged on leaving it.
+    pub(super) undone: BTreeMap<String, u64>,
 }
 
 fn read_counts(sites: &Sites, name: &str) -> RolloutCounts {
@@ -60,14 +62,17 @@ impl RolloutReports {
     }
 
     /// Stops reporting on `site`. `failed` is the ID of the rollout if it failed after reaching
-    /// this edge. Returns `true` if that failure is new, and this edge had not rejected the staged
-    /// site.
+    /// this edge. Returns `true` if that failure is new, and this edge has neither rejected nor undone
+    /// the staged site.
     pub(super) fn end(&mut self, site: &str, failed: Option<u64>) -> bool {
         let was_rejected =
             self.running.remove(site).is_some_and(|(report, _)| report.rejection.is_some());
         let previous = self.failed.remove(site);
         self.failed.extend(failed.map(|id| (site.to_owned(), id)));
-        failed.is_some() && failed != previous && !was_rejected
+        failed.is_some()
+            && failed != previous
+            && !was_rejected
+            && failed != self.undone.get(site).copied()
     }
 
     /// Restarts the baseline of `site`, so that the errors of a failed rollout do not become the

@@ -204,6 +204,8 @@ impl SiteBuilder<'_> {
         }
         let names = site.tag_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok());
         let access_rules = site::build_access_rules(site, old_site.map(|existing| &**existing));
+        let mut rules = SiteRules::new(&site.rule, &site.ordered_origins(), normalize);
+        rules.old_keys = old_site.map(|old| old.rules.old_keys.clone()).unwrap_or_default();
         Ok(Site {
             name: site.name.to_string(),
             config: Box::new(site.clone()),
@@ -222,7 +224,7 @@ impl SiteBuilder<'_> {
             languages: SiteLanguages::new(&site.languages),
             ranges: RangeRules::from_config(site, config.cache.max_body.get()),
             compression: CompressionSettings::for_site(site),
-            rules: SiteRules::new(&site.rule, &site.ordered_origins(), normalize),
+            rules,
             access_control_rules: site::list_access_control_rules(site, &access_rules),
             access_rules,
             security_headers: site::build_security_headers(site),

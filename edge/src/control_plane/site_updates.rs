@@ -10,12 +10,13 @@
 //! # Invariants
 //! - Sites are swapped atomically, once for many changes ([`draft`]). A running request keeps its
 //!   site, and the counters continue under the same name.
-//! - A site is purged before requests see a version with an incompatible fingerprint, with or
+//! - The paths that a new version of a site outdates are purged before requests see it, with or
 //!   without a disk, and also after a restart ([`journal`]).
 
 mod draft;
 mod journal;
 mod old_journal;
+mod purge;
 mod reload;
 mod rollouts;
 
@@ -34,10 +35,12 @@ use meridian_config::violation::Violations;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::error::EncryptionError;
 use meridian_control_wire::FailClosed;
+use meridian_control_wire::site_change::DroppedPaths;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_cache::purge::control_lag::ControlLag;
 use meridian_edge_proxy::functions::code_store::CodeStore;
+use meridian_edge_proxy::site::fingerprint::Outdated;
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_upstream::networks::AllowedNetworks;
@@ -57,6 +60,9 @@ use crate::control_plane::stored_sites::{self, SITES_FILE, StoredSites, StoredSi
 const SITE_PREFIX: &str = "site/";
 /// The problem code of a site whose newest value is not in use.
 const REJECTED: &str = "site_rejected";
+
+/// By the name of the site.
+type OutdatedSites = BTreeMap<String, Outdated>;
 
 /// The sites of the file and those of the control plane.
 pub(crate) struct SiteRegistry {
@@ -202,7 +208,7 @@ impl SiteRegistry {
             false,
         ) {
             Ok(sites) => {
-                self.install_sites(edge, sites, &BTreeSet::new());
+                self.install_sites(edge, sites, OutdatedSites::new());
                 declaration.force_fail_closed = false;
             }
             Err(error) => warn!(%error, "cannot rebuild the sites"), // the same sites were valid before
@@ -349,7 +355,7 @@ impl SiteRegistry {
         match changed
             .and_then(|()| self.replace_sites(edge, &before, &after, &settings.upstreams, key))
         {
-            Ok(()) => {
+            Ok(_) => {
                 *managed = next;
                 edge.counters.site_changes.fetch_add(1, Ordering::Relaxed);
                 info!(target: "event", key, "sites changed");
@@ -372,16 +378,17 @@ impl SiteRegistry {
         after: &EdgeConfig,
         upstreams: &[Arc<Upstream>],
         cause: &str,
-    ) -> Result<(), SiteUpdateError> {
+    ) -> Result<Vec<DroppedPaths>, SiteUpdateError> {
         load::check_with_stored_sites(after, cause)?;
         function_updates::check_functions(&self.code_store, before, after)?;
         let live = edge.sites.load_full();
         let build = |force_fail_closed| {
             self.build_sites(after, upstreams, &edge.clock, Some(&live), force_fail_closed)
         };
-        self.swap_sites(edge, classify_fail_closed(&after.site), &BTreeSet::new(), build)?;
+        let dropped =
+            self.swap_sites(edge, classify_fail_closed(&after.site), OutdatedSites::new(), build)?;
         edge.refresh_certificates();
-        Ok(())
+        Ok(dropped)
     }
 
     /// Installs the sites that `build` returns; `routes` classifies their routes. The argument of
@@ -390,9 +397,9 @@ impl SiteRegistry {
         &self,
         edge: &Edge,
         routes: FailClosed,
-        outdated: &BTreeSet<String>,
+        outdated: OutdatedSites,
         build: impl FnOnce(bool) -> Result<Sites, RunError>,
-    ) -> Result<(), RunError> {
+    ) -> Result<Vec<DroppedPaths>, RunError> {
         // The control plane may rely on all routes being `fail_closed`, so keep enforcing that
         // until a ping has reported the change.
         let previous = self.next_declaration();
@@ -400,40 +407,49 @@ impl SiteRegistry {
             && (previous.force_fail_closed || previous.fail_closed == FailClosed::All);
         let sites = build(force_fail_closed)?;
         let mut declaration = self.declaration.lock();
-        self.install_sites(edge, sites, outdated);
+        let dropped = self.install_sites(edge, sites, outdated);
         *declaration = RouteDeclaration {
             fail_closed: routes,
             version: previous.version.wrapping_add(1),
             force_fail_closed,
         };
-        Ok(())
+        Ok(dropped)
     }
 
-    /// Replaces the running sites. Purges those in `outdated`, and those that have no compatible
-    /// version in `sites`.
-    fn install_sites(&self, edge: &Edge, sites: Sites, outdated: &BTreeSet<String>) {
+    /// Replaces the running sites. Purges `outdated`, and what the versions in `sites` outdate.
+    fn install_sites(
+        &self,
+        edge: &Edge,
+        sites: Sites,
+        mut outdated: OutdatedSites,
+    ) -> Vec<DroppedPaths> {
         let live = edge.sites.load_full();
-        let mut purged: BTreeSet<&str> = outdated.iter().map(String::as_str).collect();
         // While resuming, `end_resuming` compares with the journal instead.
         let is_resuming = self.is_resuming.load(Ordering::Relaxed);
         if !is_resuming {
-            let incompatible = list_replaced_sites(&live, &sites).filter(|old| {
-                let new = sites.by_name(&old.name);
-                new.is_none_or(|new| {
-                    !old.fingerprint.local().is_compatible(new.fingerprint.local())
-                })
-            });
-            purged.extend(incompatible.map(|old| old.name.as_str()));
+            for old in list_replaced_sites(&live, &sites) {
+                let found = match sites.by_name(&old.name) {
+                    Some(new) => old.fingerprint.find_outdated(&new.fingerprint),
+                    None => Outdated::for_removed_site(),
+                };
+                outdated.entry(old.name.clone()).or_default().merge(found);
+            }
         }
+        let dropped: Vec<_> =
+            outdated.into_iter().filter_map(|(site, found)| found.into_paths(&site)).collect();
+        let purged = dropped.iter().map(|paths| paths.site.as_str()).collect();
         self.mark_changed_sites(&live, &sites, &purged);
         // Before the swap: right after it, children with the new version would copy old responses.
-        for name in &purged {
-            live.by_name(name).into_iter().for_each(|old| edge.retire_site(old));
-            edge.purger.purge_site(name);
+        for paths in &dropped {
+            live.by_name(&paths.site).into_iter().for_each(|old| edge.retire_site(old));
+            purge::purge_paths(edge, paths);
         }
         edge.replace_sites(sites);
         // And after it, for the fetches that the old version has started meanwhile.
-        purged.iter().for_each(|name| edge.purger.purge_site(name));
+        for paths @ DroppedPaths { site, prefixes, keys } in &dropped {
+            purge::purge_paths(edge, paths);
+            info!(site, ?prefixes, ?keys, "purged responses that a site change has outdated");
+        }
         if edge.journal.tracks_meta() && !is_resuming {
             let sites = edge.sites.load_full();
             edge.journal.update_key_rules(
@@ -441,6 +457,7 @@ impl SiteRegistry {
                 &journal::list_entries(list_replaced_sites(&sites, &live)),
             );
         }
+        dropped
     }
 
     /// Records which of `sites` follow an incompatible version, however many changes ago.

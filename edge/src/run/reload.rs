@@ -35,16 +35,16 @@ impl BoundEdge {
         let edge = Arc::downgrade(&self.edge);
         let registry = Arc::clone(&self.registry);
         let token_file = self.registrar.as_ref().map(|registrar| Arc::clone(&registrar.token));
-        reloader.set_handler(move |config| {
+        reloader.set_reporting_handler(Box::new(move |config: &EdgeConfig| {
             let edge = edge.upgrade().ok_or("the edge has stopped")?;
             let token = config.control.as_ref().map(|control| Token::read(&control.token_file));
             let token = token.transpose().map_err(|error| error.to_string())?;
-            registry.reload(&edge, config)?;
+            let dropped = registry.reload(&edge, config)?;
             if let (Some(file), Some(token)) = (&token_file, token) {
                 file.replace(token);
             }
-            Ok(())
-        });
+            Ok(dropped.iter().map(|paths| serde_json::json!(paths)).collect())
+        }));
         drop(self.edge.counters.problems.reloader.set(Arc::clone(&reloader)));
         Self { reloader, ..self }
     }

@@ -38,6 +38,7 @@ const EDGE: &str = "\
     GET /v1/functions/{name}, GET /v1/functions/{name}/log, \
     GET /v1/origins/{name}/breaker, PUT /v1/origins/{name}/breaker, POST /v1/outage, POST /v1/purges, \
     POST /v1/comparisons/{name}, POST /v1/rehearsals, GET /v1/series, GET /v1/query-policies, \
+    POST /v1/sites/{name}/preview, \
     POST /v1/reload, POST /v1/signatures, GET /v1/sites/{name}, GET /v1/status, GET /v1/store, GET /v1/stored, \
     PUT /v1/stored, POST /v1/sweeps, GET /v1/traffic, GET /v1/traffic/tail, GET /v1/trials/{name}, \
     PUT /v1/trials/{name}, DELETE /v1/trials/{name}, GET /v1/uncounted, POST /v1/upgrade";
@@ -227,6 +228,8 @@ async fn edges_match_their_document() {
     edge.check(Method::POST, "/v1/reload", "/v1/reload", None).await;
     let (trials, trial) = ("/v1/trials/{name}", "/v1/trials/default");
     let site = json!({"default": true, "origins": [origin]});
+    let preview = "/v1/sites/default/preview";
+    edge.check(Method::POST, "/v1/sites/{name}/preview", preview, Some(site.clone())).await;
     edge.check(Method::PUT, trials, trial, Some(json!({"id": "a", "site": site, "seconds": 600})))
         .await;
     let values = [

@@ -100,20 +100,25 @@ async fn start_with_changed_file(origin: &ScriptedOrigin, disk: Option<&Path>) -
     }
     let all = list_old_pages(origin, edge.url(), "old").await;
     assert_eq!(list_old_pages(origin, edge.url(), "new").await, all);
-    let file = edge.home().join("edge.toml");
-    let mut config: Edge = toml::from_str(&fs::read_to_string(&file).unwrap()).unwrap();
-    config.site = parse_sites(list_sites(origin, true));
-    fs::write(file, toml::to_string(&config).unwrap()).unwrap();
+    write_sites(&edge, parse_sites(list_sites(origin, true)));
     edge
 }
 
-async fn reload(edge: &EdgeProcess) {
+pub(super) fn write_sites(edge: &EdgeProcess, sites: Vec<Site>) {
+    let file = edge.home().join("edge.toml");
+    let mut config: Edge = toml::from_str(&fs::read_to_string(&file).unwrap()).unwrap();
+    config.site = sites;
+    fs::write(file, toml::to_string(&config).unwrap()).unwrap();
+}
+
+pub(crate) async fn reload(edge: &EdgeProcess) -> Value {
     let url = format!("{}/v1/reload", edge.admin());
     let reply = Client::request(Method::POST, &url, &[], Bytes::new()).await;
     assert_eq!(reply.status, 200, "{reply:?}");
+    reply.json()
 }
 
-async fn restart(edge: &mut EdgeProcess) {
+pub(super) async fn restart(edge: &mut EdgeProcess) {
     wait_for_disk(edge).await;
     edge.restart(Signal::TERM).await;
     wait_for_disk(edge).await;

@@ -10,7 +10,7 @@ use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
-const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
+pub(super) const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
 
 async fn start_origin(text: &'static str) -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
@@ -19,12 +19,12 @@ async fn start_origin(text: &'static str) -> ScriptedOrigin {
 }
 
 /// As editors save: the file is complete when it appears.
-fn save(path: &Path, text: &str) {
+pub(super) fn save(path: &Path, text: &str) {
     fs::write(path.with_extension("new"), text).unwrap();
     fs::rename(path.with_extension("new"), path).unwrap();
 }
 
-async fn wait_for_output(process: &Process, text: &str, count: usize) {
+pub(super) async fn wait_for_output(process: &Process, text: &str, count: usize) {
     let is_printed = async || (process.stderr().matches(text).count() >= count).then_some(());
     eventually(text, WAIT_TIMEOUT, is_printed).await;
 }
@@ -49,11 +49,11 @@ async fn up_applies_each_valid_save() {
         api.url()
     );
     save(&file, &route);
-    wait_for_output(cluster.up(), "is applied, and its cache purged", 1).await;
+    wait_for_output(cluster.up(), "is applied; dropped", 1).await;
     assert_eq!((visit("/api/a").await.text(), api.count("/a")), ("api", 1));
 
     save(&table, "/old,/newer\n");
-    wait_for_output(cluster.up(), "is applied, and its cache purged", 2).await;
+    wait_for_output(cluster.up(), "is applied; dropped", 2).await;
     assert_eq!(visit("/old").await.header("location"), Some("/newer"));
 
     save(&file, &route.replace("'/api/*'", "'/{api,v1}/*'"));

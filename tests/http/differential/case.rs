@@ -106,11 +106,22 @@ fn add_sample(dice: &mut Dice, site: &Site, sample: &Value) -> Site {
     sites.find(|site| site.check().is_ok()).unwrap_or_else(|| site.clone())
 }
 
-/// Adds a sample, removes it, or changes its condition.
+/// Adds a sample, removes it, or changes its condition or position.
 fn generate_change(dice: &mut Dice, site: &mut Site) -> Change {
     let class = dice.pick(&CLASSES);
     let sample = dice.pick(&SAMPLES.classes[&class]);
     let mut other = add_sample(dice, site, &sample);
+    // In front, a rule moves all others.
+    if sample.as_object().unwrap().keys().eq(["rule"])
+        && other != *site
+        && other.parts.len().is_multiple_of(2)
+    {
+        let mut moved = other.clone();
+        moved.parts.rotate_right(1);
+        if moved.check().is_ok() {
+            other = moved;
+        }
+    }
     if sample.get("rule").is_some() && dice.chance(0.2) {
         *site = add_sample(dice, site, &sample);
     }

@@ -39,7 +39,10 @@ impl Site {
             let keys = site.as_object_mut().unwrap();
             keys.remove("changes");
             if let Some(mut rule) = keys.remove("rule") {
-                rule["name"] = json!(format!("part-{index}"));
+                // Unnamed rules get other labels in cache keys.
+                if self.name.ends_with(['0', '3', '6']) {
+                    rule["name"] = json!(format!("part-{index}"));
+                }
                 rules.push(rule);
             }
             if keys.contains_key("origin") {

@@ -3,18 +3,26 @@
 //! # Invariants
 //! - An invalid file changes nothing. If an edge rejects a valid one, all edges revert to the last
 //!   good one.
+//! - Only the edges drop responses, as for any reload. What would merely hide an edit expires.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
+use meridian_config::edge::Site;
 use meridian_config::edge::site_file::SiteFile;
 use meridian_config::violation::KeyPath;
-use serde_json::{Value, json};
+use meridian_control_wire::edge_status::EdgeStatus;
+use meridian_control_wire::reload::ReloadReceipt;
+use meridian_control_wire::site_change::DroppedPaths;
+use meridian_edge::fingerprint::{ALL_PATHS, Depth, EdgeOrigins, compare_sites};
+use serde_json::json;
 
 use crate::cluster::Cluster;
 use crate::commands::config::fetch_value;
-use crate::commands::site::purge_site;
+use crate::commands::site::preview::{describe_dropped, describe_prefixes};
+use crate::commands::site::purge_paths;
 use crate::commands::up::dir::ClusterDir;
 use crate::commands::up::error::UpError;
 use crate::commands::up::report;
@@ -30,37 +38,71 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) async fn apply_saved(cluster: &Cluster, topology: &mut Topology<'_>) {
     let Some(WatchedSite { path, .. }) = &topology.options.site_file else { return };
     let name = path.display();
-    if let Err(error) = replace_site(path, cluster, topology).await {
-        error_chain(&error).lines().for_each(|line| report::print_event("up", line));
-        return report::print_event(
-            "up",
-            &format!("{name} is not applied; the last good version stays in use"),
-        );
-    }
-    let Some(file) = &topology.layout.site_file else { return };
-    // Purge the site, as cached responses still have the headers and TTLs of the earlier rules.
-    let purged = async {
-        purge_site(
-            &Target::from_cluster(cluster.clone(), topology.dir.path().to_owned())?.control,
-            &file.site,
-        )
-        .await
+    let Some(old) = topology.layout.site_file.clone() else { return };
+    let dropped = match replace_site(path, cluster, topology).await {
+        Ok(dropped) => dropped,
+        Err(error) => {
+            error_chain(&error).lines().for_each(|line| report::print_event("up", line));
+            return report::print_event(
+                "up",
+                &format!("{name} is not applied; the last good version stays in use"),
+            );
+        }
     };
-    match purged.await {
-        Ok(()) => report::print_event("up", &format!("{name} is applied, and its cache purged")),
-        Err(error) => report::print_event(
-            "up",
-            &format!("{name} is applied, but not purged: {}", error_chain(&error)),
-        ),
+    let Some(file) = &topology.layout.site_file else { return };
+    let mut text = format!("{name} is applied; dropped {}", describe_dropped(&dropped));
+    let mut edited = list_edited_prefixes(&old.site, &file.site);
+    edited.retain(|path| {
+        !dropped.iter().flat_map(|one| &one.prefixes).any(|gone| path.starts_with(gone))
+    });
+    if !edited.is_empty() {
+        let responses = describe_prefixes(&edited);
+        text += &match expire_paths(cluster, topology.dir, &file.site, &edited).await {
+            Ok(()) => format!("; expired {responses}, to show the edit"),
+            Err(error) => {
+                format!("; {responses} show the edit once they expire: {}", error_chain(&error))
+            }
+        };
     }
+    report::print_event("up", &text);
     print_warnings(path, file, cluster, topology.dir).await;
+}
+
+/// Where hits would still show the TTLs and headers of `old`.
+fn list_edited_prefixes(old: &Site, new: &Site) -> Vec<String> {
+    // If the site is the same, the saved file may be the code, which can set TTLs and fill caches.
+    if new.function.is_some() && (old == new || old.function != new.function) {
+        return vec![ALL_PATHS.to_owned()];
+    }
+    let outdated = compare_sites(old, new, &EdgeOrigins::new(), Depth::Visible);
+    outdated.into_paths(new.name.as_str()).map(|paths| paths.prefixes).unwrap_or_default()
+}
+
+/// A soft purge, except in an outage: it would end the fresh pages that must not be served stale.
+async fn expire_paths(
+    cluster: &Cluster,
+    dir: &ClusterDir,
+    site: &Site,
+    prefixes: &[String],
+) -> Result<(), CommandError> {
+    let target = Target::from_cluster(cluster.clone(), dir.path().to_owned())?;
+    for edge in target.edges().await? {
+        let Ok(status) = target.edge_reader(&edge)?.get::<EdgeStatus>("/v1/status").await else {
+            continue;
+        };
+        let mut origins = status.origins.iter().filter(|origin| !origin.shield);
+        if let Some(origin) = origins.find(|origin| origin.failing_since.is_some()) {
+            return Err(CommandError::Failed(format!("{} is failing", origin.name)));
+        }
+    }
+    purge_paths(&target.control, site, prefixes, true).await
 }
 
 async fn replace_site(
     path: &Path,
     cluster: &Cluster,
     topology: &mut Topology<'_>,
-) -> Result<(), CommandError> {
+) -> Result<BTreeSet<DroppedPaths>, CommandError> {
     let last = topology.layout.site_file.replace(load_absolute(path)?);
     let outcome = reload_edges(cluster, topology).await;
     if outcome.is_err() {
@@ -70,25 +112,29 @@ async fn replace_site(
     outcome
 }
 
-async fn reload_edges(cluster: &Cluster, topology: &Topology<'_>) -> Result<(), CommandError> {
+async fn reload_edges(
+    cluster: &Cluster,
+    topology: &Topology<'_>,
+) -> Result<BTreeSet<DroppedPaths>, CommandError> {
     for edge in topology.layout.plan_edges(topology.options, topology.dir)? {
         let file = topology.dir.node_file(&edge.name);
         write_atomically(&file, edge.config.as_bytes(), DEFAULT_MODE)
             .map_err(UpError::file("write", file))?;
     }
     let target = Target::from_cluster(cluster.clone(), topology.dir.path().to_owned())?;
+    let mut dropped = BTreeSet::new();
     for edge in target.edges().await? {
         let client = target.edge_operator(&edge)?.with_timeout(RELOAD_TIMEOUT);
-        match client.post::<Value>("/v1/reload", &json!({})).await {
+        match client.post::<ReloadReceipt>("/v1/reload", &json!({})).await {
             // An edge that is restarting reads its file at startup.
             Err(error) if error.is_retryable() => report::print_event(
                 edge.name.as_str(),
                 &format!("not reloaded: {}", error_chain(&error)),
             ),
-            outcome => drop(outcome?),
+            outcome => dropped.extend(outcome?.dropped),
         }
     }
-    Ok(())
+    Ok(dropped)
 }
 
 /// Prints the warnings of the site file. Also warns if the control plane has a site of this name,

@@ -36,7 +36,6 @@ pub(super) fn build_response(
         let length = rule.content.as_ref().map_or(0, |(body, _)| body.len());
         headers.insert(header::CONTENT_LENGTH, length.into());
     }
-    let changes = site.rules.response_effects(matched, &site.policy, rule.status, headers);
-    changes.edits.apply(headers, Default::default());
+    site.rules.edit_fixed_response(matched, &site.policy, rule.status, headers);
     AccessDecision::Respond(core.count_response(site, Outcome::Responded, response))
 }

@@ -72,7 +72,7 @@ impl CacheSlot<'_> {
             evaluate::match_rules(site, &Method::GET, &destination, client.headers, client.visitor);
         // Include the full URL, as the site may omit the host or query parameters from its keys.
         let entry = format!("{} {url}", serde_json::json!([self.name, client.admitted_to]));
-        let guards = site.rules.names(client.guards).map(|(name, _)| name);
+        let guards = site.rules.list_labels(client.guards);
         let hash = hash_parts([entry.as_str()].into_iter().chain(guards));
         let part = format!("{CACHE_API_PREFIX}{hash}");
         let input = KeyInput {

@@ -66,10 +66,13 @@ pub fn write_key(out: &mut String, site: &Site, input: &KeyInput<'_>) {
     };
     if evaluate::is_for_bucket(site, input.matched) {
         let path = &*fold_path(parts.path);
-        // Rules may treat differently encoded paths differently, so these share purges but no
+        // Where rules treat differently encoded paths differently, these share purges but no
         // response.
-        let literal_path =
-            Some(parts.path).filter(|literal| *literal != path && !site.rules.is_empty());
+        let literal_path = Some(parts.path).filter(|literal| {
+            *literal != path
+                && (site.find_route(input.matched).is_some()
+                    || site.rules.separates_paths(literal, path))
+        });
         let parts = KeyParts { path, query: None, ..parts };
         write_parts(out, site, &parts, literal_path, input.headers, input.matched);
     } else {

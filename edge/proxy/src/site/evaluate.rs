@@ -56,7 +56,7 @@ pub(crate) fn match_rules_by_url(site: &Site, target: &Destination<'_>) -> RuleS
 }
 
 /// Whether any origin of `site` is a bucket.
-pub(crate) fn has_bucket(site: &Site) -> bool {
+pub fn has_bucket(site: &Site) -> bool {
     site.origins.iter().any(|origin| origin.bucket.is_some())
 }
 
@@ -125,6 +125,26 @@ pub fn resolve_seed_host<'h>(
 
 /// The cache decision for a request, given the stored response and the age of the purge state.
 pub fn decide_cache(
+    site: &Site,
+    matched: RuleSet,
+    request: &RequestView<'_>,
+    found: Lookup<CacheObject>,
+    now: Now,
+) -> Decision<CacheObject> {
+    let mut decision = decide_reuse(site, matched, request, found, now);
+    // A `no-cache` response from before the `last_resort` rule. A client's directives may refuse it.
+    if let Decision::Forward(Forward { validate: Some(stored), stale: stale @ None, .. }) =
+        &mut decision
+        && stored.head().is_public
+        && !site.policy.honour_client_directives
+        && site.rules.has_last_resort(matched)
+    {
+        *stale = Some(stored.clone());
+    }
+    decision
+}
+
+fn decide_reuse(
     site: &Site,
     matched: RuleSet,
     request: &RequestView<'_>,

@@ -3,13 +3,15 @@
 
 use std::time::Duration;
 
+use http::HeaderMap;
 use meridian_config::control_loss::ControlLoss;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::{CacheObject, Store};
 use meridian_edge_semantics::fallback::{
-    FallbackCause, FallbackConditions, FallbackPermit, permit_fallback,
+    FallbackCause, FallbackConditions, FallbackPermit, compute_stale_limit, permit_fallback,
 };
+use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::time::Now;
 
 use crate::site::Site;
@@ -45,7 +47,7 @@ impl Fallback {
         }
         let conditions = FallbackConditions {
             may_miss_purges: loss == Some(ControlLoss::Revalidate),
-            stale_limit: &Duration::default,
+            stale_limit: &|| find_current_stale_limit(site, matched, stored, failure),
             last_resort: &|| find_last_resort_limit(site, matched, stored),
         };
         let permit = permit_fallback(stored.head(), failure, conditions, &site.policy, now)?;
@@ -73,14 +75,39 @@ pub fn find_last_resort_time(
 }
 
 /// How long `stored` may serve as a last-resort copy. Uses the current rules, so that an operator
-/// can extend or end that period during an outage.
+/// can start, extend or end that period during an outage.
 fn find_last_resort_limit(site: &Site, matched: RuleSet, stored: &CacheObject) -> Duration {
     let head = stored.head();
-    if !head.has_last_resort() || !stored.body().is_complete() || stored.is_withdrawn() {
+    let is_copy = head.has_last_resort() || head.is_public && site.rules.may_raise_limits();
+    if !is_copy
+        || !site.rules.has_last_resort(matched)
+        || !stored.body().is_complete()
+        || stored.is_withdrawn()
+    {
         return Duration::ZERO;
     }
+    let (policy, _) = apply_current_rules(site, matched, stored);
+    policy.overrides.last_resort.unwrap_or_default()
+}
+
+/// The stale limit that the current rules give `stored`. It applies if it exceeds the stored one.
+pub fn find_current_stale_limit(
+    site: &Site,
+    matched: RuleSet,
+    stored: &CacheObject,
+    cause: FallbackCause,
+) -> Duration {
+    if !site.rules.may_raise_limits() {
+        return Duration::ZERO;
+    }
+    let (policy, headers) = apply_current_rules(site, matched, stored);
+    compute_stale_limit(stored.head(), &headers, cause, &policy)
+}
+
+/// The policy for `stored` if it arrived now, and the origin's headers.
+fn apply_current_rules(site: &Site, matched: RuleSet, stored: &CacheObject) -> (Policy, HeaderMap) {
+    let head = stored.head();
     let mut headers = unpack_head(head).original_headers();
     headers.extend(stored.surrogate());
-    let rules = site.rules.response_effects(matched, &site.policy, head.status, &headers);
-    rules.policy.overrides.last_resort.unwrap_or_default()
+    (site.rules.response_effects(matched, &site.policy, head.status, &headers).policy, headers)
 }

@@ -1,15 +1,17 @@
 //! Decides whether two versions of a site may use the same cached responses: after a reload, a
 //! change by the control plane or a restart, and between a child and its parent.
 //!
-//! `classes` selects the keys, and [`SiteDigest::is_compatible`] is the only comparison.
+//! `classes` selects the keys, and [`SiteDigest::list_outdated_prefixes`] is the only comparison.
 //!
 //! # Invariants
-//! - Only a change that purges the site can make a parent decline a child.
+//! - Only a change that purges can make a parent decline a child.
 //! - Hashes leave the edge only keyed with the node secret, because `request_set` has secrets.
 
+mod change;
 mod classes;
 mod digest;
 mod encoder;
+mod paths;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,16 +20,31 @@ use arc_swap::ArcSwapOption;
 use http::HeaderValue;
 use meridian_config::edge::Site as SiteConfig;
 
+use crate::site::fingerprint::change::ClassifiedSite;
 use crate::site::fingerprint::classes::{Classifier, Scope};
 
-pub use self::classes::EdgeOrigins;
+pub use self::change::Outdated;
+pub use self::classes::{Depth, EdgeOrigins};
 pub use self::digest::SiteDigest;
+pub use self::paths::ALL_PATHS;
+
+/// Like [`Fingerprint::find_outdated`], for sites that are not built.
+pub fn compare_sites(
+    old: &SiteConfig,
+    new: &SiteConfig,
+    edge_origins: &EdgeOrigins<'_>,
+    depth: Depth,
+) -> Outdated {
+    let classify =
+        |site| Classifier { site, scope: Scope::Edge(edge_origins), depth }.classify_site();
+    classify(old).find_outdated(&classify(new))
+}
 
 /// What the cached responses of one version of a site depend on.
 #[derive(Default)]
 pub struct Fingerprint {
     /// For the cache of this edge.
-    local: SiteDigest,
+    local: ClassifiedSite,
     /// For hops: without what may differ between the edges of a cluster.
     shared: SiteDigest,
     /// `shared`, with the last key that was used.
@@ -43,15 +60,21 @@ struct KeyedDigest {
 
 impl Fingerprint {
     pub fn new(site: &SiteConfig, edge_origins: &EdgeOrigins<'_>) -> Self {
+        let classify = |scope| Classifier { site, scope, depth: Depth::Content }.classify_site();
         Self {
-            local: Classifier { site, scope: Scope::Edge(edge_origins) }.digest_site(),
-            shared: Classifier { site, scope: Scope::Cluster }.digest_site(),
+            local: classify(Scope::Edge(edge_origins)),
+            shared: classify(Scope::Cluster).digest,
             ..Self::default()
         }
     }
 
     pub const fn local(&self) -> &SiteDigest {
-        &self.local
+        &self.local.digest
+    }
+
+    /// What `new` must not use of this version's responses.
+    pub fn find_outdated(&self, new: &Self) -> Outdated {
+        self.local.find_outdated(&new.local)
     }
 
     /// What a child sends to its parent. `key` is a digest of the node secret.

@@ -9,12 +9,13 @@
 //! - A site without rules costs one comparison per request. Matching allocates nothing, and checks
 //!   only the rules that the [`index`] finds for the path and host.
 //! - If a rule depends on something that is not in the cache key (host, header, parameter, client),
-//!   its name is added to the key. So one client's headers never determine what others get.
+//!   its label is added to the key. So one client's headers never determine what others get.
 
 pub(crate) mod access_matching;
 mod glob;
 mod hash;
 mod index;
+pub mod labels;
 mod moved_keys;
 mod request_headers;
 mod response_effects;
@@ -24,6 +25,9 @@ mod rule_set;
 mod tests;
 mod variables;
 mod when;
+
+use std::fmt::Write as _;
+use std::sync::{Arc, OnceLock};
 
 use http::header::HeaderName;
 use http::{HeaderMap, Method, StatusCode};
@@ -40,6 +44,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::site::rules::hash::hash_rules;
 use crate::site::rules::index::RuleIndex;
+use crate::site::rules::labels::{LITERAL_PATHS, OldKeys, assign_labels, parse_position};
 use crate::site::rules::rule::CompiledRule;
 use crate::site::visitor::Visitor;
 
@@ -52,10 +57,24 @@ pub(crate) use self::when::{RuleInput, When};
 const KEY_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
 
-/// Whether the cache key of a request that matches `rule` has the rule's name.
+/// Whether the cache key of a request that matches `rule` has the rule's label.
 pub(super) fn is_named_in_key(rule: &SiteRule) -> bool {
     let origin = rule.origin.as_ref();
     rule.affects_key() && CompiledRule::new(rule, origin.as_slice(), str::to_owned).in_key
+}
+
+/// Whether `rule` sets an outage limit under a condition that a cached response cannot answer: the
+/// method of its request, or a header that may not have been stored.
+fn has_unrepeatable_limit(rule: &SiteRule) -> bool {
+    let is_stored = |name: &str| {
+        ["content-type", "cache-control"].iter().any(|stored| name.eq_ignore_ascii_case(stored))
+    };
+    (rule.stale_if_error.is_some() || rule.last_resort.is_some())
+        && rule.unless.iter().chain([&rule.when]).any(|when| {
+            let has_method = |name| when.method.iter().any(|method| method == name);
+            has_method("GET") != has_method("HEAD")
+                || !when.response_header.iter().all(|test| is_stored(&test.name))
+        })
 }
 
 /// The rules of one site.
@@ -79,6 +98,9 @@ pub struct SiteRules {
     has_signed: bool,
     /// The `copy_headers` of all auth services.
     identity_headers: Box<[String]>,
+    may_raise_limits: bool,
+    /// Set before the first request, and passed on to later versions of the site.
+    pub old_keys: OnceLock<Arc<OldKeys>>,
 }
 
 impl SiteRules {
@@ -102,7 +124,8 @@ impl SiteRules {
                     | Condition::Query(_)
             )
         });
-        let rules: Box<[CompiledRule]> = config.iter().map(rule).collect();
+        let mut rules: Box<[CompiledRule]> = config.iter().map(rule).collect();
+        assign_labels(&mut rules, config);
         let all = || rules.iter().enumerate();
         let access = || all().filter(|(_, rule)| rule.is_access_rule);
         let needs_visitor =
@@ -123,6 +146,8 @@ impl SiteRules {
             filters_cookies: config.iter().any(|rule| rule.cookies.is_some()),
             rules,
             hash: hash_rules(config),
+            may_raise_limits: !config.iter().any(has_unrepeatable_limit),
+            old_keys: OnceLock::new(),
             has_control,
             rewrites_by_header,
             has_signed: config.iter().any(|rule| rule.signed.is_some()),
@@ -133,6 +158,32 @@ impl SiteRules {
                 .map(|name| name.to_ascii_lowercase())
                 .collect(),
         }
+    }
+
+    /// What makes these rules write the keys of 0.4.0.
+    pub fn derive_old_keys(&self, has_bucket: bool) -> OldKeys {
+        let keyed = self.rules.iter().filter(|rule| rule.in_key);
+        let positions =
+            keyed.filter_map(|rule| Some((rule.label.to_string(), parse_position(&rule.name)?)));
+        let paths = (has_bucket && !self.is_empty()).then(|| (LITERAL_PATHS.to_owned(), 0));
+        positions.chain(paths).collect()
+    }
+
+    fn find_old_key(&self, label: &str) -> Option<u64> {
+        self.old_keys.get()?.get(label).copied()
+    }
+
+    /// Whether two spellings of a path need separate cached responses.
+    pub(super) fn separates_paths(&self, first: &str, second: &str) -> bool {
+        let cache_rules = self.rules.iter().filter(|rule| !rule.is_access_only);
+        let mut conditions = cache_rules.flat_map(|rule| rule.unless.iter().chain([&rule.when]));
+        self.find_old_key(LITERAL_PATHS).is_some()
+            || conditions.any(|when| when.matches_path(first) != when.matches_path(second))
+    }
+
+    /// Whether `stale_if_error` and `last_resort` also apply to responses of earlier rules.
+    pub(super) const fn may_raise_limits(&self) -> bool {
+        self.may_raise_limits
     }
 
     pub(crate) const fn uses_visitor(&self) -> bool {
@@ -246,7 +297,12 @@ impl SiteRules {
         for rule in self.select(matched) {
             if rule.in_key {
                 out.push_str(";rule=");
-                out.push_str(&rule.name);
+                match self.find_old_key(&rule.label) {
+                    Some(position) => {
+                        write!(out, "rule-{position}").expect("a string takes any text")
+                    }
+                    None => out.push_str(&rule.label),
+                }
             }
             for name in &rule.key_headers {
                 out.push_str(";field=");
@@ -357,6 +413,27 @@ impl SiteRules {
             rule.apply_to_response(&mut effects, status, headers);
         }
         effects
+    }
+
+    /// Edits the headers of a fixed response.
+    pub(crate) fn edit_fixed_response(
+        &self,
+        matched: RuleSet,
+        policy: &Policy,
+        status: StatusCode,
+        headers: &mut HeaderMap,
+    ) {
+        let mut effects = ResponseEffects::none(policy);
+        let rules =
+            self.select(matched).filter(|rule| !rule.is_access_only || !rule.response.is_empty());
+        for rule in rules.filter(|rule| rule.matches_response(status, headers)) {
+            rule.apply_to_response(&mut effects, status, headers);
+        }
+        effects.edits.apply(headers, Default::default());
+    }
+
+    pub(crate) fn list_labels(&self, matched: RuleSet) -> impl Iterator<Item = &str> {
+        self.select(matched).map(|rule| &*rule.label)
     }
 
     /// The names of the matching rules, and whether each also depends on the response.

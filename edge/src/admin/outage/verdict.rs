@@ -12,7 +12,9 @@ use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_proxy::range::slices::has_all_slices;
-use meridian_edge_proxy::site::fallback::{Fallback, find_last_resort_time};
+use meridian_edge_proxy::site::fallback::{
+    Fallback, find_current_stale_limit, find_last_resort_time,
+};
 use meridian_edge_proxy::site::{Site, Sites, evaluate};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_semantics::decide::{Decision, Lookup};
@@ -68,7 +70,7 @@ pub(super) fn judge_url(
         let usable = variants.iter().filter_map(|stored| edge.store.usable_view(key, stored, now));
         let has_cookies = probe.headers.contains_key(header::COOKIE);
         let (fitting, others): (Vec<_>, Vec<_>) =
-            usable.partition(|stored| !has_cookies || fits_any_cookies(stored));
+            usable.partition(|stored| !has_cookies || fits_any_cookies(resolved, stored));
         if fitting.is_empty() && !others.is_empty() {
             return (failure_verdict("variant", None), None);
         }
@@ -92,9 +94,11 @@ pub(super) fn judge_url(
 }
 
 /// Clients with cookies get a last-resort copy despite `Vary: Cookie`.
-fn fits_any_cookies(stored: &CacheObject) -> bool {
+fn fits_any_cookies(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> bool {
     let head = stored.head();
-    head.has_last_resort() || head.vary.names().all(|name| *name != header::COOKIE)
+    head.has_last_resort()
+        || head.is_public && resolved.site.rules.has_last_resort(resolved.matched)
+        || head.vary.names().all(|name| *name != header::COOKIE)
 }
 
 /// The verdict for a request that does not use the cache. `None` if it does.
@@ -137,7 +141,8 @@ fn judge_response(
     };
     let stale_window =
         head.stale_while_revalidate.max(head.stale_if_error).max(head.stale_if_disconnected);
-    let stale_time = head.time_left(stale_window.get().min(site.policy.stale_max), now);
+    let raised = find_current_stale_limit(site, *matched, stored, FallbackCause::Disconnected);
+    let stale_time = head.time_left(stale_window.get().max(raised).min(site.policy.stale_max), now);
     let (reason, remaining) =
         match evaluate::decide_cache(site, *matched, request, Lookup::Found(stored.clone()), now) {
             Decision::Serve { ttl, .. } => {
@@ -177,7 +182,7 @@ fn suggest_fix(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> Option<Fix> 
     let can_be_copy =
         is_last_resort_status(head.status) && stored.body().is_complete() && !is_forced;
     can_be_copy.then(|| {
-        if head.has_last_resort() { Fix::LastResort } else { suggest_last_resort(resolved) }
+        if head.may_be_last_resort() { Fix::LastResort } else { suggest_last_resort(resolved) }
     })
 }
 

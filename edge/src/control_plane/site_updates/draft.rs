@@ -4,11 +4,12 @@
 //! could conflict with it, and only changed sites are built.
 //!
 //! # Invariants
-//! - A site is purged if any single step would have purged it, even if a later step reverts that: a
+//! - A path is purged if any single step would have purged it, even if a later step reverts that: a
 //!   site that is removed and added again must not get the responses of the first one.
 //! - A `Draft` never changes the site of a host after a purge of that host. The purges among its
 //!   frames therefore select the same keys after the swap as at their position in the stream.
 
+mod preview;
 mod stages;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -24,7 +25,7 @@ use meridian_control_wire::frame::Frame;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_purge::find_host;
 use meridian_edge_proxy::site::Sites;
-use meridian_edge_proxy::site::fingerprint::{EdgeOrigins, Fingerprint};
+use meridian_edge_proxy::site::fingerprint::{Depth, EdgeOrigins, Outdated, compare_sites};
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 use tracing::info;
@@ -32,8 +33,8 @@ use tracing::info;
 use crate::control_plane::function_updates::{self, FunctionNotReady};
 use crate::control_plane::site_builder::{SiteBuilder, Stages, index_origins};
 use crate::control_plane::site_updates::{
-    REJECTED, SITE_PREFIX, SiteRegistry, SiteUpdateError, classify_fail_closed, count_origins,
-    report_rejection,
+    OutdatedSites, REJECTED, SITE_PREFIX, SiteRegistry, SiteUpdateError, classify_fail_closed,
+    count_origins, report_rejection,
 };
 
 /// Pseudo host of the default site. No real host is empty.
@@ -56,8 +57,8 @@ pub(super) struct Draft<'d> {
     claims: HashMap<String, String>,
     /// The hosts that the purges among the frames so far have selected.
     purged_hosts: HashSet<String>,
-    /// Sites to purge with the swap.
-    outdated: BTreeSet<String>,
+    /// What to purge with the swap.
+    outdated: OutdatedSites,
     /// Code to remove after the swap. Running sites may use it until then.
     removed_code: BTreeSet<CodeName>,
     accepted: u64,
@@ -108,7 +109,7 @@ impl SiteRegistry {
             replaced: BTreeMap::new(),
             claims: HashMap::new(),
             purged_hosts: HashSet::new(),
-            outdated: BTreeSet::new(),
+            outdated: OutdatedSites::new(),
             removed_code: BTreeSet::new(),
             accepted: 0,
             origin_count: None,
@@ -230,8 +231,10 @@ impl Draft<'_> {
             self.validate(key, after)?;
             function_updates::check_site(&self.registry.code_store, before, after)?;
         }
-        if before.is_some_and(|before| self.is_outdated(before, after)) {
-            self.outdated.insert(name.to_owned());
+        // While resuming, `end_resuming` compares with the journal instead.
+        if !self.registry.is_resuming.load(Ordering::Relaxed) {
+            let found = self.find_outdated(name, site.as_ref(), Depth::Content);
+            self.outdated.entry(name.to_owned()).or_default().merge(found);
         }
         for host in after.into_iter().flat_map(list_hosts) {
             self.claims.insert(host.to_owned(), name.to_owned());
@@ -271,12 +274,13 @@ impl Draft<'_> {
         Ok(load::check_with_stored_sites(&config, key)?)
     }
 
-    /// Whether the cached responses of a site must not be used after this change.
-    fn is_outdated(&self, before: &SiteConfig, after: Option<&SiteConfig>) -> bool {
-        let hash = |site| Fingerprint::new(site, &self.origins);
-        // While resuming, `end_resuming` compares with the journal instead.
-        !self.registry.is_resuming.load(Ordering::Relaxed)
-            && after.is_none_or(|after| !hash(before).local().is_compatible(hash(after).local()))
+    /// What must be purged if `site` becomes the control plane's version of `name`.
+    fn find_outdated(&self, name: &str, site: Option<&SiteConfig>, depth: Depth) -> Outdated {
+        match (self.find_site(name), site.or_else(|| self.file_sites.get(name).copied())) {
+            (Some(before), Some(after)) => compare_sites(before, after, &self.origins, depth),
+            (Some(_), None) => Outdated::for_removed_site(),
+            (None, _) => Outdated::default(),
+        }
     }
 
     fn commit(mut self) {
@@ -307,7 +311,7 @@ impl Draft<'_> {
         let settings = edge.settings.load_full();
         let was_forced = registry.next_declaration().force_fail_closed;
         let routes = classify_fail_closed(all.clone());
-        registry.swap_sites(edge, routes, &self.outdated, |force_fail_closed| {
+        registry.swap_sites(edge, routes, self.outdated.clone(), |force_fail_closed| {
             let is_same =
                 |name: &str| force_fail_closed == was_forced && !self.replaced.contains_key(name);
             let all = all.map(|site| (site, is_same(site.name.as_str())));

@@ -6,11 +6,14 @@ use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_edge_proxy::site::Site;
-use meridian_edge_proxy::site::fingerprint::SiteDigest;
+use meridian_edge_proxy::site::evaluate::has_bucket;
+use meridian_edge_proxy::site::fingerprint::{Outdated, SiteDigest};
+use meridian_edge_proxy::site::rules::labels::OldKeys;
 use meridian_edge_proxy::state::Edge;
 use tracing::info;
 
 use crate::control_plane::site_updates::old_journal;
+use crate::control_plane::site_updates::purge::purge_paths;
 
 /// Marks entries that are a [`SiteDigest`]. It names no site, so earlier releases just remove it.
 /// They do not recognise the hashes either, and purge all sites.
@@ -19,31 +22,67 @@ const CLASSIFIED_KEYS: &str = " classified keys";
 pub(super) fn list_entries<'s>(
     sites: impl IntoIterator<Item = &'s Arc<Site>>,
 ) -> BTreeMap<String, u64> {
-    let entries =
-        sites.into_iter().flat_map(|site| site.fingerprint.local().to_journal(&site.name));
-    entries.chain([(CLASSIFIED_KEYS.to_owned(), 0)]).collect()
+    let mut entries = BTreeMap::from([(CLASSIFIED_KEYS.to_owned(), 0)]);
+    for site in sites {
+        entries.extend(site.fingerprint.local().to_journal(&site.name));
+        for (label, position) in site.rules.old_keys.get().into_iter().flat_map(|keys| keys.iter())
+        {
+            entries.insert(format_old_key(site, label), *position);
+        }
+    }
+    entries
+}
+
+fn format_old_key(site: &Site, label: &str) -> String {
+    format!(" old key {} {label}", site.name)
+}
+
+fn read_old_keys(site: &Site, journal: &BTreeMap<String, u64>) -> OldKeys {
+    let prefix = format_old_key(site, "");
+    let entries = journal.range(prefix.clone()..);
+    entries
+        .map_while(|(entry, position)| Some((entry.strip_prefix(&prefix)?.to_owned(), *position)))
+        .collect()
 }
 
 /// Compares the running sites, which are those of `config`, with the journal, and records them.
 pub(super) fn purge_outdated_sites(edge: &Edge, config: &EdgeConfig) {
     let journal = edge.journal.key_rules();
     let sites = edge.sites.load_full();
-    let is_outdated = |name: &&str| {
-        let versions = SiteDigest::from_journal(name, &journal).zip(sites.by_name(name));
-        versions.is_none_or(|(old, new)| !old.is_compatible(new.fingerprint.local()))
-    };
-    let outdated = if journal.contains_key(CLASSIFIED_KEYS) {
-        let names = journal.keys().map(String::as_str).filter(|entry| !entry.contains(' '));
-        names.filter(is_outdated).collect()
-    } else {
-        old_journal::list_outdated_sites(&journal, config)
-    };
-    for site in outdated {
-        edge.purger.purge_site(site);
-        info!(
-            site,
-            "purged a site that has changed, or that an earlier release may have cached wrongly"
-        );
+    let is_classified = journal.contains_key(CLASSIFIED_KEYS);
+    let untrusted = (!is_classified).then(|| old_journal::list_outdated_sites(&journal, config));
+    for name in journal.keys().map(String::as_str).filter(|entry| !entry.contains(' ')) {
+        let site = sites.by_name(name);
+        let outdated = match (site, &untrusted) {
+            (Some(site), None) => {
+                keep_old_keys(site, read_old_keys(site, &journal));
+                let old = SiteDigest::from_journal(name, &journal).unwrap_or_default(); // shares no origin
+                Outdated::from_prefixes(old.list_outdated_prefixes(site.fingerprint.local()))
+            }
+            (Some(site), Some(untrusted)) if !untrusted.contains(name) => {
+                keep_old_keys(site, site.rules.derive_old_keys(has_bucket(site)));
+                continue;
+            }
+            _ => Outdated::for_removed_site(),
+        };
+        if let Some(paths) = outdated.into_paths(name) {
+            purge_paths(edge, &paths);
+            info!(
+                site = name,
+                prefixes = ?paths.prefixes,
+                "purged a site that has changed, or that an earlier release may have cached wrongly"
+            );
+        }
     }
     edge.journal.set_key_rules(&list_entries(sites.all()));
+}
+
+fn keep_old_keys(site: &Arc<Site>, keys: OldKeys) {
+    if keys.is_empty() {
+        return;
+    }
+    let keys = Arc::new(keys);
+    for version in site.stage.iter().flat_map(|stage| &stage.base).chain([site]) {
+        version.rules.old_keys.get_or_init(|| Arc::clone(&keys));
+    }
 }

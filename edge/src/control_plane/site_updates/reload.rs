@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_tls::client_tls::ClientTls;
+use meridian_control_wire::site_change::DroppedPaths;
 use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::state::Edge;
 
@@ -20,15 +21,23 @@ const MERGED_SOURCE: &str = "the file with the sites that were set at run time";
 
 impl SiteRegistry {
     /// Makes `file` the configuration of the edge, as far as that is possible without a restart.
-    /// Blocks.
+    /// Returns what it has purged. Blocks.
     ///
     /// # Errors
     /// If `file` is rejected. Nothing has changed then.
-    pub(crate) fn reload(&self, edge: &Edge, file: &EdgeConfig) -> Result<(), String> {
+    pub(crate) fn reload(
+        &self,
+        edge: &Edge,
+        file: &EdgeConfig,
+    ) -> Result<Vec<DroppedPaths>, String> {
         self.try_reload(edge, file).map_err(|error| error.to_string())
     }
 
-    fn try_reload(&self, edge: &Edge, file: &EdgeConfig) -> Result<(), SiteUpdateError> {
+    fn try_reload(
+        &self,
+        edge: &Edge,
+        file: &EdgeConfig,
+    ) -> Result<Vec<DroppedPaths>, SiteUpdateError> {
         // Read all files before locking `managed`: they may be slow, and control plane updates must
         // not wait for them.
         let previous = self.file.load_full();
@@ -47,13 +56,12 @@ impl SiteRegistry {
         self.code_store.set_files(function_files(file));
         self.file.store(Arc::new(file.clone()));
         let after = self.merged_config(&managed);
-        if let Err(error) =
-            self.replace_sites(edge, &before, &after, &next.upstreams, MERGED_SOURCE)
-        {
+        let dropped = self.replace_sites(edge, &before, &after, &next.upstreams, MERGED_SOURCE);
+        if dropped.is_err() {
             self.code_store.set_files(function_files(&previous));
             self.file.store(Arc::clone(&previous)); // first, because the next step may fail
             edge.access_log.apply(&previous.log, previous.access_log.as_ref())?;
-            return Err(error);
+            return dropped;
         }
         *self.stripped.lock() = strip_sites(file);
         let capacity = next.cache.capacity.get();
@@ -68,6 +76,6 @@ impl SiteRegistry {
         let disk_capacity = file.disk.as_ref().map_or(0, |disk| disk.capacity.get());
         edge.disk.iter().for_each(|disk| disk.resize(disk_capacity));
         edge.hit_estimator.resize(capacity, disk_capacity);
-        Ok(())
+        dropped
     }
 }

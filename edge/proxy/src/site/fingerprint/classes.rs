@@ -8,10 +8,13 @@
 //! | members | hosts and origins | purges if a host leaves, or no origin stays |
 //! | retained | TTLs, headers for clients, how a body is stored | applies from the next fetch |
 //! | none | nothing that is cached | applies from the next request |
+//!
+//! The keys of a rule purge only the paths that it can match.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 
+use meridian_config::edge::site_json::site_to_json;
 use meridian_config::edge::{Site, Upstream};
 use meridian_config::loopback::is_address;
 use meridian_config::origin_url::OriginRef;
@@ -24,10 +27,13 @@ use meridian_config::site_rule::{FieldTest, SiteRule, When};
 use meridian_config::units::Address;
 use meridian_edge_semantics::policy::Policy;
 
+use crate::site::fingerprint::change::ClassifiedSite;
 use crate::site::fingerprint::digest::{OriginDigest, SiteDigest};
 use crate::site::fingerprint::encoder::{Encoder, hash_text};
+use crate::site::fingerprint::paths::{RuleDigest, hash_paths, list_prefixes};
 use crate::site::policy::build_policy;
 use crate::site::rules::is_named_in_key;
+use crate::site::rules::labels::{answers_by_itself, parse_position};
 
 /// The `[[origin]]` tables of an edge, by name.
 pub type EdgeOrigins<'c> = HashMap<&'c str, &'c Upstream>;
@@ -44,13 +50,18 @@ pub(super) enum Scope<'c> {
 pub(super) struct Classifier<'c> {
     pub(super) site: &'c Site,
     pub(super) scope: Scope<'c>,
+    pub(super) depth: Depth,
 }
 
-/// The settings for the audience that earlier rules have, and that a later one can thus cancel.
-#[derive(Default)]
-struct EarlierRules {
-    has_bypass: bool,
-    has_override: bool,
+/// Which keys a comparison includes. Only the hashes of the first are stored or sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Depth {
+    /// Content, audience and members: what every change purges.
+    Content,
+    /// Also the retained keys that show in a hit, such as TTLs and headers.
+    Visible,
+    /// Whatever can have shaped a cached response: for a version that has turned out to be bad.
+    All,
 }
 
 /// Hashes of one origin.
@@ -61,20 +72,20 @@ struct Source {
 }
 
 impl Classifier<'_> {
-    pub(super) fn digest_site(&self) -> SiteDigest {
+    pub(super) fn classify_site(&self) -> ClassifiedSite {
         let Site {
             // Content.
             query,
             default_host,
             fallback_origin,
             tag_headers,
-            rule,
+            rule: _,          // in `classify_rules`
             preserve_host: _, // in `preserves_host`
             upstream: _,      // in `hash_source`
             s3: _,            // in `hash_source`
             // Audience. `add_policy` has the keys whose default depends on the profile.
             harmless_cookies,
-            profile: _,
+            profile,
             store_with_cookies: _,
             store_set_cookie: _,
             store_provoked_errors: _,
@@ -84,26 +95,26 @@ impl Classifier<'_> {
             language_order: _,
             match_content_language: _,
             // Members.
-            hosts,
-            default,
-            affinity_cookie, // it is harmless only while it is the edge's
-            function,
+            hosts: _, // in `list_members`, like the next three
+            default: _,
+            affinity_cookie: _,
+            function: _,
             origin: _, // in `digest_origins`, like the next two
             origins: _,
             backup_origins: _,
             // Retained. For `languages`, the origin's `Vary` separates the variants.
-            default_ttl: _,
+            default_ttl,
             failure_ttl: _,
-            negative: _,
-            heuristic_max: _,
-            heuristic_fraction: _,
+            negative,
+            heuristic_max,
+            heuristic_fraction,
             stale_if_error: _,
             stale_if_disconnected: _,
             stale_max: _,
             stale_with_s_maxage: _,
-            languages: _,
-            expose_surrogate_headers: _,
-            compression: _,
+            languages,
+            expose_surrogate_headers,
+            compression,
             disk: _,
             range_fill: _,
             slice_size: _,
@@ -142,14 +153,41 @@ impl Classifier<'_> {
         out.add("tag_headers", sort_header_names(tag_headers));
         out.add("harmless_cookies", BTreeSet::from_iter(harmless_cookies));
         add_policy(&mut out, &build_policy(self.site));
-        self.add_rules(&mut out, rule);
+        if self.depth >= Depth::Visible {
+            out.add("default_ttl", [(default_ttl, negative, heuristic_max, heuristic_fraction)]);
+            out.add("compression", [(compression, languages, expose_surrogate_headers)]);
+        }
+        if self.depth == Depth::All {
+            out.add("site", site_to_json(&Site { rule: Vec::new(), ..self.site.clone() }).ok());
+        }
+        let rules = self.classify_rules(&mut out);
         let origins = self.digest_origins(&mut out);
+        let members = self.list_members();
+        let mut keys = out.hash_keys();
+        keys.insert("profile".to_owned(), *profile as u64);
+        let digest = SiteDigest {
+            settings: out.finish(),
+            paths: hash_paths(&rules),
+            members: members.keys().copied().collect(),
+            origins,
+        };
+        ClassifiedSite { digest, keys, members, rules }
+    }
+
+    /// The hash and the key of each member, other than origins.
+    fn list_members(&self) -> BTreeMap<u64, &'static str> {
+        let site = self.site;
         // While a host is away, its purges go to another site.
-        let hosts = hosts.iter().map(|host| host.as_str()).chain(default.then_some("*"));
-        let mut members: BTreeSet<_> = hosts.map(|host| hash_text("host", host)).collect();
-        members.extend(affinity_cookie.iter().map(|name| hash_text("affinity_cookie", name)));
-        members.extend(function.iter().flat_map(|function| self.list_function_members(function)));
-        SiteDigest { settings: out.finish(), members, origins }
+        let hosts = site.hosts.iter().map(|host| (hash_text("host", host.as_str()), "hosts"));
+        let mut members: BTreeMap<_, _> = hosts.collect();
+        members.extend(site.default.then(|| (hash_text("host", "*"), "default")));
+        // The cookie is harmless only while it is the edge's.
+        let key = "affinity_cookie";
+        members.extend(site.affinity_cookie.iter().map(|name| (hash_text(key, name), key)));
+        let of_function =
+            site.function.iter().flat_map(|function| self.list_function_members(function));
+        members.extend(of_function.map(|member| (member, "function")));
+        members
     }
 
     fn add_host(&self, out: &mut Encoder, default_host: Option<&Address>) {
@@ -184,21 +222,43 @@ impl Classifier<'_> {
         servers.chain([hash_text("function", "")]).collect()
     }
 
-    fn add_rules(&self, out: &mut Encoder, rules: &[SiteRule]) {
-        let mut earlier = EarlierRules::default();
-        out.add("rule", rules.iter().filter_map(|rule| self.hash_rule(rule, &mut earlier)));
+    /// The rules that cached responses depend on. Adds to `out` what they change for all paths.
+    fn classify_rules(&self, out: &mut Encoder) -> Vec<RuleDigest> {
+        let rules = &self.site.rule;
         // Identity headers are in the cache key on all paths, whichever rule names them.
         let services = rules.iter().flat_map(|rule| &rule.forward_auth);
         out.add("copy_headers", sort_header_names(services.flat_map(|auth| &auth.copy_headers)));
+        let mut digests = Vec::<RuleDigest>::new();
+        for rule in rules {
+            let effects = self.encode_rule(rule);
+            // A `ttl` without `override_no_store` cancels that of an earlier rule.
+            let mut cancels = Vec::from_iter(rule.ttl.map(|_| "override_no_store"));
+            cancels.extend((rule.bypass == Some(false)).then_some("bypass"));
+            cancels.retain(|key| digests.iter().any(|earlier| earlier.keys.contains_key(*key)));
+            if effects.is_empty() && cancels.is_empty() {
+                continue;
+            }
+            digests.push(RuleDigest {
+                name: rule.name.to_string(),
+                prefixes: list_prefixes(&rule.when),
+                conditions: [
+                    hash_conditions(&rule.when),
+                    rule.unless.as_ref().map_or(0, hash_conditions),
+                ],
+                keys: effects.hash_keys(),
+                effects: (!effects.is_empty()).then(|| effects.finish()),
+                cancels,
+            });
+        }
+        digests
     }
 
-    /// `None` if the rule affects neither content nor audience.
-    fn hash_rule(&self, rule: &SiteRule, earlier: &mut EarlierRules) -> Option<u64> {
+    fn encode_rule(&self, rule: &SiteRule) -> Encoder {
         let SiteRule {
             // These have the class of the rule's other keys.
             name,
-            when,
-            unless,
+            when: _, // in `classify_rules`, like the next
+            unless: _,
             // Content.
             origin,
             fallback_origin,
@@ -216,19 +276,19 @@ impl Classifier<'_> {
             override_no_store,
             // Retained. For `image_types`, the origin's `Vary` separates the variants.
             ttl,
-            browser_ttl: _,
-            stale_while_revalidate: _,
-            stale_if_error: _,
-            last_resort: _,
-            disk: _,
-            response_set: _,
-            response_remove: _,
-            image_types: _,
-            delta: _,
+            browser_ttl,
+            stale_while_revalidate,
+            stale_if_error,
+            last_resort,
+            disk,
+            response_set,
+            response_remove,
+            image_types,
+            delta,
             // None.
-            forward_auth: _, // except `copy_headers`, in `add_rules`
-            basic_auth: _,
-            signed: _,
+            forward_auth, // except `copy_headers`, in `classify_rules`
+            basic_auth,
+            signed,
             networks: _,
             rate_limits: _,
             body_size: _,
@@ -260,27 +320,37 @@ impl Classifier<'_> {
         // A bypass by path hides the responses that it would have prevented. Any other leaves them
         // to the remaining clients.
         let is_selective = rule.affects_key() || rule.conditions().any(Condition::needs_response);
-        if bypass.is_some_and(|bypass| is_selective || !bypass && earlier.has_bypass) {
-            out.add("bypass", bypass);
-            earlier.has_bypass = true;
-        }
+        out.add("bypass", bypass.filter(|_| is_selective));
         out.add("set_cookie", set_cookie);
-        // A `ttl` without `override_no_store` cancels that of an earlier rule.
-        earlier.has_override |= *override_no_store;
-        if ttl.is_some() && earlier.has_override {
-            out.add("override_no_store", [override_no_store]);
+        out.add_flag("override_no_store", *override_no_store);
+        if self.depth == Depth::All {
+            out.add("bypass", bypass);
+            out.add("stale_if_error", stale_if_error);
+            out.add("last_resort", last_resort);
+            out.add("disk", disk);
+            out.add("forward_auth", forward_auth);
+            out.add("basic_auth", basic_auth);
+            out.add("signed", signed);
+        }
+        if answers_by_itself(rule) {
+            return out;
         }
         if is_named_in_key(rule) {
-            // Each edge builds its own keys, and any new rule renumbers the unnamed ones.
-            let is_local = matches!(self.scope, Scope::Edge(_));
-            out.add("name", [if is_local { name.as_str() } else { "" }]);
+            // Each edge builds its own keys, and they have no name that is only a position.
+            let has_name =
+                matches!(self.scope, Scope::Edge(_)) && parse_position(name.as_str()).is_none();
+            out.add("name", [if has_name { name.as_str() } else { "" }]);
         }
-        if out.is_empty() {
-            return None;
+        if self.depth >= Depth::Visible {
+            out.add("ttl", ttl);
+            out.add("browser_ttl", browser_ttl);
+            out.add("stale_while_revalidate", stale_while_revalidate);
+            out.add("response_set", response_set);
+            out.add("response_remove", response_remove);
+            out.add("image_types", image_types);
+            out.add("delta", delta);
         }
-        out.add("when", [hash_conditions(when)]);
-        out.add("unless", unless.as_ref().map(hash_conditions));
-        Some(out.finish())
+        out
     }
 
     /// The origins for requests that no rule sends elsewhere. Adds the buckets among them to `out`:
@@ -296,7 +366,7 @@ impl Classifier<'_> {
             all_settings.insert(settings);
             buckets.extend(is_bucket.then_some(settings));
         }
-        out.add("buckets", buckets);
+        out.add("s3", buckets);
         let digests = servers.into_iter().map(|(server, (is_primary, all_settings))| {
             let mut settings = Encoder::default();
             settings.add("settings", all_settings);
@@ -387,15 +457,16 @@ fn hash_upstream(upstream: &Upstream, is_of_site: bool) -> u64 {
     out.finish()
 }
 
-/// Adds the values in effect, so that writing out a default changes nothing.
+/// Adds the values in effect, so that writing out a default changes nothing. A flag is set if its
+/// key differs from the profile `cdn`.
 fn add_policy(out: &mut Encoder, policy: &Policy) {
-    out.add_flag("no_store_with_cookies", !policy.store_with_identity);
+    out.add_flag("store_with_cookies", !policy.store_with_identity);
     out.add_flag("store_set_cookie", policy.store_set_cookie);
     out.add_flag("store_provoked_errors", policy.store_request_errors);
     out.add_flag("store_post", policy.store_post);
-    out.add_flag("no_cdn_cache_control", !policy.targeted);
-    out.add_flag("no_surrogate_control", !policy.surrogate_control);
-    out.add_flag("no_language_order", !policy.language.order_matters);
+    out.add_flag("obey_cdn_cache_control", !policy.targeted);
+    out.add_flag("obey_surrogate_control", !policy.surrogate_control);
+    out.add_flag("language_order", !policy.language.order_matters);
     out.add_flag("match_content_language", policy.language.match_content);
 }
 

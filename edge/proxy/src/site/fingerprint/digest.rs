@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use http::HeaderValue;
 
-use crate::site::fingerprint::encoder::hash_with_key;
+use crate::site::fingerprint::encoder::{Encoder, hash_with_key};
+use crate::site::fingerprint::paths::{ALL_PATHS, PathHashes, find_hash};
 
 /// Max number of origins that a child names. Each takes 36 bytes.
 const MAX_WIRE_ORIGINS: usize = 16;
@@ -12,8 +13,9 @@ const MAX_WIRE_ORIGINS: usize = 16;
 /// The comparable form of a site.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SiteDigest {
-    /// A hash of the keys for content and audience.
+    /// A hash of the keys for content and audience, other than those of rules.
     pub(super) settings: u64,
+    pub(super) paths: PathHashes,
     /// Hashes of what may be added but not removed, such as hosts.
     pub(super) members: BTreeSet<u64>,
     /// The primary and backup origins, by a hash of their server.
@@ -28,13 +30,27 @@ pub(super) struct OriginDigest {
 }
 
 impl SiteDigest {
-    /// Whether `new` may use the responses that were cached for this version.
+    /// Where `new` must not use the responses that were cached for this version.
+    pub fn list_outdated_prefixes(&self, new: &Self) -> BTreeSet<String> {
+        if self.settings != new.settings
+            || !self.members.is_subset(&new.members)
+            || !self.shares_origin(new)
+        {
+            return [ALL_PATHS.to_owned()].into();
+        }
+        let has_changed =
+            |path: &&String| find_hash(&self.paths, path) != find_hash(&new.paths, path);
+        self.paths.keys().chain(new.paths.keys()).filter(has_changed).cloned().collect()
+    }
+
     pub fn is_compatible(&self, new: &Self) -> bool {
+        self.list_outdated_prefixes(new).is_empty()
+    }
+
+    pub(super) fn shares_origin(&self, new: &Self) -> bool {
         let origins = self.origins.iter();
         let mut kept = origins.filter_map(|(server, old)| Some((old, new.origins.get(server)?)));
-        self.settings == new.settings
-            && self.members.is_subset(&new.members)
-            && kept.clone().all(|(old, new)| old.settings == new.settings)
+        kept.clone().all(|(old, new)| old.settings == new.settings)
             // A common backup, which may be an error page, says nothing about the other origins.
             && kept.any(|(old, new)| old.is_primary || new.is_primary)
     }
@@ -43,6 +59,8 @@ impl SiteDigest {
     pub fn to_journal(&self, site: &str) -> Vec<(String, u64)> {
         let mut entries = vec![(site.to_owned(), self.settings)];
         entries.extend(self.members.iter().map(|member| (format!("{site} member {member:x}"), 0)));
+        entries
+            .extend(self.paths.iter().map(|(path, hash)| (format!("{site} path {path}"), *hash)));
         for (server, origin) in &self.origins {
             let role = if origin.is_primary { "primary" } else { "backup" };
             entries.push((format!("{site} {role} {server:x}"), origin.settings));
@@ -56,15 +74,19 @@ impl SiteDigest {
         let prefix = format!("{site} ");
         for (entry, &settings) in journal.range(prefix.clone()..) {
             let Some(entry) = entry.strip_prefix(&prefix) else { break };
-            let (role, hash) = entry.split_once(' ')?;
-            let hash = parse_hash(hash)?;
+            let (role, subject) = entry.split_once(' ')?;
             match role {
+                "path" => {
+                    digest.paths.insert(subject.to_owned(), settings);
+                }
                 "member" => {
-                    digest.members.insert(hash);
+                    digest.members.insert(parse_hash(subject)?);
                 }
                 "primary" | "backup" => {
                     let is_primary = role == "primary";
-                    digest.origins.insert(hash, OriginDigest { is_primary, settings });
+                    digest
+                        .origins
+                        .insert(parse_hash(subject)?, OriginDigest { is_primary, settings });
                 }
                 _ => return None,
             }
@@ -72,14 +94,19 @@ impl SiteDigest {
         Some(digest)
     }
 
-    /// Omits the members: either edge may be the first to add one.
+    /// Omits the members: either edge may be the first to add one. The paths become one hash, so a
+    /// parent declines the whole site until both edges have a change.
     pub(super) fn apply_key(&self, key: &[u8; 32]) -> Self {
         let origins = self.origins.iter().map(|(server, origin)| {
             let settings = hash_with_key(key, origin.settings);
             (hash_with_key(key, *server), OriginDigest { settings, ..*origin })
         });
+        let mut settings = Encoder::default();
+        settings.add("site", [self.settings]);
+        settings.add("path", &self.paths);
         Self {
-            settings: hash_with_key(key, self.settings),
+            settings: hash_with_key(key, settings.finish()),
+            paths: PathHashes::new(),
             members: BTreeSet::new(),
             origins: origins.collect(),
         }

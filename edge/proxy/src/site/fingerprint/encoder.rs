@@ -2,8 +2,13 @@
 //!
 //! A key that is not set adds nothing, so a release with more keys gets the same hashes.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
+
+/// A hash of the value of each key that is set.
+pub(super) type KeyHashes = BTreeMap<String, u64>;
 
 /// One line of `key=JSON` for each value.
 #[derive(Default)]
@@ -26,6 +31,17 @@ impl Encoder {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(super) fn hash_keys(&self) -> KeyHashes {
+        let mut keys = KeyHashes::new();
+        for (key, value) in
+            String::from_utf8_lossy(&self.0).lines().filter_map(|line| line.split_once('='))
+        {
+            let hash = keys.entry(key.to_owned()).or_default();
+            *hash = hash_bytes(&[&hash.to_be_bytes(), value.as_bytes()].concat());
+        }
+        keys
     }
 
     pub(super) fn finish(self) -> u64 {

@@ -26,6 +26,8 @@ use crate::site::rules::when::{RuleInput, When};
 #[derive(Debug)]
 pub(super) struct CompiledRule {
     pub(super) name: Arc<str>,
+    /// Replaces the name in cache keys.
+    pub(super) label: Box<str>,
     pub(super) when: When,
     pub(super) unless: Option<When>,
     pub(super) needs_response: bool,
@@ -40,7 +42,7 @@ pub(super) struct CompiledRule {
     pub(super) key_cookies: Box<[Box<str>]>,
     /// See [`Condition::affects_key`].
     pub(super) affects_key: bool,
-    /// Whether the cache key contains the rule's name.
+    /// Whether the cache key contains the rule's label.
     pub(super) in_key: bool,
     /// The rule only acts before the cache lookup ([`crate::access_rules`]), so cached responses do
     /// not depend on it.
@@ -133,6 +135,7 @@ impl CompiledRule {
         let origin = config.origin.as_ref();
         let mut rule = Self {
             name: config.name.as_str().into(),
+            label: config.name.as_str().into(),
             is_access_rule: config.networks.is_some()
                 || config.rate_limits.is_some()
                 || config.signed.is_some()
@@ -179,8 +182,11 @@ impl CompiledRule {
                 .map(|text| (!text.is_empty()).then(|| PathTemplate::new(text, &config.when))),
             body_size: config.body_size.map(|size| size.get()),
         };
-        rule.in_key = rule.affects_key && rule.affects_cached_response();
-        rule.is_access_only = rule.describe_effects().is_empty();
+        // The `response_set` of such a rule applies only to fixed responses.
+        let responds =
+            config.respond.as_ref().is_some_and(|respond| respond.effective_status().is_some());
+        rule.is_access_only = responds || rule.describe_effects().is_empty();
+        rule.in_key = rule.affects_key && !responds && rule.affects_cached_response();
         rule
     }
 

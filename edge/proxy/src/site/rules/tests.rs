@@ -252,3 +252,28 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn unnamed_rules_keep_their_own_labels_when_they_move() {
+    let keyed = "when.cookie = ['a']\nttl = '1s'";
+    let guard = |host| format!("when.host = ['{host}']\nnetworks.allow = ['10.0.0.0/8']");
+    let list_labels = |texts: &[&str]| {
+        let numbered =
+            (1..).zip(texts).map(|(at, text)| format!("[[rule]]\nname = 'rule-{at}'\n{text}\n"));
+        let rules = rules(&numbered.collect::<String>());
+        Vec::from_iter(rules.list_labels((0..texts.len()).collect()).map(str::to_owned))
+    };
+    let before = list_labels(&[keyed, keyed, &guard("a")]);
+    let after = list_labels(&["respond.status = 403", &guard("b"), keyed, keyed, &guard("a")]);
+    assert_eq!(before, after[2..]);
+    assert_eq!(std::collections::BTreeSet::from_iter(&after).len(), after.len());
+    assert_eq!(before[0], "~ff11d8a4f93c4506", "disks have this label");
+}
+
+#[test]
+fn spellings_of_a_path_share_a_key_unless_a_rule_or_an_old_disk_separates_them() {
+    let rules = rules("[[rule]]\nwhen.path = ['/a@*']\nttl = '1s'");
+    assert!(rules.separates_paths("/a@", "/a%40") && !rules.separates_paths("/b@", "/b%40"));
+    rules.old_keys.set(rules.derive_old_keys(true).into()).unwrap();
+    assert!(rules.separates_paths("/b@", "/b%40"));
+}

@@ -157,10 +157,13 @@ impl When {
         !self.response.is_empty()
     }
 
+    pub(super) fn matches_path(&self, path: &str) -> bool {
+        self.path.as_ref().is_none_or(|matcher| matcher.matches_literal(path.as_bytes()))
+    }
+
     /// Whether the literal request matches.
     pub(crate) fn matches_request(&self, input: &RuleInput<'_>) -> bool {
-        self.path.as_ref().is_none_or(|path| path.matches_literal(input.path.as_bytes()))
-            && self.request.iter().all(|matcher| matcher.matches(input))
+        self.matches_path(input.path) && self.request.iter().all(|matcher| matcher.matches(input))
     }
 
     /// Whether an origin may treat the request as matching, ignoring its path. Override headers may

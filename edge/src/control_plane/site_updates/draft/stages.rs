@@ -1,10 +1,10 @@
 //! Enters and leaves the stages of rollouts.
 //!
-//! Each edge purges the site of a failed rollout itself. So other regions keep their cache, and the
+//! Each edge purges after a failed rollout itself. So other regions keep their cache, and the
 //! purge cannot arrive before the restored site.
 //!
 //! # Invariants
-//! - A site that leaves a staged version for any other one is purged.
+//! - Leaving a staged version for any other one purges whatever it may have cached differently.
 //! - A change of the site itself ends the stage immediately, without waiting for the leader.
 
 use std::sync::atomic::Ordering;
@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use meridian_config::edge::Site as SiteConfig;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::rollout::{RolloutState, StoredRollout};
+use meridian_edge_proxy::site::fingerprint::Depth;
 use meridian_edge_proxy::site::stage::RolloutStage;
 use serde::Deserialize;
 use serde_json::Value;
@@ -105,12 +106,15 @@ impl Draft<'_> {
         site: Option<SiteConfig>,
     ) -> Result<(), SiteUpdateError> {
         let has_passed = self.managed.get(name) == site.as_ref();
+        let found = self.find_outdated(name, site.as_ref(), Depth::All);
         self.set_site(key, name, site)?;
-        self.stages.remove(name);
+        let stage = self.stages.remove(name);
         self.rebuild_site(name);
         if !has_passed {
-            self.outdated.insert(name.to_owned());
-            self.registry.reports.lock().reset_baseline(self.live, name);
+            self.outdated.entry(name.to_owned()).or_default().merge(found);
+            let mut reports = self.registry.reports.lock();
+            reports.reset_baseline(self.live, name);
+            reports.undone.extend(stage.map(|stage| (name.to_owned(), stage.id)));
         }
         Ok(())
     }

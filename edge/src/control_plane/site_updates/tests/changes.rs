@@ -119,6 +119,12 @@ fn other_changes_keep_the_cache() {
         ("", "rule = [{ when.cookie = ['a'], respond.status = 403 }]"),
         ("", "rule = [{ forward_auth.url = 'http://a' }]"),
         ("", "function.file = 'a.js'"),
+        ("", "rule = [{ when.cookie = ['a'], respond.status = 503, response_set = ['a: b'] }]"),
+        ("", "rule = [{ when.cookie = ['a'], redirect.to = '/', response_set = ['a: b'] }]"),
+        (
+            "rule = [{ when.cookie = ['a'], origin = 'o' }]",
+            "rule = [{ respond = {} }, { when.cookie = ['a'], origin = 'o' }]",
+        ),
         ("rule = [{ origin = 'o' }]", "rule = [{ respond = {} }, { origin = 'o', ttl = '1m' }]"),
         ("hosts = ['h', 'i']", "hosts = ['i', 'h', 'j']\ndefault = true"),
         ("hosts = ['*.a']", "hosts = ['*.a']\npreserve_host = true"),
@@ -137,7 +143,6 @@ fn other_changes_keep_the_cache() {
 
 #[test]
 fn what_may_differ_between_edges_only_purges() {
-    let keyed = "{ when.cookie = ['a'], origin = 'o' }";
     let rows: [(&str, &str); _] = [
         ("hosts = ['h', 'i']", "hosts = ['h']"),
         ("default = true", ""),
@@ -149,7 +154,10 @@ fn what_may_differ_between_edges_only_purges() {
         ("|url = 'http://a'", "|url = 'http://a/v2'"),
         ("|authority = 'fra:80'", "|authority = 'iad:80'"),
         ("|s3.bucket = 'fra'", "|s3.bucket = 'iad'"),
-        (&format!("rule = [{keyed}]"), &format!("rule = [{{ respond = {{}} }}, {keyed}]")),
+        (
+            "rule = [{ name = 'a', when.host = ['h'], ttl = '1m' }]",
+            "rule = [{ when.host = ['h'], ttl = '1m' }]",
+        ),
     ];
     for (before, after) in rows {
         assert_effect(before, after, &Effect::Purge);
@@ -180,10 +188,11 @@ fn hashes_stay_the_same_across_releases() {
          when.network = ['10.0.0.0/8']\nwhen.header = [{ name = 'a', regex = 'b' }]\n\
          origin = 'http://r/v2'\nset_cookie = 'strip'\nrequest_set = ['a: b']",
     );
-    assert_eq!(fingerprint.to_wire(KEY), "723905792d322ef2 p.db75ca9b1a7c0be0.38c1788d225988c0");
+    assert_eq!(fingerprint.to_wire(KEY), "a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0");
     let journal = [
-        ("a", 0xa19a_99ef_a2fc_74aa),
+        ("a", 0xf98b_9324_7f72_8fd6),
         ("a member a3e60205b8dfe414", 0),
+        ("a path /a/", 0x7705_df5f_986b_c03d),
         ("a primary 951445c569ea6709", 0x223c_4f64_1e75_5fa0),
     ];
     assert_eq!(

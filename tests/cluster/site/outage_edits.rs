@@ -1,0 +1,204 @@
+//! The edits that an operator makes in an origin outage keep every page, and say what they drop.
+
+use meridian_config::edge::Site;
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+
+use crate::site::changes::{reload, write_sites};
+use crate::site::files::{SMALL, save, wait_for_output};
+
+const BOT: &str = "[[rule]]\nwhen.header = [{ name = 'User-Agent', matches = '*bot*' }]\n\
+                   respond.status = 403\n";
+const MAINTENANCE: &str = "[[rule]]\nname = 'maintenance'\nunless.network = ['10.0.0.0/8']\n\
+                           respond.status = 503\nresponse_set = ['Retry-After: 3600']\n";
+const LAST_RESORT: &str = "[[rule]]\nlast_resort = '2d'\n";
+const ROUTE: &str = "[[rule]]\nname = 'api'\nwhen.path = ['/fresh*']\nrequest_set = ['X-Key: 1']\n";
+/// In the cache key of every request.
+const KEYED: &str = "[[rule]]\nunless.cookie = ['session']\nbrowser_ttl = '1m'\n";
+
+const PAGES: [(&str, &str); 4] = [
+    ("/fresh", "s-maxage=3600"),
+    ("/stale", "max-age=1"),
+    ("/strict", "max-age=1, must-revalidate"),
+    ("/no-cache", "no-cache"),
+];
+
+async fn start_origin() -> ScriptedOrigin {
+    let origin = ScriptedOrigin::start().await;
+    for (path, directives) in PAGES {
+        let page = ok(path).header("etag", "\"a\"").header("age", "5");
+        origin.script(path, page.header("cache-control", directives));
+    }
+    origin
+}
+
+fn break_origin(origin: &ScriptedOrigin) {
+    PAGES.iter().for_each(|(path, _)| origin.script(path, status(503)));
+}
+
+async fn count_served(cluster: &Cluster) -> usize {
+    let mut count = 0;
+    for (path, _) in PAGES {
+        count += usize::from(cluster.edge("fra").get(path).await.text() == path);
+    }
+    count
+}
+
+#[tokio::test]
+async fn saves_under_up_keep_every_page() {
+    let origin = start_origin().await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("site.toml");
+    let head = format!("origin = '{}'\n", origin.url());
+    save(&file, &format!("{head}{KEYED}"));
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let mut saves = 0;
+    let mut apply = async |rules: &str| {
+        save(&file, &format!("{head}{rules}{KEYED}"));
+        saves += 1;
+        wait_for_output(cluster.up(), "is applied", saves).await;
+    };
+    assert_eq!(count_served(&cluster).await, 4);
+    apply("[[rule]]\nwhen.path = ['/fresh']\nresponse_set = ['X-Edit: 1']\n").await;
+    assert_eq!(cluster.edge("fra").get("/fresh").await.header("x-edit"), Some("1"));
+
+    break_origin(&origin);
+    assert_eq!(count_served(&cluster).await, 2);
+    for (rules, served) in [(BOT, 2), (MAINTENANCE, 0), ("", 2), (LAST_RESORT, 4), (ROUTE, 1)] {
+        apply(rules).await;
+        assert_eq!(count_served(&cluster).await, served, "{rules}");
+    }
+    let output = cluster.up().stderr();
+    assert_eq!(output.matches("dropped no cached responses").count(), 5, "{output}");
+    assert!(output.contains("expired the cached responses for /fresh*"), "{output}");
+    assert!(
+        output.contains("/fresh* of site default, because of rule.api.request_set"),
+        "{output}"
+    );
+}
+
+#[tokio::test]
+async fn site_put_does_what_its_dry_run_says() {
+    let origin = start_origin().await;
+    let cluster = Cluster::start(&SMALL).await;
+    let file = cluster.home().join("site.toml");
+    let run = async |flags: &[&str]| {
+        let command = ["site", "put", "default", file.to_str().unwrap()];
+        cluster.run_ok(&[&command[..], flags].concat()).await
+    };
+    let head = format!("origin = '{}'\n", origin.url());
+    let write = |rules: &str| save(&file, &format!("{head}{rules}{KEYED}{LAST_RESORT}"));
+    write("");
+    assert!(run(&[]).await.contains("dropped all cached responses"));
+    let mut before = count_served(&cluster).await;
+    break_origin(&origin);
+    let nothing = "no cached responses";
+    let route = "the cached responses for /fresh* of site default, because of rule.api.request_set";
+    for (rules, report, served) in
+        [(BOT, nothing, 4), (MAINTENANCE, nothing, 0), ("", nothing, 4), (ROUTE, route, 3)]
+    {
+        write(rules);
+        let planned = run(&["--dry-run"]).await;
+        assert!(planned.ends_with(&format!("would drop {report}\n")), "{planned}");
+        assert_eq!(count_served(&cluster).await, before);
+        let done = run(&[]).await;
+        assert!(done.ends_with(&format!("dropped {report}\n")), "{done}");
+        assert_eq!(count_served(&cluster).await, served, "{rules}");
+        before = served;
+    }
+
+    // The secret of `request_set` comes back hidden, and is no change.
+    save(&file, &cluster.run_ok(&["site", "get", "default"]).await);
+    assert_eq!(run(&["--dry-run"]).await, format!("would change nothing\nwould drop {nothing}\n"));
+    assert!(run(&["--dry-run", "--purge"]).await.contains("would drop all cached responses"));
+}
+
+#[tokio::test]
+async fn an_aborted_rollout_drops_only_what_its_rules_can_have_cached() {
+    let origin = start_origin().await;
+    let cluster = Cluster::start(&SMALL).await;
+    let file = cluster.home().join("site.toml");
+    let put = ["site", "put", "default", file.to_str().unwrap()];
+    let site = format!("origin = '{}'\n{LAST_RESORT}", origin.url());
+    save(&file, &site);
+    cluster.run_ok(&put).await;
+    assert_eq!(count_served(&cluster).await, 4);
+    break_origin(&origin);
+    save(&file, &format!("{site}{MAINTENANCE}[[rule]]\nwhen.path = ['/strict']\nttl = '1d'"));
+    let start = [&put[..], &["--stages", "fra", "--hold", "1h", "--detach"]].concat();
+    for (command, is_open) in [(&start[..], false), (&["site", "abort", "default"], true)] {
+        cluster.run_ok(command).await;
+        eventually("the edge has the change", WAIT_TIMEOUT, async || {
+            let reply = cluster.edge("fra").get("/fresh").await;
+            ((reply.header("retry-after") != Some("3600")) == is_open).then_some(())
+        })
+        .await;
+    }
+    assert_eq!(count_served(&cluster).await, 3);
+}
+
+#[tokio::test]
+async fn raised_limits_apply_to_cached_pages_unless_personal_or_withdrawn() {
+    let parse = |keys: &str| -> Vec<Site> {
+        let head = "name = 's'\ndefault = true\norigins = ['origin-1']\nnegative = {}\n\
+                    failure_ttl = '0s'\nstale_if_disconnected = '0s'";
+        vec![toml::from_str(&format!("{head}\n{keys}")).unwrap()]
+    };
+    let off = "stale_if_error = '0s'\n";
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.site = parse(off);
+        edge.origin[0].breaker.enabled = Some(false);
+    })
+    .await;
+    let user = [("cookie", "session=anna")];
+    let rows: [(_, &[_], _); _] = [
+        ("/plain", &[], "max-age=1"),
+        ("/strict", &[], "max-age=1, must-revalidate"),
+        ("/no-cache", &[], "no-cache"),
+        ("/limited", &[], "max-age=1, stale-if-error=1"),
+        ("/shared", &user, "max-age=1"),
+        ("/personal", &user, "no-transform"),
+        ("/personal-strict", &user, "no-cache"),
+        ("/withdrawn", &[], "max-age=1"),
+        ("/withdrawn-strict", &[], "no-cache"),
+    ];
+    for (path, request, directives) in rows {
+        let page = ok(path).header("etag", "\"a\"").header("age", "5");
+        origin.script(path, page.header("cache-control", directives));
+        edge.get_with(path, request).await;
+        if path.starts_with("/withdrawn") {
+            origin.script(path, status(403));
+            edge.get(path).await;
+        }
+    }
+    drop(origin);
+    for (keys, want) in [
+        (off, ""),
+        ("stale_if_error = '1h'", "/plain /shared"),
+        ("[[rule]]\nstale_if_error = '1h'", "/plain /limited /shared"),
+        (&format!("{off}{LAST_RESORT}"), "/plain /strict /no-cache /limited"),
+        (&format!("{off}{LAST_RESORT}unless.response_header = [{{ name = 'Age' }}]"), ""),
+    ] {
+        write_sites(&edge, parse(keys));
+        reload(&edge).await;
+        let mut served = Vec::new();
+        for (path, ..) in rows {
+            let is_served = edge.get(path).await.text() == path;
+            served.extend(is_served.then_some(path));
+            assert_eq!(predict_survival(&edge, path).await, is_served, "{keys}: {path}");
+        }
+        assert_eq!(served.join(" "), want, "{keys}");
+    }
+}
+
+async fn predict_survival(edge: &EdgeProcess, path: &str) -> bool {
+    let url = format!("{}/v1/outage", edge.admin());
+    let headers = [("content-type", "application/json")];
+    let body = serde_json::json!({"urls": [path]}).to_string();
+    let reply = Client::request(http::Method::POST, &url, &headers, body.into()).await;
+    reply.text().contains(r#""survives":true"#)
+}
