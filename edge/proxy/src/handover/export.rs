@@ -51,7 +51,7 @@ pub(crate) async fn export_copy(
     site: &Site,
     request: &CopyRequest,
 ) -> Option<Response<Body>> {
-    let key = CacheKey::from(request.key.as_str());
+    let key = edge.sites.load().import_key(&request.key);
     if key.resource().site != site.name {
         return None;
     }

@@ -46,7 +46,10 @@ impl<'a> Recipient<'a> {
             if self.has_failed.load(Relaxed) {
                 return;
             }
-            let entries = batch.iter().copied().cloned().collect();
+            let mut entries: Vec<_> = batch.iter().copied().cloned().collect();
+            for OfferedKey { key, .. } in &mut entries {
+                *key = core.edge.sites.load().export_key(key).into();
+            }
             let message = Message::Offer { sender: core.edge.name.clone(), entries };
             let reply = call_sibling(core, self.sibling, &message, OFFER_TIMEOUT).await;
             self.has_failed.store(reply.is_err(), Relaxed);

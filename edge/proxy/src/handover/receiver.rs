@@ -78,7 +78,7 @@ pub(crate) async fn accept_offer(
 
 async fn accept_key(core: &Arc<Core>, sibling: &Sibling, entry: OfferedKey) -> MoveResult {
     let edge = &core.edge;
-    let key = CacheKey::from(&*entry.key);
+    let key = edge.sites.load().import_key(&entry.key);
     let site = edge.sites.load().by_name(key.resource().site).cloned();
     let Some(site) = &site.filter(|site| site.may_use_edges()) else { return MoveResult::Refused };
     let is_leaving = sibling.contact.leaving_until.is_some();

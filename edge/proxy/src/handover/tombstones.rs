@@ -93,7 +93,7 @@ pub(super) fn select_for(
 
 fn encode(edge: &Edge, name: &CacheKey, tombstone: Tombstone) -> SentTombstone {
     SentTombstone {
-        name: name.to_string(),
+        name: edge.sites.load().export_key(name.as_str()),
         age: edge.clock.mono().saturating_duration_since(tombstone.at),
         spared: tombstone.spared.map(u16::from),
         was_cached: tombstone.was_cached,
@@ -106,7 +106,7 @@ pub(crate) async fn apply(core: &Core, list: Vec<SentTombstone>, is_for_owner: b
     let now = core.mono();
     let mut received = HashMap::new();
     for SentTombstone { name, age, spared, was_cached } in list {
-        let name = CacheKey::from(name.as_str());
+        let name = edge.sites.load().import_key(&name);
         let spared = spared.and_then(|code| StatusCode::from_u16(code).ok());
         let tombstone = Tombstone { at: now.checked_sub(age).unwrap_or(now), spared, was_cached };
         // Other edges would not learn when the page is reinstated.

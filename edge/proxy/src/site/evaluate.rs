@@ -56,7 +56,7 @@ pub(crate) fn match_rules_by_url(site: &Site, target: &Destination<'_>) -> RuleS
 }
 
 /// Whether any origin of `site` is a bucket.
-pub fn has_bucket(site: &Site) -> bool {
+pub(crate) fn has_bucket(site: &Site) -> bool {
     site.origins.iter().any(|origin| origin.bucket.is_some())
 }
 

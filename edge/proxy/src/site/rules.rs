@@ -44,7 +44,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::site::rules::hash::hash_rules;
 use crate::site::rules::index::RuleIndex;
-use crate::site::rules::labels::{LITERAL_PATHS, OldKeys, assign_labels, parse_position};
+use crate::site::rules::labels::{OldKeys, assign_labels, parse_position};
 use crate::site::rules::rule::CompiledRule;
 use crate::site::visitor::Visitor;
 
@@ -161,12 +161,11 @@ impl SiteRules {
     }
 
     /// What makes these rules write the keys of 0.4.0.
-    pub fn derive_old_keys(&self, has_bucket: bool) -> OldKeys {
+    pub fn derive_old_keys(&self) -> OldKeys {
         let keyed = self.rules.iter().filter(|rule| rule.in_key);
-        let positions =
-            keyed.filter_map(|rule| Some((rule.label.to_string(), parse_position(&rule.name)?)));
-        let paths = (has_bucket && !self.is_empty()).then(|| (LITERAL_PATHS.to_owned(), 0));
-        positions.chain(paths).collect()
+        keyed
+            .filter_map(|rule| Some((rule.label.to_string(), parse_position(&rule.name)?)))
+            .collect()
     }
 
     fn find_old_key(&self, label: &str) -> Option<u64> {
@@ -177,8 +176,7 @@ impl SiteRules {
     pub(super) fn separates_paths(&self, first: &str, second: &str) -> bool {
         let cache_rules = self.rules.iter().filter(|rule| !rule.is_access_only);
         let mut conditions = cache_rules.flat_map(|rule| rule.unless.iter().chain([&rule.when]));
-        self.find_old_key(LITERAL_PATHS).is_some()
-            || conditions.any(|when| when.matches_path(first) != when.matches_path(second))
+        conditions.any(|when| when.matches_path(first) != when.matches_path(second))
     }
 
     /// Whether `stale_if_error` and `last_resort` also apply to responses of earlier rules.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_edge_proxy::site::Site;
-use meridian_edge_proxy::site::evaluate::has_bucket;
 use meridian_edge_proxy::site::fingerprint::{Outdated, SiteDigest};
 use meridian_edge_proxy::site::rules::labels::OldKeys;
 use meridian_edge_proxy::state::Edge;
@@ -60,7 +59,7 @@ pub(super) fn purge_outdated_sites(edge: &Edge, config: &EdgeConfig) {
                 Outdated::from_prefixes(old.list_outdated_prefixes(site.fingerprint.local()))
             }
             (Some(site), Some(untrusted)) if !untrusted.contains(name) => {
-                keep_old_keys(site, site.rules.derive_old_keys(has_bucket(site)));
+                keep_old_keys(site, site.rules.derive_old_keys());
                 continue;
             }
             _ => Outdated::for_removed_site(),

@@ -147,8 +147,8 @@ impl Import<'_> {
             required_cursor: core.edge.cursors.required_cursor(),
             ..HopRequest::for_message(HopKind::Handover, &site.name)
         };
-        let message =
-            Message::Fetch(CopyRequest { key: key.to_string(), variant, accepts_hot_copy });
+        let key = core.edge.sites.load().export_key(key.as_str());
+        let message = Message::Fetch(CopyRequest { key, variant, accepts_hot_copy });
         let response = send_message(core, sibling, &hop, &message).await.map_err(|error| {
             debug!(sibling = sibling.name(), %error, "cannot fetch a cached response");
             MoveResult::Failed

@@ -336,9 +336,8 @@ impl Classifier<'_> {
             return out;
         }
         if is_named_in_key(rule) {
-            // Each edge builds its own keys, and they have no name that is only a position.
-            let has_name =
-                matches!(self.scope, Scope::Edge(_)) && parse_position(name.as_str()).is_none();
+            // Keys, which also move between edges, have no name that is only a position.
+            let has_name = parse_position(name.as_str()).is_none();
             out.add("name", [if has_name { name.as_str() } else { "" }]);
         }
         if self.depth >= Depth::Visible {

@@ -14,9 +14,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::site::rules::rule::CompiledRule;
 
-/// The entry of [`OldKeys`] for a site whose bucket keys have every path as the client wrote it.
-pub(super) const LITERAL_PATHS: &str = "literal-paths";
-
 /// Keeps the keys of a disk that 0.4.0 or an earlier release has filled: the position that replaces
 /// each label.
 pub type OldKeys = BTreeMap<String, u64>;

@@ -1,9 +1,13 @@
 //! Reads the rules of a response from its cache key, when it moves to another edge.
+//!
+//! Keys between edges have the current labels of rules, even if an edge keeps those of 0.4.0.
 
 use http::{HeaderMap, Method};
-use meridian_edge_cache::store::key::resource;
+use meridian_edge_cache::store::key::{CacheKey, resource};
 use percent_encoding::percent_decode_str;
 
+use crate::site::Sites;
+use crate::site::rules::labels::parse_position;
 use crate::site::rules::{RuleInput, RuleSet, SiteRules};
 use crate::site::visitor::Visitor;
 
@@ -16,9 +20,47 @@ fn list_parts<'k>(key: &'k str, prefix: &'k str) -> impl Iterator<Item = &'k str
     own.filter_map(move |part| part.strip_prefix(prefix))
 }
 
+impl Sites {
+    /// A key of this edge, as it is sent to others.
+    pub(crate) fn export_key(&self, key: &str) -> String {
+        let site = self.by_name(resource(key).site);
+        site.map_or_else(|| key.to_owned(), |site| site.rules.export_key(key))
+    }
+
+    /// A key from another edge, as this one writes it.
+    pub(crate) fn import_key(&self, key: &str) -> CacheKey {
+        let site = self.by_name(resource(key).site);
+        site.map_or_else(|| key.into(), |site| site.rules.import_key(key).as_str().into())
+    }
+}
+
+fn replace_labels(key: &str, replace: impl Fn(&str) -> Option<String>) -> String {
+    let mut out = String::with_capacity(key.len());
+    let mut rest = key;
+    for label in list_parts(key, "rule=") {
+        let Some((before, after)) = rest.split_once(";rule=") else { break };
+        out.extend([before, ";rule=", replace(label).as_deref().unwrap_or(label)]);
+        rest = after.get(label.len()..).unwrap_or_default();
+    }
+    out + rest
+}
+
 impl SiteRules {
+    pub(super) fn export_key(&self, key: &str) -> String {
+        replace_labels(key, |old| {
+            let position = parse_position(old)?;
+            let (label, _) = self.old_keys.get()?.iter().find(|(_, at)| **at == position)?;
+            Some(label.clone())
+        })
+    }
+
+    pub(super) fn import_key(&self, key: &str) -> String {
+        replace_labels(key, |label| Some(format!("rule-{}", self.find_old_key(label)?)))
+    }
+
     /// The rules that shape the responses under `key`: those of its path, and those that it names.
     pub(crate) fn match_cached(&self, key: &str) -> RuleSet {
+        let key = &self.export_key(key);
         let literal = list_parts(key, "path=")
             .next()
             .map(|path| percent_decode_str(path).decode_utf8_lossy());
@@ -33,7 +75,7 @@ impl SiteRules {
         });
         let matching = self.rules.iter().enumerate().filter(|(index, rule)| {
             if rule.in_key {
-                return list_parts(key, "rule=").any(|label| label == &*rule.name);
+                return list_parts(key, "rule=").any(|label| label == &*rule.label);
             }
             // The response was cached, so no bypass has applied to its request.
             if rule.affects_key { rule.bypass == Some(false) } else { by_path.contains(*index) }

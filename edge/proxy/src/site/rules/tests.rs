@@ -271,9 +271,25 @@ fn unnamed_rules_keep_their_own_labels_when_they_move() {
 }
 
 #[test]
-fn spellings_of_a_path_share_a_key_unless_a_rule_or_an_old_disk_separates_them() {
+fn spellings_of_a_path_share_a_key_unless_a_rule_separates_them() {
     let rules = rules("[[rule]]\nwhen.path = ['/a@*']\nttl = '1s'");
     assert!(rules.separates_paths("/a@", "/a%40") && !rules.separates_paths("/b@", "/b%40"));
-    rules.old_keys.set(rules.derive_old_keys(true).into()).unwrap();
-    assert!(rules.separates_paths("/b@", "/b%40"));
+}
+
+#[test]
+fn keys_move_between_edges_with_and_without_the_labels_of_an_old_disk() {
+    let text = "[[rule]]\nname = 'rule-12'\nwhen.host = ['h']\nttl = '1s'\n\
+                [[rule]]\nname = 'rule-1'\nwhen.host = ['h']\nbrowser_ttl = '1s'";
+    let [new, old] = [text; 2].map(rules);
+    old.old_keys.set(old.derive_old_keys().into()).unwrap();
+    let none = HeaderMap::new();
+    let [new_key, old_key] = [&new, &old].map(|rules| {
+        format!("s http{};prefix=/;rule=rule-1  /;rule=rule-1", key(rules, "/", &none))
+    });
+    assert!(old_key.starts_with("s http;rule=rule-12;rule=rule-1;"));
+    for (rules, own) in [(&new, &new_key), (&old, &old_key)] {
+        assert_eq!(rules.export_key(own), new_key);
+        assert_eq!(rules.import_key(&new_key), *own);
+        assert_eq!(rules.match_cached(own), matched(rules, "/", &none));
+    }
 }

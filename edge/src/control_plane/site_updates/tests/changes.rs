@@ -99,6 +99,7 @@ fn content_and_audience_purge_and_mismatch() {
         "bypass = true, when.response_header = [{ name = 'a' }]",
         "bypass = true, when.response_header = [{ name = 'a', present = false }]",
         "ttl = '1m', when.cookie = ['a']",
+        "ttl = '1m', when.cookie = ['a'], name = 'a'",
         "forward_auth = { url = 'http://a', copy_headers = ['u'] }",
     ];
     let rules = rule_keys.map(|keys| format!("rule = [{{ {keys} }}]"));
@@ -154,10 +155,6 @@ fn what_may_differ_between_edges_only_purges() {
         ("|url = 'http://a'", "|url = 'http://a/v2'"),
         ("|authority = 'fra:80'", "|authority = 'iad:80'"),
         ("|s3.bucket = 'fra'", "|s3.bucket = 'iad'"),
-        (
-            "rule = [{ name = 'a', when.host = ['h'], ttl = '1m' }]",
-            "rule = [{ when.host = ['h'], ttl = '1m' }]",
-        ),
     ];
     for (before, after) in rows {
         assert_effect(before, after, &Effect::Purge);
