@@ -3,8 +3,13 @@
 mod adaptive_limit;
 mod breakers_and_retries;
 mod broken_pages;
+mod faulty_origin;
 mod health_checks;
 mod outage;
+mod restarts;
 mod slow_bodies;
 mod stale_timeouts;
 mod timeouts;
+mod unprocessed;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod vanished;

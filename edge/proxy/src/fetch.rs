@@ -17,6 +17,7 @@ pub(crate) mod attempts;
 pub(crate) mod body;
 pub(crate) mod diagnosis;
 pub(crate) mod disk_read;
+mod failure_ttl;
 pub(crate) mod fallback;
 mod fallback_origin;
 mod for_function;

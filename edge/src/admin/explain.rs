@@ -394,7 +394,7 @@ fn explain_origin(upstream: &Upstream, site: &Site, now: Now) -> ExplainedOrigin
         shield: upstream.is_shield,
         address: upstream.address.clone(),
         in_flight: upstream.bulkhead.in_flight(),
-        waiting: upstream.bulkhead.waiting(),
+        waiting: upstream.count_waiting(),
         max_requests,
         max_queue,
         idle_connections: upstream.idle_count(),

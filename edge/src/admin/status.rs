@@ -134,7 +134,7 @@ fn build_origin_status(edge: &Edge, upstream: &Upstream) -> OriginStatus {
         replays: load(&guard.counters.replayed),
         failures: upstream.counters.errors.iter().map(load).sum(),
         requests_in_flight: upstream.bulkhead.in_flight().into(),
-        requests_waiting: upstream.bulkhead.waiting().into(),
+        requests_waiting: upstream.count_waiting().into(),
         body_bytes: load(&upstream.counters.body_bytes),
         latency_seconds: guard.latency(0.5).map(|time| time.as_secs_f64()),
         failing_since: failure.as_ref().and_then(|failure| failure.failing_since).map(to_seconds),

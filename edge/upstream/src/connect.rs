@@ -11,16 +11,17 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::sys::net;
 use tokio::net::UnixStream;
+use tokio::time::sleep;
 
 use crate::http1::Http1Connection;
 use crate::http2::connection::{Http2Connection, StreamSlot};
 use crate::http2::pool::Http2Pool;
 use crate::resilience::deadline::Deadline;
 use crate::server::Upstream;
+use crate::vanished::find_ack_timeout;
 
-/// Min `TCP_USER_TIMEOUT`. Data that is unacknowledged for a shorter time may only indicate a lossy
-/// network.
-const MIN_TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause between attempts on a Unix socket whose backlog is full.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(20);
 
 /// The protocols offered to the origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,7 +133,7 @@ async fn handshake_http2(
     // Without this timeout, all requests of this core would keep waiting on the connection if the
     // origin's machine vanishes.
     if let Some(socket) = stream.tcp() {
-        net::set_ack_timeout(socket, upstream.limits.between_bytes.max(MIN_TCP_USER_TIMEOUT));
+        net::set_ack_timeout(socket, find_ack_timeout(upstream));
     }
     // Twice the limit, so that a slightly oversized head gets a specific error.
     let max_head = upstream.limits.head.bytes.saturating_mul(2);
@@ -175,7 +176,7 @@ fn connect_timeout_error(upstream: &Upstream, limit: Duration) -> FetchError {
 }
 
 /// Connects, with TLS if configured.
-async fn open_stream(
+pub(crate) async fn open_stream(
     upstream: &Upstream,
     offer: AlpnOffer,
     limit: Duration,
@@ -196,10 +197,7 @@ async fn open_stream(
         allowed
             .map_or(Ok(()), |allowed| allowed.check_socket(&upstream.address))
             .map_err(connect_error)?;
-        return UnixStream::connect(&upstream.address)
-            .await
-            .map(Stream::Unix)
-            .map_err(connect_error);
+        return connect_unix(&upstream.address).await.map(Stream::Unix).map_err(connect_error);
     }
     let dial = || async {
         let check = |address| allowed.map_or(Ok(()), |allowed| allowed.check_address(address));
@@ -223,4 +221,14 @@ async fn open_stream(
     };
     let tls_error = |source: HandshakeError| FetchError::TlsHandshake { upstream: name(), source };
     tls_stream.map(Stream::from).map_err(tls_error)
+}
+
+/// Waits while the backlog is full, as TCP does. The caller enforces the timeout.
+async fn connect_unix(path: &str) -> io::Result<UnixStream> {
+    loop {
+        match UnixStream::connect(path).await {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(BACKLOG_PAUSE).await,
+            connected => return connected,
+        }
+    }
 }

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::{HeaderValue, Response};
+use http::{HeaderValue, Response, StatusCode};
 use http_body::{Frame, SizeHint};
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_edge_base::error::{BodyError, FetchError};
@@ -33,11 +33,15 @@ use crate::resilience::permit::BulkheadPermit;
 use crate::resilience::slow_call::CallTimer;
 use crate::server::Upstream;
 use crate::spare::request_spares;
+use crate::spare_body::{MAX_RECORDED_HTTP1, MAX_RECORDED_HTTP2, SpareBody};
+use crate::vanished::{clear_pools_if_vanished, guard_connection};
 
 /// Max replays of a request over HTTP/2 whose connection ended before the origin processed it.
 const MAX_REPLAYS: u32 = 3;
 /// The backoff after the first refused stream. It doubles with each, to spare a busy origin.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
+/// The longest backoff if another origin can take the request.
+const MAX_BACKOFF_BEFORE_FAILOVER: Duration = Duration::from_millis(160);
 
 /// The connection or stream that carries a response.
 #[derive(Debug)]
@@ -198,8 +202,15 @@ impl ConnectionLease {
 #[derive(Debug)]
 pub struct ExchangeFailure {
     pub error: FetchError,
-    /// The request body, if none of it was sent.
+    /// The request body, if the origin has not taken the request.
     pub unsent: Option<RequestBody>,
+}
+
+impl ExchangeFailure {
+    fn new(error: FetchError, spare: SpareBody) -> Self {
+        let unsent = if error.nothing_was_sent() { spare.recover() } else { None };
+        Self { error, unsent }
+    }
 }
 
 impl From<FetchError> for ExchangeFailure {
@@ -228,7 +239,7 @@ pub async fn send_request(
     let may_repeat = request.may_repeat();
     let (reuse, pinned) = choose_reuse(upstream, &mut request, now);
     let is_pooled = matches!(reuse, Reuse::Pool);
-    let mut reusable = pinned.map(|conn| (conn, may_repeat));
+    let mut reusable = pinned.map(|conn| (conn, true));
     if let Some(pool) = upstream.http2.as_ref().filter(|_| is_pooled && !request.is_upgrade()) {
         let attempt = send_over_http2(upstream, pool, core, may_repeat, &mut request, deadline);
         // Boxed, like the connect below: otherwise they would dominate the size of each fetch's
@@ -254,10 +265,10 @@ pub async fn send_request(
             upstream.pools.take(core, now)
         };
         is_from_pool = idle.is_some();
-        reusable = idle.map(|conn| (conn, may_repeat));
+        reusable = idle.map(|conn| (conn, true));
     }
     loop {
-        let (mut conn, may_resend) = match reusable.take() {
+        let (mut conn, was_idle) = match reusable.take() {
             Some(reusable) => reusable,
             None => match timer.watch(Box::pin(connect_http1(upstream, deadline)).as_mut()).await {
                 Ok(conn) => {
@@ -267,9 +278,23 @@ pub async fn send_request(
                 Err(error) => return Err(ExchangeFailure { error, unsent: Some(request.body) }),
             },
         };
-        let spare_body = if may_resend { request.body.try_clone() } else { None };
+        if was_idle {
+            guard_connection(upstream, &mut conn, &request, may_repeat);
+        }
+        let spare = SpareBody::keep(&mut request.body, request.body_memory, MAX_RECORDED_HTTP1);
         add_deadline(upstream, &mut request, now, deadline);
-        match send_over_http1(upstream, &mut conn, &mut request, interims, now, timer).await {
+        let source = match send_over_http1(upstream, &mut conn, &mut request, interims, now, timer)
+            .await
+        {
+            // Some servers announce the end of an idle connection with a 408 (RFC 9110 §15.5.9).
+            Ok(response)
+                if response.status() == StatusCode::REQUEST_TIMEOUT
+                    && was_idle
+                    && may_repeat
+                    && conn.is_closing() =>
+            {
+                io::ErrorKind::ConnectionAborted.into()
+            }
             Ok(response) => {
                 now = upstream.clock.mono();
                 conn.mark_answered(now);
@@ -294,22 +319,45 @@ pub async fn send_request(
                 };
                 return Ok((response, lease));
             }
-            Err(ExchangeError::Closed(source)) => {
-                if std::mem::take(&mut is_from_pool) {
-                    upstream.pools.record_lost_request(core, upstream.clock.mono());
-                }
-                let Some(body) = spare_body else {
-                    return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
-                };
-                if !conn.is_unsent() {
-                    upstream.guard.counters.replayed.fetch_add(1, Ordering::Relaxed);
-                    upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
-                }
-                request.body = body;
-            }
+            Err(ExchangeError::Closed(source)) => source,
             Err(exchange_error) => return Err(map_exchange_error(upstream, exchange_error).into()),
+        };
+        if std::mem::take(&mut is_from_pool) {
+            upstream.pools.record_lost_request(core, upstream.clock.mono());
         }
+        let may_resend = was_idle && (may_repeat || conn.is_unsent());
+        request.body = prepare_resend(upstream, &conn, source, spare, may_resend)?;
     }
+}
+
+/// The body for a new connection, after `conn` has closed without a response.
+#[cold]
+#[allow(clippy::result_large_err, reason = "the caller returns the error as it is")]
+fn prepare_resend(
+    upstream: &Upstream,
+    conn: &Http1Connection,
+    source: io::Error,
+    spare: SpareBody,
+    may_resend: bool,
+) -> Result<RequestBody, ExchangeFailure> {
+    clear_pools_if_vanished(upstream, &source);
+    let error = if conn.is_unsent() {
+        unprocessed_error(upstream, source)
+    } else {
+        map_exchange_error(upstream, ExchangeError::Closed(source))
+    };
+    if !may_resend {
+        return Err(ExchangeFailure::new(error, spare));
+    }
+    if !conn.is_unsent() {
+        count_replay(upstream);
+    }
+    spare.recover().ok_or_else(|| error.into())
+}
+
+fn count_replay(upstream: &Upstream) {
+    upstream.guard.counters.replayed.fetch_add(1, Ordering::Relaxed);
+    upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
 }
 
 /// Decides whether the connection is pooled, pinned or closed after `request`. Also returns the
@@ -362,7 +410,7 @@ async fn send_over_http2(
         };
         let now = upstream.clock.mono();
         add_deadline(upstream, request, now, deadline);
-        let spare_body = request.body.try_clone();
+        let spare = SpareBody::keep(&mut request.body, request.body_memory, MAX_RECORDED_HTTP2);
         let connection = slot.connection().clone();
         let cause = match send_http2_request(upstream, slot, request, now, deadline).await {
             Ok((response, stream)) => {
@@ -370,10 +418,13 @@ async fn send_over_http2(
             }
             Err(cause) => cause,
         };
+        if let Http2Error::Exchange(ExchangeError::Closed(source)) = &cause {
+            clear_pools_if_vanished(upstream, source);
+        }
         let was_sent = !matches!(cause, Http2Error::Unprocessed(Some(_)));
         let (body, should_replay) = match cause {
             Http2Error::NeedsHttp1(unsent) => {
-                let Some(body) = unsent.or(spare_body) else {
+                let Some(body) = unsent.or_else(|| spare.recover()) else {
                     return Err(refused_stream_error(upstream).into());
                 };
                 request.body = body;
@@ -381,12 +432,16 @@ async fn send_over_http2(
             }
             Http2Error::Unprocessed(unsent) => {
                 replays += 1;
-                (unsent.or(spare_body), replays <= MAX_REPLAYS)
+                (unsent.or_else(|| spare.recover()), replays <= MAX_REPLAYS)
             }
             Http2Error::Refused => {
-                let should_replay =
-                    spare_body.is_some() && back_off(upstream, deadline, &mut backoff).await;
-                (spare_body, should_replay)
+                let body = spare.recover();
+                let should_fail_over =
+                    request.has_alternative && backoff > MAX_BACKOFF_BEFORE_FAILOVER;
+                let should_replay = body.is_some()
+                    && !should_fail_over
+                    && back_off(upstream, deadline, &mut backoff).await;
+                (body, should_replay)
             }
             Http2Error::Exchange(ExchangeError::Closed(source)) if is_reused && may_repeat => {
                 connection.drain();
@@ -394,24 +449,28 @@ async fn send_over_http2(
                     return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
                 }
                 replays += 1;
-                (spare_body, true)
+                (spare.recover(), true)
             }
             // Left to the retry logic, which has a budget.
             Http2Error::Reset(source) => {
                 return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
             }
             Http2Error::Exchange(exchange_error) => {
-                return Err(map_exchange_error(upstream, exchange_error).into());
+                return Err(ExchangeFailure::new(
+                    map_exchange_error(upstream, exchange_error),
+                    spare,
+                ));
             }
         };
-        let Some(body) = body.filter(|_| should_replay) else {
-            return Err(refused_stream_error(upstream).into());
+        request.body = match body {
+            Some(body) if should_replay => body,
+            unsent => {
+                return Err(ExchangeFailure { error: refused_stream_error(upstream), unsent });
+            }
         };
         if was_sent {
-            upstream.guard.counters.replayed.fetch_add(1, Ordering::Relaxed);
-            upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
+            count_replay(upstream);
         }
-        request.body = body;
     }
 }
 
@@ -435,10 +494,14 @@ async fn back_off(upstream: &Upstream, deadline: Deadline, backoff: &mut Duratio
 /// The error for a request that the origin refuses to process.
 fn refused_stream_error(upstream: &Upstream) -> FetchError {
     let source = io::Error::new(io::ErrorKind::ConnectionRefused, "it refuses new streams");
+    unprocessed_error(upstream, source)
+}
+
+fn unprocessed_error(upstream: &Upstream, source: io::Error) -> FetchError {
     FetchError::ConnectionTerminated {
         upstream: upstream.name.clone(),
         source,
-        is_unprocessed: false,
+        is_unprocessed: true,
     }
 }
 

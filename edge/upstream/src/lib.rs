@@ -5,7 +5,8 @@
 //!   response bodies
 //! - [`connect`] a connection for a request · [`origin_tls`] TLS files · [`networks`] allowed
 //!   origin addresses
-//! - [`spare`] connections that are opened in advance
+//! - [`spare`] connections that are opened in advance · [`vanished`] those to a machine that is gone
+//! - [`spare_body`] a body for resending · [`restart_probe`] notices the return of an origin
 //! - [`http1`] HTTP/1.1 · [`http2`] HTTP/2 · [`s3`] private buckets · [`directory`] local files
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
 //! - [`request_headers`] the headers of a request, as text
@@ -38,6 +39,7 @@ pub mod pinned;
 pub mod request;
 pub mod request_headers;
 pub mod resilience;
+pub mod restart_probe;
 pub mod s3;
 pub mod server;
 pub mod shield_protocol;
@@ -45,5 +47,7 @@ pub mod shield_response;
 pub mod shields;
 pub mod siblings;
 mod spare;
+mod spare_body;
 pub mod stale_timeout;
 pub mod subrequest;
+mod vanished;

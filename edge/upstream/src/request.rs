@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use http::Method;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_http::connection_auth::authenticates_connection;
 use meridian_edge_http::trailers::is_grpc;
 
@@ -22,14 +23,25 @@ pub struct OriginRequest<'a> {
     pub body: RequestBody,
     /// Set if the request may use a pinned connection, and pin its own afterwards.
     pub pin: Option<PinKey>,
+    /// Memory for the start of a streamed body. Without it, such a body is never resent.
+    pub body_memory: Option<&'a BodyMemory>,
+    /// Whether another origin gets the request if this one does not take it.
+    pub has_alternative: bool,
 }
 
 impl<'a> OriginRequest<'a> {
+    pub fn new(
+        method: Method,
+        target: Cow<'a, str>,
+        headers: RequestHeaderLines,
+        body: RequestBody,
+    ) -> Self {
+        Self { method, target, headers, body, pin: None, body_memory: None, has_alternative: false }
+    }
+
     /// A GET for `target`.
     pub fn get(target: &'a str, headers: RequestHeaderLines) -> Self {
-        let method = Method::GET;
-        let body = RequestBody::Empty;
-        Self { method, target: target.into(), headers, body, pin: None }
+        Self::new(Method::GET, target.into(), headers, RequestBody::Empty)
     }
 
     /// The `Authorization` header values.

@@ -7,6 +7,7 @@
 //! - [`retry`], [`budget`], [`backoff`] retries · [`load_balancing`] the order of origins
 //! - [`deadline`], [`slow_call`], [`latency`], [`silence`], [`body_rate`] response timeouts
 //! - [`health`], [`window`] evaluate recent calls and checks · [`last_failure`] for operators
+//! - [`restart`] an origin that refuses connections for a while
 
 mod backoff;
 pub(crate) mod body_rate;
@@ -29,6 +30,7 @@ pub mod last_failure;
 mod latency;
 pub mod load_balancing;
 pub mod permit;
+pub mod restart;
 pub mod retry;
 pub(crate) mod silence;
 pub mod slow_call;

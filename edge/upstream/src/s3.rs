@@ -177,13 +177,7 @@ impl Bucket {
         })?;
         let signed = signer.sign(&method, &target, &mut headers, now);
         signed.ok_or(FetchError::HttpRequestError { reason: "its x-amz headers are not ASCII" })?;
-        Ok(OriginRequest {
-            method,
-            target: target.into(),
-            headers,
-            body: RequestBody::Empty,
-            pin: None,
-        })
+        Ok(OriginRequest::new(method, target.into(), headers, RequestBody::Empty))
     }
 }
 

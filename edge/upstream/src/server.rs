@@ -33,6 +33,7 @@ use crate::pinned::PinnedConnections;
 use crate::resilience::bulkhead::{Bulkhead, BulkheadLimits};
 use crate::resilience::deadline::Deadline;
 use crate::resilience::guard::UpstreamGuard;
+use crate::resilience::restart::RestartTracker;
 use crate::resilience::silence::SilenceDetector;
 use crate::s3::Bucket;
 use crate::shield_protocol::TIMEOUT_HEADER;
@@ -75,6 +76,7 @@ pub struct Upstream {
     pub bulkhead: Arc<Bulkhead>,
     pub guard: Arc<UpstreamGuard>,
     pub silence: SilenceDetector,
+    pub restart: RestartTracker,
     /// Health check settings.
     pub health_check: Health,
     /// The request header that carries the response timeout.
@@ -379,6 +381,7 @@ impl Upstream {
                 existing.map(|existing| &*existing.guard),
             ),
             silence: SilenceDetector::new(clock.mono()),
+            restart: RestartTracker::new(config),
             health_check: config.health.clone(),
             deadline_header: deadline_header.or(is_shield.then_some(TIMEOUT_HEADER)),
             pools: Pools::new(cores, config.max_idle.get(), config.idle_timeout.get()),
@@ -427,6 +430,11 @@ impl Upstream {
         if let Some(http2) = self.http2.as_ref().filter(|_| is_new) {
             http2.drain();
         }
+    }
+
+    /// The requests that wait for a permit or for a restart.
+    pub fn count_waiting(&self) -> u32 {
+        self.bulkhead.waiting() + self.restart.count_waiting()
     }
 
     /// The number of idle connections.

@@ -18,6 +18,7 @@ use crate::resilience::bulkhead::RequestKind;
 use crate::resilience::deadline::Deadline;
 use crate::resilience::guard::UpstreamCall;
 use crate::resilience::slow_call::CallTimer;
+use crate::restart_probe::watch_for_restart;
 use crate::server::Upstream;
 
 const MAX_BODY_SIZE: usize = 64 << 10;
@@ -50,6 +51,7 @@ pub async fn send_subrequest(
             Err(failure) => {
                 upstream.record_failure(&failure.error);
                 call.report_error(&failure.error, clock.mono());
+                watch_for_restart(upstream, &failure.error, tasks);
                 return Err(failure.error.to_string());
             }
         };

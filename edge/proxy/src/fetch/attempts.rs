@@ -3,6 +3,7 @@
 //! - [`exchange`] one attempt, with its [`request`] and [`response`]
 //! - [`hop`] what these add for an owner or a shield
 //! - [`retry`] failover and retries, which are prepared only after an attempt has failed
+//! - [`restart`] the wait for an origin that refuses connections
 //! - [`next_origin`] what follows a response if there is a `fallback_origin`
 //! - [`resume`] continues a body that another edge has broken off
 //!
@@ -15,6 +16,7 @@ mod hop;
 mod next_origin;
 mod request;
 mod response;
+mod restart;
 mod resume;
 mod retry;
 
@@ -179,7 +181,11 @@ impl<'a> Attempts<'a> {
     ) -> Result<UpstreamResponse, FetchError> {
         let now = self.core.mono();
         let deadline = self.find_deadline(since, now)?;
-        let mut attempt = self.admit_next(0, self.order.len(), now)?;
+        let mut attempt = if self.may_wait(deadline, now) {
+            Box::pin(self.admit_or_wait(deadline, now)).await?
+        } else {
+            self.admit_next(0, self.order.len(), now)?
+        };
         attempt.position.upstream.guard.record_request(self.core.meters.edge, now);
         loop {
             let position = attempt.position;

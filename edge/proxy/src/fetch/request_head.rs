@@ -155,7 +155,7 @@ pub(crate) fn build_request_head<'a>(
     add_hop_headers(&mut headers, client, upstream, purpose)?;
     apply_max_forwards(&mut headers, client);
     headers.extend(body.framing_header(has_header(&client.headers, &header::CONTENT_LENGTH)));
-    Ok(OriginRequest { method: client.method.clone(), target, headers, body, pin: None })
+    Ok(OriginRequest::new(client.method.clone(), target, headers, body))
 }
 
 /// Copies the client's headers that are forwarded.

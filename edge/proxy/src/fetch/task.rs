@@ -3,6 +3,8 @@
 //! It continues when the client that started it leaves, and reports its result to all waiting
 //! requests.
 
+use std::time::Duration;
+
 use http::header::{LAST_MODIFIED, RANGE};
 use http::{Method, Response, StatusCode};
 use meridian_edge_base::error::FetchError;
@@ -17,6 +19,7 @@ use crate::collapse::LeaderGuard;
 use crate::collapse::flight::FetchResult;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::diagnosis::record_removal;
+use crate::fetch::failure_ttl::{limit_for_error, limit_for_response};
 use crate::fetch::fallback::has_stale_fallback;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
@@ -119,20 +122,20 @@ impl Fetch {
             return flight.complete(FetchResult::Cancelled);
         }
         if error.is_persistent() {
-            self.remember_failure();
+            remember_failure(&self.context, &self.leader, limit_for_error(&error));
         }
         flight.complete(FetchResult::Failed(error.into()));
     }
 
     /// Lets requests within `failure_ttl` share the failure that the fetch is about to report.
     pub(super) fn remember_failure(&self) {
-        remember_failure(&self.context, &self.leader);
+        remember_failure(&self.context, &self.leader, Duration::MAX);
     }
 
     /// Calls `remember_failure` for a 5xx, unless the error may concern only one user.
     pub(crate) fn remember_server_error<B>(&self, response: &Response<B>) {
         if is_failure(response) && self.context.identity().is_anonymous() {
-            self.remember_failure();
+            remember_failure(&self.context, &self.leader, limit_for_response(response.headers()));
         }
     }
 }
@@ -154,14 +157,14 @@ fn is_failure<B>(response: &Response<B>) -> bool {
         && !response.headers().contains_key(LAST_MODIFIED)
 }
 
-fn remember_failure(context: &RequestContext, leader: &LeaderGuard) {
+fn remember_failure(context: &RequestContext, leader: &LeaderGuard, max_ttl: Duration) {
     let RequestContext { core, site, .. } = context;
     if site.resilience.failure_ttl.is_zero() {
         return;
     }
     let collapse = &core.edge.collapse;
     let now = core.mono();
-    leader.flight.set_failure_expiry(now + site.resilience.failure_ttl);
+    leader.flight.set_failure_expiry(now + site.resilience.failure_ttl.min(max_ttl));
     // The fetch of an uncacheable URL is not in the table, where others would find its failure.
     if collapse.is_uncacheable(leader.key(), now)
         && context.identity().is_anonymous()
@@ -183,7 +186,7 @@ pub(crate) fn remember_passed_error(
     let is_special = || client.has_override() || client.headers.contains_key(RANGE);
     if is_failure(&reply.response) && client.method == Method::GET && !is_special() {
         let leader = core.edge.collapse.lead_uncollapsed(key, core.mono());
-        remember_failure(context, &leader);
+        remember_failure(context, &leader, limit_for_response(reply.response.headers()));
         let upstream = reply.upstream.name.as_str().into();
         leader.flight.complete(FetchResult::ServerError { upstream, status });
     }

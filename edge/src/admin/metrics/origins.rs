@@ -65,7 +65,7 @@ impl EdgeCollector {
             (
                 "edge_upstream_queue",
                 "Requests that wait for an origin. At its max_queue, further ones are shed with 503",
-                |upstream| u64::from(upstream.bulkhead.waiting()),
+                |upstream| u64::from(upstream.count_waiting()),
             ),
             ("edge_upstream_idle_connections", "Idle connections to an origin", |upstream| {
                 upstream.idle_count() as u64

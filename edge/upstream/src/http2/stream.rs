@@ -188,7 +188,7 @@ fn classify_error(
         cause = other.source();
     }
     let Some(cause) = cause.and_then(|cause| cause.downcast_ref::<h2::Error>()) else {
-        return Http2Error::Exchange(ExchangeError::Closed(to_reset_error(error)));
+        return Http2Error::Exchange(ExchangeError::Closed(to_io_error(error)));
     };
     if cause.is_go_away() {
         connection.drain();
@@ -200,18 +200,20 @@ fn classify_error(
         Some(Reason::REFUSED_STREAM) if cause.is_remote() => Http2Error::Refused,
         Some(Reason::HTTP_1_1_REQUIRED) if cause.is_remote() => Http2Error::NeedsHttp1(None),
         // It is unknown which response made this edge close the connection.
-        _ if cause.is_remote() || cause.is_go_away() => Http2Error::Reset(to_reset_error(error)),
+        _ if cause.is_remote() || cause.is_go_away() => Http2Error::Reset(to_io_error(error)),
         _ if cause.is_library() => {
             let reason = "it broke the rules of HTTP/2, or its head is far too large";
             Http2Error::Exchange(ParseError::Malformed(reason).into())
         }
-        _ => Http2Error::Exchange(ExchangeError::Closed(to_reset_error(error))),
+        _ => Http2Error::Exchange(ExchangeError::Closed(to_io_error(error))),
     }
 }
 
-fn to_reset_error(error: &hyper::Error) -> io::Error {
+fn to_io_error(error: &hyper::Error) -> io::Error {
     let cause = error.source().map(ToString::to_string);
-    io::Error::new(io::ErrorKind::ConnectionReset, cause.unwrap_or_else(|| error.to_string()))
+    let source = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    let kind = source.map_or(io::ErrorKind::ConnectionReset, io::Error::kind);
+    io::Error::new(kind, cause.unwrap_or_else(|| error.to_string()))
 }
 
 impl ResponseStream {
@@ -226,7 +228,7 @@ impl ResponseStream {
                 Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
                 Some(Ok(frame)) => return Poll::Ready(Some(Ok(frame))),
                 Some(Err(error)) => {
-                    return Poll::Ready(Some(Err(ExchangeError::Closed(to_reset_error(&error)))));
+                    return Poll::Ready(Some(Err(ExchangeError::Closed(to_io_error(&error)))));
                 }
                 // hyper reports a stream that was reset with `NO_ERROR` as complete.
                 None if !self.body.is_end_stream() => {

@@ -8,7 +8,7 @@
 //! closing, it admits isolated calls and a growing share of concurrent ones, so that it does not
 //! overload a recovering origin. Successful probes undo half of the doublings, and the end of this
 //! ramp the rest: a flapping origin is used in most of its good periods, but less and less often in
-//! its bad ones.
+//! its bad ones. A restart of the origin closes it at once, with a ramp that admits light traffic.
 //!
 //! # Invariants
 //! - Half-open, at most [`BreakerSettings::probes`] calls are in flight, even if none ever reports.
@@ -24,6 +24,8 @@ use crate::resilience::window::SlidingWindow;
 const MIN_RAMP_SHARE: f64 = 0.1;
 /// A call after a pause of this length is isolated, and always admitted.
 const ISOLATED_GAP: Duration = Duration::from_millis(100);
+/// Concurrent calls that the ramp after a restart always admits: more than a browser makes for a page.
+const LIGHT_CALLS: u32 = 128;
 /// Jitter that shortens a cool-down, so that edges do not probe simultaneously.
 const JITTER: f64 = 0.25;
 /// Suggested retry delay if it is unknown when calls will be admitted again.
@@ -102,6 +104,7 @@ pub enum TransitionReason {
     ProbesSucceeded,
     RampedUp,
     Operator,
+    Restarted,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,6 +151,8 @@ pub(crate) struct BreakerPermit {
     is_counted: bool,
     /// The response started in time.
     has_started: bool,
+    /// The call is one of [`LIGHT_CALLS`], until its first report.
+    is_light: bool,
 }
 
 impl BreakerPermit {
@@ -176,6 +181,8 @@ struct Ramp {
     since: Instant,
     /// Time of the last call.
     last: Option<Instant>,
+    /// How many more concurrent calls are admitted regardless of the share.
+    free_calls: u32,
 }
 
 #[derive(Debug)]
@@ -224,7 +231,7 @@ impl BreakerPhase {
 
 impl TransitionReason {
     /// All reasons, for metrics that start at zero.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::ConsecutiveFailures,
         Self::FailureShare,
         Self::SlowShare,
@@ -234,6 +241,7 @@ impl TransitionReason {
         Self::ProbesSucceeded,
         Self::RampedUp,
         Self::Operator,
+        Self::Restarted,
     ];
 
     /// The name in metrics, logs and status reports.
@@ -248,6 +256,7 @@ impl TransitionReason {
             Self::ProbesSucceeded => "probes-succeeded",
             Self::RampedUp => "ramped-up",
             Self::Operator => "operator",
+            Self::Restarted => "restarted",
         }
     }
 }
@@ -366,8 +375,13 @@ impl Breaker {
         random: f64,
     ) -> Result<BreakerPermit, BreakerRejection> {
         let generation = self.generation;
-        let permit =
-            |probe| BreakerPermit { generation, probe, is_counted: false, has_started: false };
+        let permit = |probe| BreakerPermit {
+            generation,
+            probe,
+            is_counted: false,
+            has_started: false,
+            is_light: false,
+        };
         match self.forced {
             ForcedState::Auto => {}
             ForcedState::Open => {
@@ -377,7 +391,12 @@ impl Breaker {
         }
         match &mut self.state {
             State::Closed { ramp: None, .. } => Ok(permit(None)),
-            State::Closed { ramp: Some(Ramp { since, last }), .. } => {
+            State::Closed { ramp: Some(ramp), .. } if ramp.free_calls > 0 => {
+                ramp.free_calls -= 1;
+                ramp.last = Some(now);
+                Ok(BreakerPermit { is_light: true, ..permit(None) })
+            }
+            State::Closed { ramp: Some(Ramp { since, last, .. }), .. } => {
                 let elapsed = |at: Instant| now.saturating_duration_since(at);
                 let share = elapsed(*since).as_secs_f64() / self.settings.ramp_up.as_secs_f64();
                 let is_isolated =
@@ -426,6 +445,7 @@ impl Breaker {
         if permit.generation != self.generation || self.forced != ForcedState::Auto {
             return None;
         }
+        self.add_free_calls(std::mem::take(&mut permit.is_light).into());
         let from = self.phase();
         let reason = match &mut self.state {
             State::Closed { failures, window, .. } => {
@@ -465,10 +485,31 @@ impl Breaker {
     /// Reports a cancelled call: its client left before the outcome was known. Another probe may
     /// start.
     pub(crate) fn abandon(&mut self, permit: &BreakerPermit) {
-        if let State::HalfOpen { in_flight, .. } = &mut self.state
-            && permit.generation == self.generation
-        {
+        if permit.generation != self.generation {
+            return;
+        }
+        self.add_free_calls(permit.is_light.into());
+        if let State::HalfOpen { in_flight, .. } = &mut self.state {
             in_flight.retain(|probe| Some(probe.number) != permit.probe);
+        }
+    }
+
+    /// Forgets the failures from before a restart of the origin, and closes.
+    pub(crate) fn record_restart(&mut self, now: Instant) -> Option<Transition> {
+        if self.forced != ForcedState::Auto {
+            return None;
+        }
+        let from = self.phase();
+        let ramp_since = (from != BreakerPhase::Closed).then_some(now);
+        self.doublings /= 2;
+        self.set_state(closed_state(&self.settings, ramp_since, now));
+        self.add_free_calls(LIGHT_CALLS);
+        (from != self.phase()).then(|| self.record_transition(from, TransitionReason::Restarted))
+    }
+
+    fn add_free_calls(&mut self, count: u32) {
+        if let State::Closed { ramp: Some(ramp), .. } = &mut self.state {
+            ramp.free_calls += count;
         }
     }
 
@@ -514,7 +555,7 @@ impl Breaker {
 /// A closed state with reset counters, ramping up from `ramp_since` if given.
 fn closed_state(settings: &BreakerSettings, ramp_since: Option<Instant>, now: Instant) -> State {
     let ramp = ramp_since.filter(|_| !settings.ramp_up.is_zero());
-    let ramp = ramp.map(|since| Ramp { since, last: None });
+    let ramp = ramp.map(|since| Ramp { since, last: None, free_calls: 0 });
     let window = Box::new(SlidingWindow::new(settings.window, now));
     State::Closed { failures: 0, window, ramp }
 }

@@ -118,6 +118,28 @@ fn the_limits_detect_bad_settings() {
     }
 }
 
+#[test]
+fn the_ramp_after_a_restart_admits_only_light_traffic() {
+    #[expect(clippy::disallowed_methods, reason = "any start time is fine")]
+    let now = Instant::now();
+    let mut breaker = Breaker::new(DEFAULTS, now);
+    assert_eq!(breaker.record_restart(now), None, "a closed breaker needs no ramp");
+    while let Ok(mut permit) = breaker.admit(now, 0.5) {
+        breaker.report(&mut permit, CallResult::Failure, now, 0.5);
+    }
+    assert_eq!(breaker.record_restart(now).unwrap().to, BreakerPhase::RampingUp);
+    for reports in [0, 1, 2, 0] {
+        let permits: Vec<_> = (0..1_000).filter_map(|_| breaker.admit(now, 0.5).ok()).collect();
+        assert_eq!(permits.len(), 128);
+        for mut permit in permits {
+            for _ in 0..reports {
+                breaker.report(&mut permit, CallResult::Started, now, 0.5);
+            }
+            breaker.abandon(&permit);
+        }
+    }
+}
+
 fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }

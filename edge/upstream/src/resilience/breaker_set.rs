@@ -210,6 +210,7 @@ impl BreakerSet {
             | TransitionReason::ProbeExpired
             | TransitionReason::ProbesSucceeded
             | TransitionReason::RampedUp
+            | TransitionReason::Restarted
             | TransitionReason::Operator => return Some(transition),
         };
         self.failures.clear();
@@ -258,6 +259,17 @@ impl BreakerSet {
         if let Some(breaker) = breaker {
             breaker.abandon(&permit.permit);
         }
+    }
+
+    /// See [`Breaker::record_restart`].
+    pub(crate) fn record_restart(&mut self, now: Instant) -> Vec<Transition> {
+        self.failures.clear();
+        self.slow.clear();
+        let scoped = self.scoped.iter_mut().map(|scoped| &mut scoped.breaker);
+        scoped
+            .chain([&mut self.general])
+            .filter_map(|breaker| breaker.record_restart(now))
+            .collect()
     }
 
     /// Applies a forced state.

@@ -26,6 +26,11 @@ impl Deadline {
         self.at.saturating_duration_since(now)
     }
 
+    /// The time that has been used.
+    pub fn elapsed(self, now: Instant) -> Duration {
+        self.total.saturating_sub(self.remaining(now))
+    }
+
     /// Waits for `step`, at most `limit` from `now`, and never past the deadline. The error of a
     /// timeout is the limit that applied.
     pub async fn timeout<F: Future>(

@@ -242,6 +242,12 @@ impl UpstreamGuard {
         self.log_transitions(change);
     }
 
+    /// Closes the breakers, since their failures were those of a process that is gone.
+    pub(crate) fn record_restart(&self, now: Instant) {
+        let changes = self.breakers.lock().record_restart(now);
+        self.log_transitions(changes);
+    }
+
     /// Applies transitions that depend only on time.
     pub fn tick(&self, now: Instant) {
         let changes = self.breakers.lock().tick(now, random_unit());

@@ -63,7 +63,9 @@ pub fn decide_retry(
             | FetchError::ConnectionTimeout { .. }
             | FetchError::DnsError { .. }
             | FetchError::TlsHandshake { .. } => true,
-            FetchError::ConnectionTerminated { .. } => context.is_repeatable,
+            FetchError::ConnectionTerminated { is_unprocessed, .. } => {
+                *is_unprocessed || context.is_repeatable
+            }
             FetchError::HttpResponseTimeout { .. } => context.is_repeatable && retry.timeouts,
             FetchError::ConnectionLimitReached { .. }
             | FetchError::DestinationUnavailable { .. }

@@ -16,6 +16,7 @@ use meridian_edge_upstream::resilience::deadline::Deadline;
 use meridian_edge_upstream::resilience::guard::UpstreamCall;
 use meridian_edge_upstream::resilience::permit::BulkheadPermit;
 use meridian_edge_upstream::resilience::slow_call::CallTimer;
+use meridian_edge_upstream::restart_probe::watch_for_restart;
 use meridian_edge_upstream::s3::fetch::fetch_object;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shields::wait_until_abandoned;
@@ -185,7 +186,7 @@ impl Attempts<'_> {
     }
 
     #[cold]
-    fn record_failure(&self, upstream: &Upstream, call: UpstreamCall, error: &FetchError) {
+    fn record_failure(&self, upstream: &Arc<Upstream>, call: UpstreamCall, error: &FetchError) {
         debug!(upstream = upstream.name, %error, "no usable response");
         if let FetchError::SiteMismatch { .. } = error {
             return; // the edge works, and still serves other sites
@@ -195,6 +196,7 @@ impl Attempts<'_> {
             self.core.meters.edge.increment(&self.core.edge.peers.counters.failures);
         }
         call.report_error(error, self.core.mono());
+        watch_for_restart(upstream, error, &self.core.tasks);
         if let FetchError::HttpResponseTimeout { limit, .. } = error {
             adapt_limit(upstream, *limit); // the origin takes at least that long
         }

@@ -71,6 +71,9 @@ impl<'a> Attempts<'a> {
             || client.headers.get_all(header::AUTHORIZATION).iter().map(HeaderValue::as_bytes);
         request.pin =
             pin_key(site, client, self.purpose).filter(|_| request.credentials().eq(own()));
+        request.body_memory = Some(&edge.body_memory);
+        request.has_alternative =
+            self.order.last().is_some_and(|last| !std::ptr::eq(last.as_ref(), upstream));
         Ok(request)
     }
 

@@ -37,13 +37,22 @@ impl<'a> Attempts<'a> {
             Ok(response) => (Ok(response), spare),
             Err(ExchangeFailure { error, unsent }) => (Err(error), spare.or(unsent)),
         };
-        // A body that was streamed cannot be sent again.
-        let plan = if body.is_some() { self.plan_retry(failed, &outcome, deadline) } else { None };
-        let (Some((mut next, delay)), Some(body)) = (plan, body) else {
+        let finish = |outcome: Outcome| {
             let upstream = Arc::clone(failed.upstream);
-            return ControlFlow::Break(
-                outcome.map(|response| UpstreamResponse { response, upstream }),
-            );
+            ControlFlow::Break(outcome.map(|response| UpstreamResponse { response, upstream }))
+        };
+        // A streamed body that the origin may have taken cannot be sent again.
+        let Some(body) = body else { return finish(outcome) };
+        let outcome = match outcome {
+            Ok(response) => Ok(response),
+            Err(error) => match self.readmit_or_wait(failed, &error, deadline).await {
+                Ok(Some(next)) => return ControlFlow::Continue((next, body)),
+                Ok(None) => Err(error),
+                Err(error) => return finish(Err(error)),
+            },
+        };
+        let Some((mut next, delay)) = self.plan_retry(failed, &outcome, deadline) else {
+            return finish(outcome);
         };
         drop(outcome); // releases the permit and the connection during the pause
         if let Some(delay) = delay {
