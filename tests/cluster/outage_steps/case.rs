@@ -106,9 +106,9 @@ impl Case {
             let step = if rng.random_bool(0.5) {
                 draw_other_step(&mut rng, &edges, is_answering)
             } else if setup.shields > 0 && rng.random() {
-                repeat_with(|| shields.draw_step(&mut rng)).flatten().next()
+                repeat_with(|| shields.draw_step(&mut rng, setup.has_disks)).flatten().next()
             } else {
-                repeat_with(|| edges.draw_step(&mut rng)).flatten().next()
+                repeat_with(|| edges.draw_step(&mut rng, setup.has_disks)).flatten().next()
             };
             steps.extend(step);
         }
@@ -151,7 +151,7 @@ impl Tier {
     }
 
     /// `None` if the drawn step is not possible. A tier always keeps a member.
-    fn draw_step(&mut self, rng: &mut StdRng) -> Option<Step> {
+    fn draw_step(&mut self, rng: &mut StdRng, has_disks: bool) -> Option<Step> {
         let index = rng.random_range(0..self.members.len());
         let has_room = self.members.len() + self.drained.len() < MAX_EDGES;
         let has_spare = self.members.len() > 1;
@@ -173,7 +173,8 @@ impl Tier {
             }
             12..14 => Some(Step::Undrain(push_id(&mut self.members, self.drained.pop()?))),
             14 => Some(Step::Stop(self.drained.pop()?)),
-            15 => Some(Step::Upgrade(self.members[index])),
+            // Otherwise the cache has no place outside the process that exits.
+            15 if has_spare || has_disks => Some(Step::Upgrade(self.members[index])),
             _ => None,
         }
     }
