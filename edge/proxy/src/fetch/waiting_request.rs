@@ -24,6 +24,7 @@ use crate::collapse::flight::{ArrivingResponse, FetchResult, Flight, WaiterGuard
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::downstream::body::Body;
 use crate::fetch::fallback::find_fallback;
+use crate::fetch::sibling;
 use crate::fetch::{self, last_resort};
 use crate::functions::cache_sources::STALE;
 use crate::respond::control_lag_policy::ControlLagPolicy;
@@ -129,7 +130,15 @@ impl Waiter<'_> {
                 return Err(stale);
             }
         }
-        self.with_deadline(flight.wait_for_result()).await.map_err(|error| {
+        let result = self.with_deadline(flight.wait_for_result()).await;
+        let has_failed =
+            matches!(result, Err(_) | Ok(FetchResult::Failed(_) | FetchResult::ServerError { .. }));
+        // The fetch has not searched if it had a stale response, which may have moved away since.
+        if has_failed && flight.owner().is_none() && sibling::is_absent(self.forward) {
+            let RequestContext { core, site, .. } = self.context;
+            Box::pin(sibling::search(core, site, self.key, true)).await;
+        }
+        result.map_err(|error| {
             self.stale_for_error(&error).unwrap_or_else(|| self.serve_error(&error))
         })
     }

@@ -72,12 +72,10 @@ pub(crate) async fn export_copy(
     }
     let (stored, file) = described.get(request.variant)?;
     let tags = merge_tags(&file.surrogate(), &stored.surrogate())?;
-    let mut head = CopyHead::new(file, &tags, stored.body(), edge.clock.now());
+    let mut head = CopyHead::new(site, file, &tags, stored.body(), edge.clock.now());
     head.has_more = request.variant + 1 < described.len();
     head.is_hot_copy = is_hot_copy(stored);
-    if head.is_hot_copy || site.is_unconfirmed(stored) {
-        head.outdate();
-    }
+    head.is_unconfirmed = site.is_unconfirmed(stored);
     let mut response = Response::new(build_body(stored.body()));
     let headers = response.headers_mut();
     headers.insert(COPY, HeaderValue::try_from(serde_json::to_vec(&head).ok()?).ok()?);

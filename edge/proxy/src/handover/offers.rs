@@ -171,6 +171,7 @@ fn release_key(edge: &Edge, key: &str) {
     if peers.siblings.role != Role::Owner || is_wanted_here {
         return;
     }
+    edge.handover.searches.lock().remove(&(key.into(), true)); // its result leaves the cache
     edge.store.invalidate(key);
     for slice in variants.iter().flat_map(slices::list_keys) {
         edge.store.invalidate(slice.as_str());

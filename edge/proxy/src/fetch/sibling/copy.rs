@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use meridian_config::control_loss::ControlLoss;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::unpack_head;
@@ -68,11 +69,15 @@ pub(crate) struct CopyHead {
     pub(crate) has_more: bool,
     pub(crate) layout: BodyLayout,
     pub(crate) is_hot_copy: bool,
+    /// It is from before a restart or a restore, and may have missed a purge.
+    pub(crate) is_unconfirmed: bool,
     status: u16,
     headers: Lines,
     /// The request and response headers that rebuild its `Vary`.
     selecting: [Lines; 2],
     memory_only: bool,
+    /// Identifies the rules that its key can name.
+    labels: u64,
     initial_age: Duration,
     /// The time since it first arrived at an edge of the group.
     resident: Duration,
@@ -86,7 +91,13 @@ pub(crate) struct CopyHead {
 
 impl CopyHead {
     /// Describes `stored`, with these tags and this body. A slice has the head of its file.
-    pub(crate) fn new(stored: &CacheObject, tags: &HeaderMap, body: &StoredBody, now: Now) -> Self {
+    pub(crate) fn new(
+        site: &Site,
+        stored: &CacheObject,
+        tags: &HeaderMap,
+        body: &StoredBody,
+        now: Now,
+    ) -> Self {
         let head = stored.head();
         let mut headers = unpack_head(head).original_headers();
         add_tags(tags, &mut headers);
@@ -103,10 +114,12 @@ impl CopyHead {
             has_more: false,
             layout,
             is_hot_copy: head.is_hot_copy,
+            is_unconfirmed: false,
             status: head.status.as_u16(),
             headers: Lines::from_map(&headers),
             selecting: [Lines::from_map(&request), Lines::from_map(&response)],
             memory_only: head.memory_only,
+            labels: site.rules.hash_labels(stored.key()),
             initial_age: head.initial_age.get(),
             resident: now.mono.saturating_duration_since(head.arrived),
             lifetime: head.lifetime.get(),
@@ -118,12 +131,6 @@ impl CopyHead {
         }
     }
 
-    /// Lets the response replace only a failure, because the origin may have a newer one.
-    pub(crate) fn outdate(&mut self) {
-        self.lifetime = self.lifetime.min(self.initial_age + self.resident);
-        self.stale_while_revalidate = Duration::ZERO;
-    }
-
     /// The head to cache under `key`, and request headers that select it. `None`: `site` does not
     /// allow that.
     pub(super) fn judge(
@@ -133,6 +140,11 @@ impl CopyHead {
         source: Source<'_>,
         times: &ExchangeTimes,
     ) -> Option<(Storable, HeaderMap)> {
+        if self.labels != site.rules.hash_labels(key)
+            || self.is_unconfirmed && may_fail_closed(site)
+        {
+            return None;
+        }
         let [request, varying] = &self.selecting;
         let request = request.to_map()?;
         let mut headers = self.headers.to_map()?;
@@ -162,6 +174,12 @@ impl CopyHead {
         head.stale_if_error = head.stale_if_error.min(self.stale_if_error.into());
         head.stale_if_disconnected =
             head.stale_if_disconnected.min(self.stale_if_disconnected.into());
+        // These may only replace a failure, because the origin may have a newer response.
+        if self.is_hot_copy || self.is_unconfirmed {
+            head.lifetime =
+                head.lifetime.min(self.initial_age.saturating_add(self.resident).into());
+            head.stale_while_revalidate = Duration::ZERO.into();
+        }
         if self.no_cache {
             head.require_validation();
         }
@@ -173,4 +191,10 @@ impl CopyHead {
         head.is_hot_copy = self.is_hot_copy;
         head.memory_only |= self.memory_only || self.is_hot_copy;
     }
+}
+
+/// Whether some requests of `site` must not get a response that may have missed a purge.
+fn may_fail_closed(site: &Site) -> bool {
+    let of_rules = site.config.rule.iter().filter_map(|rule| rule.control_loss);
+    of_rules.chain([site.config.control_loss]).any(|loss| loss == ControlLoss::FailClosed)
 }

@@ -117,6 +117,11 @@ impl Import<'_> {
         let (mut head, request) =
             copy.judge(site, public_key, source, &times).ok_or(MoveResult::Refused)?;
         self.check_tombstones(public_key, &head)?;
+        // The owner keeps the original, and sees what happens to it.
+        if self.sibling.is_owner && !core.edge.peers.load().siblings.owns(public_key) {
+            head.is_hot_copy = true;
+            head.memory_only = true;
+        }
         let surrogate = prepare_head(site, &mut head, &times);
         let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head);
         let mark = PurgeMark::new(stamp.epoch(), tags);
@@ -161,7 +166,11 @@ impl Import<'_> {
         }
         let json = response.headers().get(COPY);
         let copy = json.and_then(|json| serde_json::from_slice(json.as_bytes()).ok());
-        Ok((copy.ok_or(MoveResult::Refused)?, response.into_body()))
+        let mut copy: CopyHead = copy.ok_or(MoveResult::Refused)?;
+        // A sibling that has not noticed a restore yet confirms nothing.
+        let cursors = &core.edge.cursors;
+        copy.is_unconfirmed |= hop.required_cursor.is_some_and(|it| cursors.is_before_restore(&it));
+        Ok((copy, response.into_body()))
     }
 
     async fn receive_body(

@@ -5,6 +5,7 @@
 use http::{HeaderMap, Method};
 use meridian_edge_cache::store::key::{CacheKey, resource};
 use percent_encoding::percent_decode_str;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::site::Sites;
 use crate::site::rules::labels::parse_position;
@@ -56,6 +57,16 @@ impl SiteRules {
 
     pub(super) fn import_key(&self, key: &str) -> String {
         replace_labels(key, |label| Some(format!("rule-{}", self.find_old_key(label)?)))
+    }
+
+    /// Differs between edges for which the labels in `key` may mean different rules. The fingerprint
+    /// of a hop leaves the names of rules out.
+    pub(crate) fn hash_labels(&self, key: &str) -> u64 {
+        if list_parts(key, "rule=").next().is_none() {
+            return 0;
+        }
+        let labels = self.rules.iter().filter(|rule| rule.in_key).map(|rule| rule.label.as_bytes());
+        labels.fold(0, |hash, label| xxh3_64_with_seed(label, hash))
     }
 
     /// The rules that shape the responses under `key`: those of its path, and those that it names.
