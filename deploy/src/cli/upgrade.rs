@@ -11,6 +11,8 @@ also upgrades, and logs the result. A control replica restarts in place instead,
 until it has caught up. The command uses a token with the `operate` scope from the node's file. With
 an address, set MERIDIAN_ADMIN_TOKEN to such a token, or MERIDIAN_TOKEN for a replica.
 
+An edge loses its cache unless it has a disk cache, or shares a region cache with other edges.
+
 Examples:
   meridian upgrade edge.toml         the node on this machine that uses this file
   meridian upgrade 127.0.0.1:9081    the node with this admin address")]

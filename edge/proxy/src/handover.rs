@@ -9,8 +9,7 @@
 //! 4. It reports that it has finished. Until then, a miss at the new owner asks it first.
 //!
 //! # Invariants
-//! - A response is dropped only after its new owner has confirmed it, and only by an edge that
-//!   stays an owner. One that is drained or stops may return.
+//! - A response is dropped only after its new owner has confirmed it.
 
 pub(crate) mod export;
 mod offers;

@@ -8,8 +8,12 @@
 //!   health of an edge do not make them alternate.
 //! - While no replica answers, the last lists stay. A replica of an earlier version has none.
 
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
 use http::StatusCode;
 use http::header::ETAG;
+use meridian_config::units::NodeName;
 use meridian_control_wire::peers::PeerList;
 use meridian_edge_proxy::state::Edge;
 use tracing::{debug, info};
@@ -18,14 +22,27 @@ use crate::control_plane::replica_connection::{
     Identity, ReplicaConnection, ReplicaError, body_excerpt,
 };
 
+/// The time in which all edges register with a restored control plane.
+const RETURN_TIME: Duration = Duration::from_secs(10);
+
 /// The version of the lists that the edge uses.
 #[derive(Debug, Default)]
 pub(crate) struct PeerUpdates {
     /// `None`: both lists are empty.
     version: Option<String>,
+    /// The names in these lists.
+    names: BTreeSet<NodeName>,
+    /// Until then, lists that lack one of these edges are ignored.
+    kept_until: Option<Instant>,
 }
 
 impl PeerUpdates {
+    /// Call it after a registration. A restored control plane lists the other edges only as they
+    /// return, and meanwhile their pages would be missing.
+    pub(crate) fn wait_for_others(&mut self, now: Instant) {
+        self.kept_until = Some(now + RETURN_TIME);
+    }
+
     /// Updates the lists, unless they have the version `latest`.
     pub(crate) async fn update_to(
         &mut self,
@@ -35,6 +52,7 @@ impl PeerUpdates {
         identity: &Identity,
     ) -> Result<(), ReplicaError> {
         if latest == self.version {
+            self.kept_until = None;
             return Ok(());
         }
         if latest.is_none() {
@@ -70,6 +88,15 @@ impl PeerUpdates {
     }
 
     fn apply_list(&mut self, edge: &Edge, list: &PeerList, version: Option<String>) {
+        let groups = list.groups.iter().flat_map(|group| group.owners.iter().chain(&group.drained));
+        let listed = list.peers.iter().chain(&list.shields).chain(groups);
+        let names: BTreeSet<_> = listed.map(|peer| peer.name.clone()).collect();
+        let is_waiting = self.kept_until.is_some_and(|until| edge.clock.mono() < until);
+        if is_waiting && !self.names.is_subset(&names) {
+            return;
+        }
+        self.kept_until = None;
+        self.names = names;
         if version != self.version {
             edge.replace_peers(list);
             self.version = version;

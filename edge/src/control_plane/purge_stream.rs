@@ -384,7 +384,11 @@ impl ChangeStream {
                 edge.journal.record_register(LINEAGE_KEY, value.as_ref());
                 edge.cursors.set_lineage(lineage);
             }
-            Frame::SnapBegin { restored: true, cursor, .. } if progress.cursor.is_some() => {
+            // An edge that was stopped has missed purges that became effective without it, so it drops all.
+            Frame::SnapBegin { restored: true, cursor, .. }
+                if progress.cursor.is_some()
+                    && edge.counters.caught_up.load(Ordering::Relaxed) == 1 =>
+            {
                 self.begin_restore(&mut progress, &cursor);
             }
             // The log no longer reaches back to this edge, so a summary replaces its purges.

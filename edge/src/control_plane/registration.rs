@@ -317,6 +317,7 @@ impl Registrar {
         self.record_success(replica, state);
         *self.edge.counters.control_rejection.lock() = None;
         self.edge.counters.registrations.fetch_add(1, Ordering::Relaxed);
+        state.peers.wait_for_others(self.edge.clock.mono());
         // The identity starts the change stream, which makes the edge ready. So the first clients
         // already use its peers and shields.
         let fetched = state.peers.fetch_list(&self.edge, connection, &identity).await;

@@ -98,7 +98,8 @@ pub(super) async fn offer_cache(
         let listing = sys::blocking(move || disk.list_keys(shard));
         let mut keys = listing.await.map_err(|error| error.to_string())?;
         keys.retain(|key| !offered.contains(key) && belongs_elsewhere(&core.edge, view, key));
-        let entries: Vec<_> = keys.into_iter().map(|key| OfferedKey { key, uses: 0 }).collect();
+        let entries: Vec<_> =
+            keys.into_iter().map(|key| OfferedKey { key, uses: 0, is_on_disk: true }).collect();
         offer_keys(core, view, recipients, &entries).await;
     }
     Ok(())
@@ -138,7 +139,8 @@ fn list_memory(edge: &Edge, view: &SiblingView) -> Vec<OfferedKey> {
     let mut entries = Vec::new();
     edge.store.visit_entries(|key, variants, uses| {
         if variants.iter().any(is_offered) && belongs_elsewhere(edge, view, key) {
-            entries.push(OfferedKey { key: key.into(), uses });
+            let is_on_disk = edge.disk.as_ref().is_some_and(|disk| disk.may_contain(key));
+            entries.push(OfferedKey { key: key.into(), uses, is_on_disk });
         }
     });
     entries.sort_by_key(|entry| Reverse(entry.uses));
@@ -168,8 +170,11 @@ fn release_key(edge: &Edge, key: &str) {
     }
     let is_wanted_here =
         edge.store.is_pinned(key) || variants.iter().any(CacheObject::is_dictionary);
-    if peers.siblings.role != Role::Owner || is_wanted_here {
-        return;
+    match peers.siblings.role {
+        Role::Leaving => {}
+        Role::Owner if !is_wanted_here => {}
+        // It keeps running, so it learns of withdrawals.
+        Role::Owner | Role::Drained | Role::Unlisted => return,
     }
     edge.handover.searches.lock().remove(&(key.into(), true)); // its result leaves the cache
     edge.store.invalidate(key);

@@ -88,7 +88,7 @@ async fn accept_key(core: &Arc<Core>, sibling: &Sibling, entry: OfferedKey) -> M
     let fetch = async |key: &CacheKey| {
         let result = import.fetch_variants(key).await;
         edge.store.raise_uses(key.as_str(), entry.uses);
-        if entry.uses == 0 {
+        if entry.is_on_disk {
             edge.store.persist(key.as_str()); // it has earned its place on a disk
         }
         result
@@ -103,6 +103,9 @@ async fn accept_key(core: &Arc<Core>, sibling: &Sibling, entry: OfferedKey) -> M
         {
             result = result.max(fetch(&slice).await);
         }
+    }
+    if result == MoveResult::Absent && is_cached && is_leaving {
+        result = MoveResult::Obsolete; // it has only a copy, which must not stay on its disk
     }
     // Checked last: this edge's own handover may have passed the key meanwhile. And two edges with
     // different lists must not both drop it.

@@ -85,6 +85,7 @@ pub(crate) struct SentTombstone {
 pub(crate) struct OfferedKey {
     pub(crate) key: Arc<str>,
     pub(crate) uses: u8,
+    pub(crate) is_on_disk: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
