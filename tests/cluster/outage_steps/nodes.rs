@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use meridian_tests::client::{Client, metric};
 use meridian_tests::origin::ScriptedOrigin;
@@ -10,7 +11,7 @@ use meridian_tests::ports::{bound_address, reserve_port};
 use meridian_tests::process::{Process, Signal, is_meridian_process, send_signal, wait_for_exits};
 use meridian_tests::replica::{Replica, wait_for_members};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
-use serde_json::{Value, json};
+use serde_json::Value;
 use socket2::Socket;
 use tempfile::TempDir;
 
@@ -154,12 +155,16 @@ impl Nodes {
         self.replica.run(&["backup", backup]).await;
         self.replica.replace_from_backup(backup).await;
         fs::remove_file(&file).unwrap();
-        let control = self.replica.control();
-        eventually("all edges follow the new replica", WAIT_TIMEOUT, async || {
-            let receipt = control.purge(&json!({"url": "/unused"}), "ack=effective").await;
-            (receipt["edges"]["acked"] == self.list_running().count()).then_some(())
-        })
-        .await;
+        // A purge that only some edges have makes them bypass the others, so no step comes earlier.
+        let restored = Instant::now();
+        for (id, edge) in self.list_running() {
+            eventually(format!("{id:?} follows the new replica"), WAIT_TIMEOUT, async || {
+                let elapsed = restored.elapsed().as_secs_f64();
+                let status = Client::get(&format!("{}/v1/status", edge.admin)).await.json();
+                (status["control"]["staleness_seconds"].as_f64()? < elapsed).then_some(())
+            })
+            .await;
+        }
     }
 
     /// The lines about handovers in the logs of all edges.

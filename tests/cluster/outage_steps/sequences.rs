@@ -8,8 +8,8 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::outage_steps::case::Id::{Edge, Shield};
 use crate::outage_steps::case::Step::{
-    Drain, FloodWithPosts, Purge, Restore, ShowMaintenance, Start, Stop, StopOrigin, ToggleBotRule,
-    Upgrade, Withdraw,
+    Drain, FloodWithPosts, Purge, Restore, ShowMaintenance, SoftPurge, Start, Stop, StopOrigin,
+    ToggleBotRule, Upgrade, Withdraw,
 };
 use crate::outage_steps::case::{Case, Setup, Step};
 use crate::outage_steps::pages::{Pages, RULES, SITE};
@@ -102,4 +102,32 @@ async fn posts_to_many_urls_keep_every_page() {
 async fn a_withdrawn_page_returns_at_no_member() {
     let steps = [Withdraw(Edge(1), 0), Withdraw(Edge(2), 1), StopOrigin, Stop(Edge(1))];
     assert_safe(Setup { edges: 3, ..ONE_EDGE }, &steps).await;
+}
+
+#[tokio::test]
+async fn a_restore_keeps_the_pages_of_other_members() {
+    assert_safe(Setup { edges: 2, ..ONE_EDGE }, &[StopOrigin, Restore]).await;
+}
+
+#[tokio::test]
+async fn a_restore_undoes_no_purge_that_a_stopped_edge_has_missed() {
+    let steps = [Stop(Edge(2)), Purge(1), Restore, Start(Edge(2))];
+    assert_safe(Setup { edges: 2, ..WITH_DISK }, &steps).await;
+}
+
+#[tokio::test]
+async fn an_upgrade_undoes_no_withdrawal_that_a_stopped_edge_has_missed() {
+    let steps = [Stop(Edge(2)), Withdraw(Edge(1), 0), Upgrade(Edge(1)), Start(Edge(2))];
+    assert_safe(Setup { edges: 2, ..WITH_DISK }, &steps).await;
+}
+
+#[tokio::test]
+async fn a_restore_keeps_the_pages_of_a_shield() {
+    assert_safe(Setup { shields: 1, ..ONE_EDGE }, &[StopOrigin, Restore]).await;
+}
+
+/// The former owner still remembers the origin's failure when its stale copy has moved.
+#[tokio::test]
+async fn a_remembered_failure_hides_no_page_that_has_moved() {
+    assert_safe(ONE_EDGE, &[SoftPurge, Start(Edge(2))]).await;
 }
