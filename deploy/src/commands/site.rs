@@ -86,13 +86,15 @@ async fn add_site(args: &SiteAddArgs) -> Result<(), CommandError> {
 }
 
 async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
-    let LoadedSite { site, mut value } = read_site(&args.name, &args.file)?;
-    if site.function.as_ref().is_some_and(|function| function.file.is_some()) {
+    let mut loaded = read_site(&args.name, &args.file)?;
+    if loaded.site.function.as_ref().is_some_and(|function| function.file.is_some()) {
         let rule =
             "edges do not have this file: remove the key, and use `meridian function deploy`";
         return Err(CommandError::Usage(format!("{}: function.file: {rule}", args.file.display())));
     }
     let target = Target::find(&args.write.target)?;
+    loaded.adapt_to_target(&target).await?;
+    let LoadedSite { site, mut value, .. } = loaded;
     restore_file_secrets(&target, &format_key(&args.name), &mut value).await?;
     if args.dry_run {
         return preview::print_preview(&target, args, &value).await;

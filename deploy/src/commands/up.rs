@@ -26,6 +26,7 @@ mod dir;
 pub(crate) mod error;
 mod function;
 mod links;
+pub(crate) mod local_site;
 mod log;
 mod options;
 mod plan;

@@ -117,6 +117,49 @@ async fn site_put_does_what_its_dry_run_says() {
 }
 
 #[tokio::test]
+async fn the_first_put_over_the_site_of_up_keeps_every_page() {
+    for (is_url, hosts) in [(true, ""), (false, ""), (false, "hosts = ['a.example']\n")] {
+        let origin = start_origin().await;
+        let url = origin.url();
+        let folder = tempfile::tempdir().unwrap();
+        let [watched, file] = ["up.toml", "put.toml"].map(|name| folder.path().join(name));
+        let site = format!("origin = '{url}'\n{hosts}");
+        save(&watched, &site);
+        let argument = if is_url { &url } else { watched.to_str().unwrap() };
+        let cluster = Cluster::start(&[&[argument], &SMALL[..]].concat()).await;
+        let put = async |text: &str, flags: &[&str]| {
+            save(&file, text);
+            let command = ["site", "put", "default", file.to_str().unwrap()];
+            cluster.run_ok(&[&command[..], flags].concat()).await
+        };
+        assert_eq!(count_served(&cluster).await, 4);
+        break_origin(&origin);
+
+        let printed = cluster.run_ok(&["site", "get", "default"]).await;
+        let moved = format!("origin = '{url}'\nhosts = ['b.example']");
+        for (text, report) in [
+            (format!("{printed}{MAINTENANCE}"), "drop no cached"),
+            (format!("{site}preserve_host = false"), "drop all cached"),
+            (format!("origin = '{url}/v2'\n{hosts}"), "drop all cached"),
+            (moved.clone(), "drop all cached"),
+        ] {
+            let planned = put(&text, &["--dry-run"]).await;
+            assert!(planned.contains(report), "{text}: {planned}");
+        }
+        for (text, report, served) in [
+            (&format!("{site}{MAINTENANCE}"), "dropped no cached", 0),
+            (&printed, "dropped no cached", 2),
+            (&site, "dropped no cached", 2),
+            (&moved, "dropped all cached", 0),
+        ] {
+            let done = put(text, &[]).await;
+            assert!(done.contains(report), "{text}: {done}");
+            assert_eq!(count_served(&cluster).await, served, "{text}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn an_aborted_rollout_drops_only_what_its_rules_can_have_cached() {
     let origin = start_origin().await;
     let cluster = Cluster::start(&SMALL).await;

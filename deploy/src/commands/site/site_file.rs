@@ -4,9 +4,11 @@
 //! - What `site get` prints is read as the same site. Encrypted secrets and placeholders pass
 //!   through unchanged; only the control plane can resolve them.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use meridian_config::edge::Site;
+use meridian_config::edge::site_file::SiteFile;
 use meridian_config::edge::site_json::{format_site_file, site_from_json, without_defaults};
 use meridian_config::file::read_text;
 use meridian_config::load::parse_site;
@@ -16,9 +18,12 @@ use meridian_config::violation::KeyPath;
 use meridian_console::sites::secrets::Secrets;
 use serde_json::Value;
 
-use crate::commands::config::MAX_FILE_SIZE;
+use crate::commands::config::{MAX_FILE_SIZE, fetch_value};
+use crate::commands::site::format_key;
+use crate::commands::up::local_site::adapt_to_up;
 use crate::error::CommandError;
 use crate::output::print_notice;
+use crate::target::Target;
 
 /// A validated site from a file.
 pub(super) struct LoadedSite {
@@ -26,6 +31,34 @@ pub(super) struct LoadedSite {
     pub(super) site: Site,
     /// The site for the control plane, with its secrets as in the file.
     pub(super) value: Value,
+    secrets: Secrets,
+    /// `None` for JSON, which gets no defaults.
+    explicit_keys: Option<BTreeSet<String>>,
+}
+
+impl LoadedSite {
+    /// If this replaces the site of `up`, adapts it in the same way.
+    pub(super) async fn adapt_to_target(&mut self, target: &Target) -> Result<(), CommandError> {
+        let (Some(cluster), Some(keys)) = (&target.cluster, &self.explicit_keys) else {
+            return Ok(());
+        };
+        let adapted = adapt_to_up(&self.site, keys, cluster, &target.dir);
+        let Some(site) = adapted.filter(|site| *site != self.site) else { return Ok(()) };
+        // If the site is stored as written, as by the console, adapting it would drop its cache.
+        let is_as_written = |stored: &Value| {
+            let keys = ["origin", "origins", "default", "preserve_host"];
+            keys.iter().all(|key| stored.get(key) == self.value.get(key))
+        };
+        let stored = fetch_value(&target.control, &format_key(&site.name)).await?;
+        if stored.is_some_and(|(stored, _)| is_as_written(&stored)) {
+            return Ok(());
+        }
+        self.value =
+            self.secrets.restore(&without_defaults(&site)).map_err(CommandError::Failed)?;
+        self.site = site;
+        print_notice("adapted to this machine as by `meridian up`; `meridian site get` shows how");
+        Ok(())
+    }
 }
 
 /// Formats a stored site as a site file.
@@ -48,13 +81,14 @@ pub(super) fn read_site(name: &SiteName, path: &Path) -> Result<LoadedSite, Comm
     } else {
         read_text(path)?
     };
-    let (site, secrets) = if is_json_file || text.trim_start().starts_with('{') {
+    let (site, secrets, explicit_keys) = if is_json_file || text.trim_start().starts_with('{') {
         let value = serde_json::from_str(&text);
         let mut value = value.map_err(|error| invalid(format!("is not valid JSON: {error}")))?;
         let secrets = Secrets::extract_encrypted(&mut value);
-        (site_from_json(name.as_str(), &value)?, secrets)
+        (site_from_json(name.as_str(), &value)?, secrets, None)
     } else {
-        parse_toml(name, text, path)?
+        let (parsed, secrets) = parse_toml(name, text, path)?;
+        (Site { name: name.clone(), ..parsed.site }, secrets, Some(parsed.explicit_keys))
     };
     let value = secrets.restore(&without_defaults(&site)).map_err(|_marker| {
         invalid("an encrypted secret or a placeholder is valid only in its own key".to_owned())
@@ -62,10 +96,14 @@ pub(super) fn read_site(name: &SiteName, path: &Path) -> Result<LoadedSite, Comm
     for warning in site.warnings(&KeyPath::root(&file)) {
         print_notice(&format!("warning: {warning}"));
     }
-    Ok(LoadedSite { site, value })
+    Ok(LoadedSite { site, value, secrets, explicit_keys })
 }
 
-fn parse_toml(name: &SiteName, text: String, path: &Path) -> Result<(Site, Secrets), CommandError> {
+fn parse_toml(
+    name: &SiteName,
+    text: String,
+    path: &Path,
+) -> Result<(SiteFile, Secrets), CommandError> {
     let mut document: Value = toml::from_str(&text).unwrap_or_default(); // `parse_site` reports errors
     let secrets = Secrets::extract_encrypted(&mut document);
     let file = parse_site(&secrets.replace_stored(text), path)?;
@@ -73,5 +111,5 @@ fn parse_toml(name: &SiteName, text: String, path: &Path) -> Result<(Site, Secre
         let text = format!("{} has name = \"{}\", not {name}", path.display(), file.site.name);
         return Err(CommandError::Usage(text));
     }
-    Ok((Site { name: name.clone(), ..file.site }, secrets))
+    Ok((file, secrets))
 }

@@ -166,7 +166,7 @@ impl ClusterDir {
 
     /// The configuration file of a node.
     pub(crate) fn node_file(&self, node: &NodeName) -> PathBuf {
-        self.path.join(NODES).join(format!("{node}.toml"))
+        locate_node_file(&self.path, node)
     }
 
     /// The log file of a node.
@@ -409,6 +409,10 @@ fn lock_dir(dir: &Path) -> Result<File, UpError> {
         .and_then(|()| writeln!(lock, "{}", std::process::id()))
         .map_err(UpError::file("write", file))?;
     Ok(lock)
+}
+
+pub(super) fn locate_node_file(dir: &Path, node: &NodeName) -> PathBuf {
+    dir.join(NODES).join(format!("{node}.toml"))
 }
 
 #[cfg(test)]

@@ -5,16 +5,14 @@ use std::net::SocketAddr;
 use meridian_config::edge::Site as EdgeSite;
 use meridian_config::edge::site_file::SiteFile;
 use meridian_config::network_set::NetworkSet;
-use meridian_config::origin_url::OriginRef;
 use meridian_config::site_function::Function;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::tls::CertificateSource;
-use meridian_config::violation::KeyPath;
 
-use crate::commands::up::addresses::{node_name, to_address};
+use crate::commands::up::addresses::to_address;
+use crate::commands::up::local_site::use_link;
 use crate::commands::up::options::SiteSource;
 use crate::commands::up::plan::{Planner, parse_table};
-use crate::commands::up::web_server::WebServer;
 use crate::reachable::reachable_addr;
 
 impl Planner<'_> {
@@ -64,7 +62,9 @@ impl Planner<'_> {
         }
         site.function = self.function().or(site.function);
         site.rule.extend(self.site_rules());
-        self.use_link(&mut site);
+        if let SiteSource::Server(server) = &self.options.site {
+            use_link(&mut site, server);
+        }
         site
     }
 
@@ -80,21 +80,6 @@ impl Planner<'_> {
             .into_iter()
             .chain(server.map(|address| address.to_string()));
         networks.filter_map(|network| network.parse().ok()).collect::<Vec<_>>().into()
-    }
-
-    /// Replaces the URL of `origin-1` by that name, so that `meridian net` can cut and delay it.
-    fn use_link(&self, site: &mut EdgeSite) {
-        let SiteSource::Server(server) = &self.options.site else { return };
-        let first = site.find_main_origin().cloned();
-        let is_server = |url: &str| {
-            WebServer::parse(url).is_ok_and(|parsed| parsed.to_string() == server.to_string())
-        };
-        let Some(first) = first.filter(|first| is_server(first.as_str())) else { return };
-        site.visit_origins(&KeyPath::root(""), |_, origin| {
-            if *origin == first {
-                *origin = OriginRef::Name(node_name("origin-1"));
-            }
-        });
     }
 
     /// Describes what the cluster serves, for display.
