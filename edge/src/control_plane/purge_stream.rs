@@ -96,6 +96,8 @@ struct Progress {
     last_progress: Option<Instant>,
     /// After a restore: the leading entries of the new log that the edge had already applied.
     shared_entries: u64,
+    /// Whether the current snapshot is that of another log.
+    is_new_log: bool,
 }
 
 impl Progress {
@@ -393,6 +395,7 @@ impl ChangeStream {
             }
             // The log no longer reaches back to this edge, so a summary replaces its purges.
             Frame::SnapBegin { purge_all, cursor, .. } => {
+                progress.is_new_log = false;
                 edge.cursors.begin_snapshot(&cursor, edge.epochs.current(), purge_all);
                 edge.purger.counters.snapshots.fetch_add(1, Ordering::Relaxed);
                 if purge_all {
@@ -406,11 +409,12 @@ impl ChangeStream {
             Frame::SnapItem(item) => {
                 edge.cursors.end_interim();
                 let site = item.site.as_deref();
+                self.registry.purge_absent_sites(edge, site, &item.selectors, item.soft);
                 edge.purger.purge(&edge.sites.load(), site, &item.selectors, item.soft);
             }
             Frame::SnapEnd { cursor } => {
                 let received_keys = std::mem::take(&mut progress.received_keys);
-                self.retain_keys(received_keys);
+                self.retain_keys(received_keys, progress.is_new_log);
                 self.set_cursor(&mut progress, cursor);
             }
             Frame::Op { cursor, operation } => {
@@ -421,6 +425,8 @@ impl ChangeStream {
                 // First, so that a fetch with the new stamp requires this purge of its parent.
                 edge.cursors
                     .announce(&progress.merge_cursor(cursor.clone()), edge.epochs.current());
+                let site = operation.site.as_deref();
+                self.registry.purge_absent_sites(edge, site, &operation.selectors, operation.soft);
                 edge.purger.apply(&edge.sites.load(), &operation);
                 self.advance_cursor(&mut progress, cursor);
             }
@@ -434,7 +440,7 @@ impl ChangeStream {
                 let received_keys = std::mem::take(&mut progress.received_keys);
                 // The first bookmark ends the full list of keys that a new edge gets.
                 if progress.cursor.is_none() {
-                    self.retain_keys(received_keys);
+                    self.retain_keys(received_keys, false);
                 }
                 self.set_cursor(&mut progress, cursor);
             }
@@ -444,8 +450,8 @@ impl ChangeStream {
     }
 
     /// Removes all registers that are not in `keys`: the control plane has removed them.
-    fn retain_keys(&self, mut keys: BTreeSet<String>) {
-        self.registry.retain_keys(&self.edge, &keys);
+    fn retain_keys(&self, mut keys: BTreeSet<String>, is_new_log: bool) {
+        self.registry.retain_keys(&self.edge, &keys, is_new_log);
         self.edge.secrets.retain_keys(&keys);
         keys.extend([LINEAGE_KEY, restore::STAMP_KEY].map(str::to_owned));
         self.edge.journal.retain_registers(&keys);

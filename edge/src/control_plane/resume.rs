@@ -28,7 +28,7 @@ pub(crate) fn resume(edge: &Edge, registry: &SiteRegistry) {
             edge.secrets.apply(key, Some(value));
         }
         let keys: BTreeSet<String> = resumed.registers.keys().cloned().collect();
-        registry.retain_keys(edge, &keys);
+        registry.retain_keys(edge, &keys, false);
         edge.secrets.retain_keys(&keys);
         let applied = edge.epochs.current();
         edge.cursors.announce(&resumed.cursor, applied);

@@ -13,6 +13,7 @@
 //! - The paths that a new version of a site outdates are purged before requests see it, with or
 //!   without a disk, and also after a restart ([`journal`]).
 
+mod absent;
 mod draft;
 mod journal;
 mod old_journal;
@@ -72,6 +73,8 @@ pub(crate) struct SiteRegistry {
     stripped: Mutex<EdgeConfig>,
     cores: usize,
     managed: Mutex<BTreeMap<String, SiteConfig>>,
+    /// The sites that a new control plane lacks. Changes only while `managed` is locked.
+    absent: ArcSwap<Sites>,
     /// Persists the sites of the control plane.
     persisted: Option<Mutex<StoredSites>>,
     /// The running rollout stages by site. Changes only while `managed`, which has the staged
@@ -139,6 +142,7 @@ impl SiteRegistry {
             stripped: Mutex::new(strip_sites(file)),
             cores,
             managed: Mutex::default(),
+            absent: ArcSwap::from_pointee(Sites::new(Vec::new())),
             stages: ArcSwap::default(),
             reports: Mutex::default(),
             persisted: sites_path.clone().map(|path| Mutex::new(StoredSites::new(path))),
@@ -312,13 +316,17 @@ impl SiteRegistry {
         self.persist(&managed, None, Some(keyring));
     }
 
-    /// Removes every site whose key is not in `keys`: the control plane has removed it.
-    pub(crate) fn retain_keys(&self, edge: &Edge, keys: &BTreeSet<String>) {
+    /// Removes every site whose key is not in `keys`: the control plane has removed it or, with
+    /// `is_new_log`, may not have restored it yet.
+    pub(crate) fn retain_keys(&self, edge: &Edge, keys: &BTreeSet<String>, is_new_log: bool) {
         self.decryptor.retain_keys(keys);
         edge.counters
             .problems
             .retain(REJECTED, |name| keys.contains(&format!("{SITE_PREFIX}{name}")));
         self.end_other_rollouts(edge, keys);
+        if is_new_log {
+            self.keep_absent_sites(edge, keys);
+        }
         let stages = self.stages.load_full();
         let is_retained = |name: &String| {
             keys.contains(&format!("{SITE_PREFIX}{name}")) || stages.contains_key(name)
@@ -424,12 +432,14 @@ impl SiteRegistry {
         mut outdated: OutdatedSites,
     ) -> Vec<DroppedPaths> {
         let live = edge.sites.load_full();
+        let absent = self.absent.load_full();
         // While resuming, `end_resuming` compares with the journal instead.
         let is_resuming = self.is_resuming.load(Ordering::Relaxed);
         if !is_resuming {
-            for old in list_replaced_sites(&live, &sites) {
+            for old in list_replaced_sites(&live, &sites).chain(absent.all()) {
                 let found = match sites.by_name(&old.name) {
                     Some(new) => old.fingerprint.find_outdated(&new.fingerprint),
+                    None if absent.by_name(&old.name).is_some() => continue,
                     None => Outdated::for_removed_site(),
                 };
                 outdated.entry(old.name.clone()).or_default().merge(found);
@@ -450,11 +460,16 @@ impl SiteRegistry {
             purge::purge_paths(edge, paths);
             info!(site, ?prefixes, ?keys, "purged responses that a site change has outdated");
         }
+        let sites = edge.sites.load_full();
+        self.forget_returned_sites(&sites);
         if edge.journal.tracks_meta() && !is_resuming {
-            let sites = edge.sites.load_full();
+            let was_absent = absent.all().iter().filter(|site| live.by_name(&site.name).is_none());
+            let still_absent = self.absent.load_full();
             edge.journal.update_key_rules(
-                &journal::list_entries(list_replaced_sites(&live, &sites)),
-                &journal::list_entries(list_replaced_sites(&sites, &live)),
+                &journal::list_entries(list_replaced_sites(&live, &sites).chain(was_absent)),
+                &journal::list_entries(
+                    list_replaced_sites(&sites, &live).chain(still_absent.all()),
+                ),
             );
         }
         dropped
@@ -472,7 +487,8 @@ impl SiteRegistry {
                 base.chain([new]).for_each(|site| site.fingerprint.mark_changed());
             }
         }
-        if purged.iter().any(|name| sites.by_name(name).is_none()) {
+        let has_absent = !self.absent.load().all().is_empty();
+        if has_absent || purged.iter().any(|name| sites.by_name(name).is_none()) {
             self.has_removed_site.store(true, Ordering::Relaxed);
         }
     }

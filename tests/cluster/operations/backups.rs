@@ -6,6 +6,7 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::freeze;
 use meridian_tests::site::Site;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -130,6 +131,67 @@ async fn new_ap_replicas_restore_a_backup_with_its_conflicts() {
 #[tokio::test]
 async fn new_mixed_replicas_restore_a_backup() {
     a_new_control_plane_gets_the_copy(&["--replicas", "1", "--consistency", "purges=ap"]).await;
+}
+
+#[tokio::test]
+async fn pages_return_with_their_site_unless_purged_or_changed() {
+    let origin = ScriptedOrigin::start().await;
+    let url = origin.url();
+    let mut cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+    let file = cluster.home().join("control.json");
+    let file = file.to_str().unwrap();
+    let edge = cluster.edge("fra").url.clone();
+    let get = async |host: &str, path: &str| {
+        Client::get_with(&format!("{edge}{path}"), &[("host", host)]).await
+    };
+    let wait_for_status = async |host: &str, want: u16| {
+        eventually(format!("{host} answers {want}"), WAIT_TIMEOUT, async || {
+            (get(host, "/never").await.status == want).then_some(())
+        })
+        .await;
+    };
+    let paths = ["/kept", "/purged", "/soft"];
+    for path in paths {
+        origin.script(path, ok("page").header("cache-control", "max-age=3600"));
+    }
+    origin.script("/never", status(418));
+    let sites = ["same", "changed", "removed"];
+    for site in sites {
+        done(&cluster, &["site", "add", site, site, "--origin", &url]).await;
+        for path in paths {
+            assert_eq!(get(site, path).await.text(), "page");
+        }
+    }
+    done(&cluster, &["backup", file]).await;
+    for path in paths {
+        origin.script(path, status(503));
+    }
+
+    lose_control(&mut cluster).await;
+    wait_for_status("same", 404).await; // from the default site
+    assert_eq!(get("same", "/kept").await.status, 404);
+    done(&cluster, &["purge", "http://same/purged"]).await;
+    done(&cluster, &["purge", "--soft", "http://same/soft"]).await;
+    let other = format!("{url}/v2");
+    let report = done(&cluster, &["site", "add", "changed", "changed", "--origin", &other]).await;
+    assert_ne!(get("changed", "/kept").await.text(), "page");
+    done(&cluster, &["site", "add", "removed", "removed", "--origin", &url]).await;
+    done(&cluster, &["site", "remove", "removed"]).await;
+    wait_for_status("removed", 404).await;
+    done(&cluster, &["restore", file, "--replace"]).await;
+
+    let mut served = Vec::new();
+    for site in sites {
+        wait_for_status(site, 418).await;
+        for path in paths {
+            if get(site, path).await.text() == "page" {
+                served.push(format!("{site}{path}"));
+            }
+        }
+    }
+    assert_eq!(served, ["same/kept", "same/soft"]);
+    assert!(get("same", "/kept").await.cache_status().contains("control-lag=unknown"));
+    assert!(report.contains("dropped all cached responses"), "{report}");
 }
 
 #[tokio::test]

@@ -31,6 +31,7 @@ impl ChangeStream {
         progress.shared_entries =
             edge.cursors.begin_restore(own, cursor, edge.epochs.current(), edge.clock.mono());
         progress.merges_cursors = false;
+        progress.is_new_log = true;
         let stamp = edge.epochs.mark_unconfirmed();
         edge.lag.record_restore(stamp);
         edge.journal.record_register(STAMP_KEY, Some(&stamp.into()));

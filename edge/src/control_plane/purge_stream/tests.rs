@@ -145,3 +145,32 @@ fn purges_sites_whose_keys_have_changed_while_it_was_away() {
         assert_eq!(stream.edge.epochs.newest_for_selector(Selector::Site("shop")).hard, 0);
     }
 }
+
+#[test]
+fn a_restart_purges_a_site_only_if_the_new_log_still_lacks_it() {
+    for has_returned in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let is_purged = |stream: &ChangeStream| {
+            stream.edge.epochs.newest_for_selector(Selector::Site("shop")).hard > 0
+        };
+        begun(folder.path());
+        let stream = start(folder.path(), "");
+        let item = json!({"selectors": [{"url": "http://shop.example/b"}]});
+        stream.hear([
+            Frame::SnapBegin { cursor: cursor(7), purge_all: true, restored: true },
+            Frame::SnapEnd { cursor: cursor(7) },
+            Frame::SnapBegin { cursor: cursor(8), purge_all: false, restored: false },
+            Frame::SnapItem(serde_json::from_value(item).unwrap()),
+            Frame::SnapEnd { cursor: cursor(8) },
+        ]);
+        let url = Resource { site: "shop", host: "", target: "/b" };
+        assert!(stream.edge.epochs.newest_for_selector(Selector::Url(url)).hard > 0);
+        if has_returned {
+            let value = Some(json!({"hosts": ["shop.example"], "origins": ["o"]}));
+            stream.hear([Frame::Config { cursor: cursor(9), key: "site/shop".to_owned(), value }]);
+        }
+        assert!(!is_purged(&stream));
+        drop(stream);
+        assert_eq!(is_purged(&start(folder.path(), "")), !has_returned);
+    }
+}

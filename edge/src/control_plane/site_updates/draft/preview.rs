@@ -6,7 +6,7 @@ use meridian_config::reload::diff_config;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_tls::redacted_sites::restore;
 use meridian_control_wire::site_change::SitePreview;
-use meridian_edge_proxy::site::fingerprint::Depth;
+use meridian_edge_proxy::site::fingerprint::{Depth, Fingerprint};
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 
@@ -40,7 +40,11 @@ impl Draft<'_> {
         self.validate(&format!("{SITE_PREFIX}{name}"), &site)?;
         // Writing a site aborts its rollout.
         let depth = if self.stages.contains_key(name) { Depth::All } else { Depth::Content };
-        let dropped = self.find_outdated(name, Some(&site), depth).into_paths(name);
+        let mut outdated = self.find_outdated(name, Some(&site), depth);
+        if let Some(old) = self.registry.absent.load().by_name(name) {
+            outdated.merge(old.fingerprint.find_outdated(&Fingerprint::new(&site, &self.origins)));
+        }
+        let dropped = outdated.into_paths(name);
         Ok(SitePreview { changed: self.list_changed_keys(name, site), dropped })
     }
 
