@@ -29,7 +29,7 @@ fn list_cases() -> Vec<Case> {
     }
     let seed = read_setting("MERIDIAN_FUZZ_SEED").unwrap_or(1);
     let count = read_setting("MERIDIAN_FUZZ_CASES").unwrap_or(choose_size(4, 16));
-    println!("MERIDIAN_FUZZ_SEED={seed}");
+    eprintln!("MERIDIAN_FUZZ_SEED={seed}");
     (0..count).map(|number| Case::generate(seed, number)).collect()
 }
 
@@ -38,7 +38,7 @@ async fn generated_steps_keep_every_page() {
     let mut failures = 0;
     for case in list_cases() {
         if let Err(report) = play_case(&case).await {
-            println!("{report}");
+            eprintln!("{report}");
             failures += 1;
         }
     }

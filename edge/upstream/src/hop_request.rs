@@ -8,11 +8,13 @@ use std::sync::Arc;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_cache::purge::cursors::Cursors;
 
 pub(crate) const SITE: HeaderName = HeaderName::from_static("meridian-site");
 const FINGERPRINT: HeaderName = HeaderName::from_static("meridian-fingerprint");
 const ROLLOUT: HeaderName = HeaderName::from_static("meridian-rollout");
 pub(crate) const NEED_CURSOR: HeaderName = HeaderName::from_static("meridian-need-cursor");
+const RESTORED_CURSOR: HeaderName = HeaderName::from_static("meridian-restored-cursor");
 const SHARED: HeaderName = HeaderName::from_static("meridian-shared");
 const SEEN_AS: HeaderName = HeaderName::from_static("meridian-seen-as");
 const FUNCTION_KEY: HeaderName = HeaderName::from_static("meridian-said");
@@ -45,6 +47,9 @@ pub struct HopRequest {
     pub rollout: Option<u64>,
     /// The position in the change stream that the parent's cache must have reached.
     pub required_cursor: Option<Cursor>,
+    /// Just after a restore: a position in the new log that is enough, too. An edge that has started
+    /// since does not know the former log.
+    pub restored_cursor: Option<Cursor>,
     /// Whether the child may cache or share the response. Releases before 0.5.0 do not report it.
     pub is_shared: Option<bool>,
     /// The client-facing URL, if it was rewritten.
@@ -65,6 +70,7 @@ impl HopRequest {
             fingerprint: None,
             rollout: None,
             required_cursor: None,
+            restored_cursor: None,
             is_shared: None,
             client_targets: None,
             function_key: None,
@@ -80,6 +86,7 @@ impl HopRequest {
             fingerprint,
             rollout,
             required_cursor,
+            restored_cursor,
             is_shared,
             client_targets,
             function_key,
@@ -104,6 +111,7 @@ impl HopRequest {
             (PEER, peer),
             (SITE, Some(site.as_str())),
             (NEED_CURSOR, required_cursor.as_ref().map(Cursor::as_str)),
+            (RESTORED_CURSOR, restored_cursor.as_ref().map(Cursor::as_str)),
             (SHARED, is_shared.map(|is_shared| if is_shared { "yes" } else { "no" })),
             (SEEN_AS, client_targets.as_deref().map(ClientTargets::as_str)),
             (FUNCTION_KEY, unique_key.as_deref().or(function_key.as_deref())),
@@ -131,12 +139,21 @@ impl HopRequest {
             fingerprint: headers.get(FINGERPRINT).cloned(),
             rollout: text(ROLLOUT).and_then(|text| text.parse().ok()),
             required_cursor: text(NEED_CURSOR).and_then(|text| text.parse().ok()),
+            restored_cursor: text(RESTORED_CURSOR).and_then(|text| text.parse().ok()),
             is_shared: text(SHARED).map(|text| text != "no"),
             client_targets: text(SEEN_AS).and_then(ClientTargets::parse),
             function_key: text(FUNCTION_KEY).map(Arc::from),
             visitor: text(VISITOR).map(str::to_owned),
             client: text(CLIENT).and_then(|text| text.parse().ok()),
         })
+    }
+
+    /// The position that an edge with these `cursors` still has to reach.
+    pub fn find_missing_cursor(&self, cursors: &Cursors) -> Option<&Cursor> {
+        if self.restored_cursor.as_ref().is_some_and(|cursor| cursors.has_applied(cursor)) {
+            return None;
+        }
+        self.required_cursor.as_ref().filter(|cursor| !cursors.has_applied(cursor))
     }
 
     /// Whether the child is a member of the parent's region cache.

@@ -272,6 +272,7 @@ mod tests {
         let (ours, theirs) = (nodes("0123456789abcdef\n"), nodes("0123456789abcdeF"));
         let hop = HopRequest {
             kind: HopKind::ToOwner,
+            restored_cursor: "r2".parse().ok(),
             site: "shop".to_owned(),
             fingerprint: Some(HeaderValue::from_static("f1")),
             rollout: Some(3),

@@ -46,7 +46,7 @@ request_set = ['X-Version: 2']
 
 /// Fails with a report on the first step that has a violation.
 pub(super) async fn play_case(case: &Case) -> Result<(), String> {
-    println!("MERIDIAN_OUTAGE_CASE='{}'", serde_json::to_string(case).unwrap());
+    eprintln!("MERIDIAN_OUTAGE_CASE='{}'", serde_json::to_string(case).unwrap());
     let mut player = Player::new(case.setup).await;
     player.begin_outage(case.setup).await;
     assert_eq!(player.report_violations("before the outage"), Ok(()));

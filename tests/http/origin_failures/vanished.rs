@@ -51,7 +51,7 @@ async fn check_vanished(link: Link, method: Method, want: u16) {
         sockets.try_for_each(|socket| socket.attach_filter(&DROP_ALL))
     };
     if let Err(error) = filtered {
-        return println!("skipped: cannot attach a packet filter: {error}");
+        return eprintln!("skipped: cannot attach a packet filter: {error}");
     }
     let reply = Client::request(method, &format!("{url}page"), &[], "".into()).await;
     assert_eq!(reply.status, want, "{link:?}");

@@ -281,6 +281,12 @@ impl Cursors {
         }
     }
 
+    /// The position in a restored log, while [`Self::required_cursor`] is still in the former one.
+    pub fn restored_cursor(&self) -> Option<Cursor> {
+        let table = self.table();
+        table.interim_until.and_then(|_| table.required.clone())
+    }
+
     /// Whether everything up to `cursor` is known to be applied here.
     pub fn has_applied(&self, cursor: &Cursor) -> bool {
         self.table().has_applied(cursor)

@@ -79,7 +79,7 @@ async fn answer_sibling(
 
 /// Makes the checks of any hop. Where a parent would bypass its cache, a sibling refuses.
 async fn serve_copy(core: &Core, mut child: ChildEdge, request: &CopyRequest) -> Response<Body> {
-    if let Some(cursor) = &child.hop.required_cursor {
+    if let Some(cursor) = child.hop.find_missing_cursor(&core.edge.cursors) {
         child.is_behind = !catch_up(&core.edge, cursor).await;
     }
     let site = select_site(core, &core.edge.sites.load(), &mut child).cloned();

@@ -76,8 +76,7 @@ fn route_edge_request<'s>(
         return Route::Rejected(Box::new(decline_request(method, &child)));
     };
     // Other methods do not read the cache, but the child's version of the site may be on its way.
-    if let Some(cursor) = &child.hop.required_cursor
-        && !core.edge.cursors.has_applied(cursor)
+    if let Some(cursor) = child.hop.find_missing_cursor(&core.edge.cursors)
         && (matches!(*method, Method::GET | Method::HEAD)
             || select_version(core, site, &child).is_none())
     {

@@ -37,6 +37,12 @@ impl Attempts<'_> {
             fingerprint: Some(site.fingerprint.to_wire(&protocol.digest)),
             rollout: site.stage.as_ref().map(|stage| stage.id),
             required_cursor: required.cloned(),
+            // Not with the cursor of a peer, which may have further purges.
+            restored_cursor: core
+                .edge
+                .cursors
+                .restored_cursor()
+                .filter(|_| client.child.as_ref().is_none_or(|child| !child.is_out_of_step())),
             is_shared: Some(purpose.is_shared()),
             client_targets: client.client_targets.clone(),
             function_key: client.function_key.clone(),

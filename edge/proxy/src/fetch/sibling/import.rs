@@ -150,6 +150,7 @@ impl Import<'_> {
             fingerprint: Some(site.fingerprint.to_wire(&protocol.digest)),
             rollout: site.stage.as_ref().map(|stage| stage.id),
             required_cursor: core.edge.cursors.required_cursor(),
+            restored_cursor: core.edge.cursors.restored_cursor(),
             ..HopRequest::for_message(HopKind::Handover, &site.name)
         };
         let key = core.edge.sites.load().export_key(key.as_str());
