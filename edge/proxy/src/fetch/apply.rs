@@ -80,13 +80,16 @@ impl Fetch {
             self;
         let Some(outcome) = *client.owner_outcome.lock() else { return };
         let edge = &core.edge;
-        // The operator wants these at this edge, even if another one owns them.
-        if core.source == RequestSource::Seeding || edge.store.is_pinned(key.as_str()) {
+        // The operator wants pinned and seeded responses at this edge, even if another one owns them.
+        if edge.store.is_pinned(key.as_str()) {
+            return;
+        }
+        head.is_hot_copy = true;
+        if core.source == RequestSource::Seeding {
             return;
         }
         // One copy on disk is enough for a region: the owner's.
         head.memory_only = true;
-        head.is_hot_copy = true;
         let has_copy = forward.validate.is_some()
             || forward.stale.is_some()
             || matches!(forward.reason, Fwd::Stale | Fwd::Request);

@@ -168,8 +168,9 @@ fn release_key(edge: &Edge, key: &str) {
             edge.store.tombstones.remove(name.as_str());
         }
     }
+    let is_hot_copy = !variants.is_empty() && variants.iter().all(|it| it.head().is_hot_copy);
     let is_wanted_here =
-        edge.store.is_pinned(key) || variants.iter().any(CacheObject::is_dictionary);
+        edge.store.is_pinned(key) || variants.iter().any(CacheObject::is_dictionary) || is_hot_copy;
     match peers.siblings.role {
         Role::Leaving => {}
         Role::Owner if !is_wanted_here => {}
