@@ -102,8 +102,10 @@ pub(crate) fn report_withdrawal<B>(
 ) {
     let Some(key) = client.build_key(site) else { return };
     let store = &core.edge.store;
-    let is_withdrawn =
-        |old: &CacheObject| old.is_withdrawn() && old.head().vary.matches(&client.headers);
+    let is_withdrawn = |old: &CacheObject| {
+        let vary = &old.head().vary;
+        old.is_withdrawn() && vary.has_credential() && vary.matches(&client.headers)
+    };
     let age = match store.tombstones.get(key.as_str()) {
         Some(tombstone) => core.mono().saturating_duration_since(tombstone.at),
         // The variant of one client has no tombstone.
