@@ -55,12 +55,10 @@ use meridian_control_node::{open_files, sys};
 use meridian_links::net::Net;
 use meridian_origin::releases::withdraw;
 use rustix::process::{Signal, getpid, kill_process};
-use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cli::UpArgs;
 use crate::cluster::{Cluster, EdgeEntry};
@@ -180,10 +178,8 @@ fn disk_cache_id(options: &Options, port: u16) -> String {
         (true, None) => format!("Some(({port}, None))"),
         (true, Some(ip)) => format!("Some(({port}, Some({ip})))"),
     };
-    let rules = options
-        .site_file
-        .as_ref()
-        .map(|file| format!(", {:x}", xxh3_64(json!(file.loaded.site).to_string().as_bytes())));
+    let rules =
+        options.site_file.as_ref().map(|file| site_file::format_rules_id(&file.loaded.site));
     let preset = options.preset.map(|preset| format!(", {}", preset.name()));
     format!(
         "{site}, {profile}, {address}{}{}",

@@ -1,7 +1,7 @@
 //! The edits that an operator makes in an origin outage keep every page, and say what they drop.
 
 use meridian_config::edge::Site;
-use meridian_tests::client::Client;
+use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
@@ -78,6 +78,33 @@ async fn saves_under_up_keep_every_page() {
         output.contains("/fresh* of site default, because of rule.api.request_set"),
         "{output}"
     );
+}
+
+#[tokio::test]
+async fn a_restart_of_up_after_a_save_keeps_the_disks() {
+    let origin = start_origin().await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("site.toml");
+    let head = format!("origin = '{}'\n", origin.url());
+    save(&file, &head);
+    let arguments = [&[file.to_str().unwrap(), "--preserve-host", "no"], &SMALL[..]].concat();
+    let mut cluster = Cluster::start(&arguments).await;
+    let wait_for_metric = async |cluster: &Cluster, name: &str| {
+        let is_set = async || (metric(cluster.edge("fra").admin(), name).await > 0.0).then_some(());
+        eventually(format!("{name} is above 0"), WAIT_TIMEOUT, is_set).await;
+    };
+    let disk_is_current = r#"edge_disk_gate{state="current"}"#;
+    wait_for_metric(&cluster, disk_is_current).await;
+    cluster.edge("fra").get("/fresh").await;
+    wait_for_metric(&cluster, "edge_disk_urls").await;
+
+    break_origin(&origin);
+    save(&file, &format!("{head}{BOT}"));
+    wait_for_output(cluster.up(), "is applied", 1).await;
+    cluster.crash_and_restart(&arguments).await;
+    wait_for_metric(&cluster, disk_is_current).await;
+    wait_for_metric(&cluster, "edge_disk_urls").await;
+    assert_eq!(cluster.edge("fra").get("/fresh").await.text(), "/fresh");
 }
 
 #[tokio::test]

@@ -218,6 +218,13 @@ impl ClusterDir {
         fs::write(&file, cache_id.unwrap_or_default()).map_err(UpError::file("write", file))
     }
 
+    /// Replaces a part of the id that [`Self::prune_disks`] has saved.
+    pub(crate) fn update_cache_id(&self, old: &str, new: &str) -> Result<(), UpError> {
+        let file = self.path.join(DATA).join(CACHE_ID_FILE);
+        let saved_id = fs::read_to_string(&file).map_err(UpError::file("read", &file))?;
+        fs::write(&file, saved_id.replace(old, new)).map_err(UpError::file("write", file))
+    }
+
     /// The directory of published releases.
     pub(crate) fn releases_dir(&self) -> PathBuf {
         self.path.join(DATA).join("origin-1/releases")

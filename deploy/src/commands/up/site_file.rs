@@ -18,6 +18,7 @@ use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::site_change::DroppedPaths;
 use meridian_edge::fingerprint::{ALL_PATHS, Depth, EdgeOrigins, compare_sites};
 use serde_json::json;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::Cluster;
 use crate::commands::config::fetch_value;
@@ -50,6 +51,14 @@ pub(super) async fn apply_saved(cluster: &Cluster, topology: &mut Topology<'_>) 
         }
     };
     let Some(file) = &topology.layout.site_file else { return };
+    // The edges have dropped what the edit outdates, so the next start keeps their disks.
+    let [old_id, new_id] = [&old.site, &file.site].map(format_rules_id);
+    if let Err(error) = topology.dir.update_cache_id(&old_id, &new_id) {
+        report::print_event(
+            "up",
+            &format!("the next start empties the disks: {}", error_chain(&error)),
+        );
+    }
     let mut text = format!("{name} is applied; dropped {}", describe_dropped(&dropped));
     let mut edited = list_edited_prefixes(&old.site, &file.site);
     edited.retain(|path| {
@@ -66,6 +75,11 @@ pub(super) async fn apply_saved(cluster: &Cluster, topology: &mut Topology<'_>) 
     }
     report::print_event("up", &text);
     print_warnings(path, file, cluster, topology.dir).await;
+}
+
+/// The part of the id of the disk caches that depends on the site file.
+pub(super) fn format_rules_id(site: &Site) -> String {
+    format!(", {:x}", xxh3_64(json!(site).to_string().as_bytes()))
 }
 
 /// Where hits would still show the TTLs and headers of `old`.
