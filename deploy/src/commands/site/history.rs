@@ -94,10 +94,12 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
     let history = target.control.get(&format!("/v1/sites/{name}/history")).await;
     let SiteHistory { revisions, previous } = history.map_err(explain_error)?;
     let to = args.to.or(previous).ok_or_else(|| {
-        CommandError::Failed(format!(
-            "site {name} has no earlier revision; if it replaced a site in the files of edges, \
-             run `meridian site remove {name}` and purge it"
-        ))
+        let advice = if args.keep_cached {
+            format!("undo the change in its file, and run `meridian site put {name} FILE`")
+        } else {
+            format!("if it replaced a site in the files of edges, run `meridian site remove {name}` and purge it")
+        };
+        CommandError::Failed(format!("site {name} has no earlier revision; {advice}"))
     })?;
     let from = revisions.first().map(|newest| newest.revision);
     let request = RollbackRequest { to, from, keep_cached: args.keep_cached };
