@@ -36,7 +36,7 @@ use crate::commands::purge::list_pending;
 use crate::commands::run::runtime;
 use crate::commands::site::confirm::Confirmation;
 use crate::commands::site::preview::Preview;
-use crate::commands::site::site_file::{LoadedSite, format_site, read_site};
+use crate::commands::site::site_file::{LoadedSite, format_key, format_site, read_site};
 use crate::error::CommandError;
 use crate::numbers::format_count;
 use crate::output::{Format, print_notice, write_result};
@@ -64,10 +64,6 @@ pub(crate) fn run_site(args: &SiteArgs) -> Result<(), CommandError> {
             }
         }
     })
-}
-
-fn format_key(name: &SiteName) -> String {
-    format!("{SITE_PREFIX}{name}")
 }
 
 async fn add_site(args: &SiteAddArgs) -> Result<(), CommandError> {

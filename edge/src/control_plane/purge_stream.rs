@@ -391,7 +391,7 @@ impl ChangeStream {
                 if progress.cursor.is_some()
                     && edge.counters.caught_up.load(Ordering::Relaxed) == 1 =>
             {
-                self.begin_restore(&mut progress, &cursor);
+                begin_restore(&self.edge, &mut progress, &cursor);
             }
             // The log no longer reaches back to this edge, so a summary replaces its purges.
             Frame::SnapBegin { purge_all, cursor, .. } => {
@@ -567,6 +567,17 @@ impl ChangeStream {
             })
         }
     }
+}
+
+/// Begins the snapshot of another log, which ends at `cursor`.
+fn begin_restore(edge: &Edge, progress: &mut Progress, cursor: &Cursor) {
+    let Some(own) = &progress.cursor else { return };
+    // First, so that no fetch with a new stamp trusts a parent that is still in the former log.
+    progress.shared_entries =
+        edge.cursors.begin_restore(own, cursor, edge.epochs.current(), edge.clock.mono());
+    progress.merges_cursors = false;
+    progress.is_new_log = true;
+    restore::begin(edge);
 }
 
 #[cfg(test)]

@@ -18,12 +18,17 @@ use meridian_config::violation::KeyPath;
 use meridian_console::sites::secrets::Secrets;
 use serde_json::Value;
 
+use crate::commands::config::site::SITE_PREFIX;
 use crate::commands::config::{MAX_FILE_SIZE, fetch_value};
-use crate::commands::site::format_key;
 use crate::commands::up::local_site::adapt_to_up;
 use crate::error::CommandError;
 use crate::output::print_notice;
 use crate::target::Target;
+
+/// The key of a site in the control plane.
+pub(super) fn format_key(name: &SiteName) -> String {
+    format!("{SITE_PREFIX}{name}")
+}
 
 /// A validated site from a file.
 pub(super) struct LoadedSite {

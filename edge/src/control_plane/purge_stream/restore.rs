@@ -3,12 +3,9 @@
 
 use std::sync::atomic::Ordering;
 
-use meridian_control_wire::cursor::Cursor;
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 use tracing::warn;
-
-use crate::control_plane::purge_stream::{ChangeStream, Progress};
 
 /// The journal keeps the first stamp after the last restore among the registers, like the lineage.
 pub(super) const STAMP_KEY: &str = " restore";
@@ -22,21 +19,12 @@ pub(super) fn resume(edge: &Edge) {
     }
 }
 
-impl ChangeStream {
-    /// Begins the snapshot of another log, which ends at `cursor`.
-    pub(super) fn begin_restore(&self, progress: &mut Progress, cursor: &Cursor) {
-        let edge = &self.edge;
-        let Some(own) = &progress.cursor else { return };
-        // First, so that no fetch with a new stamp trusts a parent that is still in the former log.
-        progress.shared_entries =
-            edge.cursors.begin_restore(own, cursor, edge.epochs.current(), edge.clock.mono());
-        progress.merges_cursors = false;
-        progress.is_new_log = true;
-        let stamp = edge.epochs.mark_unconfirmed();
-        edge.lag.record_restore(stamp);
-        edge.journal.record_register(STAMP_KEY, Some(&stamp.into()));
-        edge.purger.changed.notify_one();
-        edge.purger.counters.snapshots.fetch_add(1, Ordering::Relaxed);
-        warn!(target: "event", "the control plane was restored or replaced; revalidating the whole cache");
-    }
+/// Marks all cached responses as unconfirmed.
+pub(super) fn begin(edge: &Edge) {
+    let stamp = edge.epochs.mark_unconfirmed();
+    edge.lag.record_restore(stamp);
+    edge.journal.record_register(STAMP_KEY, Some(&stamp.into()));
+    edge.purger.changed.notify_one();
+    edge.purger.counters.snapshots.fetch_add(1, Ordering::Relaxed);
+    warn!(target: "event", "the control plane was restored or replaced; revalidating the whole cache");
 }

@@ -155,6 +155,7 @@ fn a_restart_purges_a_site_only_if_the_new_log_still_lacks_it() {
         };
         begun(folder.path());
         let stream = start(folder.path(), "");
+        stream.edge.counters.caught_up.store(1, Ordering::Relaxed);
         let item = json!({"selectors": [{"url": "http://shop.example/b"}]});
         stream.hear([
             Frame::SnapBegin { cursor: cursor(7), purge_all: true, restored: true },
