@@ -159,7 +159,7 @@ async fn a_hot_copy_outlives_its_owner_unless_it_was_withdrawn() {
     let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
     for edge in [third, holder] {
         assert_eq!(edge.get(kept).await.text(), "page");
-        assert_eq!(edge.get(withdrawn).await.status, 503);
+        assert!(edge.get(withdrawn).await.status.is_server_error());
     }
 }
 

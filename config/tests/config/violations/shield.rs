@@ -31,7 +31,7 @@ fn shields_are_other_edges_with_addresses() {
         (bounds.replace("0s", "11s"), "shield.catch_up = '11s': must be"),
         (
             bounds.replace("16", "16, handover_timeout = '5s'"),
-            "shield.handover_timeout = \"5s\": has no effect",
+            "shield.handover_timeout = '5s': has no effect",
         ),
         (bounds.replace("16", "15"), "shield.max_cursors = 15: must be"),
     ];

@@ -114,11 +114,12 @@ mod tests {
 
     #[test]
     fn counts_files_and_memory() {
-        let (Some(bytes), Some(files)) = (read_resident_memory(), open_files()) else { return };
-        let held: Vec<File> = (0..50).map(|_| File::open("/dev/null").unwrap()).collect();
+        let (Some(_), Some(_)) = (read_resident_memory(), open_files()) else { return };
+        let held: Vec<File> = (0..100).map(|_| File::open("/dev/null").unwrap()).collect();
         let more: Vec<u8> = (0..64 << 20).map(|at: u32| at.to_le_bytes()[0]).collect();
-        assert!(open_files().unwrap() >= files + 40, "{files} before");
-        assert!(read_resident_memory().unwrap() >= bytes + (32 << 20), "{bytes} before");
-        assert_eq!((held.len(), more.len()), (50, 64 << 20));
+        // Not the growth: other tests in this process close files and free memory.
+        assert!(open_files().unwrap() >= 100);
+        assert!(read_resident_memory().unwrap() >= 64 << 20);
+        assert_eq!((held.len(), more.len()), (100, 64 << 20));
     }
 }
