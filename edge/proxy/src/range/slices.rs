@@ -108,6 +108,20 @@ pub(crate) async fn serve_fetched(
     Some(response)
 }
 
+/// Replaces the failure of a request that was forwarded alone, if the slices for it are cached.
+pub(crate) async fn serve_stale(
+    waiter: &Waiter<'_>,
+    failure: FallbackCause,
+) -> Option<Response<Body>> {
+    let Waiter { context, key, forward, required, is_leader, .. } = *waiter;
+    let request = SlicedRequest { context, key, required };
+    let fallback = request.find_fallback(forward, failure)?;
+    if !is_probable_hit(&context.core.edge, &context.view(), fallback.stored()) {
+        return None;
+    }
+    request.serve_fallback(&fallback, forward.reason, is_leader).await
+}
+
 /// The head of a sliced file in memory for this client, fresh or not. Does not count as an access
 /// for eviction.
 pub(crate) fn find_head(context: &RequestContext, key: &CacheKey) -> Option<CacheObject> {
@@ -268,11 +282,10 @@ impl SharedFetch for HeadFetch<'_> {
                 }
             }
         };
-        if let Some(sources) = context.client.cache_sources() {
-            sources.forbid_puts(STALE);
-        }
-        let fetched = HeadFetchInfo { reason: forward.reason, status: None, is_leader };
-        self.request.respond(fallback.stored(), Some(fetched)).await.map(RangeOutcome::done)
+        self.request
+            .serve_fallback(&fallback, forward.reason, is_leader)
+            .await
+            .map(RangeOutcome::done)
     }
 }
 
@@ -344,6 +357,19 @@ impl<'a> SlicedRequest<'a> {
     ) -> Option<Fallback> {
         find_fallback(self.context, self.key, forward, failure)
             .filter(|fallback| is_sliced(fallback.stored()))
+    }
+
+    async fn serve_fallback(
+        &self,
+        fallback: &Fallback,
+        reason: Fwd,
+        is_leader: bool,
+    ) -> Option<Response<Body>> {
+        if let Some(sources) = self.context.client.cache_sources() {
+            sources.forbid_puts(STALE);
+        }
+        let fetched = HeadFetchInfo { reason, status: None, is_leader };
+        self.respond(fallback.stored(), Some(fetched)).await
     }
 
     /// Builds the response from slices. `None` if `stored` has none, or the origin has another

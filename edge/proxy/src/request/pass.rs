@@ -7,6 +7,7 @@ use http::{Method, Response, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_semantics::decide::Fwd;
+use meridian_edge_semantics::fallback::FallbackCause;
 
 use crate::collapse::flight::Hop;
 use crate::downstream::body::Body;
@@ -17,6 +18,7 @@ use crate::fetch::send_options::SendOptions;
 use crate::fetch::sibling::search_after_failure;
 use crate::fetch::task::remember_passed_error;
 use crate::fetch::waiting_request::Waiter;
+use crate::range::slices;
 use crate::request::side_effects::{self, SendSnapshot};
 use crate::request::unchanged_request::{must_pass_unchanged, record_shareability};
 use crate::respond::control_lag_policy::FailClosed;
@@ -126,7 +128,15 @@ async fn send_or_serve_stale(
         }
         Err(error) => waiter.stale_for_error(error),
     };
-    match stale {
+    if let Some(stale) = stale {
+        return Err(stale);
+    }
+    let failure = match &reply {
+        Ok(reply) if reply.response.status().is_server_error() => FallbackCause::ServerError,
+        Ok(_) => return Ok(reply),
+        Err(_) => FallbackCause::Disconnected,
+    };
+    match Box::pin(slices::serve_stale(waiter, failure)).await {
         Some(stale) => Err(stale),
         None => Ok(reply),
     }

@@ -137,12 +137,20 @@ async fn slices_obey_the_limit_on_control_lag() {
         File::at(&origin, path, bytes(300_000, 1), "\"1\"").says("cache-control", cache_control);
         assert_eq!(edge.get(path).await.status, 200);
     }
+    File::at(&origin, "/may-be-stale", bytes(300_000, 1), "\"1\"")
+        .says("cache-control", "max-age=600");
+    let cached = edge.get("/may-be-stale").await;
     replica.down(true);
     eventually("the edge lags", WAIT_TIMEOUT, async || {
         let explained = Client::get(&format!("{}/v1/explain?url=/", edge.admin())).await.json();
         (explained["purges"]["control"]["lagging"] == true).then_some(())
     })
     .await;
+    origin.script("/may-be-stale", status(503));
+    let stale = edge.get("/may-be-stale").await;
+    assert_eq!((stale.status.as_u16(), stale.body == cached.body), (200, true));
+    assert_eq!(get_with(&edge, "/may-be-stale", &range).await.status, 206);
+
     let mut wrong = Mismatches::default();
     // These files are fresh, but the edge may have missed their purges.
     for (path, _) in rows {
