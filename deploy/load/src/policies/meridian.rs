@@ -38,6 +38,11 @@ pub(super) struct Meridian<'a> {
     now: u64,
     /// Insertions since the use counts of evicted objects were last halved.
     inserted: usize,
+    /// How often that has happened. Halving all counts each time would be quadratic, so an object
+    /// catches up when it returns.
+    halvings: u32,
+    /// The value of `halvings` when each object was evicted.
+    evicted_at: Vec<u32>,
 }
 
 /// Score of an object after `uses` requests, without the floor: uses^1.75 / size^0.75, and less for
@@ -68,6 +73,8 @@ impl<'a> Meridian<'a> {
             floors: [0.0; 2],
             now: 0,
             inserted: 0,
+            halvings: 0,
+            evicted_at: vec![0; sizes.len()],
         }
     }
 
@@ -82,13 +89,14 @@ impl<'a> Meridian<'a> {
         queue
     }
 
-    fn age_counts(&mut self) {
+    fn age_count(&mut self, index: usize) {
         self.inserted += 1;
         if self.inserted > self.count.max(128) {
             self.inserted = 0;
-            let evicted = self.uses.iter_mut().zip(&self.cached).filter(|(_, cached)| !**cached);
-            evicted.for_each(|(uses, _)| *uses /= 2);
+            self.halvings += 1;
         }
+        let missed = self.halvings - self.evicted_at[index];
+        self.uses[index] = self.uses[index].checked_shr(missed).unwrap_or(0);
     }
 
     fn enqueue(&mut self, queue: usize, object: u32) {
@@ -111,6 +119,7 @@ impl<'a> Meridian<'a> {
             return Some(());
         }
         self.cached[index] = false;
+        self.evicted_at[index] = self.halvings;
         self.count -= 1;
         let score = f64::from_bits(queued.0);
         self.floors[from] = self.floors[from].max(score);
@@ -132,7 +141,7 @@ impl Cache for Meridian<'_> {
         if self.sizes[index] > self.capacity {
             return false;
         }
-        self.age_counts();
+        self.age_count(index);
         let queue = self.record_use(object);
         self.enqueue(queue, object);
         self.cached[index] = true;
@@ -148,7 +157,17 @@ impl Cache for Meridian<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::compute_score;
+    use super::{Meridian, compute_score};
+    use crate::policies::cache::Cache;
+
+    #[test]
+    fn ageing_touches_only_the_requested_object() {
+        let mut cache = Meridian::new(10, &[1; 1_000]);
+        (0..1_000).for_each(|object| assert!(!cache.access(object)));
+        assert!(cache.halvings > 0 && cache.uses.iter().all(|uses| *uses == 1));
+        assert!(!cache.access(0));
+        assert_eq!(cache.uses[0], 1, "its first use is forgotten");
+    }
 
     #[test]
     fn score_grows_with_uses_and_falls_with_size() {
