@@ -29,6 +29,7 @@ use serde::Serialize;
 
 use crate::body::Body;
 use crate::faults::{FaultError, FaultList};
+use crate::listing::Pager;
 use crate::releases;
 use crate::releases::api::Authorized;
 use crate::request_body::read_body;
@@ -42,6 +43,7 @@ pub(crate) struct Admin {
     pub(crate) reloads: Arc<Reloader<Origin>>,
     pub(crate) guard: LoopbackGuard,
     pub(crate) max_faults: usize,
+    pub(crate) pager: Pager,
     pub(crate) body_size: ByteSize,
     /// The timeout for receiving a body.
     pub(crate) body_timeout: HumanDuration,
@@ -153,11 +155,15 @@ impl Admin {
 
     async fn get_paths(&self, query: Option<&str>) -> Result<Response<Body>, Problem> {
         let after = parse_path_param(query.unwrap_or_default(), "after")?;
-        let published = self.site.releases.as_ref();
-        match published.and_then(|releases| releases.list(after.as_deref())) {
-            Some(listing) => json_response(&listing),
-            None => json_response(&self.site.settings.get().content.list(after).await?),
+        if let Some(page) = after.as_deref().and_then(|after| self.pager.continue_batch(after)) {
+            return json_response(&page);
         }
+        let published = self.site.releases.as_ref();
+        let batch = match published.and_then(|releases| releases.list(after.as_deref())) {
+            Some(batch) => batch,
+            None => self.site.settings.get().content.list(after).await?,
+        };
+        json_response(&self.pager.start_batch(batch))
     }
 
     /// Handles the releases API. Changes need a token even on loopback.

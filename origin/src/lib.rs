@@ -216,6 +216,7 @@ impl Origin {
             reloads: register_reload(self.reloads, &site),
             guard: LoopbackGuard::new(self.addresses.admin)
                 .with_hosts(&config.admin_hosts, [config.name.as_str()]),
+            pager: listing::Pager::default(),
             max_faults: to_usize(limits.max_faults.get()),
             body_size: limits.body_size,
             body_timeout: limits.header_timeout,

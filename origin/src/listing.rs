@@ -2,17 +2,21 @@
 //!
 //! # Invariants
 //! - Paths are sorted and escaped as in requests; each is on one page.
-//! - Memory is limited to one page.
+//! - Each pass over the content collects a batch of many pages. Only one batch is kept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
 /// Paths per page.
 const PAGE_SIZE: usize = 1_000;
 
-/// One page.
+/// Paths per batch: some 25 MB.
+const BATCH_SIZE: usize = 250_000;
+
+/// One page or batch.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Listing {
     pub(crate) paths: Vec<Entry>,
@@ -27,7 +31,46 @@ pub(crate) struct Entry {
     size: u64,
 }
 
-/// Accepts paths in any order, and keeps the first page after `after`.
+fn encode_cursor(path: &str) -> String {
+    utf8_percent_encode(path, NON_ALPHANUMERIC).to_string()
+}
+
+/// Splits a batch into pages.
+#[derive(Debug, Default)]
+pub(crate) struct Pager(Mutex<Option<Remainder>>);
+
+/// The part of a batch that follows the path `after`.
+#[derive(Debug)]
+struct Remainder {
+    after: String,
+    paths: VecDeque<Entry>,
+    next_batch: Option<String>,
+}
+
+impl Pager {
+    /// The first page of `batch`. Keeps the others.
+    pub(crate) fn start_batch(&self, batch: Listing) -> Listing {
+        self.cut_page(batch.paths.into(), batch.next)
+    }
+
+    /// The next page, if the previous one ended with `after`.
+    pub(crate) fn continue_batch(&self, after: &str) -> Option<Listing> {
+        let rest = self.0.lock().take_if(|rest| rest.after == after)?;
+        Some(self.cut_page(rest.paths, rest.next_batch))
+    }
+
+    fn cut_page(&self, mut rest: VecDeque<Entry>, next_batch: Option<String>) -> Listing {
+        let paths: Vec<Entry> = rest.drain(..rest.len().min(PAGE_SIZE)).collect();
+        let Some(last) = paths.last().filter(|_| !rest.is_empty()) else {
+            return Listing { paths, next: next_batch };
+        };
+        let next = Some(encode_cursor(&last.path));
+        *self.0.lock() = Some(Remainder { after: last.path.clone(), paths: rest, next_batch });
+        Listing { paths, next }
+    }
+}
+
+/// Accepts paths in any order, and keeps the first batch after `after`.
 #[derive(Debug)]
 pub(crate) struct PageCollector<'a> {
     after: Option<&'a str>,
@@ -37,15 +80,20 @@ pub(crate) struct PageCollector<'a> {
 
 impl<'a> PageCollector<'a> {
     pub(crate) fn new(after: Option<&'a str>) -> Self {
-        Self { after, entries: BTreeMap::new(), page_size: PAGE_SIZE }
+        Self { after, entries: BTreeMap::new(), page_size: BATCH_SIZE }
     }
 
-    pub(crate) fn offer(&mut self, path: &str, size: u64) {
+    /// Whether `path` belongs to the batch, as far as is known.
+    pub(crate) fn accepts(&self, path: &str) -> bool {
         let is_after = self.after.is_none_or(|after| path > after);
         // One extra entry shows that there is a next page.
         let is_full = self.entries.len() > self.page_size;
         let is_past_end = || self.entries.last_key_value().is_some_and(|(last, _)| *path > **last);
-        if !is_after || is_full && is_past_end() {
+        is_after && !(is_full && is_past_end())
+    }
+
+    pub(crate) fn offer(&mut self, path: &str, size: u64) {
+        if !self.accepts(path) {
             return;
         }
         self.entries.insert(path.to_owned(), size);
@@ -60,7 +108,7 @@ impl<'a> PageCollector<'a> {
             self.entries.pop_last();
         }
         let last = self.entries.last_key_value().filter(|_| has_more);
-        let next = last.map(|(path, _)| utf8_percent_encode(path, NON_ALPHANUMERIC).to_string());
+        let next = last.map(|(path, _)| encode_cursor(path));
         let paths = self.entries.into_iter().map(|(path, size)| Entry { path, size }).collect();
         Listing { paths, next }
     }
@@ -70,7 +118,34 @@ impl<'a> PageCollector<'a> {
 mod tests {
     use percent_encoding::percent_decode_str;
 
-    use super::PageCollector;
+    use super::{PageCollector, Pager};
+
+    #[test]
+    fn one_pass_serves_all_pages_of_a_batch() {
+        let all: Vec<String> = (0..5_500).map(|number| format!("/{number:04}")).collect();
+        for (page_size, want) in [(super::BATCH_SIZE, 1), (2_500, 3)] {
+            let pager = Pager::default();
+            let mut listed: Vec<String> = Vec::new();
+            let mut passes = 0;
+            loop {
+                let after = listed.last().map(String::as_str);
+                let page =
+                    after.and_then(|after| pager.continue_batch(after)).unwrap_or_else(|| {
+                        passes += 1;
+                        let mut collector =
+                            PageCollector { page_size, ..PageCollector::new(after) };
+                        all.iter().for_each(|path| collector.offer(path, 1));
+                        pager.start_batch(collector.into_page())
+                    });
+                assert_eq!(pager.continue_batch("/other"), None);
+                listed.extend(page.paths.into_iter().map(|entry| entry.path));
+                if page.next.is_none() {
+                    break;
+                }
+            }
+            assert_eq!((&listed, passes), (&all, want));
+        }
+    }
 
     #[test]
     fn pages_are_complete_and_sorted() {

@@ -42,7 +42,8 @@ pub(crate) fn walk(
             let path = format!("{prefix}{}", percent_encode(name.as_bytes(), &SEGMENT_ESCAPES));
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 dirs.push((entry.path(), path + "/"));
-            } else if let Ok(Some(real)) = resolve(&entry.path())
+            } else if collector.accepts(&path)
+                && let Ok(Some(real)) = resolve(&entry.path())
                 && let Ok(file) = fs::metadata(&real)
                 && file.is_file()
             {
