@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{
-    ACCEPT, AsHeaderName, CONTENT_RANGE, ETAG, HOST, HeaderName, IF_MATCH, USER_AGENT,
+    ACCEPT, AsHeaderName, CONTENT_RANGE, ETAG, HOST, HeaderName, IF_MATCH, LOCATION, USER_AGENT,
 };
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use meridian_control_client::client::error_body::ErrorBody;
@@ -31,6 +31,7 @@ use meridian_control_wire::uncounted::UNCOUNTED;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use url::Url;
 
 use crate::client::base_address::BaseAddress;
 use crate::client::error::ClientError;
@@ -86,6 +87,13 @@ pub(crate) struct Client {
     timeout: Duration,
     max_size: usize,
     is_uncounted: bool,
+}
+
+/// What a web server has at a URL.
+#[derive(Debug)]
+pub(crate) enum Document {
+    Body(Bytes),
+    Moved(Url),
 }
 
 /// A request, before it is addressed to one of the listeners.
@@ -161,6 +169,11 @@ impl Client {
 
     pub(crate) fn is_https(&self) -> bool {
         self.base.is_https
+    }
+
+    /// Whether `url` has the scheme and the `Host` of this client.
+    pub(crate) fn is_server_of(&self, url: &Url) -> bool {
+        Url::parse(&self.url("/")).is_ok_and(|own| own.origin() == url.origin())
     }
 
     fn url_error(&self, rule: String) -> ClientError {
@@ -248,6 +261,19 @@ impl Client {
     /// `GET target`, as bytes.
     pub(crate) async fn get_bytes(&self, target: &str) -> Result<Bytes, ClientError> {
         Ok(self.fetch(Call::new(Method::GET, target)).await?.into_body())
+    }
+
+    /// Like `get_bytes`, but a redirect is no error.
+    pub(crate) async fn get_document(&self, target: &str) -> Result<Document, ClientError> {
+        let response = self.send_with_token(&Call::new(Method::GET, target)).await?;
+        let location =
+            get_header(&response, LOCATION).filter(|_| response.status().is_redirection());
+        if let Some(url) =
+            location.and_then(|to| Url::parse(&self.url(target)).ok()?.join(&to).ok())
+        {
+            return Ok(Document::Moved(url));
+        }
+        Ok(Document::Body(self.check_status(target, response)?.into_body()))
     }
 
     /// `PUT target` with a JSON body; returns the response body, if there is one.
@@ -401,13 +427,20 @@ impl Client {
     }
 
     async fn fetch_from_base(&self, call: &Call<'_>) -> Result<Response<Bytes>, ClientError> {
-        let response = self.send_with_token(call).await?;
+        self.check_status(call.target, self.send_with_token(call).await?)
+    }
+
+    fn check_status(
+        &self,
+        target: &str,
+        response: Response<Bytes>,
+    ) -> Result<Response<Bytes>, ClientError> {
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
         let ErrorBody { code, detail, violations } = ErrorBody::parse(response.body());
-        let url = self.url(call.target);
+        let url = self.url(target);
         Err(ClientError::Rejected { url, role: self.role, status, code, detail, violations })
     }
 

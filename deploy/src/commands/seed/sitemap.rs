@@ -15,9 +15,10 @@ use meridian_control_wire::seed::SeedUrl;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::Event;
+use url::Position;
 
-use crate::client::Client;
 use crate::client::error::ClientError;
+use crate::client::{Client, Document};
 use crate::commands::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
 use crate::error::CommandError;
 use crate::output::print_notice;
@@ -25,6 +26,8 @@ use crate::url_input;
 
 /// Limit of nested sitemaps.
 const MAX_SITEMAPS: usize = 1_000;
+
+const MAX_REDIRECTS: usize = 10;
 
 /// Max pages: what the control plane accepts by default.
 const MAX_PAGES: usize = 500_000;
@@ -117,9 +120,46 @@ async fn fetch_from(server: &Client, source: &str) -> Result<String, CommandErro
     let path = source.split_once("://").map_or(source, |(_, rest)| {
         rest.find('/').and_then(|start| rest.get(start..)).unwrap_or("/")
     });
-    let bytes = server.get_bytes(path).await?;
-    read_all_text(&*bytes, MAX_LIST_SIZE)
-        .map_err(|error| CommandError::Usage(format!("--sitemap {source}: {error}")))
+    let (text, _) = follow_redirects(source, server.clone(), path, |_| Ok(server.clone())).await?;
+    Ok(text)
+}
+
+/// Fetches `path`, and returns its text with the server that had it. `connect` gives the client for
+/// the scheme and host of a redirect.
+async fn follow_redirects(
+    source: &str,
+    mut client: Client,
+    path: &str,
+    connect: impl Fn(&str) -> Result<Client, ClientError>,
+) -> Result<(String, Client), CommandError> {
+    let invalid = |rule: String| CommandError::Usage(format!("--sitemap {source}: {rule}"));
+    let mut path = path.to_owned();
+    for _ in 0..=MAX_REDIRECTS {
+        let document = client.get_document(&path).await.map_err(|error| match error {
+            ClientError::Tls { .. } => {
+                CommandError::Failed(format!("{error} (for this command: --ca FILE)"))
+            }
+            error => error.into(),
+        })?;
+        let url = match document {
+            Document::Body(bytes) => {
+                return Ok((
+                    read_all_text(&*bytes, MAX_LIST_SIZE)
+                        .map_err(|error| invalid(error.to_string()))?,
+                    client,
+                ));
+            }
+            Document::Moved(url) => url,
+        };
+        if !matches!(url.scheme(), "http" | "https") {
+            return Err(invalid("redirects to a URL that is neither http nor https".to_owned()));
+        }
+        if !client.is_server_of(&url) {
+            client = connect(&url.origin().ascii_serialization())?;
+        }
+        url[Position::BeforePath..Position::AfterQuery].clone_into(&mut path);
+    }
+    Err(invalid(format!("has more than {MAX_REDIRECTS} redirects")))
 }
 
 /// Loads the text at `source`, and returns it with its server, if it has one. An `https://` sitemap
@@ -138,20 +178,17 @@ async fn load_sitemap(
         return Ok((read, None));
     };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let connect = |url: &str| -> Result<Client, ClientError> {
+        let max_size = usize::try_from(MAX_LIST_SIZE).unwrap_or(usize::MAX);
+        Ok(Client::for_site(url, ca)?.with_timeout(FETCH_TIMEOUT).with_max_size(max_size))
+    };
     let client = match server {
         Some(server) if scheme == "https" && !server.is_https() => server.with_host(host),
-        _ => Client::for_site(&format!("{scheme}://{host}"), ca)?
-            .with_timeout(FETCH_TIMEOUT)
-            .with_max_size(usize::try_from(MAX_LIST_SIZE).unwrap_or(usize::MAX)),
+        _ => connect(&format!("{scheme}://{host}"))?,
     };
-    let bytes = client.get_bytes(if path.is_empty() { "/" } else { path }).await;
-    let bytes = bytes.map_err(|error| match error {
-        ClientError::Tls { .. } => {
-            CommandError::Failed(format!("{error} (for this command: --ca FILE)"))
-        }
-        error => error.into(),
-    })?;
-    Ok((read_all_text(&*bytes, MAX_LIST_SIZE).map_err(|error| invalid(&error))?, Some(client)))
+    let path = if path.is_empty() { "/" } else { path };
+    let (text, client) = follow_redirects(source, client, path, connect).await?;
+    Ok((text, Some(client)))
 }
 
 /// Reads the `<loc>` of every `<url>` and `<sitemap>`, or the lines of a plain list.
