@@ -55,6 +55,8 @@ pub(crate) fn write_file(file: &Path, page: &str) -> Result<(), CommandError> {
 
 /// Prints a message to standard error. Ignores errors: there is no other place to report them.
 pub(crate) fn print_notice(text: &str) {
+    // Messages quote files and servers.
+    let text = escape_except(&text.replace("\r\n", "\n"), &['\n', '\t']);
     writeln!(io::stderr().lock(), "{text}").ok();
 }
 
@@ -63,4 +65,24 @@ pub(crate) fn warn_of_debug_build() {
     if cfg!(debug_assertions) {
         print_notice("This debug build is several times slower than `cargo run --release`.");
     }
+}
+
+/// Whether a terminal would act on `character`, or reorder or hide text because of it.
+pub(crate) fn is_unsafe(character: char) -> bool {
+    character.is_control()
+        || matches!(character,
+            '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+}
+
+/// `text` with unsafe characters other than `kept` written as in JSON: `\u001b`.
+pub(crate) fn escape_except(text: &str, kept: &[char]) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_unsafe(character) && !kept.contains(&character) {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }

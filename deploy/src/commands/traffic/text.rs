@@ -3,26 +3,11 @@
 use serde::Serialize;
 
 use crate::error::CommandError;
-use crate::output::{Format, write_text};
-
-/// Whether a terminal would act on `character`, or reorder or hide text because of it.
-fn is_unsafe(character: char) -> bool {
-    character.is_control()
-        || matches!(character,
-            '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
-}
+use crate::output::{Format, escape_except, write_text};
 
 /// `text` on one line, with unsafe characters written as in JSON: `\u001b`.
 pub(crate) fn escape_text(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        if is_unsafe(character) {
-            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
-        } else {
-            escaped.push(character);
-        }
-    }
-    escaped
+    escape_except(text, &[])
 }
 
 /// Explains that the page at `url` differs between identical requests.
@@ -68,7 +53,7 @@ mod tests {
         assert_eq!(escape_text(text), r"/<img>é\u001b[2J\u000d\u000a\u007f\u009b\u202e\u2066");
         let value = json!({ "name": text, "after a backslash": "\\\u{9b}" });
         let escaped = escape_json(&format!("{value:#}"));
-        assert!(!escaped.replace('\n', "").contains(is_unsafe), "{escaped:?}");
+        assert!(!escaped.replace('\n', "").contains(crate::output::is_unsafe), "{escaped:?}");
         assert_eq!(serde_json::from_str::<Value>(&escaped).unwrap(), value);
     }
 }
