@@ -2,6 +2,7 @@
 //!
 //! [`crate::response`] decides which part is sent, and under which conditions.
 
+use http::header::{HOST, HeaderMap};
 use meridian_control_node::problem::Problem;
 
 use crate::directory::Directory;
@@ -21,15 +22,17 @@ pub(crate) enum Content {
 
 impl Content {
     /// Finds the content of `target`. Disk access runs on other threads.
-    pub(crate) async fn find(&self, target: &Target) -> Lookup {
+    pub(crate) async fn find(&self, target: &Target, headers: &HeaderMap) -> Lookup {
         match self {
             Self::Directory(dir) => dir.find(target).await,
-            Self::Trace(trace) => trace.find(target),
+            Self::Trace(trace) => {
+                trace.find(target, headers.get(HOST).and_then(|host| host.to_str().ok()))
+            }
             Self::Sample(sample) => sample.find(target),
         }
     }
 
-    /// One page of the path listing, starting after the path `after`. Disk access runs on other
+    /// One batch of the path listing, starting after the path `after`. Disk access runs on other
     /// threads.
     pub(crate) async fn list(&self, after: Option<String>) -> Result<Listing, Problem> {
         match self {

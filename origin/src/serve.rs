@@ -241,7 +241,7 @@ impl OriginState {
                 &settings.caching,
                 &content_request,
                 target,
-                settings.content.find(target).await,
+                settings.content.find(target, &head.headers).await,
             ),
         }
     }

@@ -12,7 +12,9 @@ use meridian_config::units::ByteSize;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_semantics::validate::{EntityTag, Validators};
 use meridian_origin_trace::error::TraceError;
+use meridian_origin_trace::part::ObjectSize;
 use meridian_origin_trace::reader::{Reader, SkippedLines};
+use meridian_origin_trace::row::Row;
 use sha2::{Digest, Sha256};
 
 use crate::body::Source;
@@ -33,6 +35,8 @@ const DEFAULT_SIZE: ByteSize = ByteSize::kib(1);
 pub(crate) struct Trace {
     /// The objects by request target, as written in the trace.
     objects: HashMap<Box<str>, Object>,
+    /// The objects by URL, if the trace has several hosts.
+    by_url: HashMap<Box<str>, Object>,
     /// Maps a normalised target to its spelling in the trace, if the two differ.
     spellings: HashMap<Box<str>, Box<str>>,
     /// The size of objects for which the trace has no size.
@@ -41,10 +45,20 @@ pub(crate) struct Trace {
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Object {
-    /// Size in bytes; `None` for the default.
-    size: Option<u64>,
+    size: ObjectSize,
     /// TTL in seconds; `None` for the default.
     ttl: Option<u32>,
+}
+
+/// Adds `row` to the object with this `key`. Returns whether it contradicts an earlier size.
+fn add_row(objects: &mut HashMap<Box<str>, Object>, key: &str, row: &Row) -> bool {
+    let ttl = row.ttl.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
+    let object = objects.entry(key.into()).or_insert(Object { size: ObjectSize::default(), ttl });
+    if let Some((known, size)) = object.size.estimate().zip(row.size) {
+        return known != size;
+    }
+    object.size.merge(row.measure_object());
+    false
 }
 
 impl Trace {
@@ -60,16 +74,17 @@ impl Trace {
         };
         let mut reader = Reader::open(path).map_err(to_error)?;
         let mut objects = HashMap::<Box<str>, Object>::new();
+        let mut by_url = HashMap::new();
         let mut resized = 0_u64;
         while let Some(row) = reader.next_row().map_err(to_error)? {
-            let ttl = row.ttl.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
-            let object =
-                objects.entry(row.path.as_str().into()).or_insert(Object { size: row.size, ttl });
-            match row.size {
-                None => object.size = object.size.max(row.sent),
-                size if object.size.is_none() => object.size = size,
-                size => resized += u64::from(object.size != size),
+            let mut is_resized = add_row(&mut objects, row.path.as_str(), &row);
+            if row.host.is_some() {
+                is_resized = add_row(&mut by_url, &row.format_url(), &row);
             }
+            resized += u64::from(is_resized);
+        }
+        if !reader.has_several_hosts() {
+            by_url = HashMap::new();
         }
         if objects.is_empty() {
             return Err(to_error(reader.no_requests_error()));
@@ -85,7 +100,7 @@ impl Trace {
             (normalized != **key).then(|| (normalized.into(), key.clone()))
         });
         let default_size = default_size.unwrap_or(DEFAULT_SIZE).get();
-        Ok(Self { spellings: spellings.collect(), objects, default_size })
+        Ok(Self { spellings: spellings.collect(), objects, by_url, default_size })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -116,17 +131,19 @@ impl Trace {
     pub(crate) fn list(&self, after: Option<&str>) -> Listing {
         let mut collector = PageCollector::new(after);
         for (target, object) in &self.objects {
-            collector.offer(target, object.size.unwrap_or(self.default_size));
+            collector.offer(target, object.size.estimate().unwrap_or(self.default_size));
         }
         collector.into_page()
     }
 
-    pub(crate) fn find(&self, target: &Target) -> Lookup {
+    pub(crate) fn find(&self, target: &Target, host: Option<&str>) -> Lookup {
         let Some((key, object)) = self.find_object(&target.raw) else {
             let detail = "the trace has no object with this path and query";
             return Lookup::Failed(Problem::new(Code::NotFound, detail));
         };
-        let size = object.size.unwrap_or(self.default_size);
+        let at_host = host.and_then(|host| self.by_url.get(&*format!("http://{host}{key}")));
+        let object = at_host.unwrap_or(&object);
+        let size = object.size.estimate().unwrap_or(self.default_size);
         let ttl = object.ttl;
         let mut tag = Sha256::new();
         tag.update(key.as_bytes());

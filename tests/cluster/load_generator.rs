@@ -290,6 +290,8 @@ async fn plans_with_the_rules_of_a_site_file() {
     };
 
     let text = plan(&[]).await.stdout;
+    let (input, text) = text.split_once("\n\n").unwrap();
+    assert!(input.starts_with("read 40 requests as a table\n  columns used: "), "{input}");
     assert!(text.starts_with("You will get a hit ratio of 57.50 %"), "{text}");
     let causes = "25.00 % not cacheable, 10.00 % expired, 7.50 % first requests";
     assert!(text.contains(causes) && !text.contains("sieve"), "{text}");
@@ -356,4 +358,115 @@ async fn requests_the_sitemap_if_nothing_is_cached() {
     let sitemap = format!("{}/pages.xml", origin.url());
     let report = load(&cluster, &["--requests", "200", "--sitemap", &sitemap]).await;
     assert_eq!((report.total.served, report.total.origin_requests), (200, Some(0)), "{report:?}");
+}
+
+/// Writes `text` to a file in `home`, and returns its path.
+fn write_input(home: &tempfile::TempDir, name: &str, text: &str) -> String {
+    let file = home.path().join(name);
+    std::fs::write(&file, text).unwrap();
+    file.to_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn replays_hosts_and_ranges() {
+    let mut log = "host,url,status,bytes\n".to_owned();
+    for at in 0..50 {
+        writeln!(log, "h{}.example,/{},200,{}", at / 5, at % 5, at + 1).unwrap();
+    }
+    log += &"h0.example,/film,206,1000\n".repeat(10);
+    let home = tempfile::tempdir().unwrap();
+    let file = write_input(&home, "log.csv", &log);
+    let cluster = Cluster::start(&["--trace", &file]).await;
+
+    let cold = load(&cluster, &["--trace", &file, "--connections", "1"]).await;
+    let total = &cold.total;
+    assert_eq!(
+        (total.origin_requests, total.bytes, total.byte_hit_ratio),
+        (Some(51), 11_275, Some(0.0))
+    );
+    let predicted = cold.predicted.unwrap().ratios;
+    assert_eq!((predicted.hit_ratio, predicted.byte_hit_ratio), (9.0 / 60.0, Some(0.0)));
+    let warm = load(&cluster, &["--trace", &file, "--http2"]).await.total;
+    assert_eq!((warm.origin_requests, warm.bytes), (Some(0), 11_275));
+
+    let sites = [
+        ("preserve_host = false", 6),
+        ("preserve_host = true", 51),
+        ("preserve_host = false\nhosts = ['h0.example', 'h1.example']", 46),
+    ];
+    for (keys, objects) in sites {
+        let site =
+            write_input(&home, "site.toml", &format!("origin = 'http://127.0.0.1:1'\n{keys}"));
+        let ended = Process::run(&["load", "plan", &file, "--site", &site, "--json"]).await;
+        assert_eq!(
+            serde_json::from_str::<Plan>(&ended.stdout).unwrap().total.objects,
+            objects,
+            "{keys}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_fast_replay_leads_with_the_real_pace() {
+    let rows: String = (0..100).map(|at| format!("{},1,10\n", at * 400)).collect();
+    let home = tempfile::tempdir().unwrap();
+    let file = write_input(&home, "trace.csv", &format!("t,key,size\n{rows}"));
+    let cluster = Cluster::start(&["--trace", &file, "--ttl", "10m"]).await;
+    for caches in ["cold", "warm"] {
+        let text =
+            Process::run(&["load", "--trace", &file, "--dir", cluster.dir().to_str().unwrap()])
+                .await
+                .stdout;
+        let (_, result) = text.split_once("\n\n").unwrap();
+        let want = "At the log's own pace, the edges will have a hit ratio of 50.00 %";
+        assert!(result.starts_with(want), "{caches}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn follows_redirects_of_sitemaps_and_explains_missing_objects() {
+    let (origin, cluster, _home) = start_own_server("").await;
+    let dir = cluster.dir().to_str().unwrap();
+    let ended = Process::run(&["load", "--dir", dir, "--objects", "9", "--requests", "9"]).await;
+    assert!(ended.stdout.contains("`meridian load objects objects.csv --objects 9`"), "{ended:?}");
+
+    let other = ScriptedOrigin::start().await;
+    origin.script("/sitemap.xml", status(301).header("location", &format!("{}/a/b", other.url())));
+    other.script("/a/b", status(302).header("location", "map.xml"));
+    other.script("/a/map.xml", ok("<urlset><url><loc>/a</loc></url></urlset>"));
+    let sitemap = format!("{}/sitemap.xml", origin.url());
+    assert_eq!(load(&cluster, &["--requests", "9", "--sitemap", &sitemap]).await.total.served, 9);
+    for (path, location, want) in
+        [("/loop", "/loop", "10 redirects"), ("/file", "file:///map.xml", "neither http")]
+    {
+        other.script(path, status(302).header("location", location));
+        let ended =
+            Process::run(&["load", "--dir", dir, "--sitemap", &format!("{}{path}", other.url())])
+                .await;
+        assert!(ended.stderr.contains(want), "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn escape_characters_in_files_do_not_reach_the_terminal() {
+    let home = tempfile::tempdir().unwrap();
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(status(404));
+    let sitemap = format!("load --requests 1 --target {} --sitemap", origin.url());
+    let inputs = [
+        ("load plan", "key,region,ESC\n1,ESC,\n2,fra,\n"),
+        (&*sitemap, "<sitemapindex><sitemap><loc>ESC</loc></sitemap></sitemapindex>"),
+        (&*sitemap, "<urlset><url><loc>/aESC</loc></url></urlset>"),
+        (&*sitemap, "<aESC/>"),
+    ];
+    for (command, text) in inputs {
+        let file = write_input(&home, "input", &text.replace("ESC", "\u{1b}[2j\u{9b}\u{202e}x"));
+        let words: Vec<&str> = command.split(' ').chain([&*file]).collect();
+        let ended = Process::run(&words).await;
+        let output = ended.stdout + &ended.stderr;
+        assert!(
+            output.contains("2j") && !output.contains(['\u{1b}', '\u{9b}', '\u{202e}']),
+            "{output:?}"
+        );
+    }
 }

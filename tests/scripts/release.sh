@@ -113,6 +113,7 @@ run_release_part() { # PART
             step 'DNS' tests/interop/dns/run --install
             step 'nginx and Varnish' tests/interop/equivalents/run --install
             step 'access log' tests/interop/access-log/run --install
+            step 'plans from logs' tests/interop/log-plans/run --install
             step 'manual' tests/repo/manual/run --install
             step 'clients' tests/interop/clients/run --install
             step 'functions from npm' tests/interop/functions/run --install

@@ -75,6 +75,8 @@ pub(crate) struct CacheStatus {
     pub(crate) relayed: bool,
     /// The claim of the cache that this one forwarded the request to.
     pub(crate) upstream: Option<UpstreamClaim>,
+    /// The whole TTL in seconds, if the headers have it.
+    pub(crate) ttl: Option<u32>,
 }
 
 /// The claim of the member before the last one.
@@ -116,8 +118,29 @@ impl CacheStatus {
             .filter(|_| matches!(claim, CacheClaim::Forwarded(_)))
             .map(|before| UpstreamClaim { name: hash_name(before.name), claim: before.claim() })
             .filter(|upstream| upstream.claim != CacheClaim::Unknown);
-        Self { claim, stale: member.is_some_and(|member| member.is_stale), relayed, upstream }
+        let age = values("age").next().and_then(|age| age.parse().ok()).unwrap_or(0);
+        let claimed = member.and_then(|member| member.ttl?.checked_add(age));
+        let ttl = match (claimed, parse_max_age(values("cache-control"))) {
+            // The cache's own TTL includes its rules, but is rounded.
+            (Some(claimed), Some(max_age)) if claimed.abs_diff(max_age) <= 1 => Some(max_age),
+            (claimed, max_age) => claimed.or(max_age),
+        };
+        Self { claim, stale: member.is_some_and(|member| member.is_stale), relayed, upstream, ttl }
     }
+}
+
+/// The TTL that `Cache-Control` gives a shared cache.
+fn parse_max_age<'a>(lines: impl Iterator<Item = &'a str>) -> Option<u32> {
+    let mut ttl = None;
+    for directive in lines.flat_map(|line| line.split(',')).map(str::trim_ascii) {
+        match directive.split_once('=') {
+            None if matches!(directive, "private" | "no-store" | "no-cache") => return Some(0),
+            Some(("s-maxage", seconds)) => ttl = seconds.parse().ok(),
+            Some(("max-age", seconds)) => ttl = ttl.or(seconds.parse().ok()),
+            _ => {}
+        }
+    }
+    ttl
 }
 
 /// Whether an error came from upstream. Caches with `Cache-Status` report the received status (RFC
@@ -137,6 +160,8 @@ struct Member<'a> {
     fwd: Option<ForwardReason>,
     has_fwd_status: bool,
     is_stale: bool,
+    /// The remaining TTL of a fresh response.
+    ttl: Option<u32>,
 }
 
 impl<'a> Member<'a> {
@@ -180,6 +205,9 @@ impl<'a> Member<'a> {
             (b"ttl", Some([b'-', seconds @ ..])) => {
                 self.is_stale = seconds.iter().all(u8::is_ascii_digit)
                     && seconds.iter().any(|digit| *digit != b'0');
+            }
+            (b"ttl", Some(seconds)) => {
+                self.ttl = str::from_utf8(seconds).ok().and_then(|text| text.parse().ok());
             }
             _ => {}
         }

@@ -15,8 +15,10 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use meridian_config::text::decode_utf8;
+use meridian_origin_trace::part::ObjectSize;
 use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::Reader;
+use meridian_origin_trace::summary::Summary;
 use serde::{Deserialize, Serialize};
 
 use crate::client::fetch_admin;
@@ -54,29 +56,27 @@ pub fn write_trace(
     write_rows(file, numbered.chain(private))
 }
 
-/// Writes the objects of any trace, so that an origin can serve them, and returns their number.
-/// Uses the largest known size of an object, or the average if there is none.
-pub fn write_trace_objects(trace: &Path, file: &Path) -> Result<u64, LoadError> {
+/// Writes the objects of any trace, so that an origin can serve them, and returns their number
+/// and what was read. Uses the largest known size of an object, or the average if there is none.
+pub fn write_trace_objects(trace: &Path, file: &Path) -> Result<(u64, Summary), LoadError> {
     let mut reader = Reader::open(trace)?;
-    let mut sizes: HashMap<String, Option<u64>> = HashMap::new();
+    let mut sizes: HashMap<String, ObjectSize> = HashMap::new();
     while let Some(row) = reader.next_row()? {
-        let size = row.size.or(row.sent);
-        let known = sizes.entry(row.path.to_string()).or_default();
-        *known = (*known).max(size);
+        sizes.entry(row.format_url().into_owned()).or_default().merge(row.measure_object());
     }
-    let known = sizes.values().flatten();
+    let known = sizes.values().filter_map(|size| size.estimate());
     let (count, sum) = known.fold((0_u64, 0_u64), |(count, sum), size| (count + 1, sum + size));
     let mean = sum.checked_div(count).unwrap_or(DEFAULT_SIZE);
-    let row = |(key, size): (String, Option<u64>)| Object {
+    let row = |(key, size): (String, ObjectSize)| Object {
         key,
-        size: size.unwrap_or(mean),
+        size: size.estimate().unwrap_or(mean),
         lifetime: None,
     };
     let mut objects: Vec<Object> = sizes.into_iter().map(row).collect();
     objects.sort_unstable_by(|a, b| a.key.cmp(&b.key));
     let written = objects.len() as u64;
     write_rows(file, objects.into_iter())?;
-    Ok(written)
+    Ok((written, reader.summarize()))
 }
 
 /// Object size for traces without sizes: the median size of a web object.
@@ -200,7 +200,7 @@ mod tests {
                 format!("h - - [10/Oct/2000:13:55:36 -0700] \"GET {path} HTTP/1.1\" 200 {sent}\n")
             });
         std::fs::write(&log, lines.concat()).unwrap();
-        assert_eq!(write_trace_objects(&log, &file).unwrap(), 3);
+        assert_eq!(write_trace_objects(&log, &file).unwrap().0, 3);
         let text = std::fs::read_to_string(&file).unwrap();
         assert_eq!(text, "key,size,lifetime\n\"/a,1\",30,\n/b,20,\n/c,25,\n");
     }

@@ -7,6 +7,7 @@
 //!   the server had closed it while idle (RFC 9112 §9.3.1).
 
 use std::io;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::Reason;
 use h2::client::{Builder, SendRequest};
-use http::header::{HeaderValue, USER_AGENT};
+use http::header::{HeaderValue, RANGE, USER_AGENT};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Request, StatusCode, Uri};
 use hyper::rt::Executor;
@@ -34,6 +35,20 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2 flow-control windows, per stream and per connection.
 const HTTP2_WINDOWS: [u32; 2] = [2 << 20, 5 << 20];
 
+/// The headers that differ between the requests of a replay.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RequestHeaders {
+    pub(crate) host: Option<Authority>,
+    /// Never empty.
+    pub(crate) range: Option<Range<u64>>,
+}
+
+impl RequestHeaders {
+    fn format_range(&self) -> Option<String> {
+        self.range.as_ref().map(|range| format!("bytes={}-{}", range.start, range.end - 1))
+    }
+}
+
 /// Status, size and cache status of a complete response.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ResponseSummary {
@@ -42,6 +57,8 @@ pub(crate) struct ResponseSummary {
     pub(crate) bytes: u64,
     pub(crate) claim: CacheClaim,
     pub(crate) upstream: Option<UpstreamClaim>,
+    /// The whole TTL in seconds, if the headers have it.
+    pub(crate) ttl: Option<u32>,
     /// The cache served a stale response.
     pub(crate) stale: bool,
     /// The response is an error from upstream.
@@ -79,7 +96,8 @@ enum Transport {
 struct Http1Client {
     /// `None` before the first request and after errors.
     connection: Option<Connection>,
-    /// Header lines of every request.
+    host: HeaderValue,
+    /// The header lines after `Host`.
     header_bytes: Vec<u8>,
     /// Buffer for a request.
     request: Vec<u8>,
@@ -112,30 +130,35 @@ impl Client {
         &mut self,
         path: &PathAndQuery,
     ) -> Result<ResponseSummary, RequestError> {
-        self.get_since(path, Instant::now()).await
+        self.get_since(path, None, Instant::now()).await
     }
 
     /// Like `get`, but counts the timeout from `now`, which saves the caller a second clock read.
     pub(crate) async fn get_since(
         &mut self,
         path: &PathAndQuery,
+        headers: Option<&RequestHeaders>,
         now: Instant,
     ) -> Result<ResponseSummary, RequestError> {
         let Some(deadline) = now.checked_add(self.timeout) else {
-            return self.exchange(path).await;
+            return self.exchange(path, headers).await;
         };
         let mut timer = self.timer.take().unwrap_or_else(|| Box::pin(sleep_until(deadline)));
         timer.as_mut().reset(deadline);
         let outcome = tokio::select! {
             biased; // prefer a response that has arrived
-            outcome = self.exchange(path) => outcome,
+            outcome = self.exchange(path, headers) => outcome,
             () = &mut timer => Err(RequestError::Timeout),
         };
         self.timer = Some(timer);
         outcome
     }
 
-    async fn exchange(&mut self, path: &PathAndQuery) -> Result<ResponseSummary, RequestError> {
+    async fn exchange(
+        &mut self,
+        path: &PathAndQuery,
+        headers: Option<&RequestHeaders>,
+    ) -> Result<ResponseSummary, RequestError> {
         match &mut self.transport {
             Transport::Http1(client) => {
                 let mut bytes = 0;
@@ -143,23 +166,25 @@ impl Client {
                     bytes += chunk.len() as u64;
                     Ok(())
                 };
-                let (head, retried) = client.send_get(&self.server, path, count).await?;
+                let (head, retried) = client.send_get(&self.server, path, headers, count).await?;
                 Ok(ResponseSummary::new(head.status, head.cache_status, bytes, retried))
             }
             Transport::Http2(connection, authority) => {
                 let scheme = if self.server.tls().is_some() { Scheme::HTTPS } else { Scheme::HTTP };
                 let mut target = http::uri::Parts::default();
                 target.scheme = Some(scheme);
-                target.authority = Some(authority.clone());
+                let host = headers.and_then(|headers| headers.host.as_ref());
+                target.authority = Some(host.unwrap_or(authority).clone());
                 target.path_and_query = Some(path.clone());
                 let target = Uri::from_parts(target).expect("all three parts are there");
                 let sender = connection.sender(&self.server).await?;
-                match send_http2(sender, target.clone()).await {
+                match send_http2(sender, target.clone(), headers).await {
                     // The server accepts no more requests on this connection (RFC 9113 §6.8), and
                     // has not processed this one.
                     Err(error) if is_retryable(&error) => {
                         let sender = connection.sender(&self.server).await?;
-                        let response = send_http2(sender, target).await.map_err(from_h2_error)?;
+                        let response =
+                            send_http2(sender, target, headers).await.map_err(from_h2_error)?;
                         Ok(ResponseSummary { retried: true, ..response })
                     }
                     outcome => outcome.map_err(from_h2_error),
@@ -171,23 +196,29 @@ impl Client {
 
 impl Http1Client {
     fn new(host: &HeaderValue) -> Self {
-        let header_bytes: [&[u8]; 5] = [
-            b" HTTP/1.1\r\nHost: ",
-            host.as_bytes(),
-            b"\r\nUser-Agent: ",
-            AGENT_NAME.as_bytes(),
-            b"\r\n\r\n",
-        ];
-        Self { connection: None, header_bytes: header_bytes.concat(), request: Vec::new() }
+        let header_bytes: [&[u8]; 3] = [b"\r\nUser-Agent: ", AGENT_NAME.as_bytes(), b"\r\n\r\n"];
+        Self {
+            connection: None,
+            host: host.clone(),
+            header_bytes: header_bytes.concat(),
+            request: Vec::new(),
+        }
     }
 
-    fn encode_request(&mut self, path: &PathAndQuery) {
+    fn encode_request(&mut self, path: &PathAndQuery, headers: Option<&RequestHeaders>) {
         let target = path.as_str();
         let slash = if target.starts_with('/') { "" } else { "/" }; // for `http://host?query`
         self.request.clear();
-        for part in [b"GET ", slash.as_bytes(), target.as_bytes(), &self.header_bytes] {
+        let host = headers.and_then(|headers| headers.host.as_ref());
+        let host = host.map_or(self.host.as_bytes(), |host| host.as_str().as_bytes());
+        for part in [b"GET ", slash.as_bytes(), target.as_bytes(), b" HTTP/1.1\r\nHost: ", host] {
             self.request.extend_from_slice(part);
         }
+        if let Some(range) = headers.and_then(RequestHeaders::format_range) {
+            self.request.extend_from_slice(b"\r\nRange: ");
+            self.request.extend_from_slice(range.as_bytes());
+        }
+        self.request.extend_from_slice(&self.header_bytes);
     }
 
     /// Requests `path` and streams the body to the callback. Also returns whether the request was
@@ -196,9 +227,10 @@ impl Http1Client {
         &mut self,
         server: &Endpoint,
         path: &PathAndQuery,
+        headers: Option<&RequestHeaders>,
         mut on_chunk: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(ResponseHead, bool), RequestError> {
-        self.encode_request(path);
+        self.encode_request(path, headers);
         let mut retried = false;
         // The connection is stored for reuse only after a complete response.
         if let Some(mut reused) = self.connection.take()
@@ -233,8 +265,8 @@ const AGENT_NAME: &str = concat!("meridian-load/", env!("CARGO_PKG_VERSION"));
 
 impl ResponseSummary {
     const fn new(status: StatusCode, claimed: CacheStatus, bytes: u64, retried: bool) -> Self {
-        let CacheStatus { claim, stale, relayed, upstream } = claimed;
-        Self { status, bytes, claim, upstream, stale, relayed, retried }
+        let CacheStatus { claim, stale, relayed, upstream, ttl } = claimed;
+        Self { status, bytes, claim, upstream, ttl, stale, relayed, retried }
     }
 }
 
@@ -266,10 +298,16 @@ impl SharedHttp2 {
 async fn send_http2(
     mut sender: SendRequest<Bytes>,
     target: Uri,
+    headers: Option<&RequestHeaders>,
 ) -> Result<ResponseSummary, h2::Error> {
     let mut request = Request::new(());
     *request.uri_mut() = target;
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT_NAME));
+    if let Some(Ok(range)) =
+        headers.and_then(RequestHeaders::format_range).map(HeaderValue::try_from)
+    {
+        request.headers_mut().insert(RANGE, range);
+    }
     let (response, _) = sender.send_request(request, true)?;
     let (head, mut body) = response.await?.into_parts();
     let mut bytes = 0;
@@ -364,7 +402,7 @@ async fn fetch_once(
             .header_bytes
             .extend([b"Authorization: ", credentials.as_bytes(), b"\r\n\r\n"].concat());
     }
-    let result = tokio::time::timeout(timeout, client.send_get(server, path, collect)).await;
+    let result = tokio::time::timeout(timeout, client.send_get(server, path, None, collect)).await;
     let result = result.map_err(|_elapsed| format!("no answer within {timeout:?}"))?;
     if is_too_long {
         return Err(format!("the response is larger than {limit} bytes"));
@@ -391,7 +429,7 @@ mod tests {
     fn targets_begin_with_a_slash() {
         let mut own = Http1Client::new(&HeaderValue::from_static("a.example"));
         for (uri, target) in [("http://a.example?b", "/?b"), ("/", "/"), ("/b?c", "/b?c")] {
-            own.encode_request(uri.parse::<Uri>().unwrap().path_and_query().unwrap());
+            own.encode_request(uri.parse::<Uri>().unwrap().path_and_query().unwrap(), None);
             let want = format!(
                 "GET {target} HTTP/1.1\r\nHost: a.example\r\nUser-Agent: {AGENT_NAME}\r\n\r\n"
             );

@@ -202,6 +202,7 @@ mod tests {
     ) -> Result<ResponseSummary, RequestError> {
         let status = StatusCode::from_u16(status).unwrap();
         Ok(ResponseSummary {
+            ttl: None,
             status,
             bytes: 1,
             claim,

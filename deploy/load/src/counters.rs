@@ -43,6 +43,8 @@ pub(crate) struct EdgeCounters {
     pub(crate) unclaimed: u64,
     /// Observed sizes by path, where the workload does not state them.
     pub(crate) sizes: HashMap<u64, u64, RandomState>,
+    /// The longest observed TTL by path, in a replay.
+    pub(crate) ttls: HashMap<u64, u32, RandomState>,
     /// Responses for objects that must not be cached.
     pub(crate) private: u64,
     pub(crate) errors: BTreeMap<ErrorKind, u64>,
@@ -201,6 +203,7 @@ impl EdgeCounters {
             forwarded: BTreeMap::new(),
             unclaimed: 0,
             sizes: HashMap::default(),
+            ttls: HashMap::default(),
             private: 0,
             errors: BTreeMap::new(),
             examples: BTreeMap::new(),
@@ -251,6 +254,10 @@ impl EdgeCounters {
         ) {
             let before = self.fetched_at.insert(job.key, timing.sent_at + timing.response_time);
             self.duplicate_fetches += u64::from(before.is_some_and(|ended| timing.sent_at < ended));
+        }
+        if let Some(ttl) = response.ttl.filter(|_| job.logged.is_some()) {
+            let known = self.ttls.entry(job.key).or_default();
+            *known = ttl.max(*known);
         }
         let claimed = self.record_claim(response.claim);
         let is_complete = response.status == StatusCode::OK;
@@ -369,7 +376,7 @@ mod tests {
 
     fn job(key: u64, size: Option<u64>) -> Job {
         let (path, kind) = ("/".parse().unwrap(), ObjectKind::Cacheable);
-        Job { region: 0, edge: 0, path, size, key, due: None, kind }
+        Job { region: 0, edge: 0, path, size, key, due: None, kind, logged: None }
     }
 
     fn took(latency: Duration) -> RequestTiming {
@@ -384,6 +391,7 @@ mod tests {
 
     fn answer(status: u16, bytes: u64, claim: CacheClaim) -> Result<ResponseSummary, RequestError> {
         Ok(ResponseSummary {
+            ttl: None,
             upstream: None,
             status: StatusCode::from_u16(status).unwrap(),
             bytes,

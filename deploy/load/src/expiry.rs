@@ -3,7 +3,8 @@
 //! # Invariants
 //! - As at an edge, an expired object stays cached and is revalidated. So TTLs never change what a
 //!   policy evicts.
-//! - Objects do not change: a revalidation is a request to the origin, but transfers no body.
+//! - Objects change only when they are invalidated: a revalidation is a request to the origin, but
+//!   transfers no body.
 
 use crate::policies::cache::Cache;
 
@@ -13,11 +14,13 @@ pub(crate) struct Freshness {
     pub(crate) is_cacheable: bool,
     pub(crate) ttl: f64,
     pub(crate) stale_while_revalidate: f64,
+    /// For a slice, its file: all slices have the age of that.
+    pub(crate) file: Option<u32>,
 }
 
 impl Freshness {
     pub(crate) const FOREVER: Self =
-        Self { is_cacheable: true, ttl: f64::INFINITY, stale_while_revalidate: 0.0 };
+        Self { is_cacheable: true, ttl: f64::INFINITY, stale_while_revalidate: 0.0, file: None };
     pub(crate) const NEVER: Self = Self { is_cacheable: false, ..Self::FOREVER };
 }
 
@@ -32,8 +35,13 @@ pub(crate) enum CacheOutcome {
     First,
     /// Evicted, or not admitted.
     Evicted,
+    /// The first request after a POST or another write.
+    Invalidated,
     Uncacheable,
 }
+
+/// The fetch time of an invalidated object.
+const INVALIDATED: f64 = f64::NEG_INFINITY;
 
 /// A cache that tracks the age of its objects.
 pub(crate) struct ExpiringCache<'a> {
@@ -57,6 +65,12 @@ impl<'a> ExpiringCache<'a> {
         self.request_with(object, now, |cache| cache.access_copy(object))
     }
 
+    pub(crate) fn invalidate(&mut self, object: u32) {
+        if let Some(Some(fetched_at)) = self.fetched_at.get_mut(object as usize) {
+            *fetched_at = INVALIDATED;
+        }
+    }
+
     pub(crate) fn contains(&self, object: u32) -> bool {
         self.cache.contains(object)
     }
@@ -69,13 +83,15 @@ impl<'a> ExpiringCache<'a> {
     ) -> CacheOutcome {
         let freshness =
             self.freshness.get(object as usize).filter(|freshness| freshness.is_cacheable);
-        let Some((freshness, fetched_at)) = freshness.zip(self.fetched_at.get_mut(object as usize))
-        else {
-            return CacheOutcome::Uncacheable;
-        };
+        let Some(freshness) = freshness else { return CacheOutcome::Uncacheable };
         let is_cached = access(&mut *self.cache);
-        let outcome = match fetched_at.map(|fetched_at| now - fetched_at) {
+        let file = freshness.file.unwrap_or(object);
+        let fetched_at = |object: u32| self.fetched_at.get(object as usize).copied().flatten();
+        let own = fetched_at(object);
+        let age = fetched_at(file).map(|fetched_at| now - fetched_at);
+        let outcome = match own.and(age) {
             None => CacheOutcome::First,
+            Some(_) if own == Some(INVALIDATED) => CacheOutcome::Invalidated,
             Some(_) if !is_cached => CacheOutcome::Evicted,
             Some(age) if age < freshness.ttl => return CacheOutcome::Hit,
             Some(age) if age < freshness.ttl + freshness.stale_while_revalidate => {
@@ -83,17 +99,28 @@ impl<'a> ExpiringCache<'a> {
             }
             Some(_) => CacheOutcome::Expired,
         };
-        *fetched_at = Some(now);
+        self.set_fetch_time(object, Some(now));
+        // A further slice does not renew a fresh file.
+        if age.is_none_or(|age| age >= freshness.ttl) {
+            self.set_fetch_time(file, Some(now));
+        }
         outcome
+    }
+
+    fn set_fetch_time(&mut self, object: u32, time: Option<f64>) {
+        if let Some(fetched_at) = self.fetched_at.get_mut(object as usize) {
+            *fetched_at = time;
+        }
     }
 
     /// Copies the object's age from `upstream`, as the `Age` header would.
     pub(crate) fn copy_age(&mut self, upstream: &ExpiringCache<'_>, object: u32) {
-        let index = object as usize;
-        if let Some((own, theirs)) =
-            self.fetched_at.get_mut(index).zip(upstream.fetched_at.get(index))
-        {
-            *own = *theirs;
+        let file = self.freshness.get(object as usize).and_then(|freshness| freshness.file);
+        for object in file.into_iter().chain([object]) {
+            self.set_fetch_time(
+                object,
+                upstream.fetched_at.get(object as usize).copied().flatten(),
+            );
         }
     }
 }

@@ -16,6 +16,7 @@
 //! - [`report`] the results; [`table`] with [`columns`] formats them; [`compare`](mod@compare)
 //!   compares two reports
 //! - [`plan`](mod@plan) simulates a trace offline with other caches: `requests` the sampled trace,
+//!   [`slices`] ranges and large files,
 //!   [`policies`] eviction, `expiry` TTLs, `region_cache` edges that act as one cache,
 //!   `simulated_cache` one cache at each size, `tiers` edges with a shield;
 //!   [`predict`] does this for a run
@@ -33,7 +34,7 @@
 //! # Invariants
 //! - Equal options, including the seed, give equal requests in equal order within each region.
 //! - Memory grows only with the number of distinct objects: 8 bytes for each at each edge, 24 more
-//!   if it is fetched, and 16 more if its size is unknown.
+//!   if it is fetched, and 16 more if its size is unknown. A replay needs 60 more.
 
 pub mod arrivals;
 pub mod cache_status;
@@ -68,6 +69,7 @@ pub mod run;
 mod schedule;
 mod simulated_cache;
 pub mod sizes;
+pub mod slices;
 mod summary;
 pub mod table;
 mod tiers;

@@ -15,6 +15,7 @@ use meridian_config::edge::Cache;
 use meridian_config::units::{ByteSize, Region};
 use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::reader::{Reader, SkippedLines};
+use meridian_origin_trace::summary::Summary;
 
 use crate::error::LoadError;
 use crate::hash::hash;
@@ -27,8 +28,10 @@ use crate::plan::simulation::Simulation;
 use crate::policies::Policy;
 use crate::region_cache::find_owner;
 use crate::region_shares::RegionShares;
-use crate::requests::{Arrival, SampledTrace, TraceBuilder, limit_sample};
+use crate::requests::{Arrival, Request, SampledTrace, TraceBuilder, limit_sample};
 use crate::simulated_cache::{SimulatedCache, Strategy};
+use crate::slices::Slicing;
+use crate::table::format_bytes;
 
 pub mod caching;
 mod forecast;
@@ -152,7 +155,7 @@ pub(crate) const DEFAULT_SHARES: [f64; 8] = [0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 
 pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
     let mut ttls = TtlSources::new(options.ttl, options.site.as_deref());
     let mut clock = TraceClock::default();
-    let (requests, names, skipped) = read_traces(options, &mut ttls, &mut clock)?;
+    let Input { requests, names, skipped, summary } = read_traces(options, &mut ttls, &mut clock)?;
     let caches: Vec<SimulatedCache<'_>> =
         requests.caches.iter().map(|stream| SimulatedCache::new(&requests, stream)).collect();
     let total_size = requests.upscaled(requests.weights.iter().sum());
@@ -191,6 +194,14 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
     };
     let mut assumptions = ttls.list_assumptions(clock.has_times());
     assumptions.push(describe_memory(options, requests.is_sized));
+    assumptions.extend(summary.has_several_hosts().then(|| describe_hosts(options).to_owned()));
+    if let Some(slicing) = requests.slicing {
+        assumptions.push(describe_slicing(slicing));
+        assumptions.push(
+            "fetches take no time, so seeks into a file that is still loading count as hits"
+                .to_owned(),
+        );
+    }
     let edges = options.edges.get();
     if edges > 1 {
         assumptions.push(format!(
@@ -200,6 +211,7 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
     Ok(Plan {
         version: 1,
         trace: describe_traces(&options.traces),
+        input: summary.describe(),
         unit: if requests.is_sized { Unit::Bytes } else { Unit::Objects },
         sampled: (requests.sample_shift > 0).then(|| 1.0 / requests.scale()),
         notes: build_notes(&requests, &skipped).into_iter().chain(clock.describe_gaps()).collect(),
@@ -215,6 +227,25 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
         forecast: forecaster.build_forecast(total_size),
         assumptions,
     })
+}
+
+fn describe_hosts(options: &Options) -> &'static str {
+    if options.site.as_ref().is_some_and(|site| !site.separates_hosts()) {
+        return "the site's hosts share their objects (no preserve_host); other hosts have their own";
+    }
+    "each host has its own objects"
+}
+
+fn describe_slicing(slicing: Slicing) -> String {
+    let size = format_bytes(slicing.size);
+    match slicing.above {
+        u64::MAX => "a range fetches its whole file".to_owned(),
+        0 => format!("a range fetches slices of {size}"),
+        above => format!(
+            "a range fetches its whole file, or slices of {size} of a file above {}",
+            format_bytes(above)
+        ),
+    }
 }
 
 /// Describes how much memory each object is assumed to take.
@@ -259,14 +290,24 @@ fn describe_traces(traces: &[PathBuf]) -> String {
     }
 }
 
-/// Reads the traces. Returns the requests, the region names, and the skipped lines.
+/// The content of all traces.
+struct Input {
+    requests: SampledTrace,
+    /// The names of the regions.
+    names: Vec<String>,
+    skipped: SkippedLines,
+    summary: Summary,
+}
+
 fn read_traces(
     options: &Options,
     ttls: &mut TtlSources<'_>,
     clock: &mut TraceClock,
-) -> Result<(SampledTrace, Vec<String>, SkippedLines), LoadError> {
+) -> Result<Input, LoadError> {
     let edges = options.edges.get();
     let mut builder = TraceBuilder::new(limit_sample(options.max_requests, edges.into()));
+    builder.slicing = options.site.as_ref().map(|site| site.find_slicing()).unwrap_or_default();
+    let mut summary = Summary::default();
     let mut assigner = CacheAssigner::new(&options.shares, edges)?;
     let mut number = 0_u64;
     let mut skipped = SkippedLines::default();
@@ -274,23 +315,23 @@ fn read_traces(
     for file in sort_log_files(&options.traces)? {
         let mut reader = Reader::open(file)?;
         clock.start_file();
-        while let Some(row) = reader.next_row()? {
-            number += 1;
+        while let Some(row) = reader.next_row_or_write()? {
+            number += u64::from(!row.is_write);
             let cache = assigner.select_cache(row.region.as_deref(), row.client.as_deref(), number);
             let (key, reuse) = ttls.classify_row(&row);
             let time = clock.read_time(&row, |cause| reader.row_error(cause).to_string());
             let cache = cache.map_err(|rule| reader.row_error(rule))?;
             let size = row.size.or(row.sent);
             let time = time.unwrap_or(f64::NEG_INFINITY);
-            builder.add_timed(
-                assigner.route_request(cache, &key, number),
-                hash(&*key),
-                size,
-                time,
-                reuse,
-            );
+            let request = Request { key: hash(&*key), size, part: row.part, time, reuse };
+            if row.is_write {
+                builder.add_write(cache, request.key, time);
+            } else {
+                builder.add_request(assigner.route_request(cache, &key, number), request);
+            }
         }
         skipped.merge(reader.skipped());
+        summary.merge(reader.summarize());
         empty = reader.no_requests_error().into();
     }
     if number == 0 {
@@ -304,7 +345,8 @@ fn read_traces(
     } else {
         builder.clear_times();
     }
-    Ok((builder.finish(options.size, options.overhead), assigner.names, skipped))
+    let requests = builder.finish(options.size, options.overhead);
+    Ok(Input { requests, names: assigner.names, skipped, summary })
 }
 
 /// Sorts log files by their first request, because the names of rotated logs sort differently.

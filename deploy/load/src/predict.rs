@@ -2,7 +2,8 @@
 //!
 //! The stream is generated again after the run, so the simulation does not affect the measurement.
 //! It ignores TTLs, variants and concurrency; their effects are derived from `Cache-Status` in the
-//! responses.
+//! responses. A second simulation has the times of a trace and the TTLs of the responses, because
+//! little expires in a replay that takes seconds.
 
 use std::collections::HashMap;
 
@@ -11,15 +12,38 @@ use serde::{Deserialize, Serialize};
 use crate::cache_status::ForwardReason;
 use crate::counters::EdgeCounters;
 use crate::error::LoadError;
+use crate::expiry::Freshness;
 use crate::hash::hash;
 use crate::options::{CacheSettings, Options, RegionTarget};
 use crate::plan::results::{HitRatios, SimulationResult};
 use crate::plan::simulation::Simulation;
 use crate::plan::{DEFAULT_SHARES, MemorySize};
 use crate::policies::Policy;
-use crate::requests::{Arrival, SampledTrace, TraceBuilder, Traffic, limit_sample};
+use crate::requests::{Arrival, Request, SampledTrace, TraceBuilder, Traffic, limit_sample};
 use crate::simulated_cache::{SimulatedCache, Strategy};
-use crate::workload::{JobSource, ObjectKind};
+use crate::workload::{JobSource, ObjectKind, Survey};
+
+/// What a run has shown of its objects, by their keys.
+#[derive(Debug, Default)]
+pub(crate) struct Observed {
+    /// The number of requests, including the warm-up.
+    pub(crate) sent: u64,
+    /// Only where the workload does not state them.
+    pub(crate) sizes: HashMap<u64, u64>,
+    pub(crate) ttls: HashMap<u64, u32>,
+}
+
+/// The simulated result of a trace at its own pace.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct RealPace {
+    /// The time that the trace covers.
+    pub duration_seconds: f64,
+    /// Whether the responses had TTLs. If not, the ratios are upper limits.
+    pub models_expiry: bool,
+    /// The hit ratios, for caches that start empty.
+    #[serde(flatten)]
+    pub ratios: HitRatios,
+}
 
 /// Results of the simulation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -48,8 +72,7 @@ pub struct Prediction {
 pub struct CauseCount {
     /// The cause.
     pub cause: Cause,
-    /// Number of requests; negative if the other causes explain more requests than the origin
-    /// received.
+    /// Number of requests.
     pub requests: i64,
 }
 
@@ -107,16 +130,14 @@ pub(crate) struct SimulatedRun {
 /// Max requests without sampling.
 const MAX_SAMPLE: usize = 1_000_000;
 
-/// Generates the stream again, and simulates the caches of the edges. `sizes` are the observed
-/// response sizes, for objects without a known size. Blocks.
+/// Generates the stream again, and simulates the caches of the edges. Blocks.
 pub(crate) fn simulate(
     options: &Options,
     caches: CacheSettings,
-    planned: u64,
-    sent: u64,
-    sizes: &HashMap<u64, u64>,
+    survey: &Survey,
+    observed: &Observed,
 ) -> Result<SimulatedRun, LoadError> {
-    let requests = collect_requests(options, caches.overhead, planned, sent, sizes)?;
+    let requests = collect_requests(options, caches.overhead, survey, observed, false)?;
     // The memory limit cannot be applied without object sizes.
     let limit = caches.memory.filter(|_| requests.is_sized);
     let disk = caches.disk.filter(|size| *size > 0 && requests.is_sized);
@@ -168,14 +189,38 @@ pub(crate) fn simulate(
     Ok(SimulatedRun { prediction, first, missed, rejected })
 }
 
+/// Simulates a trace with its own times and writes. `None` if it has no times. Blocks.
+pub(crate) fn simulate_real_pace(
+    options: &Options,
+    caches: Option<CacheSettings>,
+    survey: &Survey,
+    observed: &Observed,
+) -> Result<Option<RealPace>, LoadError> {
+    let has_responses = !observed.sizes.is_empty() || !observed.ttls.is_empty();
+    let Some(duration_seconds) = survey.seconds.filter(|_| has_responses) else { return Ok(None) };
+    let overhead = caches.map_or(0, |caches| caches.overhead);
+    let requests = collect_requests(options, overhead, survey, observed, true)?;
+    let caches = caches.filter(|_| requests.is_sized);
+    let policy = caches.map_or(Policy::Lru, |caches| caches.policy);
+    let memory = caches.and_then(|caches| caches.memory).unwrap_or(u64::MAX);
+    let disk = caches.and_then(|caches| caches.disk).filter(|size| *size > 0);
+    let hits = requests.caches.iter().map(|stream| {
+        let cache = SimulatedCache::new(&requests, stream).with_disk(policy, disk);
+        cache.hits(Strategy::Policy(policy), memory)
+    });
+    let simulation = Simulation { requests: &requests, caches: &[], strategies: &[], memory: &[] };
+    let ratios = simulation.ratios(Traffic::sum(hits), requests.total());
+    Ok(Some(RealPace { duration_seconds, models_expiry: !observed.ttls.is_empty(), ratios }))
+}
+
 fn collect_requests(
     options: &Options,
     overhead: u64,
-    planned: u64,
-    sent: u64,
-    sizes: &HashMap<u64, u64>,
+    survey: &Survey,
+    observed: &Observed,
+    is_real_pace: bool,
 ) -> Result<SampledTrace, LoadError> {
-    let mut source = JobSource::new(options, planned)?;
+    let mut source = JobSource::from_survey(options, survey)?;
     let shared = options.regions.iter().filter(|region| region.is_one_cache());
     let max_edges = shared.map(|region| region.edges.len()).max().unwrap_or(1);
     let mut builder = TraceBuilder::new(limit_sample(MAX_SAMPLE, max_edges));
@@ -183,7 +228,8 @@ fn collect_requests(
         |region: &RegionTarget| if region.is_one_cache() { 1 } else { region.edges.len() };
     let before = |region: usize| options.regions.iter().take(region).map(count_caches).sum();
     let first: Vec<usize> = (0..options.regions.len()).map(before).collect();
-    for number in 0..sent {
+    let mut time = f64::NEG_INFINITY;
+    for number in 0..observed.sent {
         if number == options.warm_up {
             builder.end_warm_up();
         }
@@ -199,9 +245,19 @@ fn collect_requests(
         };
         // An uncacheable object is treated as new at each request.
         let key = if job.kind == ObjectKind::Private { hash(&(job.key, number)) } else { job.key };
-        let size = job.size.or_else(|| sizes.get(&job.key).copied());
-        builder.add(arrival, key, size);
+        let size = job.size.or_else(|| observed.sizes.get(&job.key).copied());
+        let part = job.logged.as_ref().and_then(|logged| logged.part);
+        let mut reuse = Freshness::FOREVER;
+        if let Some(logged) = job.logged.filter(|_| is_real_pace) {
+            time = logged.time.unwrap_or(time);
+            reuse.ttl = observed.ttls.get(&key).map_or(reuse.ttl, |ttl| f64::from(*ttl));
+            if logged.follows_write {
+                builder.add_write(arrival.cache, key, time);
+            }
+        }
+        builder.add_request(arrival, Request { key, size, part, time, reuse });
     }
+    builder.sort_by_time();
     Ok(builder.finish(None, overhead))
 }
 
@@ -220,15 +276,16 @@ impl SimulatedRun {
                 .sum()
         };
         let private = round_count(counters.private as f64);
-        let passed = claimed(&[
-            ForwardReason::Bypass,
-            ForwardReason::Method,
-            ForwardReason::Request,
-            ForwardReason::Partial,
-        ]);
+        let passed =
+            claimed(&[ForwardReason::Bypass, ForwardReason::Method, ForwardReason::Request]);
         let stale = claimed(&[ForwardReason::Stale]);
         let varied = claimed(&[ForwardReason::VaryMiss]);
-        let missed = claimed(&[ForwardReason::UriMiss, ForwardReason::Miss, ForwardReason::Other]);
+        let missed = claimed(&[
+            ForwardReason::UriMiss,
+            ForwardReason::Miss,
+            ForwardReason::Partial,
+            ForwardReason::Other,
+        ]);
         let origin = round_count(origin_requests as f64);
         // If no response reported a cache status, use the origin's count.
         let all = if counters.unclaimed == counters.responses { origin } else { missed };
@@ -247,14 +304,46 @@ impl SimulatedRun {
             (Cause::Passed, passed.max(private)),
             (Cause::EdgeItself, by_edge),
         ];
-        let explained: i64 = parts.iter().map(|(_, requests)| requests).sum();
-        let parts = parts.into_iter().chain([(Cause::Unexplained, origin - explained)]);
-        let parts = parts.filter(|(_, requests)| *requests != 0);
-        parts.map(|(cause, requests)| CauseCount { cause, requests }).collect()
+        fit_causes(&parts, origin)
     }
+}
+
+/// Makes the causes add up to the `origin` requests. They can explain too many, if a shield answered
+/// some or the edge did better than the simulation. The least certain causes are then reduced.
+fn fit_causes(parts: &[(Cause, i64)], origin: i64) -> Vec<CauseCount> {
+    let mut causes: Vec<_> =
+        parts.iter().map(|&(cause, requests)| CauseCount { cause, requests }).collect();
+    let mut by_certainty: Vec<_> = causes.iter_mut().collect();
+    by_certainty.sort_by_key(|part| matches!(part.cause, Cause::Capacity | Cause::Admission));
+    let mut rest = origin;
+    for part in by_certainty {
+        part.requests = part.requests.clamp(0, rest);
+        rest -= part.requests;
+    }
+    causes.push(CauseCount { cause: Cause::Unexplained, requests: rest });
+    causes.retain(|part| part.requests > 0);
+    causes
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a count of requests")]
 fn round_count(count: f64) -> i64 {
     count.round() as i64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Cause::{Capacity, EdgeItself, First, Lifetime, Unexplained};
+    use super::fit_causes;
+
+    #[test]
+    fn causes_are_positive_and_add_up() {
+        let fit = |origin| -> Vec<_> {
+            let causes =
+                fit_causes(&[(First, 5), (Capacity, 3), (Lifetime, 2), (EdgeItself, -1)], origin);
+            causes.into_iter().map(|part| (part.cause, part.requests)).collect()
+        };
+        assert_eq!(fit(4), [(First, 4)]);
+        assert_eq!(fit(9), [(First, 5), (Capacity, 2), (Lifetime, 2)]);
+        assert_eq!(fit(11), [(First, 5), (Capacity, 3), (Lifetime, 2), (Unexplained, 1)]);
+    }
 }

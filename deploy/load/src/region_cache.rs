@@ -86,10 +86,14 @@ impl<'a> RegionCache<'a> {
         entry.copy_age(owner, object);
         let hop = match (outcome, at_entry) {
             (CacheOutcome::Uncacheable, _) => PeerHop::None,
+            (_, None | Some(CacheOutcome::Invalidated)) => PeerHop::Body,
             (_, Some(_)) => PeerHop::Revalidation,
-            (_, None) => PeerHop::Body,
         };
         RegionOutcome { outcome, hop }
+    }
+
+    pub(crate) fn invalidate(&mut self, object: u32) {
+        self.edges.iter_mut().for_each(|edge| edge.invalidate(object));
     }
 
     pub(crate) fn owner(&mut self, route: Route) -> Option<&mut ExpiringCache<'a>> {

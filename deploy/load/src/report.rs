@@ -18,7 +18,7 @@ use crate::cache_status::ForwardReason;
 use crate::counters::EdgeCounters;
 use crate::estimate::Estimate;
 use crate::machine::Machine;
-use crate::predict::{CauseCount, Prediction};
+use crate::predict::{CauseCount, Prediction, RealPace};
 use crate::timeline::Step;
 use crate::upstream_counts::UpstreamCount;
 
@@ -31,6 +31,12 @@ pub struct Report {
     pub version: u32,
     /// Description of the workload.
     pub workload: String,
+    /// What was understood of a trace: a heading, the columns, and what is assumed for missing ones.
+    #[serde(default)]
+    pub input: Vec<String>,
+    /// The hit ratios at the pace of the trace, if it has times.
+    #[serde(default)]
+    pub real_pace: Option<RealPace>,
     /// The seed of all random choices.
     pub seed: u64,
     /// Description of the schedule.
@@ -342,13 +348,15 @@ mod tests {
     fn tally(claims: &[(u64, CacheClaim)], timeouts: u64) -> EdgeCounters {
         let mut tally = EdgeCounters::new();
         let (path, kind) = ("/".parse().unwrap(), ObjectKind::Cacheable);
-        let job = Job { region: 0, edge: 0, path, size: None, key: 1, due: None, kind };
+        let job =
+            Job { region: 0, edge: 0, path, size: None, key: 1, due: None, kind, logged: None };
         let times = |latency| {
             let (sent_at, lag) = (Instant::now(), Duration::ZERO);
             RequestTiming { sent_at, response_time: latency, latency, lag, queued: false }
         };
         for (at, (bytes, claim)) in (1_u64..).zip(claims) {
             let answer = ResponseSummary {
+                ttl: None,
                 upstream: None,
                 status: http::StatusCode::OK,
                 bytes: *bytes,

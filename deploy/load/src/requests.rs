@@ -6,15 +6,64 @@
 //! error caused by a few very popular objects.
 //!
 //! # Invariants
-//! - Keeps at most the number of requests given to [`TraceBuilder::new`].
+//! - Keeps at most the number of requests given to [`TraceBuilder::new`]. A request for several
+//!   slices becomes one for each; [`MAX_SLICE_READS`] limits those.
 //! - Equal streams give equal samples.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use foldhash::fast::FixedState;
+use meridian_origin_trace::part::{ObjectSize, Part};
 
 use crate::expiry::{CacheOutcome, Freshness};
 use crate::region_cache::Route;
+use crate::slices::Slicing;
+
+/// With more reads of slices than this, larger slices are simulated.
+const MAX_SLICE_READS: u64 = 2_000_000;
+
+/// A request to simulate.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Request {
+    /// The hash of its object.
+    pub(crate) key: u64,
+    /// The length of the complete body.
+    pub(crate) size: Option<u64>,
+    pub(crate) part: Option<Part>,
+    pub(crate) time: f64,
+    /// Only that of an object's first request is used.
+    pub(crate) reuse: Freshness,
+}
+
+/// What a request reads of one object or slice.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Read {
+    pub(crate) bytes: f64,
+    /// False for all slices of a request but one.
+    pub(crate) is_counted: bool,
+    /// A write has invalidated the object since the previous request at this cache.
+    pub(crate) is_invalidated: bool,
+}
+
+impl Read {
+    pub(crate) fn to_traffic(self) -> Traffic {
+        Traffic { requests: f64::from(self.is_counted), bytes: self.bytes }
+    }
+
+    /// The origin traffic that this outcome saves. A miss fetches the object's whole `size`, which
+    /// may be more than the client reads.
+    pub(crate) fn count_saved(self, outcome: CacheOutcome, size: f64) -> Traffic {
+        let bytes = match outcome {
+            CacheOutcome::Hit => return self.to_traffic(),
+            CacheOutcome::Stale | CacheOutcome::Expired => self.bytes,
+            CacheOutcome::First | CacheOutcome::Evicted | CacheOutcome::Invalidated => {
+                self.bytes - size
+            }
+            CacheOutcome::Uncacheable => 0.0,
+        };
+        Traffic { requests: 0.0, bytes }
+    }
+}
 
 /// The requests for one cache, which may be that of several edges.
 #[derive(Debug, Default, Clone, PartialEq)]
@@ -25,6 +74,7 @@ pub(crate) struct CacheRequests {
     pub(crate) times: Vec<f64>,
     /// The edges of each request.
     pub(crate) routes: Vec<Route>,
+    pub(crate) reads: Vec<Read>,
     /// Number of edges that act as this cache.
     pub(crate) edges: usize,
     /// Number of initial requests that only warm the cache.
@@ -34,10 +84,15 @@ pub(crate) struct CacheRequests {
 }
 
 impl CacheRequests {
-    /// The object, time and route of each request.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, f64, Route)> {
-        let requests = self.objects.iter().zip(&self.times).zip(&self.routes);
-        requests.map(|((object, time), route)| (*object, *time, *route))
+    /// The object, time, route and read of each request.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, f64, Route, Read)> {
+        let requests = self.objects.iter().zip(&self.times).zip(&self.routes).zip(&self.reads);
+        requests.map(|(((object, time), route), read)| (*object, *time, *route, *read))
+    }
+
+    /// Total of the measured requests in the sample.
+    pub(crate) fn sum_sample(&self) -> Traffic {
+        Traffic::sum(self.reads.iter().skip(self.warm_up).map(|read| read.to_traffic()))
     }
 }
 
@@ -73,17 +128,6 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// The origin traffic that is saved by a request with this outcome, for an object of this size.
-    pub(crate) fn saved_by(outcome: CacheOutcome, size: f64) -> Self {
-        match outcome {
-            CacheOutcome::Hit => Self { requests: 1.0, bytes: size },
-            CacheOutcome::Stale | CacheOutcome::Expired => Self { requests: 0.0, bytes: size },
-            CacheOutcome::First | CacheOutcome::Evicted | CacheOutcome::Uncacheable => {
-                Self::default()
-            }
-        }
-    }
-
     pub(crate) fn sum(all: impl Iterator<Item = Self>) -> Self {
         all.fold(Self::default(), |mut sum, item| {
             sum.add(item.requests, item.bytes);
@@ -126,21 +170,31 @@ pub(crate) struct SampledTrace {
     pub(crate) is_sized: bool,
     /// The sample contains one in `2^sample_shift` objects.
     pub(crate) sample_shift: u32,
+    /// How ranges are simulated, if there are any.
+    pub(crate) slicing: Option<Slicing>,
+}
+
+/// A request or a write in the sample.
+struct Event {
+    key: u64,
+    cache: u16,
+    route: Route,
+    time: f64,
+    part: Option<Box<Part>>,
+    is_write: bool,
+    is_warm_up: bool,
 }
 
 /// Collects and samples a stream of requests.
 pub(crate) struct TraceBuilder {
     max_requests: usize,
+    pub(crate) slicing: Slicing,
+    /// The index of each key in `objects`.
     numbers: HashMap<u64, u32, FixedState>,
-    hashes: Vec<u64>,
-    sizes: Vec<Option<u64>>,
-    reuse: Vec<Freshness>,
+    objects: Vec<(u64, ObjectSize, Freshness)>,
     /// So far only their totals and numbers of edges.
     caches: Vec<CacheRequests>,
-    /// Cache, route, object and time of each request.
-    requests: Vec<(u16, Route, u32, f64)>,
-    /// Number of initial requests that only warm the caches.
-    warm_up: usize,
+    events: Vec<Event>,
     sample_shift: u32,
     /// Number and sum of known sizes, to estimate unknown ones.
     known_sizes: (u64, f64),
@@ -156,162 +210,207 @@ impl TraceBuilder {
     pub(crate) fn new(max_requests: usize) -> Self {
         Self {
             max_requests,
+            slicing: Slicing::default(),
             numbers: HashMap::with_hasher(FixedState::with_seed(0)),
-            hashes: Vec::new(),
-            sizes: Vec::new(),
-            reuse: Vec::new(),
+            objects: Vec::new(),
             caches: Vec::new(),
-            requests: Vec::new(),
-            warm_up: 0,
+            events: Vec::new(),
             sample_shift: 0,
             known_sizes: (0, 0.0),
         }
     }
 
-    /// Adds a request; `key` is the hash of its object.
+    /// Adds a request for a whole object that never expires.
+    #[cfg(test)]
     pub(crate) fn add(&mut self, arrival: impl Into<Arrival>, key: u64, size: Option<u64>) {
-        self.add_timed(arrival, key, size, 0.0, Freshness::FOREVER);
+        let request = Request { key, size, part: None, time: 0.0, reuse: Freshness::FOREVER };
+        self.add_request(arrival.into(), request);
     }
 
-    /// Adds a request with its time. Only the first `reuse` of an object is used.
-    pub(crate) fn add_timed(
-        &mut self,
-        arrival: impl Into<Arrival>,
-        key: u64,
-        size: Option<u64>,
-        time: f64,
-        reuse: Freshness,
-    ) {
-        let Arrival { cache, edges, route } = arrival.into();
+    pub(crate) fn add_request(&mut self, arrival: Arrival, request: Request) {
+        let Arrival { cache, edges, route } = arrival;
+        let Request { key, size, part, time, reuse } = request;
         let index = usize::from(cache);
         if self.caches.len() <= index {
             self.caches.resize(index + 1, CacheRequests { edges: 1, ..CacheRequests::default() });
         }
-        if let Some(size) = size {
-            self.known_sizes = (self.known_sizes.0 + 1, self.known_sizes.1 + size as f64);
+        let sent = part.map(|part| part.length).or(size);
+        if let Some(sent) = sent {
+            self.known_sizes = (self.known_sizes.0 + 1, self.known_sizes.1 + sent as f64);
         }
         let mean = self.known_sizes.1 / self.known_sizes.0.max(1) as f64;
         if let Some(stream) = self.caches.get_mut(index) {
             stream.edges = edges;
-            stream.total.add(1.0, size.map_or(mean, |size| size as f64));
+            stream.total.add(1.0, sent.map_or(mean, |sent| sent as f64));
         }
-        if !self.is_sampled(key) {
+        if !is_sampled(key, self.sample_shift) {
             return;
         }
         let object = *self.numbers.entry(key).or_insert_with(|| {
-            self.hashes.push(key);
-            self.sizes.push(None);
-            self.reuse.push(reuse);
-            u32::try_from(self.hashes.len() - 1).unwrap_or(u32::MAX)
+            self.objects.push((key, ObjectSize::default(), reuse));
+            u32::try_from(self.objects.len() - 1).unwrap_or(u32::MAX)
         });
-        if let Some(known) = self.sizes.get_mut(object as usize) {
-            *known = (*known).max(size);
+        if let Some((_, known, _)) = self.objects.get_mut(object as usize) {
+            known.merge(ObjectSize::new(size, part));
         }
-        self.requests.push((cache, route, object, time));
-        if self.requests.len() > self.max_requests {
-            self.halve_sample();
+        let part = part.map(Box::new);
+        self.add_event(Event { key, cache, route, time, part, is_write: false, is_warm_up: false });
+    }
+
+    /// Invalidates an object at one cache, if it has been requested.
+    pub(crate) fn add_write(&mut self, cache: u16, key: u64, time: f64) {
+        if self.numbers.contains_key(&key) {
+            let route = Route::default();
+            self.add_event(Event {
+                key,
+                cache,
+                route,
+                time,
+                part: None,
+                is_write: true,
+                is_warm_up: false,
+            });
+        }
+    }
+
+    /// Removes half of the objects with their requests if the sample is full.
+    fn add_event(&mut self, event: Event) {
+        self.events.push(event);
+        while self.events.len() > self.max_requests && self.sample_shift < 60 {
+            self.sample_shift += 1;
+            self.events.retain(|event| is_sampled(event.key, self.sample_shift));
+            self.objects.retain(|(key, ..)| is_sampled(*key, self.sample_shift));
+            self.numbers.clear();
+            self.numbers.extend(self.objects.iter().map(|(key, ..)| *key).zip(0_u32..));
         }
     }
 
     /// Sorts the requests by time, because logs of several servers overlap. Requests without a time
     /// ([`f64::NEG_INFINITY`]) get the earliest time.
     pub(crate) fn sort_by_time(&mut self) {
-        let times = self.requests.iter().map(|(.., time)| *time);
+        let times = self.events.iter().map(|event| event.time);
         let start = times.filter(|time| time.is_finite()).reduce(f64::min).unwrap_or(0.0);
-        self.requests.iter_mut().for_each(|(.., time)| *time = time.max(start));
-        self.requests.sort_by(|(.., one), (.., other)| one.total_cmp(other));
+        self.events.iter_mut().for_each(|event| event.time = event.time.max(start));
+        self.events.sort_by(|one, other| one.time.total_cmp(&other.time));
     }
 
     /// Gives all requests the same time.
     pub(crate) fn clear_times(&mut self) {
-        self.requests.iter_mut().for_each(|(.., time)| *time = 0.0);
+        self.events.iter_mut().for_each(|event| event.time = 0.0);
     }
 
     /// Marks all requests so far as warm-up.
     pub(crate) fn end_warm_up(&mut self) {
-        self.warm_up = self.requests.len();
+        self.events.iter_mut().for_each(|event| event.is_warm_up = true);
         self.caches.iter_mut().for_each(|stream| stream.total = Traffic::default());
-    }
-
-    fn is_sampled(&self, key: u64) -> bool {
-        key.trailing_zeros() >= self.sample_shift
-    }
-
-    /// Removes half of the objects with their requests.
-    fn halve_sample(&mut self) {
-        while self.requests.len() > self.max_requests && self.sample_shift < 60 {
-            self.sample_shift += 1;
-            let mut numbers = vec![None; self.hashes.len()];
-            let hashes = std::mem::take(&mut self.hashes);
-            let sizes = std::mem::take(&mut self.sizes);
-            self.numbers.clear();
-            let objects = hashes.into_iter().zip(sizes).zip(std::mem::take(&mut self.reuse));
-            for (((key, size), reuse), number) in objects.zip(&mut numbers) {
-                if self.is_sampled(key) {
-                    let new = u32::try_from(self.hashes.len()).unwrap_or(u32::MAX);
-                    *number = Some(new);
-                    self.numbers.insert(key, new);
-                    self.hashes.push(key);
-                    self.sizes.push(size);
-                    self.reuse.push(reuse);
-                }
-            }
-            let mut index = 0;
-            let mut warm_up = 0;
-            self.requests.retain_mut(|(_, _, object, _)| {
-                let new = numbers.get(*object as usize).copied().flatten();
-                let keep = new.inspect(|new| *object = *new).is_some();
-                warm_up += usize::from(keep && index < self.warm_up);
-                index += 1;
-                keep
-            });
-            self.warm_up = warm_up;
-        }
     }
 
     /// Finishes the stream. Objects without a size get `default`, or the average; each object needs
     /// `overhead` in addition.
-    pub(crate) fn finish(self, default: Option<u64>, overhead: u64) -> SampledTrace {
-        let known = self.sizes.iter().flatten();
-        let (count, sum) = known.fold((0_u64, 0_u64), |(count, sum), size| (count + 1, sum + size));
-        let mean = sum.checked_div(count);
+    pub(crate) fn finish(mut self, default: Option<u64>, overhead: u64) -> SampledTrace {
+        let sizes = self.objects.iter().map(|(_, size, _)| size.estimate());
+        let known = sizes.clone().flatten();
+        let mean = known.clone().fold(0, u64::saturating_add).checked_div(known.count() as u64);
         let fallback = default.or(mean).unwrap_or(1);
-        let sizes: Vec<u64> = self.sizes.into_iter().map(|size| size.unwrap_or(fallback)).collect();
-        let mut caches = self.caches;
-        for (index, (cache, route, object, time)) in self.requests.iter().enumerate() {
-            if let Some(stream) = caches.get_mut(usize::from(*cache)) {
-                stream.objects.push(*object);
-                stream.times.push(*time);
-                stream.routes.push(*route);
-                stream.warm_up += usize::from(index < self.warm_up);
-            }
-        }
-        for stream in &mut caches {
+        let mut trace = SampledTrace {
+            caches: std::mem::take(&mut self.caches),
+            order: Vec::new(),
+            sizes: sizes.map(|size| size.unwrap_or(fallback)).collect(),
+            weights: Vec::new(),
+            reuse: self.objects.iter().map(|(.., reuse)| *reuse).collect(),
+            is_sized: default.is_some() || mean.is_some(),
+            sample_shift: self.sample_shift,
+            slicing: self.choose_slicing(),
+        };
+        self.append_reads(&mut trace);
+        trace.weights = trace.sizes.iter().map(|size| size + overhead).collect();
+        for stream in &mut trace.caches {
             if self.sample_shift == 0 {
                 // Without sampling, the sizes of the objects are exact.
-                let counted = stream.objects.iter().skip(stream.warm_up);
-                let sizes = counted.filter_map(|object| sizes.get(*object as usize));
-                stream.total.bytes = sizes.map(|size| *size as f64).sum();
-            } else if count == 0 {
+                stream.total = stream.sum_sample();
+            } else if mean.is_none() {
                 stream.total.bytes = stream.total.requests * fallback as f64;
             }
         }
-        let order = self.requests.into_iter().map(|(cache, ..)| cache).collect();
-        let is_sized = default.is_some() || mean.is_some();
-        let weights = sizes.iter().map(|size| size + overhead).collect();
-        SampledTrace {
-            caches,
-            order,
-            sizes,
-            weights,
-            reuse: self.reuse,
-            is_sized,
-            sample_shift: self.sample_shift,
+        trace
+    }
+
+    /// The size of an object, if it is cached in slices. Without ranges, slices would change little.
+    fn find_sliced_size(&self, object: u32) -> Option<u64> {
+        let (_, size, _) = self.objects.get(object as usize)?;
+        size.estimate().filter(|bytes| size.has_parts() && *bytes > self.slicing.above)
+    }
+
+    fn choose_slicing(&self) -> Option<Slicing> {
+        self.events.iter().find(|event| event.part.is_some())?;
+        let bytes = self.events.iter().filter_map(|event| {
+            let size = self.find_sliced_size(*self.numbers.get(&event.key)?)?;
+            Some(event.part.as_ref().map_or(size, |part| part.length))
+        });
+        Some(self.slicing.limit(bytes.fold(0, u64::saturating_add), MAX_SLICE_READS))
+    }
+
+    /// Turns the events into reads of objects and slices.
+    fn append_reads(&self, trace: &mut SampledTrace) {
+        let mut written = HashSet::new();
+        let mut slices = HashMap::new();
+        for event in &self.events {
+            let Some(&object) = self.numbers.get(&event.key) else { continue };
+            if event.is_write {
+                written.insert((event.cache, object));
+                continue;
+            }
+            let is_invalidated = !written.is_empty() && written.remove(&(event.cache, object));
+            let sliced = self.find_sliced_size(object);
+            let size = sliced.or(trace.sizes.get(object as usize).copied()).unwrap_or(0);
+            let range = event.part.as_ref().map_or(0..size, |part| part.locate(size));
+            let Some(slicing) = sliced.and(trace.slicing) else {
+                let bytes = (range.end - range.start) as f64;
+                trace.append_read(event, object, Read { bytes, is_counted: true, is_invalidated });
+                continue;
+            };
+            // The last slice is the most likely to be missing, so it decides the outcome.
+            for (index, number) in slicing.list_slices(&range).rev().enumerate() {
+                let slice = *slices.entry((object, number)).or_insert_with(|| {
+                    trace.add_slice(object, slicing.count_bytes(number, &(0..size)))
+                });
+                let bytes = slicing.count_bytes(number, &range) as f64;
+                trace.append_read(
+                    event,
+                    slice,
+                    Read { bytes, is_counted: index == 0, is_invalidated },
+                );
+            }
         }
     }
 }
 
+fn is_sampled(key: u64, sample_shift: u32) -> bool {
+    key.trailing_zeros() >= sample_shift
+}
+
 impl SampledTrace {
+    fn append_read(&mut self, event: &Event, object: u32, read: Read) {
+        let Some(stream) = self.caches.get_mut(usize::from(event.cache)) else { return };
+        stream.objects.push(object);
+        stream.times.push(event.time);
+        stream.routes.push(event.route);
+        stream.reads.push(read);
+        stream.warm_up += usize::from(event.is_warm_up);
+        self.order.push(event.cache);
+    }
+
+    /// Adds an object for a slice of `file`, which then has no body of its own.
+    fn add_slice(&mut self, file: u32, size: u64) -> u32 {
+        if let Some(whole) = self.sizes.get_mut(file as usize) {
+            *whole = 0;
+        }
+        let reuse = self.reuse.get(file as usize).copied().unwrap_or(Freshness::FOREVER);
+        self.reuse.push(Freshness { file: Some(file), stale_while_revalidate: 0.0, ..reuse });
+        self.sizes.push(size);
+        u32::try_from(self.sizes.len() - 1).unwrap_or(u32::MAX)
+    }
+
     /// Total of all measured requests at all caches.
     pub(crate) fn total(&self) -> Traffic {
         Traffic::sum(self.caches.iter().map(|stream| stream.total))
@@ -342,8 +441,11 @@ impl SampledTrace {
                 }
             }
         }
-        let sizes = self.sizes.iter().zip(seen).filter(|(_, seen)| *seen);
-        sizes.fold((0, 0), |(count, sum), (size, _)| (count + 1, sum + size))
+        let objects = self.sizes.iter().zip(&self.reuse).zip(&seen).filter(|(_, seen)| **seen);
+        let files = objects.clone().map(|((_, reuse), _)| reuse.file);
+        let sliced: HashSet<u32> = files.clone().flatten().collect();
+        let count = sliced.len() + files.filter(Option::is_none).count();
+        (count as u64, objects.map(|((size, _), _)| size).sum())
     }
 }
 

@@ -1,11 +1,9 @@
 //! A complete run: checks, requests, report.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_control_node::sys::platform::read_cpu_wait;
-use meridian_origin_trace::reader::SkippedLines;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -16,15 +14,15 @@ use crate::client::{HttpVersion, connect};
 use crate::error::LoadError;
 use crate::estimate::fetch_estimates;
 use crate::job_queue::JobQueue;
-use crate::options::{Options, Workload};
+use crate::options::{CacheSettings, Options, Workload};
 use crate::origin_series::OriginSeries;
-use crate::predict::{SimulatedRun, simulate};
+use crate::predict::{Observed, RealPace, SimulatedRun, simulate, simulate_real_pace};
 use crate::progress::Progress;
 use crate::report::Report;
 use crate::summary::{Measurements, UpstreamTotals, build_report};
 use crate::upstream_counts::{self, CounterSource, fetch_cache_settings};
 use crate::workers::{RunCounters, WorkerPool, run_workers};
-use crate::workload::{JobSource, scan_trace, zipf_requests};
+use crate::workload::{JobSource, Survey, scan_trace, zipf_requests};
 
 /// Runs the load and returns a report. Once `stop` is cancelled, sends no more requests and reports
 /// the results so far. Fails only if the run is impossible; failed requests are just counted.
@@ -36,7 +34,8 @@ pub async fn run(
 ) -> Result<Report, LoadError> {
     options.validate()?;
     let options = Arc::new(options);
-    let (planned, skipped) = count_requests(&options).await?;
+    let survey = survey_workload(&options).await?;
+    let planned = survey.requests;
     let warm_up = options.warm_up;
     if warm_up >= planned {
         let rule = format!("{warm_up} of {planned} requests are warm-up: none is left to measure");
@@ -48,16 +47,16 @@ pub async fn run(
     let source = CounterSource::from_options(&options);
 
     let allowed = if warm_up == 0 { u64::MAX } else { warm_up };
-    let queue = Arc::new(JobQueue::new(JobSource::new(&options, planned)?, allowed));
+    let queue = Arc::new(JobQueue::new(JobSource::from_survey(&options, &survey)?, allowed));
     let mut pool = WorkerPool::new(&options)?;
-    let mut sizes = HashMap::new();
+    let mut observed = Observed::default();
     if warm_up > 0 {
         let unmeasured = RunCounters::new(&options.regions);
         (pool, _) = run_workers(pool, &queue, &unmeasured, (progress, warm_up), &stop).await?;
         if stop.is_cancelled() {
             return Err(LoadError::options("stopped during warm-up: nothing was measured"));
         }
-        sizes = unmeasured.sizes();
+        unmeasured.collect_objects(&mut observed);
         queue.resume();
     }
     let before = if warm_up > 0 { source.read_settled().await? } else { source.read().await? };
@@ -78,15 +77,11 @@ pub async fn run(
         return Err(error);
     }
     let counted = UpstreamTotals::finish(source, before, duration, series).await;
-    let sent = warm_up + counters.progress().0;
+    observed.sent = warm_up + counters.progress().0;
     let caches = options.caches.or(reported.map(|(caches, _)| caches));
-    let simulated = match caches {
-        Some(caches) => {
-            sizes.extend(counters.sizes());
-            Some(run_prediction(&options, caches, planned, sent, sizes).await?)
-        }
-        None => None,
-    };
+    counters.collect_objects(&mut observed);
+    let (simulated, real_pace) =
+        run_predictions(&options, caches, survey.clone(), observed).await?;
     let measured = Measurements {
         estimated: fetch_estimates(&options).await,
         counters: &counters,
@@ -101,7 +96,9 @@ pub async fn run(
     };
     let mut report = build_report(&options, &measured, counted, simulated);
     report.misses_by_cause = upstream_counts::count_causes_since(&options, causes).await;
-    report.notes.extend(skipped.notes());
+    report.notes.extend(survey.skipped.notes());
+    report.input = survey.input;
+    report.real_pace = real_pace;
     Ok(report)
 }
 
@@ -121,11 +118,10 @@ fn processor_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
-/// The number of requests, and the skipped lines of a trace. Reads the entire trace on a blocking
-/// thread.
-async fn count_requests(options: &Arc<Options>) -> Result<(u64, SkippedLines), LoadError> {
+/// Reads an entire trace, on a blocking thread.
+async fn survey_workload(options: &Arc<Options>) -> Result<Survey, LoadError> {
     let Workload::Trace { file } = &options.workload else {
-        return Ok((zipf_requests(options), SkippedLines::default()));
+        return Ok(Survey { requests: zipf_requests(options), ..Survey::default() });
     };
     let file = file.clone();
     let options = Arc::clone(options);
@@ -133,14 +129,17 @@ async fn count_requests(options: &Arc<Options>) -> Result<(u64, SkippedLines), L
     scanned.map_err(LoadError::Panicked).flatten()
 }
 
-async fn run_prediction(
+async fn run_predictions(
     options: &Arc<Options>,
-    caches: crate::options::CacheSettings,
-    planned: u64,
-    sent: u64,
-    sizes: HashMap<u64, u64>,
-) -> Result<SimulatedRun, LoadError> {
+    caches: Option<CacheSettings>,
+    survey: Survey,
+    observed: Observed,
+) -> Result<(Option<SimulatedRun>, Option<RealPace>), LoadError> {
     let options = Arc::clone(options);
-    let simulated = spawn_blocking(move || simulate(&options, caches, planned, sent, &sizes)).await;
-    simulated.map_err(LoadError::Panicked).flatten()
+    let simulated = spawn_blocking(move || {
+        let run =
+            caches.map(|caches| simulate(&options, caches, &survey, &observed)).transpose()?;
+        Ok((run, simulate_real_pace(&options, caches, &survey, &observed)?))
+    });
+    simulated.await.map_err(LoadError::Panicked).flatten()
 }

@@ -14,7 +14,7 @@ use crate::policies::cache::Cache;
 use crate::policies::disk_log::WithDisk;
 use crate::policies::reuse_distance::reuse_distances;
 use crate::region_cache::{PeerHop, RegionCache, RegionOutcome};
-use crate::requests::{CacheRequests, SampledTrace, Traffic};
+use crate::requests::{CacheRequests, Read, SampledTrace, Traffic};
 
 /// How a simulated cache decides what to evict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub(crate) struct SimulatedCache<'a> {
     trace: &'a SampledTrace,
     requests: &'a CacheRequests,
     largest: u64,
-    /// Whether any object expires or is uncacheable.
+    /// Whether any object expires, is uncacheable, is invalidated or is read in parts.
     has_limits: bool,
     /// Hits in the sample with unlimited memory.
     unlimited: OnceLock<Traffic>,
@@ -62,17 +62,14 @@ pub(crate) struct SimulatedCache<'a> {
 
 impl<'a> SimulatedCache<'a> {
     pub(crate) fn new(trace: &'a SampledTrace, requests: &'a CacheRequests) -> Self {
-        let size = |object: &u32| trace.sizes.get(*object as usize).copied().unwrap_or_default();
-        let counted = requests.objects.iter().skip(requests.warm_up);
-        let sampled = Traffic {
-            requests: counted.len() as f64,
-            bytes: counted.map(|object| size(object) as f64).sum(),
-        };
+        let sampled = requests.sum_sample();
         let weight = |object: &u32| trace.weights.get(*object as usize).copied();
         let largest = requests.objects.iter().filter_map(weight).max().unwrap_or(0);
         let lru = OnceLock::new();
         let bounds = OnceLock::new();
-        let has_limits = trace.reuse.iter().any(|reuse| *reuse != Freshness::FOREVER);
+        let has_limits = trace.reuse.iter().any(|reuse| *reuse != Freshness::FOREVER)
+            || trace.slicing.is_some()
+            || requests.reads.iter().any(|read| read.is_invalidated);
         Self {
             trace,
             requests,
@@ -163,9 +160,25 @@ impl<'a> SimulatedCache<'a> {
                     (bound(None), bound(Some(sizes)))
                 });
                 let capacity = self.total_capacity(capacity);
-                Traffic { requests: requests.max_saved(capacity), bytes: bytes.max_saved(capacity) }
+                Traffic {
+                    requests: requests.max_saved(capacity),
+                    bytes: bytes.max_saved(capacity) - self.count_unread(),
+                }
             }
         }
+    }
+
+    /// The bytes that clients would read in addition if each got its whole object, as the bound assumes.
+    fn count_unread(&self) -> f64 {
+        if self.trace.slicing.is_none() {
+            return 0.0;
+        }
+        let is_cacheable = |object: u32| {
+            self.trace.reuse.get(object as usize).is_some_and(|reuse| reuse.is_cacheable)
+        };
+        let measured = self.requests.iter().skip(self.requests.warm_up);
+        let cacheable = measured.filter(|(object, ..)| is_cacheable(*object));
+        cacheable.map(|(object, .., read)| self.size(object) - read.bytes).sum()
     }
 
     /// Combined capacity of memory and disk at all edges, scaled to the sample.
@@ -177,22 +190,26 @@ impl<'a> SimulatedCache<'a> {
     fn replay(&self, policy: Policy, capacity: u64, reuse: &[Freshness]) -> Traffic {
         let outcomes = self.list_outcomes(policy, capacity, reuse);
         Traffic::sum(
-            outcomes.map(|(result, object)| Traffic::saved_by(result.outcome, self.size(object))),
+            outcomes
+                .map(|(result, object, read)| read.count_saved(result.outcome, self.size(object))),
         )
     }
 
-    /// The outcome and the object of each measured request. `capacity` is scaled to the sample.
+    /// The outcome, object and read of each measured request. `capacity` is scaled to the sample.
     pub(crate) fn list_outcomes<'s>(
         &'s self,
         policy: Policy,
         capacity: u64,
         reuse: &'s [Freshness],
-    ) -> impl Iterator<Item = (RegionOutcome, u32)> {
+    ) -> impl Iterator<Item = (RegionOutcome, u32, Read)> {
         let build_cache = || self.build_cache(policy, capacity);
         let mut cache = RegionCache::new(self.requests.edges, build_cache, reuse);
-        self.requests.iter().enumerate().filter_map(move |(index, (object, time, route))| {
+        self.requests.iter().enumerate().filter_map(move |(index, (object, time, route, read))| {
+            if read.is_invalidated {
+                cache.invalidate(object);
+            }
             let result = cache.request(object, time, route);
-            (index >= self.requests.warm_up).then_some((result, object))
+            (index >= self.requests.warm_up).then_some((result, object, read))
         })
     }
 
@@ -201,14 +218,15 @@ impl<'a> SimulatedCache<'a> {
         let mut traffic = PeerTraffic::default();
         let scale = self.trace.scale();
         let capacity = self.trace.scaled(capacity);
-        for (result, object) in self.list_outcomes(policy, capacity, &self.trace.reuse) {
+        for (result, object, read) in self.list_outcomes(policy, capacity, &self.trace.reuse) {
             let bytes = match result.hop {
                 PeerHop::None => continue,
                 PeerHop::Revalidation => 0.0,
                 PeerHop::Body => self.size(object),
             };
-            traffic.fetches.add(scale, bytes * scale);
-            traffic.hits += if result.outcome == CacheOutcome::Hit { scale } else { 0.0 };
+            let requests = f64::from(read.is_counted) * scale;
+            traffic.fetches.add(requests, bytes * scale);
+            traffic.hits += if result.outcome == CacheOutcome::Hit { requests } else { 0.0 };
         }
         traffic
     }
@@ -219,14 +237,14 @@ impl<'a> SimulatedCache<'a> {
         let mut cache = RegionCache::new(self.requests.edges, build_cache, &self.trace.reuse);
         let mut rejected = vec![false; self.trace.weights.len()];
         let mut missed = 0.0;
-        for (index, (object, time, route)) in self.requests.iter().enumerate() {
+        for (index, (object, time, route, read)) in self.requests.iter().enumerate() {
             if cache.request(object, time, route).outcome == CacheOutcome::Hit {
                 continue;
             }
             let is_admitted = cache.owner(route).is_some_and(|owner| owner.contains(object));
             let Some(rejected) = rejected.get_mut(object as usize) else { continue };
             let was_rejected = std::mem::replace(rejected, !is_admitted);
-            missed += f64::from(was_rejected && index >= self.requests.warm_up);
+            missed += f64::from(was_rejected && read.is_counted && index >= self.requests.warm_up);
         }
         missed * self.trace.scale()
     }

@@ -14,6 +14,7 @@ use meridian_config::rows::{Row, parse_table};
 use meridian_config::text::read_text_file;
 use meridian_config::units::ByteSize;
 use meridian_origin_trace::error::TraceError;
+use meridian_origin_trace::part::ObjectSize;
 use meridian_origin_trace::reader::Reader;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
@@ -196,14 +197,11 @@ const MAX_POINTS: usize = 1_000;
 fn read_trace_sizes(file: &Path) -> Result<Vec<(f64, f64)>, String> {
     let to_error = |error: TraceError| error.to_string();
     let mut reader = Reader::open(file).map_err(to_error)?;
-    let mut objects: HashMap<u64, u64> = HashMap::new();
+    let mut objects: HashMap<u64, ObjectSize> = HashMap::new();
     while let Some(row) = reader.next_row().map_err(to_error)? {
-        if let Some(size) = row.size.or(row.sent) {
-            let known = objects.entry(hash(row.path.as_str())).or_default();
-            *known = size.max(*known);
-        }
+        objects.entry(hash(&*row.format_url())).or_default().merge(row.measure_object());
     }
-    let mut sizes: Vec<u64> = objects.into_values().collect();
+    let mut sizes: Vec<u64> = objects.into_values().filter_map(ObjectSize::estimate).collect();
     sizes.sort_unstable();
     let last = sizes.len().saturating_sub(1);
     let steps = last.clamp(1, MAX_POINTS);

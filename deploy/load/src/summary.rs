@@ -144,6 +144,8 @@ pub(crate) fn build_report(
     Report {
         version: 1,
         workload: describe_workload(&options.workload),
+        input: Vec::new(),
+        real_pace: None,
         seed: options.seed,
         pace: describe_pacing(options.pacing),
         protocol: describe_protocol(options.protocol),
@@ -284,7 +286,23 @@ fn build_notes(
     ];
     let all = list_generator_notes(options, total, measured, generator).into_iter().chain(reported);
     let reported = all.filter(|(applies, _)| *applies).map(|(_, text)| text);
-    upstream.notes.into_iter().chain(reported).collect()
+    upstream.notes.into_iter().chain(reported).chain(explain_missing(options, &stats)).collect()
+}
+
+/// Says how to serve the objects of the workload, if most of them were not found.
+fn explain_missing(options: &Options, stats: &TrafficStats) -> Option<String> {
+    stats.errors.get("status-404").filter(|count| **count * 2 > stats.requests)?;
+    match &options.workload {
+        Workload::Trace { file } => Some(format!(
+            "the origin lacks the URLs of the trace: serve them with `meridian up --fresh --trace {}`",
+            file.display()
+        )),
+        Workload::Zipf { objects: Objects::Numbered { count, .. }, .. } => Some(format!(
+            "the origin lacks /o/1 to /o/{count}: omit --objects to request the site's URLs, or run \
+             `meridian load objects objects.csv --objects {count}` and `meridian up --fresh --trace objects.csv`"
+        )),
+        Workload::Zipf { .. } => None,
+    }
 }
 
 /// Remarks on failed requests and on the load generator itself, each with whether it applies.

@@ -12,13 +12,65 @@ use crate::report::{CountedBy, Latency, LatencyDistribution, Report, TrafficStat
 /// The complete report, ending with a line break.
 pub fn render(report: &Report) -> String {
     let space = if report.predicted.is_some() { "\n" } else { "" };
+    let pace = join_lines(&describe_real_pace(report));
+    let gap = if pace.is_empty() { "" } else { "\n" };
     format!(
-        "{}\n{}\n{}{space}{}",
+        "{}{pace}{gap}{}\n{}\n{}{space}{}",
+        render_input(&report.input),
         join_lines(&headline(report)),
         align_rows(&region_rows(report)),
         align_rows(&latency_rows(report)),
         join_lines(&list_remarks(report))
     )
+}
+
+/// Max width of the lines about a log.
+const MAX_WIDTH: usize = 100;
+
+/// What was understood of a log, as a paragraph that ends with an empty line.
+pub fn render_input(lines: &[String]) -> String {
+    let Some((heading, details)) = lines.split_first() else { return String::new() };
+    let mut text = format!("{heading}\n");
+    for detail in details {
+        let mut line = " ".to_owned();
+        for word in detail.split(' ') {
+            if line.len() + word.len() >= MAX_WIDTH {
+                text.extend([&line, "\n"]);
+                "   ".clone_into(&mut line);
+            }
+            line.extend([" ", word]);
+        }
+        text.extend([&line, "\n"]);
+    }
+    text + "\n"
+}
+
+/// The main result of a replay, in sentences.
+pub(crate) fn describe_real_pace(report: &Report) -> Vec<String> {
+    let Some(pace) = report.real_pace else { return Vec::new() };
+    let bytes = pace
+        .ratios
+        .byte_hit_ratio
+        .map(|share| format!(" ({} of the bytes)", format_ratio(Some(share))));
+    let mut lines = vec![format!(
+        "At the log's own pace, the edges will have a hit ratio of {}{}{}.",
+        if pace.models_expiry { "" } else { "at most " },
+        format_ratio(Some(pace.ratios.hit_ratio)),
+        bytes.unwrap_or_default()
+    )];
+    let ttls = if pace.models_expiry {
+        "and the TTLs of the responses"
+    } else {
+        "but no response had a TTL"
+    };
+    lines.push(format!("This is simulated with the times and POSTs of the log, {ttls}."));
+    let speed = pace.duration_seconds / report.duration_seconds;
+    if speed >= 1.1 && !report.stopped {
+        lines.push(format!(
+            "The replay below was {speed:.1} times as fast, so fewer responses could expire."
+        ));
+    }
+    lines
 }
 
 fn join_lines(lines: &[String]) -> String {
@@ -52,7 +104,8 @@ pub(crate) fn list_remarks(report: &Report) -> Vec<String> {
     let mut lines = Vec::new();
     let stats = &report.total;
     if let Some(predicted) = &report.predicted {
-        lines.push(format!("predicted hit ratio: {}", describe_prediction(predicted)));
+        let limit = if report.real_pace.is_some() { ", if nothing expires" } else { "" };
+        lines.push(format!("predicted hit ratio: {}{limit}", describe_prediction(predicted)));
     }
     let estimates = [("memory", report.estimated), ("disk", report.estimated_by_disk)];
     for (item, estimate) in estimates {

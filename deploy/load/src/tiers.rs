@@ -31,14 +31,18 @@ pub(crate) fn simulate_tiers(
     let mut hits = TierHits::default();
     for index in &trace.order {
         let Some((edge, requests)) = edges.get_mut(usize::from(*index)) else { continue };
-        let Some((object, time, route)) = requests.next() else { continue };
+        let Some((object, time, route, read)) = requests.next() else { continue };
         let size = trace.sizes.get(object as usize).map_or(0.0, |size| *size as f64);
-        traffic.add(1.0, size);
+        traffic.add(f64::from(read.is_counted), read.bytes);
+        if read.is_invalidated {
+            edge.invalidate(object);
+            shield.invalidate(object);
+        }
         let outcome = edge.request(object, time, route).outcome;
-        let at_edge = Traffic::saved_by(outcome, size);
+        let at_edge = read.count_saved(outcome, size);
         hits.edges.add(at_edge.requests, at_edge.bytes);
         if outcome != CacheOutcome::Hit {
-            let at_shield = Traffic::saved_by(shield.request(object, time), size).minus(at_edge);
+            let at_shield = read.count_saved(shield.request(object, time), size).minus(at_edge);
             hits.shield.add(at_shield.requests, at_shield.bytes);
             edge.copy_age(&shield, object, route);
         }

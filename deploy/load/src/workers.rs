@@ -5,7 +5,6 @@
 //! - A scheduled request is never sent early, and its latency counts from when it was due, however
 //!   late it is sent. So an overloaded server cannot slow down its own measurement.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +23,7 @@ use crate::counters::{EdgeCounters, RequestTiming, WindowCounters};
 use crate::error::LoadError;
 use crate::job_queue::JobQueue;
 use crate::options::{Options, Pacing, Protocol, RegionTarget};
+use crate::predict::Observed;
 use crate::progress::Progress;
 use crate::timeline::{Step, Timeline};
 
@@ -80,11 +80,12 @@ impl RunCounters {
         (done, failed)
     }
 
-    /// Observed sizes by path, where the workload does not state them.
-    pub(crate) fn sizes(&self) -> HashMap<u64, u64> {
-        let mut sizes = HashMap::new();
-        self.for_each_edge(|edge| sizes.extend(edge.sizes.iter().map(|(key, size)| (*key, *size))));
-        sizes
+    /// Adds the sizes and TTLs of the responses to `observed`.
+    pub(crate) fn collect_objects(&self, observed: &mut Observed) {
+        self.for_each_edge(|edge| {
+            observed.sizes.extend(&edge.sizes);
+            observed.ttls.extend(&edge.ttls);
+        });
     }
 
     /// Counts since the last call.
@@ -215,7 +216,8 @@ impl Worker {
             }
             let Some(client) = self.clients.get_mut(job.edge) else { break };
             let sent_at = if due.is_some() { Instant::now() } else { dequeued_at };
-            let outcome = client.get_since(&job.path, sent_at).await;
+            let headers = job.logged.as_ref().map(|logged| &logged.headers);
+            let outcome = client.get_since(&job.path, headers, sent_at).await;
             let outcome = outcome.map(|response| self.members.apply_owner_claim(response));
             let from = due.unwrap_or(sent_at);
             let ended = Instant::now();

@@ -3,10 +3,13 @@
 //! # Invariants
 //! - The stream depends only on the options, not on responses, threads or time.
 
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
+use meridian_origin_trace::part::{ObjectSize, Part};
 use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::{Reader, SkippedLines};
 use meridian_origin_trace::row::Row;
@@ -15,6 +18,7 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
+use crate::client::RequestHeaders;
 use crate::error::LoadError;
 use crate::hash::hash;
 use crate::mix::{MixSampler, RequestChoice};
@@ -24,7 +28,7 @@ use crate::schedule::Schedule;
 use crate::sizes::SizeDistribution;
 
 /// One request to be sent.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Job {
     /// Index of its region in the options.
     pub(crate) region: usize,
@@ -34,12 +38,101 @@ pub(crate) struct Job {
     pub(crate) path: PathAndQuery,
     /// The expected length of the complete body, if known.
     pub(crate) size: Option<u64>,
-    /// A hash of the path, to count distinct ones.
+    /// A hash of the host and path, to count distinct ones.
     pub(crate) key: u64,
     /// When the request is due, counted from the start. `None` means as soon as a connection is
     /// free.
     pub(crate) due: Option<Duration>,
     pub(crate) kind: ObjectKind,
+    /// `None` for generated requests.
+    pub(crate) logged: Option<Box<LoggedRequest>>,
+}
+
+/// What a trace has about a request, apart from its path.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct LoggedRequest {
+    pub(crate) headers: RequestHeaders,
+    pub(crate) part: Option<Part>,
+    pub(crate) time: Option<f64>,
+    /// The log has a write to this URL since its last request. Writes are never sent.
+    pub(crate) follows_write: bool,
+}
+
+/// What is known of a workload before its first request.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Survey {
+    pub(crate) requests: u64,
+    pub(crate) skipped: SkippedLines,
+    /// What was understood of the trace.
+    pub(crate) input: Vec<String>,
+    /// The time that the trace covers, if it has times.
+    pub(crate) seconds: Option<f64>,
+    /// The sizes of the objects that are read in parts.
+    pub(crate) file_sizes: Arc<HashMap<u64, u64>>,
+}
+
+/// Reads the requests of a trace.
+struct Replay {
+    reader: Reader,
+    sends_hosts: bool,
+    file_sizes: Arc<HashMap<u64, u64>>,
+    /// The region and key of each write that no request has followed yet.
+    written: HashSet<(usize, u64)>,
+}
+
+impl Replay {
+    fn open(file: &Path, options: &Options) -> Result<Self, LoadError> {
+        Ok(Self {
+            reader: Reader::open(file)?,
+            sends_hosts: options.host.is_none(),
+            file_sizes: Arc::default(),
+            written: HashSet::new(),
+        })
+    }
+
+    /// The next request or write, with its key.
+    fn read_row(&mut self) -> Result<Option<(Row, u64)>, LoadError> {
+        let Some(mut row) = self.reader.next_row_or_write()? else { return Ok(None) };
+        row.host = row.host.filter(|_| self.sends_hosts);
+        let key = hash(&*row.format_url());
+        Ok(Some((row, key)))
+    }
+
+    /// The next request, still without its edge and due time.
+    fn read_job(
+        &mut self,
+        placement: &Placement,
+        random: &mut ChaCha8Rng,
+    ) -> Result<Option<Job>, LoadError> {
+        while let Some((row, key)) = self.read_row()? {
+            let region = select_region(&row, placement, random);
+            if row.is_write {
+                self.written.extend(region.ok().map(|region| (region, key)));
+                continue;
+            }
+            let region = region.map_err(|rule| self.reader.row_error(rule))?;
+            let range =
+                row.part.zip(self.file_sizes.get(&key)).map(|(part, size)| part.locate(*size));
+            let logged = Some(Box::new(LoggedRequest {
+                headers: RequestHeaders { host: row.host, range },
+                part: row.part,
+                time: row.time.ok(),
+                follows_write: self.written.remove(&(region, key)),
+            }));
+            let kind = ObjectKind::Cacheable;
+            return Ok(Some(Job {
+                region,
+                edge: 0,
+                path: row.path,
+                size: row.size,
+                key,
+                due: None,
+                kind,
+                logged,
+            }));
+        }
+        Ok(None)
+    }
 }
 
 /// Kinds of requests that are counted differently.
@@ -70,7 +163,7 @@ enum Stream {
         sampler: MixSampler,
         sizes: Option<SizeDistribution>,
     },
-    Trace(Box<Reader>),
+    Trace(Box<Replay>),
 }
 
 /// Objects of a generated stream, the most popular first.
@@ -89,7 +182,7 @@ impl JobSource {
         let schedule = Schedule::new(options.pacing, seed);
         let (objects, alpha, sizes) = match &options.workload {
             Workload::Trace { file } => {
-                let stream = Stream::Trace(Box::new(Reader::open(file)?));
+                let stream = Stream::Trace(Box::new(Replay::open(file, options)?));
                 return Ok(Self { stream, placement, random, schedule, remaining: requests, seed });
             }
             Workload::Zipf { objects: Objects::Numbered { count, sizes }, alpha } => {
@@ -105,6 +198,15 @@ impl JobSource {
         let sampler = MixSampler::new(options.mix, objects.count(), requests);
         let stream = Stream::Generated { ranks, objects, sampler, sizes };
         Ok(Self { stream, placement, random, schedule, remaining: requests, seed })
+    }
+
+    /// Like `new`, with the ranges of a trace.
+    pub(crate) fn from_survey(options: &Options, survey: &Survey) -> Result<Self, LoadError> {
+        let mut source = Self::new(options, survey.requests)?;
+        if let Stream::Trace(replay) = &mut source.stream {
+            replay.file_sizes = Arc::clone(&survey.file_sizes);
+        }
+        Ok(source)
     }
 
     pub(crate) fn region_count(&self) -> usize {
@@ -125,7 +227,7 @@ impl JobSource {
     pub(crate) fn next_job(&mut self) -> Result<Option<Job>, LoadError> {
         let Some(remaining) = self.remaining.checked_sub(1) else { return Ok(None) };
         self.remaining = remaining;
-        let (target, region, time) = match &mut self.stream {
+        let mut job = match &mut self.stream {
             Stream::Generated { ranks, objects, sampler, sizes } => {
                 let target = match sampler.choose(&mut self.random) {
                     RequestChoice::Private(number) => {
@@ -150,23 +252,21 @@ impl JobSource {
                         }
                     }
                 };
-                (target, self.placement.region_at(self.random.random()), None)
+                let Target { path, size, kind } = target;
+                let region = self.placement.region_at(self.random.random());
+                let key = hash(path.as_str());
+                Job { region, edge: 0, path, size, key, due: None, kind, logged: None }
             }
-            Stream::Trace(reader) => {
-                let Some(row) = reader.next_row()? else { return Ok(None) };
-                let region = select_region(&row, &self.placement, &mut self.random);
-                let path = row.path;
-                let size = row.size;
-                let time = row.time.ok();
-                let region = region.map_err(|rule| reader.row_error(rule))?;
-                (Target { path, size, kind: ObjectKind::Cacheable }, region, time)
+            Stream::Trace(replay) => {
+                let Some(job) = replay.read_job(&self.placement, &mut self.random)? else {
+                    return Ok(None);
+                };
+                job
             }
         };
-        let Target { path, size, kind } = target;
-        let key = hash(path.as_str());
-        let due = self.schedule.next_due(time);
-        let edge = self.placement.select_edge(region, path.as_str(), self.seed, remaining);
-        Ok(Some(Job { region, edge, path, size, key, due, kind }))
+        job.due = self.schedule.next_due(job.logged.as_ref().and_then(|logged| logged.time));
+        job.edge = self.placement.select_edge(job.region, job.path.as_str(), self.seed, remaining);
+        Ok(Some(job))
     }
 }
 
@@ -238,16 +338,27 @@ fn select_region(
     }
 }
 
-/// Reads an entire trace, so that errors are reported before the first request. Returns the number
-/// of requests that a run will send, and the skipped lines. Blocks on the disk.
-pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<(u64, SkippedLines), LoadError> {
+/// Reads an entire trace, so that errors are reported before the first request. Blocks on the disk.
+pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<Survey, LoadError> {
     let placement = Placement::new(&options.regions, &options.shares)?;
     let max = options.requests.map_or(u64::MAX, std::num::NonZeroU64::get);
     let needs_times = matches!(options.pacing, Pacing::Trace { .. });
-    let mut reader = Reader::open(file)?;
+    let mut replay = Replay::open(file, options)?;
     let mut count = 0;
+    let mut sizes = HashMap::<u64, ObjectSize>::new();
+    let mut first = f64::INFINITY;
+    let mut last = f64::NEG_INFINITY;
     while count < max {
-        let Some(row) = reader.next_row()? else { break };
+        let Some((row, key)) = replay.read_row()? else { break };
+        if row.is_write {
+            continue;
+        }
+        sizes.entry(key).or_default().merge(row.measure_object());
+        if let Ok(time) = row.time {
+            first = first.min(time);
+            last = last.max(time);
+        }
+        let reader = &replay.reader;
         if needs_times && let Err(cause) = row.time {
             return Err(reader
                 .row_error(format!("{cause}; the pace of the trace needs it"))
@@ -259,10 +370,29 @@ pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<(u64, Skipped
         }
         count += 1;
     }
+    let reader = replay.reader;
     if count == 0 {
         return Err(reader.no_requests_error().into());
     }
-    Ok((count, reader.skipped().clone()))
+    let mut input = reader.summarize().describe();
+    if let Some(host) = &options.host {
+        input.push(format!("every request is sent to {host} (--host)"));
+    } else if reader.has_several_hosts() {
+        input.push(
+            "predictions assume that each host has its own objects, as with preserve_host"
+                .to_owned(),
+        );
+    }
+    let files = sizes.into_iter().filter(|(_, size)| size.has_parts());
+    Ok(Survey {
+        requests: count,
+        skipped: reader.skipped().clone(),
+        input,
+        seconds: (last > first).then_some(last - first),
+        file_sizes: Arc::new(
+            files.filter_map(|(key, size)| Some((key, size.estimate()?))).collect(),
+        ),
+    })
 }
 
 /// Number of requests in a run with a Zipf distribution.
@@ -423,7 +553,7 @@ mod tests {
     #[test]
     fn traces_keep_order_and_regions() {
         let (file, options) = trace("key,region,size\n/a,iad,1\n/b,FRA,2\n3,Iad,\n");
-        assert_eq!(scan_trace(file.path(), &options).unwrap().0, 3);
+        assert_eq!(scan_trace(file.path(), &options).unwrap().requests, 3);
         let found: Vec<_> = all(&options, 3)
             .into_iter()
             .map(|job| (job.region, job.path.to_string(), job.size))
@@ -472,7 +602,7 @@ mod tests {
     fn limits_end_a_trace_early() {
         let (file, options) = trace("key\n1\n2\nx\n");
         let options = Options { requests: NonZeroU64::new(2), ..options };
-        assert_eq!(scan_trace(file.path(), &options).unwrap().0, 2);
+        assert_eq!(scan_trace(file.path(), &options).unwrap().requests, 2);
         assert_eq!(all(&options, 2).len(), 2);
     }
 }

@@ -195,8 +195,8 @@ pub(crate) struct ExternalArgs {
     /// of them, and count a hit at the owner as a hit
     #[arg(long, requires = "target")]
     pub(crate) region_cache: bool,
-    /// Host header to send [default: the host of the cached URLs or the sitemap, or else the address
-    /// of the target]
+    /// Host header to send [default: the host in the log, the cached URLs or the sitemap, or else the
+    /// address of the target]
     #[arg(long, value_name = "HOST")]
     pub(crate) host: Option<String>,
     /// Memory cache size to assume in the prediction [default: that of the edges]
@@ -270,15 +270,17 @@ pub(crate) struct LoadObjectsArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 A trace is a CSV file, separated by commas, semicolons, tabs or bars. Its header row names `key` (a
-path or a number) and optionally `size` in bytes, `client`, `region`, `t` in seconds and `lifetime`
-(the TTL). These access logs work too:
+path or a number) and optionally `size` in bytes, `host`, `client`, `region`, `t` in seconds and
+`lifetime` (the TTL). These access logs work too:
 
   nginx, Apache     Common or Combined Log Format
   nginx, Caddy      one JSON object per line
   Cloudflare        Logpush, as JSON
+  Fastly            JSON with the default field names
+  HAProxy, AWS ALB  as they are written
   CloudFront, IIS   with a `#Fields:` line
   Meridian          an edge's log with `access = true` in [log]
-  exported          a table with `url` or `path`, and `status`, `method`, `bytes`
+  exported          a table with `url` or `path`, and `host`, `status`, `method`, `bytes`
 
 Files can be gzipped. If they contain no sizes, the cache size is a number of objects.
 

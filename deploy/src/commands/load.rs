@@ -29,7 +29,7 @@ use meridian_load::policies::Policy;
 use meridian_load::progress::Progress;
 use meridian_load::report::{self, Report};
 use meridian_load::run::run;
-use meridian_load::table::render;
+use meridian_load::table::{render, render_input};
 use meridian_load::timeline::Step;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -64,7 +64,11 @@ pub(crate) fn run_load(args: LoadArgs) -> Result<(), CommandError> {
 
 fn write_objects(args: &LoadObjectsArgs) -> Result<(), CommandError> {
     let count = match &args.from {
-        Some(trace) => write_trace_objects(trace, &args.file)?,
+        Some(trace) => {
+            let (count, summary) = write_trace_objects(trace, &args.file)?;
+            print_notice(render_input(&summary.describe()).trim_end());
+            count
+        }
         None => {
             let private = if args.private { PRIVATE_PATHS } else { 0 };
             let lifetimes = args.lifetimes.as_ref();

@@ -18,7 +18,7 @@ fn read(text: &str) -> Result<Trace, String> {
 }
 
 fn size(trace: &Trace, uri: &str) -> Option<u64> {
-    match trace.find(&Target::from_uri(&uri.parse().unwrap())) {
+    match trace.find(&Target::from_uri(&uri.parse().unwrap()), None) {
         Lookup::Found(representation) => Some(representation.length),
         _ => None,
     }
@@ -101,7 +101,8 @@ fn serves_the_objects_of_a_log() {
 #[test]
 fn tags_depend_on_key_and_size() {
     let (one, other) = (read("key,size\n1,10\n11,0\n").unwrap(), read("key,size\n1,11\n").unwrap());
-    let tag = |trace: &Trace, uri: &str| match trace.find(&Target::from_uri(&uri.parse().unwrap()))
+    let tag = |trace: &Trace, uri: &str| match trace
+        .find(&Target::from_uri(&uri.parse().unwrap()), None)
     {
         Lookup::Found(found) => {
             assert!(matches!(found.source, Source::Generated(_)));
@@ -119,7 +120,7 @@ fn tags_depend_on_key_and_size() {
 fn objects_can_have_their_own_lifetime() {
     let trace = read("key,size,lifetime\n1,10,30\n2,10,\n3,10,99999999999\n").unwrap();
     for (uri, want) in [("/o/1", Some(30)), ("/o/2", None), ("/o/3", Some(u32::MAX))] {
-        match trace.find(&Target::from_uri(&uri.parse().unwrap())) {
+        match trace.find(&Target::from_uri(&uri.parse().unwrap()), None) {
             Lookup::Found(found) => assert_eq!(found.ttl, want, "{uri}"),
             _ => panic!("{uri} is there"),
         }

@@ -5,6 +5,8 @@
 use crate::log_entry::{LogEntry, ParsedLine, split_request_line};
 use crate::time::parse_datetime;
 
+pub(crate) const COLUMNS: &str = "vhost client user time request status bytes referer user_agent";
+
 pub(crate) fn parse_line(line: &str) -> ParsedLine {
     if line.trim().is_empty() {
         return ParsedLine::Empty;
@@ -32,6 +34,8 @@ pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
     let client = words.len().checked_sub(3).and_then(|index| words.get(index)).or(words.first());
     Some(LogEntry {
         method: Some(method),
+        host: find_virtual_host(&words),
+        range: None,
         target,
         query: None,
         status: Some(status),
@@ -40,6 +44,17 @@ pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
         client: client.copied(),
         time: Ok(parse_datetime(time)?),
     })
+}
+
+/// The word before the client, unless it is a prefix of syslog or the address of a proxy.
+fn find_virtual_host<'a>(words: &[&'a str]) -> Option<&'a str> {
+    let [.., host, client, _, _] = *words else { return None };
+    let with_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    let name = with_port.map_or(host, |(name, _)| name);
+    let is_name = name.contains(char::is_alphabetic)
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    let is_host = words.len() == 4 || with_port.is_some() || name.contains('.');
+    (is_name && is_host && client != "-").then_some(host)
 }
 
 #[cfg(test)]

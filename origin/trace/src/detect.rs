@@ -5,13 +5,13 @@ use std::net::IpAddr;
 
 use meridian_config::rows::{SEPARATORS, detect_separator, is_comment};
 
-use crate::fields::{Column, Field, log_column, trace_column};
-use crate::log_entry::ParsedLine;
+use crate::fields::{Column, ColumnNames, Field, log_column, trace_column};
+use crate::log_entry::{LogEntry, ParsedLine};
 use crate::path::key_to_path;
 use crate::table::{Table, split_line};
 use crate::time::parse_datetime;
 use crate::w3c::{self, W3cParser};
-use crate::{clf, edge_log, json};
+use crate::{alb, clf, edge_log, haproxy, json};
 
 /// The format of a file, with the parser state from its lines so far.
 pub(crate) enum Format {
@@ -19,8 +19,10 @@ pub(crate) enum Format {
     Table(Box<Table>),
     Clf,
     Extended(W3cParser),
-    Json,
+    Json(ColumnNames),
     Node,
+    Alb,
+    Haproxy,
 }
 
 impl Format {
@@ -30,8 +32,41 @@ impl Format {
             Self::Table(table) => table.parse_line(line),
             Self::Clf => clf::parse_line(line),
             Self::Extended(extended) => extended.parse_line(line),
-            Self::Json => json::parse_line(line),
+            Self::Json(names) => json::parse_line(line, names),
+            Self::Alb | Self::Haproxy if line.trim().is_empty() => ParsedLine::Empty,
+            Self::Alb => self.classify_entry(alb::parse_entry(line)),
+            Self::Haproxy => self.classify_entry(haproxy::parse_entry(line)),
             Self::Node => edge_log::parse_line(line),
+        }
+    }
+
+    fn classify_entry(&self, entry: Option<LogEntry<'_>>) -> ParsedLine {
+        let reject = || ParsedLine::Invalid(format!("is not a request in {}", self.describe()));
+        entry.map_or_else(reject, LogEntry::classify)
+    }
+
+    pub(crate) fn describe(&self) -> &'static str {
+        match self {
+            Self::Empty | Self::Table(_) => "a table",
+            Self::Clf => "Common or Combined Log Format",
+            Self::Extended(_) => "a W3C log",
+            Self::Json(_) => "JSON lines",
+            Self::Node => "an edge's own log",
+            Self::Alb => "an AWS load balancer log",
+            Self::Haproxy => "an HAProxy log",
+        }
+    }
+
+    pub(crate) fn list_columns(&self) -> ColumnNames {
+        match self {
+            Self::Empty => ColumnNames::default(),
+            Self::Table(table) => table.names.clone(),
+            Self::Clf => ColumnNames::from_list(clf::COLUMNS),
+            Self::Extended(extended) => extended.names.clone(),
+            Self::Json(names) => names.clone(),
+            Self::Node => ColumnNames::from_list(edge_log::COLUMNS),
+            Self::Alb => ColumnNames::from_list(alb::COLUMNS),
+            Self::Haproxy => ColumnNames::from_list(haproxy::COLUMNS),
         }
     }
 
@@ -60,7 +95,11 @@ pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> 
         let format = if w3c::is_header(line) {
             Format::Extended(W3cParser::default())
         } else if is_json(line) {
-            Format::Json
+            Format::Json(ColumnNames::default())
+        } else if haproxy::parse_entry(line).is_some() {
+            Format::Haproxy
+        } else if alb::parse_entry(line).is_some() {
+            Format::Alb
         } else if clf::parse_entry(line).is_some() {
             Format::Clf
         } else if edge_log::is_event(line) {
@@ -104,7 +143,7 @@ fn compression_error(head: &str) -> Option<String> {
 }
 
 fn is_json(line: &str) -> bool {
-    let line = line.trim();
+    let line = json::strip_prefix(line);
     line.starts_with('{') || line.starts_with("[{") || line == "["
 }
 
@@ -124,7 +163,7 @@ fn parse_header(
         let known = columns.iter().flatten();
         let is_header = known.clone().any(|(field, _)| required.contains(field));
         let count = known.count();
-        is_header.then(|| (Table::new(separator, columns), count))
+        is_header.then(|| (Table::new(separator, columns, &names), count))
     });
     tables.rev().max_by_key(|(_, known)| *known)
 }
@@ -145,7 +184,7 @@ fn detect_headerless(lines: &[&str]) -> Result<(Format, u64), (u64, String)> {
     let is_key = |value: &str| key_to_path(value).is_ok();
     if width == 1 && column(0).all(is_key) {
         let columns = vec![Some((Field::Key, 0))];
-        return Ok((Format::Table(Box::new(Table::new(separator, columns))), 0));
+        return Ok((Format::Table(Box::new(Table::new(separator, columns, &[]))), 0));
     }
     let columns: Vec<Option<Column>> =
         (0..width).map(|index| infer_column(column(index))).collect();
@@ -162,7 +201,7 @@ fn detect_headerless(lines: &[&str]) -> Result<(Format, u64), (u64, String)> {
         return Err((number, format!("{excerpt:?} {rule}")));
     }
     if columns.iter().all(Option::is_some) && count(Field::Client) < 2 && count(Field::Time) < 2 {
-        return Ok((Format::Table(Box::new(Table::new(separator, columns))), 0));
+        return Ok((Format::Table(Box::new(Table::new(separator, columns, &[]))), 0));
     }
     let header = suggest_header(&columns, char::from(separator));
     let rule = format!(

@@ -12,6 +12,8 @@ use crate::fields::{Field, Fields, log_column};
 use crate::log_entry::ParsedLine;
 use crate::time::parse_datetime;
 
+pub(crate) const COLUMNS: &str = "time peer method path status cache bytes milliseconds";
+
 const REQUEST: &str = " access: request ";
 
 /// Max words that are examined: any prefix from other programs, and the start of the event.

@@ -3,17 +3,19 @@
 //! Case, spaces and punctuation in names are ignored.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use meridian_config::rows::normalize_name;
 
 use crate::log_entry::{LogEntry, ParsedLine, split_request_line};
-use crate::path::key_to_path;
+use crate::path::{find_host, key_to_path};
 use crate::row::{NO_TIME, Row};
 use crate::time::{is_rounded_timestamp, parse_timestamp};
 use crate::values::{is_missing, normalize_region, parse_integer, parse_size};
 
 /// The meaning of a value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Field {
     /// The object's key, in a trace made for Meridian.
     Key,
@@ -26,19 +28,72 @@ pub(crate) enum Field {
     /// `GET /a.gif HTTP/1.1`.
     RequestLine,
     Method,
+    Host,
     Target,
     Query,
     Status,
     Sent,
+    Range,
+    /// False in the second entry for a request, which a shield of Fastly writes.
+    IsEdge,
+}
+
+impl Field {
+    /// Its name in reports.
+    pub(crate) fn describe(self) -> &'static str {
+        match self {
+            Self::Key | Self::Target => "URL",
+            Self::Size | Self::Sent => "size",
+            Self::Ttl => "TTL",
+            Self::Region => "region",
+            Self::Client => "client",
+            Self::Time => "time",
+            Self::Date => "date",
+            Self::RequestLine => "request",
+            Self::Method => "method",
+            Self::Host => "host",
+            Self::Query => "query",
+            Self::Status => "status",
+            Self::Range => "range",
+            Self::IsEdge => "tier",
+        }
+    }
 }
 
 /// A field, and the rank of its name among the names for that field: the lowest rank wins.
 pub(crate) type Column = (Field, u8);
 
+/// Max column names that are kept for the report, and their max length.
+const MAX_NAMES: usize = 200;
+const MAX_NAME_LEN: usize = 64;
+
+/// The column names that occurred in a file, with their meanings.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ColumnNames(pub(crate) BTreeMap<String, Option<Column>>);
+
+impl ColumnNames {
+    /// Records a name, and returns `column`.
+    pub(crate) fn record(&mut self, name: &str, column: Option<Column>) -> Option<Column> {
+        let max = if column.is_some() { 2 * MAX_NAMES } else { MAX_NAMES };
+        if let Some(known) = self.0.get_mut(name) {
+            *known = known.or(column);
+        } else if self.0.len() < max && (1..=MAX_NAME_LEN).contains(&name.len()) {
+            self.0.insert(name.to_owned(), column);
+        }
+        column
+    }
+
+    /// The columns of a fixed format, separated by spaces.
+    pub(crate) fn from_list(list: &str) -> Self {
+        Self(list.split(' ').map(|name| (name.to_owned(), log_column(name))).collect())
+    }
+}
+
 /// Maps a column name of a trace to its field.
 pub(crate) fn trace_column(name: &str) -> Option<Column> {
     Some(match normalize_name(name).as_str() {
         "key" => (Field::Key, 0),
+        "host" => (Field::Host, 2),
         "size" => (Field::Size, 0),
         "sizebytes" | "sizeinbytes" => (Field::Size, 1),
         "lifetime" => (Field::Ttl, 0),
@@ -52,25 +107,34 @@ pub(crate) fn trace_column(name: &str) -> Option<Column> {
 }
 
 /// Maps a name in a log to its field. Covers nginx's variables, Caddy, W3C names (CloudFront, IIS),
-/// Cloudflare's Logpush, Traefik, OpenTelemetry and Meridian's edges.
+/// Cloudflare's Logpush, Fastly, AWS load balancers, Traefik, OpenTelemetry and Meridian's edges.
 pub(crate) fn log_column(name: &str) -> Option<Column> {
     Some(match normalize_name(name).as_str() {
         "request" | "requestline" => (Field::RequestLine, 0),
         "requesturi" | "clientrequesturi" => (Field::Target, 0),
         "uri" | "csuristem" => (Field::Target, 1),
-        "url" | "requesturl" => (Field::Target, 2),
+        "url" | "requesturl" | "csuri" | "urlfull" => (Field::Target, 2),
         "path" | "requestpath" | "urlpath" | "clientrequestpath" => (Field::Target, 3),
+        "httphost" | "xhostheader" | "clientrequesthost" | "requesthost" => (Field::Host, 0),
+        "cshost" | "serveraddress" | "vhost" | "virtualhost" | "urldomain" => (Field::Host, 1),
+        "host" => (Field::Host, 2),
+        "servername" | "domain" | "domainname" | "authority" => (Field::Host, 3),
+        "contentrange" | "senthttpcontentrange" | "sccontentrange" => (Field::Range, 0),
+        "range" | "httprange" | "csrange" | "scrangestart" => (Field::Range, 1),
+        "fastlyisedge" => (Field::IsEdge, 0),
         "args" | "querystring" | "csuriquery" => (Field::Query, 0),
         "query" | "urlquery" => (Field::Query, 1),
         "requestmethod" | "method" | "csmethod" | "httprequestmethod" => (Field::Method, 0),
         "clientrequestmethod" | "httpmethod" | "verb" => (Field::Method, 1),
         "edgeresponsestatus" | "downstreamstatus" | "httpstatus" | "httpstatuscode"
-        | "responsestatus" | "responsecode" => (Field::Status, 1),
+        | "responsestatus" | "responsecode" | "elbstatuscode" => (Field::Status, 1),
         "status" | "scstatus" | "statuscode" | "httpresponsestatuscode" => (Field::Status, 0),
         "bodybytessent" | "sccontentlen" | "httpresponsebodysize" => (Field::Sent, 0),
-        "edgeresponsebodybytes" | "downstreamcontentsize" => (Field::Sent, 0),
+        "edgeresponsebodybytes" | "downstreamcontentsize" | "responsebodysize" | "bodysize" => {
+            (Field::Sent, 0)
+        }
         "edgeresponsebytes" | "responsesize" | "responsebytes" => (Field::Sent, 2),
-        "size" | "bytes" | "bytessent" | "scbytes" => (Field::Sent, 1),
+        "size" | "bytes" | "bytessent" | "scbytes" | "sentbytes" => (Field::Sent, 1),
         "region" => (Field::Region, 0),
         "remoteaddr" | "remoteip" | "cip" | "peer" | "clienthost" => (Field::Client, 1),
         "clientip" | "client" | "clientaddress" => (Field::Client, 0),
@@ -100,6 +164,13 @@ impl<'a> Fields<'a> {
         named.min_by_key(|((_, rank), _)| *rank).map(|(_, value)| value.trim())
     }
 
+    /// Some logs call the client `host`, as the Common Log Format does.
+    fn get_host(&self) -> Option<&str> {
+        let is_client =
+            |host: &str| self.get(Field::Client).is_none() && host.parse::<IpAddr>().is_ok();
+        self.get(Field::Host).filter(|host| !is_client(host))
+    }
+
     /// Parses these values as a row of a trace.
     pub(crate) fn parse_trace_row(&self) -> ParsedLine {
         match self.to_row() {
@@ -114,8 +185,14 @@ impl<'a> Fields<'a> {
             let rule = "is not a whole number of seconds, such as 1713";
             parse_integer(text).ok_or_else(|| format!("lifetime {text:?} {rule}"))
         };
+        let key = self.get(Field::Key).ok_or("the key is empty")?;
         Ok(Row {
-            path: key_to_path(self.get(Field::Key).ok_or("the key is empty")?)?,
+            host: find_host(key, self.get_host()),
+            part: None,
+            is_write: false,
+            lacks_method: false,
+            lacks_status: false,
+            path: key_to_path(key)?,
             size: number(Field::Size).map(parse_size).transpose()?,
             sent: None,
             ttl: number(Field::Ttl).map(parse_ttl).transpose()?,
@@ -146,6 +223,9 @@ impl<'a> Fields<'a> {
 
     /// Parses these values as a log entry.
     pub(crate) fn parse_log_entry(&self) -> ParsedLine {
+        if self.get(Field::IsEdge).is_some_and(|value| value.eq_ignore_ascii_case("false")) {
+            return ParsedLine::Ignored;
+        }
         let (method, target) = match (self.get(Field::RequestLine), self.get(Field::Target)) {
             (Some(line), _) if !line.starts_with('/') => {
                 let (method, target) = split_request_line(line);
@@ -160,6 +240,9 @@ impl<'a> Fields<'a> {
         let client = self.get(Field::Client);
         let sent = self.get(Field::Sent);
         let time = self.time();
-        LogEntry { method, target, query, status, sent, region, client, time }.classify()
+        let host = self.get_host();
+        let range = self.get(Field::Range);
+        LogEntry { method, host, range, target, query, status, sent, region, client, time }
+            .classify()
     }
 }

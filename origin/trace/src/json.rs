@@ -1,17 +1,24 @@
 //! Logs with a JSON object on each line: nginx with a `log_format` of that kind, Caddy, Traefik,
-//! Cloudflare's Logpush.
+//! Cloudflare's Logpush, Fastly.
 
 use serde_json::{Map, Value};
 
-use crate::fields::{Column, Fields, log_column, trace_column};
+use crate::fields::{Column, ColumnNames, Field, Fields, log_column, trace_column};
 use crate::log_entry::ParsedLine;
 
 /// Max nesting depth. Deeper objects are ignored.
 const MAX_DEPTH: usize = 3;
 
+/// Removes a prefix of syslog, such as `cache-fra1 shop[7]: `, which Fastly writes by default.
+pub(crate) fn strip_prefix(line: &str) -> &str {
+    let start = line.find(['{', '"']).and_then(|start| line.split_at_checked(start));
+    start.filter(|(prefix, _)| prefix.ends_with("]: ")).map_or(line, |(_, object)| object).trim()
+}
+
 /// Parses a line. Also accepts an array with one object per line.
-pub(crate) fn parse_line(line: &str) -> ParsedLine {
-    let line = line.trim().trim_start_matches(['[', ',']).trim_end_matches([',', ']']).trim();
+pub(crate) fn parse_line(line: &str, names: &mut ColumnNames) -> ParsedLine {
+    let line =
+        strip_prefix(line).trim_start_matches(['[', ',']).trim_end_matches([',', ']']).trim();
     if line.is_empty() {
         return ParsedLine::Empty;
     }
@@ -29,10 +36,10 @@ pub(crate) fn parse_line(line: &str) -> ParsedLine {
     };
     let mut fields = Fields::default();
     if object.contains_key("key") {
-        collect_fields(&object, trace_column, 0, &mut fields);
+        collect_fields(&object, trace_column, 0, names, &mut fields);
         return fields.parse_trace_row();
     }
-    collect_fields(&object, log_column, 0, &mut fields);
+    collect_fields(&object, log_column, 0, names, &mut fields);
     fields.parse_log_entry()
 }
 
@@ -41,24 +48,43 @@ fn collect_fields<'a>(
     object: &'a Map<String, Value>,
     lookup: fn(&str) -> Option<Column>,
     depth: usize,
+    names: &mut ColumnNames,
     fields: &mut Fields<'a>,
 ) {
     for (name, value) in object {
+        if let Value::Object(inner) = value
+            && depth < MAX_DEPTH
+        {
+            if name.to_ascii_lowercase().contains("headers") {
+                collect_headers(inner, names, fields);
+            } else {
+                collect_fields(inner, lookup, depth + 1, names, fields);
+            }
+            continue;
+        }
+        let Some(column) = names.record(name, lookup(name)) else { continue };
         match value {
-            Value::Object(inner) if depth < MAX_DEPTH && !name.contains("headers") => {
-                collect_fields(inner, lookup, depth + 1, fields);
-            }
-            Value::String(text) => {
-                if let Some(name) = lookup(name) {
-                    fields.add(name, text);
-                }
-            }
-            Value::Number(number) => {
-                if let Some(name) = lookup(name) {
-                    fields.add(name, number.to_string());
-                }
-            }
+            Value::String(text) => fields.add(column, text),
+            Value::Number(number) => fields.add(column, number.to_string()),
+            Value::Bool(flag) if column.0 == Field::IsEdge => fields.add(column, flag.to_string()),
             Value::Object(_) | Value::Array(_) | Value::Bool(_) | Value::Null => {}
+        }
+    }
+}
+
+/// Adds the host and the range. Other headers may have the name of any field.
+fn collect_headers<'a>(
+    headers: &'a Map<String, Value>,
+    names: &mut ColumnNames,
+    fields: &mut Fields<'a>,
+) {
+    for (name, value) in headers {
+        if !["host", "range", "content-range"].iter().any(|used| name.eq_ignore_ascii_case(used)) {
+            names.record("other headers", None);
+        } else if let Some(text) = value.get(0).unwrap_or(value).as_str()
+            && let Some(column) = names.record(name, log_column(name))
+        {
+            fields.add(column, text);
         }
     }
 }

@@ -4,26 +4,31 @@
 //! Modules in reading order:
 //! - [`reader`] reads a file row by row; [`row`] one request; [`error`] why a file is unreadable
 //! - `detect` finds the format from the first lines
-//! - `table`, `clf`, `w3c`, `json`, `edge_log`: one format each
+//! - `table`, `clf`, `w3c`, `json`, `edge_log`, `alb`, `haproxy`: one format each
 //! - `fields` the names of columns and keys, and their values; `log_entry` which log entries are
 //!   used
-//! - [`path`] paths; `time` timestamps; `values` numbers and regions
+//! - [`part`] ranges, and the sizes of objects; [`summary`] what was read, and what was assumed
+//! - [`path`] paths and hosts; `time` timestamps; `values` numbers and regions
 //!
 //! # Invariants
 //! - The format is decided once, from the content, never from the name.
 //! - Memory does not grow with the length of a file, whatever is in it.
 //! - Ambiguous input is rejected with its line, the value and a remedy.
 
+mod alb;
 mod clf;
 mod detect;
 mod edge_log;
 pub mod error;
 mod fields;
+mod haproxy;
 mod json;
 mod log_entry;
+pub mod part;
 pub mod path;
 pub mod reader;
 pub mod row;
+pub mod summary;
 mod table;
 mod time;
 mod values;

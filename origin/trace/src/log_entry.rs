@@ -1,13 +1,14 @@
 //! Log entries, and which of them a cache could serve.
 //!
 //! Only a GET is used, and only if its response has a body or confirms the client's copy (200, 203,
-//! 206, 304).
+//! 206, 304). A successful POST, PUT, PATCH or DELETE is kept as an invalidation.
 
 use std::borrow::Cow;
 
-use crate::path::parse_target;
+use crate::part::Part;
+use crate::path::{find_host, parse_target};
 use crate::row::Row;
-use crate::values::{is_missing, normalize_region, parse_integer, parse_size};
+use crate::values::{is_missing, normalize_client, normalize_region, parse_integer, parse_size};
 
 /// The result of parsing a line.
 #[derive(Debug, PartialEq)]
@@ -28,6 +29,9 @@ pub(crate) enum ParsedLine {
 #[derive(Debug)]
 pub(crate) struct LogEntry<'a> {
     pub(crate) method: Option<&'a str>,
+    pub(crate) host: Option<&'a str>,
+    /// A `Content-Range`, a `Range` or the first byte.
+    pub(crate) range: Option<&'a str>,
     /// A path or URL.
     pub(crate) target: &'a str,
     /// The query, if it is logged separately from the target.
@@ -59,7 +63,15 @@ impl LogEntry<'_> {
             Err(rule) => return ParsedLine::Invalid(rule),
         };
         let is_cacheable = status.is_none_or(|status| matches!(status, 200 | 203 | 206 | 304));
-        if !is_cacheable || self.method.is_some_and(|method| !method.eq_ignore_ascii_case("GET")) {
+        let is_word =
+            |text: &str| text.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'-');
+        if let Some(method) = self.method.filter(|method| is_cacheable && !is_word(method)) {
+            return ParsedLine::Invalid(format!("{method:?} is not a method, such as GET"));
+        }
+        let is_method = |name: &str| self.method.unwrap_or("GET").eq_ignore_ascii_case(name);
+        let is_write = ["POST", "PUT", "PATCH", "DELETE"].into_iter().any(is_method)
+            && status.is_none_or(|status| (200..400).contains(&status));
+        if !(is_write || is_cacheable && is_method("GET")) {
             return ParsedLine::Ignored;
         }
         if self.target.contains(char::REPLACEMENT_CHARACTER) {
@@ -80,13 +92,20 @@ impl LogEntry<'_> {
             Ok(sent) => sent.filter(|sent| *sent > 0),
             Err(rule) => return ParsedLine::Invalid(rule),
         };
+        let is_part = status.map_or(self.range.is_some(), |status| status == 206);
+        let part = if is_part { Part::parse(self.range, sent) } else { None };
         ParsedLine::Row(Row {
+            host: find_host(self.target, self.host),
+            part,
+            is_write,
+            lacks_method: self.method.is_none(),
+            lacks_status: status.is_none(),
             path,
             size: None,
-            sent,
+            sent: sent.filter(|_| !is_part),
             ttl: None,
             region: self.region.map(normalize_region),
-            client: self.client.map(str::to_owned),
+            client: self.client.map(normalize_client),
             time: self.time,
         })
     }

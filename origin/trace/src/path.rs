@@ -1,6 +1,6 @@
-//! Paths in traces and logs.
+//! Paths and hosts in traces and logs.
 
-use http::uri::{PathAndQuery, Uri};
+use http::uri::{Authority, PathAndQuery, Uri};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 /// The characters that browsers escape in a path and in a query.
@@ -40,6 +40,19 @@ pub(crate) fn parse_target(target: &str) -> Option<PathAndQuery> {
     }
     let parts = escaped.parse::<Uri>().ok()?.into_parts();
     parts.path_and_query.filter(|path| path.as_str() != "*")
+}
+
+/// The host of `target` if that is a URL, or else the `logged` one.
+pub(crate) fn find_host(target: &str, logged: Option<&str>) -> Option<Authority> {
+    let url =
+        Some(target).filter(|url| !url.starts_with('/')).and_then(|url| url.split_once("://"));
+    let host = url.and_then(|(_, rest)| rest.split(['/', '?', '#']).next()).or(logged)?;
+    let host: Authority = host.rsplit('@').next()?.to_ascii_lowercase().parse().ok()?;
+    let name = host.host().trim_end_matches('.');
+    match host.port_u16() {
+        None | Some(80 | 443) => name.parse().ok(),
+        Some(port) => format!("{name}:{port}").parse().ok(),
+    }
 }
 
 #[cfg(test)]

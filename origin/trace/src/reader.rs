@@ -15,7 +15,9 @@ use meridian_config::text::{Input, decode_utf8};
 use crate::detect::{Format, detect_format};
 use crate::error::TraceError;
 use crate::log_entry::ParsedLine;
+use crate::part::Downloads;
 use crate::row::Row;
+use crate::summary::Summary;
 
 /// Bytes that are read to detect the format.
 const PROBE_LEN: u64 = 1 << 16;
@@ -65,7 +67,8 @@ pub struct Reader {
     lines: Lines,
     format: Format,
     file: PathBuf,
-    rows: u64,
+    summary: Summary,
+    downloads: Downloads,
     /// How many of the ignored lines have no path.
     without_path: u64,
     skipped: SkippedLines,
@@ -109,10 +112,19 @@ impl Reader {
         for _ in 0..header_lines {
             lines.advance().map_err(to_error)?;
         }
-        let rows = 0;
+
         let skipped = SkippedLines::default();
         let first_error = None;
-        Ok(Self { lines, format, file: file.into(), rows, without_path: 0, skipped, first_error })
+        Ok(Self {
+            lines,
+            format,
+            file: file.into(),
+            summary: Summary::default(),
+            downloads: Downloads::default(),
+            without_path: 0,
+            skipped,
+            first_error,
+        })
     }
 
     /// The next request, or `None` at the end. Blocks.
@@ -120,6 +132,19 @@ impl Reader {
     /// # Errors
     /// If the file cannot be read, or too many of its lines are unreadable.
     pub fn next_row(&mut self) -> Result<Option<Row>, TraceError> {
+        loop {
+            let row = self.next_row_or_write()?;
+            if !row.as_ref().is_some_and(|row| row.is_write) {
+                return Ok(row);
+            }
+        }
+    }
+
+    /// Like `next_row`, but also returns the requests that invalidate a URL.
+    ///
+    /// # Errors
+    /// As `next_row`.
+    pub fn next_row_or_write(&mut self) -> Result<Option<Row>, TraceError> {
         loop {
             let has_line = self.lines.advance();
             let has_line =
@@ -130,8 +155,13 @@ impl Reader {
                 self.format.finish()
             };
             match parsed {
-                ParsedLine::Row(row) => {
-                    self.rows += 1;
+                ParsedLine::Row(mut row) => {
+                    if let Some(part) = row.part.as_mut().filter(|part| part.is_guessed) {
+                        self.downloads
+                            .place_part((&row.client, &row.host, row.path.as_str()), part);
+                    }
+                    self.skipped.ignored += u64::from(row.is_write);
+                    self.summary.count_row(&row);
                     return Ok(Some(row));
                 }
                 ParsedLine::Ignored => self.skipped.ignored += 1,
@@ -162,7 +192,7 @@ impl Reader {
     /// more than half in a log, which may have been concatenated with others.
     fn check_error_rate(&self) -> Result<(), TraceError> {
         let unreadable = self.skipped.unreadable;
-        let readable = self.rows + self.skipped.ignored;
+        let readable = self.summary.requests + self.skipped.ignored;
         let max = if self.format.is_trace() { readable / 100 } else { readable };
         let Some((line, rule)) = self.first_error.as_ref().filter(|_| unreadable > max) else {
             return Ok(());
@@ -180,6 +210,22 @@ impl Reader {
     /// The lines that were skipped so far.
     pub fn skipped(&self) -> &SkippedLines {
         &self.skipped
+    }
+
+    /// Whether the requests so far are for more than one host.
+    pub fn has_several_hosts(&self) -> bool {
+        self.summary.has_several_hosts()
+    }
+
+    /// What was read so far.
+    pub fn summarize(&self) -> Summary {
+        let mut summary = self.summary.clone();
+        if summary.requests > 0 {
+            summary.formats.insert(self.format.describe());
+        }
+        summary.columns = self.format.list_columns();
+        summary.skipped = self.skipped.ignored + self.skipped.unreadable;
+        summary
     }
 
     /// The error for the last row.

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use meridian_config::rows::{is_comment, split_row};
 
-use crate::fields::{Column, Field, Fields, log_column, trace_column};
+use crate::fields::{Column, ColumnNames, Field, Fields, log_column, trace_column};
 use crate::log_entry::ParsedLine;
 use crate::time::{SERIAL_DAYS, are_serial_days};
 
@@ -27,11 +27,22 @@ pub(crate) struct Table {
     /// The lines of a row that has an open quote.
     pending: String,
     has_serial_days: bool,
+    pub(crate) names: ColumnNames,
 }
 
 impl Table {
-    pub(crate) fn new(separator: u8, columns: Vec<Option<Column>>) -> Self {
-        Self { separator, columns, pending: String::new(), has_serial_days: false }
+    /// `header` is empty if the table has none.
+    pub(crate) fn new(
+        separator: u8,
+        columns: Vec<Option<Column>>,
+        header: &[Cow<'_, str>],
+    ) -> Self {
+        let mut names = ColumnNames::default();
+        for (index, column) in columns.iter().enumerate() {
+            let position = format!("column {}", index + 1);
+            names.record(header.get(index).map_or(position.as_str(), |name| name), *column);
+        }
+        Self { separator, columns, pending: String::new(), has_serial_days: false, names }
     }
 
     /// Whether the table is a trace made for Meridian, which has a `key` column.
@@ -116,7 +127,7 @@ impl Table {
         };
         let is_header = !cells.iter().any(is_data) && cells.iter().any(names_path);
         if is_header {
-            self.columns = cells.iter().map(|cell| lookup(cell)).collect();
+            self.columns = cells.iter().map(|cell| self.names.record(cell, lookup(cell))).collect();
         }
         is_header
     }

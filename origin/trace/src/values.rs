@@ -1,12 +1,52 @@
 //! Parses values that have several common spellings.
 
+use std::net::SocketAddr;
+
 use meridian_config::places::{find_place, parse_place};
 
 /// The region code for a name: `fra` for `FRA` and `Frankfurt`.
 pub(crate) fn normalize_region(name: &str) -> String {
     // Most rows have a code, which is faster to look up than a city.
     let found = find_place(name).or_else(|| parse_place(name));
-    found.map_or_else(|| name.to_lowercase(), |place| place.code.to_owned())
+    found.map_or_else(|| escape_name(&name.to_lowercase()), |place| place.code.to_owned())
+}
+
+/// A name from a file, safe to print in a terminal.
+pub(crate) fn escape_name(name: &str) -> String {
+    name.escape_debug().to_string().replace("\\'", "'")
+}
+
+/// The address of a client without its port, which changes with each connection.
+pub(crate) fn normalize_client(client: &str) -> String {
+    client.parse::<SocketAddr>().map_or_else(|_| client.to_owned(), |peer| peer.ip().to_string())
+}
+
+/// Splits at spaces outside double quotes, and removes those. A quote in a value is `""` or `\"`.
+pub(crate) fn split_words(line: &str) -> Vec<&str> {
+    let mut words = Vec::new();
+    let mut rest = line.trim();
+    while !rest.is_empty() {
+        let quoted = rest.strip_prefix('"').and_then(split_at_quote);
+        let (word, after) = quoted.or_else(|| rest.split_once(' ')).unwrap_or((rest, ""));
+        words.push(word);
+        rest = after.trim_start();
+    }
+    words
+}
+
+/// The text before and after the closing quote.
+fn split_at_quote(text: &str) -> Option<(&str, &str)> {
+    let mut bytes = text.bytes().enumerate();
+    while let Some((index, byte)) = bytes.next() {
+        match (byte, text.as_bytes().get(index + 1)) {
+            (b'"', None | Some(b' ')) => return text.get(..index).zip(text.get(index + 1..)),
+            (b'"', Some(b'"')) | (b'\\', _) => {
+                bytes.next();
+            }
+            _ => {}
+        }
+    }
+    None
 }
 
 /// Parses an integer, also as `12.0` or `1.2e3`. Rejects `1.234`, whose dot may separate thousands

@@ -1,8 +1,9 @@
 //! W3C Extended Log Format: a line `#Fields:` names the columns. CloudFront separates them by tabs,
-//! IIS by spaces.
+//! IIS by spaces. Values may be in quotes.
 
-use crate::fields::{Column, Fields, log_column};
+use crate::fields::{Column, ColumnNames, Fields, log_column};
 use crate::log_entry::ParsedLine;
+use crate::values::split_words;
 
 /// The prefix of the line that names the columns.
 const HEADER: &str = "#Fields:";
@@ -11,6 +12,7 @@ const HEADER: &str = "#Fields:";
 #[derive(Debug, Default)]
 pub(crate) struct W3cParser {
     columns: Vec<Option<Column>>,
+    pub(crate) names: ColumnNames,
 }
 
 /// Whether this line names columns.
@@ -22,12 +24,18 @@ impl W3cParser {
     pub(crate) fn parse_line(&mut self, line: &str) -> ParsedLine {
         if line.trim().is_empty() || line.starts_with('#') {
             if let Some(names) = line.get(HEADER.len()..).filter(|_| is_header(line)) {
-                self.columns = names.split_ascii_whitespace().map(log_column).collect();
+                self.columns = names
+                    .split_ascii_whitespace()
+                    .map(|name| self.names.record(name, log_column(name)))
+                    .collect();
             }
             return ParsedLine::Empty;
         }
-        let separator = if line.contains('\t') { '\t' } else { ' ' };
-        let values: Vec<&str> = line.trim_end().split(separator).collect();
+        let values = if line.contains('\t') {
+            line.trim_end().split('\t').map(|value| value.trim_matches('"')).collect()
+        } else {
+            split_words(line)
+        };
         if values.len() != self.columns.len() {
             let found = values.len();
             let expected = self.columns.len();

@@ -4,17 +4,29 @@ use std::borrow::Cow;
 use std::fmt::Debug;
 use std::time::Duration;
 
-use http::uri::PathAndQuery;
+use http::uri::{Authority, PathAndQuery};
 use meridian_config::units::HumanDuration;
 use meridian_origin_trace::row::{NO_TIME, Row};
 
 use crate::error::LoadError;
 use crate::expiry::Freshness;
+use crate::slices::Slicing;
 
 /// The rules of a site. A trait, because this crate does not depend on the edge.
 pub trait SiteRules: Debug + Send + Sync {
     /// How the response for `path` is cached, if the origin sends this `max-age`.
-    fn predict(&self, path: &PathAndQuery, max_age: Option<Duration>) -> Caching;
+    fn predict(
+        &self,
+        host: Option<&Authority>,
+        path: &PathAndQuery,
+        max_age: Option<Duration>,
+    ) -> Caching;
+
+    /// Whether the hosts of the site have their own cache keys.
+    fn separates_hosts(&self) -> bool;
+
+    /// How the site caches files that are read in ranges.
+    fn find_slicing(&self) -> Slicing;
 }
 
 /// How a site caches a response.
@@ -44,16 +56,20 @@ impl<'a> TtlSources<'a> {
 
     /// The row's cache key, and the cacheability and TTL of its response.
     pub(super) fn classify_row<'r>(&mut self, row: &'r Row) -> (Cow<'r, str>, Freshness) {
-        self.requests += 1;
+        self.requests += u64::from(!row.is_write);
         self.with_ttl += u64::from(row.ttl.is_some());
         let max_age = row.ttl.map(Duration::from_secs).or(self.ttl);
         let Some(site) = self.site else {
             let ttl = max_age.map_or(f64::INFINITY, |ttl| ttl.as_secs_f64());
-            return (row.path.as_str().into(), Freshness { ttl, ..Freshness::FOREVER });
+            let path = row.path.as_str();
+            let key = row.host.as_ref().map_or(path.into(), |host| format!("{host} {path}").into());
+            return (key, Freshness { ttl, ..Freshness::FOREVER });
         };
-        let Caching { key, ttl, stale_while_revalidate } = site.predict(&row.path, max_age);
+        let Caching { key, ttl, stale_while_revalidate } =
+            site.predict(row.host.as_ref(), &row.path, max_age);
         let reuse = ttl.map_or(Freshness::NEVER, |ttl| Freshness {
             is_cacheable: true,
+            file: None,
             ttl: ttl.as_secs_f64(),
             stale_while_revalidate: stale_while_revalidate.as_secs_f64(),
         });

@@ -87,13 +87,17 @@ impl Forecaster<'_> {
         let mut misses = Misses::default();
         for cache in self.simulation.caches {
             let memory = requests.scaled(self.memory);
-            for (result, _) in cache.list_outcomes(self.policy, memory, &requests.reuse) {
+            for (result, _, read) in cache.list_outcomes(self.policy, memory, &requests.reuse) {
+                if !read.is_counted {
+                    continue;
+                }
                 match result.outcome {
                     CacheOutcome::Hit => {}
                     CacheOutcome::Stale => misses.served_stale += share,
                     CacheOutcome::Expired => misses.expired += share,
                     CacheOutcome::First => misses.first += share,
                     CacheOutcome::Evicted => misses.evicted += share,
+                    CacheOutcome::Invalidated => misses.invalidated += share,
                     CacheOutcome::Uncacheable => misses.uncacheable += share,
                 }
             }

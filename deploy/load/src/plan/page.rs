@@ -22,7 +22,7 @@ pub(crate) const BOUND_LEGEND: &str =
 /// Renders the plan as a complete HTML page.
 pub fn render_page(plan: &Plan) -> String {
     let notes: Vec<String> = plan.notes.iter().map(|note| format!("Note: {note}.")).collect();
-    let mut body = render_paragraphs(&describe_forecast(plan));
+    let mut body = render_paragraphs(&plan.input) + &render_paragraphs(&describe_forecast(plan));
     body += &(render_paragraphs(&summarize_plan(plan)) + &render_paragraphs(&notes));
     body += &render_section("Assumptions", &render_paragraphs(&plan.assumptions));
     body += &render_section(

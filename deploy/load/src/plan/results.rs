@@ -12,6 +12,9 @@ pub struct Plan {
     pub version: u32,
     /// The trace file.
     pub trace: String,
+    /// What was understood of it: a heading, the columns, and what is assumed for missing ones.
+    #[serde(default)]
+    pub input: Vec<String>,
     /// Unit of all memory values.
     pub unit: Unit,
     /// The share of objects in the sample; absent if the trace was not sampled.
@@ -76,6 +79,9 @@ pub struct Misses {
     pub evicted: f64,
     /// The site does not cache the object.
     pub uncacheable: f64,
+    /// A POST, PUT, PATCH or DELETE has invalidated the object.
+    #[serde(default)]
+    pub invalidated: f64,
 }
 
 /// The hit ratios for one TTL.

@@ -255,7 +255,10 @@ fn no_policy_hits_if_every_response_has_expired() {
                 More memory gains less than one point.\n\
                 The rest reaches the origin: 99.00 % expired, 1.00 % first requests.\n";
     let text = render_forecast(&found);
-    assert!(text.starts_with(want) && text.contains("sends the TTLs in the trace"), "{text}");
+    assert!(
+        skip_input(&text).starts_with(want) && text.contains("sends the TTLs in the trace"),
+        "{text}"
+    );
     assert!(!text.contains("sieve") && render(&found).contains("sieve"), "{text}");
     assert!(render_page(&found).contains("A TTL of at least 10m gives 83.00 %."));
 }
@@ -275,7 +278,7 @@ fn the_ttl_option_is_for_objects_without_a_lifetime() {
 #[test]
 fn without_ttls_the_answer_is_an_upper_limit() {
     let text = render_forecast(&planned(&build_steady_trace(""), |_| {}));
-    assert!(text.starts_with("You will get a hit ratio of at most 99.00 %"), "{text}");
+    assert!(skip_input(&text).starts_with("You will get a hit ratio of at most 99.00 %"), "{text}");
     assert!(text.contains("A TTL of 1m gives 0.00 %, 10m gives 83.00 %"), "{text}");
 }
 
@@ -341,4 +344,52 @@ fn commas_in_numbers_are_not_taken_for_lists() {
         let list: MemoryList = text.parse().unwrap();
         assert_eq!((list.sizes.len(), list.ambiguity.is_some()), (2, is_ambiguous), "{text}");
     }
+}
+
+/// The text after the paragraph on what was read.
+fn skip_input(text: &str) -> &str {
+    assert!(text.starts_with("read "), "{text}");
+    text.split_once("\n\n").unwrap().1
+}
+
+#[test]
+fn hosts_have_their_own_objects() {
+    let formats = [
+        r#"HOST:443 ::1 - - [10/Oct/2000:13:55:36 +0000] "GET PATH HTTP/1.1" 200 9"#,
+        r#"{"server.address":"HOST","url.path":"PATH"}"#,
+        "https://HOSTPATH",
+    ];
+    for format in formats {
+        let line = |at| {
+            format
+                .replace("HOST", &format!("h{}.example", at / 50))
+                .replace("PATH", &format!("/{}", at % 50))
+                + "\n"
+        };
+        let plan = planned(&(0..500).map(line).collect::<String>(), |_| {});
+        assert_eq!((plan.total.objects, plan.forecast.ratios.hit_ratio), (500, 0.0), "{format}");
+    }
+}
+
+#[test]
+fn ranges_are_parts_of_their_file() {
+    // A small file is fetched whole, and a large one in slices of four ranges.
+    for (mib, viewers, hits, bytes) in
+        [(8, 1, 31.0 / 32.0, 0.0), (20, 1, 0.75, 0.0), (20, 2, 0.875, 0.5)]
+    {
+        let line = |at| format!("/{}.mp4,206,262144,{}\n", at % 5, at % viewers);
+        let rows: String = (0..5 * mib * 4 * viewers).map(line).collect();
+        let plan = planned(&format!("url,status,bytes,client\n{rows}"), |_| {});
+        let ratios = plan.forecast.ratios;
+        assert_eq!((ratios.hit_ratio, ratios.byte_hit_ratio), (hits, Some(bytes)));
+        assert_eq!((plan.total.objects, plan.total.working_set), (5, (5 * mib) << 20));
+        assert!(render_forecast(&plan).contains("no Content-Range"));
+    }
+}
+
+#[test]
+fn only_a_successful_write_invalidates_its_url() {
+    let log = "method,url,status\nGET,/a,200\nPOST,/a,403\nGET,/a,200\nPOST,/a,303\nGET,/a,200\nGET,/a,200\n";
+    let forecast = planned(log, |_| {}).forecast;
+    assert_eq!((forecast.ratios.hit_ratio, forecast.misses.invalidated), (0.5, 0.25));
 }

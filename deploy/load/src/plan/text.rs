@@ -1,5 +1,5 @@
-//! Renders a plan as text: the forecast, its assumptions, and tables with a row for each cache
-//! size.
+//! Renders a plan as text: what was read, the forecast, its assumptions, and tables with a row for
+//! each cache size.
 
 use meridian_config::units::HumanDuration;
 
@@ -7,7 +7,7 @@ use crate::plan::results::{
     DiskResult, Goal, HitRatios, Misses, Plan, Point, RegionCacheResult, RequiredMemory,
     ShieldResult, SimulationResult, TtlPoint, Unit,
 };
-use crate::table::{align_rows, format_bytes, format_ratio, placeholder};
+use crate::table::{align_rows, format_bytes, format_ratio, placeholder, render_input};
 
 /// Renders the plan for only the forecast's policy, ending with a line break.
 pub fn render_forecast(plan: &Plan) -> String {
@@ -34,7 +34,8 @@ pub fn render(plan: &Plan) -> String {
 fn render_head(plan: &Plan) -> String {
     let [requests, best] = summarize_plan(plan);
     format!(
-        "{}\n\n{}: {requests}\n{best}\n\nassumptions\n  {}\n\n{}\n{}",
+        "{}{}\n\n{}: {requests}\n{best}\n\nassumptions\n  {}\n\n{}\n{}",
+        render_input(&plan.input),
         describe_forecast(plan).join("\n"),
         plan.trace,
         plan.assumptions.join("\n  "),
@@ -94,13 +95,14 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
 }
 
 fn describe_misses(misses: Misses) -> String {
-    let Misses { first, expired, served_stale, evicted, uncacheable } = misses;
+    let Misses { first, expired, served_stale, evicted, uncacheable, invalidated } = misses;
     let mut causes = [
         (first, "first requests"),
         (expired, "expired"),
         (served_stale, "expired but served stale"),
         (evicted, "evicted"),
         (uncacheable, "not cacheable"),
+        (invalidated, "after a POST or another write"),
     ];
     causes.sort_by(|(one, _), (other, _)| other.total_cmp(one));
     let causes = causes.into_iter().filter(|(share, _)| *share > 0.0);

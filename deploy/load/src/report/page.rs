@@ -7,7 +7,7 @@ use crate::page::{render_document, render_paragraphs, render_section, render_tab
 use crate::plan::page::{BOUND_LEGEND, plot_hit_ratio};
 use crate::plan::results;
 use crate::report::{LatencyDistribution, Report};
-use crate::table::{headline, latency_rows, list_remarks, region_rows};
+use crate::table::{describe_real_pace, headline, latency_rows, list_remarks, region_rows};
 use crate::timeline::Step;
 
 /// Number of leading columns that go in the requests table; the rest are latencies.
@@ -23,6 +23,8 @@ pub fn render_page(report: &Report) -> String {
         .map(|row| row.iter().take(1).chain(row.iter().skip(REQUEST_COLUMNS)).cloned().collect())
         .collect();
     let body = [
+        render_paragraphs(&report.input),
+        render_paragraphs(&describe_real_pace(report)),
         render_paragraphs(&headline(report)),
         render_section("Requests", &render_table(1, &requests)),
         render_plots(&build_plots(report)),

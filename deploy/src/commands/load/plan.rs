@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::uri::PathAndQuery;
+use http::uri::{Authority, PathAndQuery};
+use meridian_config::edge::{RangeFill, Site};
 use meridian_config::load::load_site;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_edge::{CachePrediction, SiteModel};
@@ -12,6 +13,7 @@ use meridian_load::plan::caching::{Caching, SiteRules};
 use meridian_load::plan::results::{Plan, Unit};
 use meridian_load::plan::{MemoryList, MemorySize, Options, plan_capacity};
 use meridian_load::policies::Policy;
+use meridian_load::slices::Slicing;
 
 use crate::cli::load::LoadPlanArgs;
 use crate::error::CommandError;
@@ -19,7 +21,7 @@ use crate::error::CommandError;
 /// Runs the simulations that the output needs.
 pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
     let site = args.site.as_deref().map(load_site).transpose()?;
-    let site = site.map(|file| EdgeRules(SiteModel::new(&file.site)));
+    let site = site.map(|file| EdgeRules { model: SiteModel::new(&file.site), site: file.site });
     let needs_policies = args.lists_policies() || args.json || args.report.is_some();
     let join = |lists: &[MemoryList]| -> Vec<MemorySize> {
         lists.iter().flat_map(|list| list.sizes.iter().copied()).collect()
@@ -48,7 +50,10 @@ pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
 }
 
 /// The rules of a site, as an edge evaluates them.
-struct EdgeRules(SiteModel);
+struct EdgeRules {
+    model: SiteModel,
+    site: Site,
+}
 
 impl fmt::Debug for EdgeRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -57,9 +62,39 @@ impl fmt::Debug for EdgeRules {
 }
 
 impl SiteRules for EdgeRules {
-    fn predict(&self, path: &PathAndQuery, max_age: Option<Duration>) -> Caching {
-        let CachePrediction { key, ttl, stale_while_revalidate } =
-            self.0.predict(&path.clone().into(), max_age);
+    fn predict(
+        &self,
+        host: Option<&Authority>,
+        path: &PathAndQuery,
+        max_age: Option<Duration>,
+    ) -> Caching {
+        let hosts = &self.site.hosts;
+        let own = host.filter(|host| {
+            hosts.is_empty() || hosts.iter().any(|pattern| pattern.matches(host.host()))
+        });
+        let url = own.and_then(|host| format!("https://{host}{path}").parse().ok());
+        let CachePrediction { mut key, ttl, stale_while_revalidate } =
+            self.model.predict(&url.unwrap_or_else(|| path.clone().into()), max_age);
+        // Any other host is taken for another site with the same rules.
+        if let Some(host) = host.filter(|_| own.is_none() || self.separates_hosts()) {
+            key = format!("{host} {key}");
+        }
         Caching { key, ttl, stale_while_revalidate }
+    }
+
+    fn separates_hosts(&self) -> bool {
+        self.site.preserves_host()
+    }
+
+    fn find_slicing(&self) -> Slicing {
+        let size = self.site.slice_size.get();
+        let above = self.site.slice_above.map_or(Slicing::default().above, ByteSize::get);
+        match self.site.effective_range_fill() {
+            RangeFill::Auto => Slicing { above, size },
+            RangeFill::Whole => Slicing { above: u64::MAX, size },
+            RangeFill::Slices => Slicing { above: 0, size },
+            // Small slices come close to fetching only the range.
+            RangeFill::Pass => Slicing { above: 0, size: 16 << 10 },
+        }
     }
 }

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use meridian_console::outage::{UrlList, WeightedUrl};
+use meridian_load::table::render_input;
 use meridian_origin_trace::error::TraceError;
+use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::Reader;
 
 use crate::cli::outage::OutageArgs;
@@ -60,14 +62,23 @@ fn read_trace(file: &Path) -> Result<UrlList, TraceError> {
     let mut requests = 0;
     while let Some(row) = reader.next_row()? {
         requests += 1;
-        if let Some(count) = counts.get_mut(row.path.as_str()) {
+        let url = row.format_url();
+        if let Some(count) = counts.get_mut(&*url) {
             *count += 1;
         } else if counts.len() < MAX_COUNTED {
-            counts.insert(row.path.to_string(), 1);
+            counts.insert(url.into_owned(), 1);
         }
     }
     if requests == 0 {
         return Err(reader.no_requests_error());
+    }
+    print_notice(render_input(&reader.summarize().describe()).trim_end());
+    if !reader.has_several_hosts() {
+        // The site may run under another name here.
+        for (url, requests) in std::mem::take(&mut counts) {
+            *counts.entry(key_to_path(&url).map_or(url, |path| path.to_string())).or_default() +=
+                requests;
+        }
     }
     reader.skipped().notes().iter().for_each(|note| print_notice(&escape_text(note)));
     let mut urls: Vec<WeightedUrl> = counts

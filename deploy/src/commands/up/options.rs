@@ -18,6 +18,7 @@ use meridian_config::places::{Place, parse_place, places};
 use meridian_config::preset::Preset;
 use meridian_config::shared::Level;
 use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_origin_trace::reader::Reader;
 use toml::Table;
 
 use crate::cli::console::ConsoleListen;
@@ -85,6 +86,8 @@ pub(crate) struct Options {
     pub(crate) control_settings: Option<ControlSettings>,
     /// Whether the client's `Host` is forwarded to the origin.
     pub(crate) preserve_host: bool,
+    /// The trace has several hosts, each with its own objects.
+    pub(crate) separates_hosts: bool,
     pub(crate) preset: Option<Preset>,
     /// Proxies in front of the CDN whose forwarding headers are trusted.
     pub(crate) trusted_proxies: Vec<Network>,
@@ -172,6 +175,8 @@ impl Options {
                 }
                 (None, SiteSource::Sample | SiteSource::Dir(_) | SiteSource::Trace(_)) => false,
             },
+            separates_hosts: args.preserve_host != Some(YesNo::No)
+                && args.trace.as_deref().is_some_and(has_several_hosts),
             preset: args.preset,
             trusted_proxies: args.trust_proxy.clone(),
             regions,
@@ -447,6 +452,13 @@ fn url_hint(text: &str) -> String {
 fn parse_server(url: &str) -> Result<SiteSource, CommandError> {
     let invalid = |rule: String| UpError::Site { site: url.to_owned(), rule };
     Ok(SiteSource::Server(WebServer::parse(url).map_err(invalid)?))
+}
+
+/// Ignores errors, which the origin reports.
+fn has_several_hosts(trace: &Path) -> bool {
+    let Ok(mut reader) = Reader::open(trace) else { return false };
+    while !reader.has_several_hosts() && matches!(reader.next_row(), Ok(Some(_))) {}
+    reader.has_several_hosts()
 }
 
 fn resolve_trace(file: &Path) -> Result<PathBuf, UpError> {

@@ -262,6 +262,69 @@ const EXPORTED: &str = "Requests of October\n\n\
     2000-10-10 20:55:37;10.0.0.1;POST;https://shop.example/a;200;9\n\
     2000-10-10 20:55:38;10.0.0.2;GET;https://shop.example/b?c=d;304;0\n";
 
+const ALB: &str = r#"h2 2000-10-10T20:55:36.000000Z app/shop/1 10.0.0.1:5 10.0.0.9:80 0.000 0.001 0.000 200 200 34 9 "GET https://shop.example:443/a HTTP/2.0" "a [b] c" - -
+h2 2000-10-10T20:55:37.000000Z app/shop/1 10.0.0.1:6 - -1 -1 -1 503 - 34 9 "GET https://shop.example:443/a HTTP/2.0" "-" - -
+2000-10-10T20:55:38.000000Z classic 10.0.0.2:7 10.0.0.9:80 0.000 0.001 0.000 304 304 34 180 "GET http://shop.example:80/b?c=d HTTP/1.1"
+"#;
+
+const HAPROXY: &str = r#"Oct 10 20:55:36 web haproxy[7]: 10.0.0.1:5 [10/Oct/2000:20:55:36.000] web~ app/a 0/0/0/1/1 200 9 - - ---- 1/1/0/0/0 0/0 {a b|c} {} "GET /a HTTP/1.1"
+10.0.0.1:6 [10/Oct/2000:20:55:37.000] web web/<NOSRV> -1/-1/-1/-1/0 -1 0 - - CR-- 1/1/0/0/0 0/0 "<BADREQ>"
+10.0.0.2:7 [10/Oct/2000:20:55:38.000] web app/a 0/0/0/1/+1 304 +180 - - ---- 1/1/0/0/0 0/0 "GET /b?c=d HTTP/1.1" 0/0/0/0/0 -/TLSv1.3/X
+"#;
+
+const FASTLY: &str = r#"<134>2000-10-10T20:55:36Z cache-fra1 shop[7]: {"timestamp":"2000-10-10T20:55:36+0000","client_ip":"10.0.0.1","host":"Shop.Example.","url":"/a","request_method":"GET","response_status":200,"response_body_size":9,"fastly_is_edge":true}
+{"timestamp":"2000-10-10T20:55:36+0000","client_ip":"10.0.0.1","host":"shop.example","url":"/a","request_method":"GET","response_status":200,"response_body_size":9,"fastly_is_edge":false}
+{"timestamp":"2000-10-10T20:55:38+0000","client_ip":"10.0.0.2","host":"shop.example","url":"/b?c=d","request_method":"GET","response_status":304,"response_body_size":0,"fastly_is_edge":true}
+"#;
+
+const QUOTED_W3C: &str = r#"#Fields: date time c-ip cs(User-Agent) cs-method cs-uri sc-status sc-bytes
+2000-10-10 20:55:36 10.0.0.1 "a ""b"" c" GET "/a" 200 9
+2000-10-10 20:55:37 10.0.0.1 "" POST "/a" 200 9
+2000-10-10 20:55:38 10.0.0.2 "a \" b" "GET" /b?c=d 304 "0"
+"#;
+
+#[test]
+fn only_a_virtual_host_is_taken_for_the_host() {
+    let prefixes = [
+        ("Shop.example:443 ", Some("shop.example")),
+        ("Oct 10 20:55:36 web nginx[7]: shop:8080 ", Some("shop:8080")),
+        ("Oct 10 20:55:36 web nginx: ", None),
+        ("2000-10-10T20:55:36.0Z stdout F ", None),
+        ("10.0.0.7, ", None),
+        ("10.0.0.7 ", None),
+    ];
+    for (prefix, want) in prefixes {
+        let found = rows(format!("{prefix}{CLF}"));
+        assert_eq!(found[0].host.as_ref().map(|host| host.as_str()), want, "{prefix}");
+    }
+    assert_eq!(rows("host,url\n10.0.0.1,/a\n")[0].host, None);
+    assert_eq!(rows("key\nhttps://a:secret@shop/a\n")[0].format_url(), "http://shop/a");
+}
+
+#[test]
+fn parts_have_their_logged_range_or_follow_each_other() {
+    let log = "url,status,bytes,range\n/a,206,10,bytes 20-29/99\n/a,206,5,bytes=40-\n\
+        /a,206,300,bytes=0-9\n/b,206,10,\n/b,206,10,\n";
+    let describe =
+        |row: &Row| (row.part.unwrap().locate(99), row.measure_object().estimate().unwrap());
+    let found: Vec<_> = rows(log).iter().map(describe).collect();
+    assert_eq!(found, [(20..30, 99), (40..45, 45), (0..10, 10), (0..10, 10), (10..20, 20)]);
+}
+
+#[test]
+fn the_summary_names_columns_and_assumptions() {
+    let mut reader = open("path,bytes,code\u{1b}[2J,time\n/a,5,404,1\n/b,,200,2\n").unwrap();
+    while reader.next_row().unwrap().is_some() {}
+    let lines = reader.summarize().describe();
+    assert_eq!(lines[1], "columns used: time, path (URL), bytes (size)");
+    assert_eq!(lines[2], r"columns ignored: code\u{1b}[2J");
+    let gaps: Vec<_> = lines[3..].iter().map(|line| line.split_once(':').unwrap().0).collect();
+    assert_eq!(
+        gaps.join(", "),
+        "no host, no size in 1 requests, no client, no method, no status, no query in any URL"
+    );
+}
+
 #[test]
 fn logs_of_all_servers_read_alike() {
     let want = rows(CLF);
@@ -277,8 +340,20 @@ fn logs_of_all_servers_read_alike() {
         ("cloudfront", CLOUDFRONT),
         ("iis", IIS),
         ("exported", EXPORTED),
+        ("alb", ALB),
+        ("haproxy", HAPROXY),
+        ("fastly", FASTLY),
+        ("quoted", QUOTED_W3C),
     ];
     for (server, log) in logs {
+        let host = match server {
+            "caddy" => "localhost".parse().ok(),
+            "cloudfront" => "d1.cloudfront.net".parse().ok(),
+            "exported" | "alb" | "fastly" => "shop.example".parse().ok(),
+            _ => None,
+        };
+        let want: Vec<Row> =
+            want.iter().map(|row| Row { host: host.clone(), ..row.clone() }).collect();
         let cut = log.get(1..).unwrap();
         let forms = [log.to_owned(), log.replace('\n', "\r\n"), format!("\u{feff}{log}\n\n")];
         for text in forms {
@@ -400,6 +475,7 @@ fn logs_without_requests_name_the_cause() {
         assert!(reader.next_row().unwrap().is_none());
         assert!(reader.no_requests_error().to_string().contains(want), "{log}");
     }
+    assert!(error("url,method\n/a,GET.\n").contains("\"GET.\" is not a method"));
     assert!(error("url,status\n/a,OK\n").contains("status \"OK\" is not a number"));
 }
 

@@ -23,6 +23,7 @@ impl Planner<'_> {
         EdgeSite {
             default: true,
             profile: self.options.profile,
+            preserve_host: self.options.separates_hosts,
             default_host: self
                 .options
                 .preserve_host

@@ -1,0 +1,173 @@
+//! What was understood of a log: the columns that are used and ignored, and what is assumed for
+//! missing ones. Every report on a log begins with this.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::fields::{ColumnNames, Field};
+use crate::row::Row;
+use crate::values::escape_name;
+
+/// Max hosts that are counted.
+const MAX_HOSTS: usize = 1_000;
+
+/// The formats, columns and requests of one or more files.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Summary {
+    pub(crate) formats: BTreeSet<&'static str>,
+    pub(crate) columns: ColumnNames,
+    pub(crate) requests: u64,
+    pub(crate) skipped: u64,
+    hosts: BTreeSet<String>,
+    /// The number of requests that lack each value.
+    gaps: BTreeMap<Gap, u64>,
+    has_queries: bool,
+}
+
+/// A value that a request lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Gap {
+    Host,
+    Time,
+    Size,
+    Range,
+    FileSize,
+    Client,
+    Method,
+    Status,
+}
+
+impl Gap {
+    /// The name of the value, and what is assumed without it.
+    fn describe(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Host => ("host", "assuming one site; with several, the hit ratio is too high"),
+            Self::Time => ("time", "assuming that no time passes, so nothing expires"),
+            Self::Size => ("size", "assuming the whole body, as in other requests or by default"),
+            Self::Range => (
+                "Content-Range",
+                "assuming that a client reads each file in order, so sizes and bytes are guesses",
+            ),
+            Self::FileSize => ("file size", "assuming that a file ends with its furthest range"),
+            Self::Client => ("client", "assuming a random region"),
+            Self::Method => ("method", "assuming GET"),
+            Self::Status => ("status", "assuming 200, so errors count as cacheable"),
+        }
+    }
+}
+
+impl Summary {
+    pub(crate) fn count_row(&mut self, row: &Row) {
+        if row.is_write {
+            return;
+        }
+        self.requests += 1;
+        self.has_queries |= row.path.query().is_some();
+        if let Some(host) = &row.host {
+            self.add_host(host.as_str());
+        }
+        let gaps = [
+            (Gap::Host, row.host.is_none()),
+            (Gap::Time, row.time.is_err()),
+            (Gap::Size, row.size.or(row.sent).is_none() && row.part.is_none()),
+            (Gap::Range, row.part.is_some_and(|part| part.is_guessed)),
+            (Gap::FileSize, row.part.is_some_and(|part| !part.is_guessed && part.total.is_none())),
+            (Gap::Client, row.client.is_none() && row.region.is_none()),
+            (Gap::Method, row.lacks_method),
+            (Gap::Status, row.lacks_status),
+        ];
+        for (gap, _) in gaps.into_iter().filter(|(_, is_missing)| *is_missing) {
+            *self.gaps.entry(gap).or_default() += 1;
+        }
+    }
+
+    fn add_host(&mut self, host: &str) {
+        if self.hosts.len() < MAX_HOSTS && !self.hosts.contains(host) {
+            self.hosts.insert(host.to_owned());
+        }
+    }
+
+    /// Adds another file.
+    pub fn merge(&mut self, other: Self) {
+        self.formats.extend(other.formats);
+        for (name, column) in other.columns.0 {
+            self.columns.record(&name, column);
+        }
+        self.requests += other.requests;
+        self.skipped += other.skipped;
+        other.hosts.iter().for_each(|host| self.add_host(host));
+        for (gap, count) in other.gaps {
+            *self.gaps.entry(gap).or_default() += count;
+        }
+        self.has_queries |= other.has_queries;
+    }
+
+    /// Whether the requests are for more than one host.
+    pub fn has_several_hosts(&self) -> bool {
+        self.hosts.len() > 1
+    }
+
+    /// The lines for a report. The first is a heading for the others.
+    pub fn describe(&self) -> Vec<String> {
+        let formats = Vec::from_iter(self.formats.iter().copied()).join(" and ");
+        let mut lines = vec![format!("read {} requests as {formats}", self.requests)];
+        lines.extend(self.describe_columns());
+        if self.has_several_hosts() {
+            let count = self.hosts.len();
+            let more = if count == MAX_HOSTS { " or more" } else { "" };
+            let examples = Vec::from_iter(self.hosts.iter().take(2).cloned()).join(" and ");
+            lines.push(format!("hosts: {count}{more}, such as {examples}"));
+        }
+        if self.skipped > 0 {
+            let count = self.skipped;
+            let share = count as f64 / (count + self.requests) as f64 * 100.0;
+            lines.push(format!("not in the ratios: {count} lines ({share:.1} %), such as errors, redirects and POSTs"));
+        }
+        lines.extend(self.describe_gaps());
+        lines
+    }
+
+    fn describe_columns(&self) -> Vec<String> {
+        let mut used = Vec::new();
+        let mut ignored = Vec::new();
+        for (name, column) in &self.columns.0 {
+            match column {
+                Some((Field::Host, _)) if self.hosts.is_empty() => {}
+                Some(column) => used.push((*column, escape_name(name))),
+                None => ignored.push(escape_name(name)),
+            }
+        }
+        used.sort_unstable();
+        let used = used.into_iter().map(|((field, _), name)| {
+            let meaning = field.describe();
+            if name.to_lowercase().contains(&meaning.to_lowercase()) {
+                name
+            } else {
+                format!("{name} ({meaning})")
+            }
+        });
+        let mut lines = vec![format!("columns used: {}", Vec::from_iter(used).join(", "))];
+        if !ignored.is_empty() {
+            lines.push(format!("columns ignored: {}", ignored.join(", ")));
+        }
+        lines
+    }
+
+    fn describe_gaps(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (gap, count) in &self.gaps {
+            let (name, assumption) = gap.describe();
+            let some = if *count < self.requests {
+                format!(" in {count} requests")
+            } else {
+                String::new()
+            };
+            lines.push(format!("no {name}{some}: {assumption}"));
+        }
+        let has = |wanted| self.columns.0.values().flatten().any(|(field, _)| *field == wanted);
+        if !has(Field::Key) && !has(Field::Query) && !self.has_queries {
+            let line = "no query in any URL: if the log omits queries, the hit ratio is too high";
+            lines.push(line.to_owned());
+        }
+        lines
+    }
+}
