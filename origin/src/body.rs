@@ -5,9 +5,7 @@
 //! - Keeps at most one chunk in memory, whatever the size.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -16,9 +14,9 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use crate::open_file::{OpenFile, ReadError};
 use crate::request_tracker::RequestTracker;
 use crate::synthetic::Generator;
-use crate::version::FileVersion;
 
 /// Bytes read or generated per chunk.
 const CHUNK_SIZE: u64 = 64 << 10;
@@ -30,8 +28,8 @@ pub(crate) enum Source {
     Memory(Bytes),
     /// Synthetic bytes, generated on demand.
     Generated(Generator),
-    /// Read from a file, as long as it is still the version that was hashed.
-    File(Arc<File>, FileVersion),
+    /// Read from a file, as long as it is still the version that was opened.
+    File(Arc<OpenFile>),
 }
 
 /// A segment of a body.
@@ -62,7 +60,9 @@ pub(crate) struct Body {
     segments: VecDeque<Segment>,
     source: Source,
     remaining: u64,
-    reading: Option<JoinHandle<io::Result<Bytes>>>,
+    reading: Option<JoinHandle<Result<Bytes, ReadError>>>,
+    /// Reads from the page cache never wait, so other tasks get a turn after each.
+    should_yield: bool,
     /// Counts the request; absent at the admin listener.
     tracker: Option<RequestTracker>,
     /// An injected fault: closes the connection after this many bytes.
@@ -87,7 +87,15 @@ impl Body {
         let segments: VecDeque<Segment> =
             segments.into_iter().filter(|segment| segment.length() > 0).collect();
         let remaining = segments.iter().map(Segment::length).fold(0, u64::saturating_add);
-        Self { segments, source, remaining, reading: None, tracker: None, cut_after: None }
+        Self {
+            segments,
+            source,
+            remaining,
+            reading: None,
+            should_yield: false,
+            tracker: None,
+            cut_after: None,
+        }
     }
 
     /// Counts sent bytes for `tracker`.
@@ -106,13 +114,32 @@ impl Body {
         cuts
     }
 
-    /// The next chunk of the first segment.
-    fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
+    /// The whole body, if it is one piece in memory.
+    pub(crate) fn to_bytes(&self) -> Option<Bytes> {
+        match (self.segments.front(), &self.source) {
+            _ if self.segments.len() > 1 => None,
+            (None, _) => Some(Bytes::new()),
+            (Some(Segment::Text(text)), _) => Some(text.clone()),
+            (_, Source::Memory(bytes)) if length_of(bytes) == self.remaining => Some(bytes.clone()),
+            _ => None,
+        }
+    }
+
+    /// The next chunk of the first segment, with at most `max_size` bytes of the source.
+    pub(crate) fn poll_chunk(
+        &mut self,
+        context: &mut Context<'_>,
+        max_size: u64,
+    ) -> Poll<Option<io::Result<Bytes>>> {
+        if std::mem::take(&mut self.should_yield) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         loop {
             if let Some(reading) = self.reading.as_mut() {
                 let read = ready!(Pin::new(reading).poll(context));
                 self.reading = None;
-                return Poll::Ready(Some(read.map_err(io::Error::other).flatten()));
+                return Poll::Ready(Some(read?.map_err(io::Error::other)));
             }
             let Some(segment) = self.segments.front_mut() else { return Poll::Ready(None) };
             let (start, length) = match segment {
@@ -127,7 +154,7 @@ impl Body {
                 }
                 Segment::Range { offset, length } => {
                     let start = *offset;
-                    let chunk = CHUNK_SIZE.min(*length);
+                    let chunk = max_size.min(*length);
                     *offset += chunk;
                     *length -= chunk;
                     (start, usize::try_from(chunk).unwrap_or_default())
@@ -148,11 +175,14 @@ impl Body {
                     pattern.fill(start, &mut buffer);
                     return Poll::Ready(Some(Ok(buffer.into())));
                 }
-                Source::File(file, version) => {
+                Source::File(file) => {
+                    if let Some(chunk) = file.read_cached(start, length as u64) {
+                        self.should_yield = true;
+                        return Poll::Ready(Some(Ok(chunk)));
+                    }
                     let file = Arc::clone(file);
-                    let version = *version;
                     self.reading =
-                        Some(spawn_blocking(move || read_chunk(&file, version, start, length)));
+                        Some(spawn_blocking(move || read_chunk(&file, start, length as u64)));
                 }
             }
         }
@@ -163,15 +193,9 @@ fn invalid_data(message: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// Reads, and then checks whether the file is still the version that was hashed.
-fn read_chunk(file: &File, version: FileVersion, start: u64, length: usize) -> io::Result<Bytes> {
-    let mut chunk = vec![0; length];
-    file.read_exact_at(&mut chunk, start)?;
-    if version.has_same_content(&FileVersion::from_metadata(&file.metadata()?)) {
-        Ok(chunk.into())
-    } else {
-        Err(invalid_data("the file changed while it was sent"))
-    }
+fn read_chunk(file: &OpenFile, start: u64, length: u64) -> Result<Bytes, ReadError> {
+    let chunk = file.read_blocking(start, length);
+    chunk.inspect_err(|error| tracing::warn!(path = ?file.path, %error, "response cut off"))
 }
 
 impl From<Bytes> for Body {
@@ -195,13 +219,8 @@ impl http_body::Body for Body {
             }
             return Poll::Pending; // this body is dropped with the connection
         }
-        let mut chunk = match ready!(this.poll_chunk(context)) {
-            None => return Poll::Ready(None),
-            Some(Err(error)) => {
-                tracing::warn!(%error, "response cut off");
-                return Poll::Ready(Some(Err(error)));
-            }
-            Some(Ok(chunk)) => chunk,
+        let Some(mut chunk) = ready!(this.poll_chunk(context, CHUNK_SIZE)?) else {
+            return Poll::Ready(None);
         };
         if let Some(remaining) = &mut this.cut_after {
             chunk.truncate(usize::try_from(*remaining).unwrap_or(usize::MAX));

@@ -1,7 +1,7 @@
 //! Response headers for caches and purges: `Cache-Control`, `Surrogate-Key`.
 //!
-//! They depend on the path, not on the file. A missing file gets [`NOT_FOUND_TTL`], so that a long
-//! TTL for files does not apply to a 404.
+//! They depend on the path, except for live playlists. A missing file gets [`NOT_FOUND_TTL`], so
+//! that a long TTL for files does not apply to a 404.
 //!
 //! # Invariants
 //! - Rules match the decoded path, so that no spelling avoids a tag and thereby a purge.
@@ -11,6 +11,7 @@ use meridian_config::origin::Rule;
 use meridian_config::pattern::PathPattern;
 
 use crate::error::RunError;
+use crate::live::is_stream_file;
 
 /// `Surrogate-Key`: tags of a response, separated by spaces.
 pub(crate) const SURROGATE_KEY: HeaderName = HeaderName::from_static("surrogate-key");
@@ -30,7 +31,11 @@ const PAGE_CACHE_CONTROL: HeaderValue = HeaderValue::from_static("max-age=0");
 
 /// `Cache-Control` for a 404: long enough to absorb many requests, short enough for new files to
 /// appear soon.
-pub(crate) const NOT_FOUND_TTL: HeaderValue = HeaderValue::from_static("max-age=5");
+const NOT_FOUND_TTL: HeaderValue = HeaderValue::from_static("max-age=5");
+
+/// `Cache-Control` for live playlists and for segments that do not exist yet. A stale one would
+/// stall the player.
+const LIVE_TTL: HeaderValue = HeaderValue::from_static("max-age=1, must-revalidate");
 
 /// The origin's rules for cache headers, in order.
 #[derive(Debug)]
@@ -87,18 +92,32 @@ impl CacheHeaders {
     /// Adjusts the headers for a file of a release. Edges cache pages like any other response,
     /// because purges reach them. Rules apply to pages, but not to versioned names.
     pub(crate) fn apply_release(&self, path: &str, is_immutable: bool, headers: &mut HeaderMap) {
-        let has_override =
-            |rule: &HeaderRule| rule.cache_control.is_some() && rule.path.matches(path);
         if is_immutable {
             headers.insert(CACHE_CONTROL, IMMUTABLE);
-        } else if !self.rules.iter().any(has_override) {
+        } else if !self.has_override(path) {
             headers.insert(CACHE_CONTROL, PAGE_CACHE_CONTROL);
             headers.insert(CDN_CACHE_CONTROL, self.default.clone());
         }
     }
 
-    /// Adds only the tags, so that a 404 can be purged.
-    pub(crate) fn apply_tags(&self, path: &str, headers: &mut HeaderMap) {
+    /// Adjusts the headers for a live playlist, unless a rule sets them.
+    pub(crate) fn apply_live(&self, path: &str, headers: &mut HeaderMap) {
+        if !self.has_override(path) {
+            headers.insert(CACHE_CONTROL, LIVE_TTL);
+        }
+    }
+
+    /// Adds the headers of a 404, with tags, so that it can be purged.
+    pub(crate) fn apply_missing(&self, path: &str, headers: &mut HeaderMap) {
+        headers.insert(CACHE_CONTROL, if is_stream_file(path) { LIVE_TTL } else { NOT_FOUND_TTL });
+        self.apply_tags(path, headers);
+    }
+
+    fn has_override(&self, path: &str) -> bool {
+        self.rules.iter().any(|rule| rule.cache_control.is_some() && rule.path.matches(path))
+    }
+
+    fn apply_tags(&self, path: &str, headers: &mut HeaderMap) {
         let matching = self.rules.iter().filter(|rule| rule.path.matches(path));
         if let Some(tags) = { matching }.find_map(|rule| rule.surrogate_key.as_ref()) {
             headers.insert(SURROGATE_KEY, tags.clone());

@@ -42,6 +42,8 @@ pub struct CharsetDetector {
     encoding: Encoding,
     /// The first bytes of a character that continues in the next chunk.
     partial: Vec<u8>,
+    /// Whether the text goes on after the examined bytes.
+    has_more: bool,
 }
 
 /// The narrowest encoding that fits all bytes so far.
@@ -61,8 +63,13 @@ impl CharsetDetector {
         detector
     }
 
+    /// Examines the `start` of a text of this `length`.
+    pub(crate) fn from_start(start: &[u8], length: u64) -> Self {
+        Self { has_more: length > start.len() as u64, ..Self::from_bytes(start) }
+    }
+
     /// Adds the next bytes.
-    pub(crate) fn push(&mut self, chunk: &[u8]) {
+    fn push(&mut self, chunk: &[u8]) {
         let chunk = chunk.get(..MAX_EXAMINED - self.length).unwrap_or(chunk);
         self.length += chunk.len();
         self.head.extend(chunk.iter().take(HEAD_LEN - self.head.len()));
@@ -89,8 +96,8 @@ impl CharsetDetector {
     }
 
     /// Whether more bytes would not change the result.
-    pub(crate) fn is_done(&self) -> bool {
-        self.length == MAX_EXAMINED
+    fn is_done(&self) -> bool {
+        self.has_more || self.length == MAX_EXAMINED
     }
 
     /// The charset to send with the text; `None` if the client has to guess it.

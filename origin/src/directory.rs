@@ -2,19 +2,21 @@
 //!
 //! # Invariants
 //! - After following all symbolic links, a served file is inside the directory, and no component of
-//!   its path is hidden. Private keys are not served. Users with write access to the directory are
-//!   trusted not to race this check.
-//! - The bytes sent with an `ETag` are the bytes that were hashed for it: a response is cut off if
-//!   its file changes.
+//!   its path is hidden. Private keys and PHP code are not served. Users with write access to the
+//!   directory are trusted not to race this check.
+//! - An `ETag` names one version of a file: a response is cut off if its file changes.
+//! - No request waits until a large file has been read.
 
 mod hashes;
+mod locate;
+mod refusals;
 mod walk;
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use meridian_control_node::problem::{Code, Problem};
@@ -23,15 +25,17 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::body::Source;
-use crate::directory::hashes::{FileInfo, HashCache, HashError};
+use crate::directory::hashes::HashCache;
+use crate::directory::locate::{PathTarget, locate, locate_cached, resolve_links};
+use crate::directory::refusals::RefusalLog;
 use crate::directory::walk::walk;
 use crate::error::RunError;
 use crate::listing::{Listing, PageCollector};
 use crate::metrics::Metrics;
-use crate::private_key::{LoggedKeys, is_private_key_file};
+use crate::open_file::{OpenFile, ReadError, START_SIZE};
+use crate::platform;
 use crate::representation::{Lookup, Representation};
-use crate::target::{RelativePath, Target, is_hidden};
-use crate::version::FileVersion;
+use crate::target::{RelativePath, Target};
 
 /// The index file of a directory.
 const INDEX: &str = "index.html";
@@ -48,28 +52,9 @@ pub(crate) struct Directory {
     /// Its links are followed anew for each request.
     root: Arc<Path>,
     hashes: HashCache,
-    /// The private key files for which a warning has been logged.
-    keys: Arc<LoggedKeys>,
-}
-
-/// The result of resolving a request path.
-#[derive(Debug)]
-enum PathTarget {
-    File(OpenFile),
-    /// A directory, requested without a trailing slash.
-    Directory,
-    /// A private key, with its canonical path.
-    PrivateKey(PathBuf),
-    Missing,
-}
-
-/// A file, open for reading.
-#[derive(Debug)]
-struct OpenFile {
-    /// The canonical path.
-    path: PathBuf,
-    file: File,
-    version: FileVersion,
+    /// See [`platform::is_local`]. Every blocking lookup updates it.
+    is_local: AtomicBool,
+    refusals: Arc<RefusalLog>,
 }
 
 impl Directory {
@@ -80,8 +65,8 @@ impl Directory {
         metrics: Arc<Metrics>,
     ) -> Result<Self, RunError> {
         let to_error = |source| RunError::Directory { path: path.to_owned(), source };
-        let root = path.canonicalize().map_err(to_error)?;
-        if !root.is_dir() {
+        let root = std::path::absolute(path).map_err(to_error)?;
+        if !fs::metadata(&root).map_err(to_error)?.is_dir() {
             return Err(RunError::NotADirectory { path: path.to_owned() });
         }
         drop(fs::read_dir(&root).map_err(to_error)?);
@@ -91,81 +76,125 @@ impl Directory {
     /// Like [`Self::open`] without its checks: while `root` is missing, so are all files.
     pub(crate) fn new(root: &Path, max_hashed_files: usize, metrics: Arc<Metrics>) -> Self {
         let hashes = HashCache::new(max_hashed_files, metrics);
-        Self { root: root.into(), hashes, keys: Arc::default() }
-    }
-
-    /// Like [`Self::find`], for a directory that shares its URLs with an application. Whatever
-    /// names no file is missing: an invalid path, or a directory without an index.
-    pub(crate) async fn find_file(&self, target: &Target) -> Result<Lookup, Problem> {
-        let Ok(Some(relative)) = target.relative_path() else { return Ok(Lookup::Missing(None)) };
-        let found = self.open_representation(&relative).await?;
-        if !matches!(found, Lookup::Redirect) {
-            return Ok(found);
+        Self {
+            root: root.into(),
+            hashes,
+            is_local: AtomicBool::new(false),
+            refusals: Arc::default(),
         }
-        let index = self.open_representation(&RelativePath { is_dir: true, ..relative }).await?;
-        Ok(if matches!(index, Lookup::Found(_)) { found } else { index })
     }
 
+    /// Like [`Self::find_file`], but rejects invalid paths, and uses the directory's 404 page.
     pub(crate) async fn find(&self, target: &Target) -> Lookup {
-        let relative = match target.relative_path() {
-            Ok(Some(relative)) => relative,
-            Ok(None) => return self.not_found().await,
-            Err(error) => return Lookup::Failed(Problem::new(Code::BadRequest, error.to_string())),
+        if let Err(error) = target.check() {
+            return Lookup::Failed(Problem::new(Code::BadRequest, error.to_string()));
+        }
+        match self.find_file(target).await {
+            Lookup::Missing(_) => match self.open_path(Path::new(NOT_FOUND_PAGE)).await {
+                Lookup::Found(page) => Lookup::Missing(Some(page)),
+                _ => Lookup::Missing(None),
+            },
+            found => found,
+        }
+    }
+
+    /// Whatever names no file is missing: an invalid path, or a directory without an index.
+    pub(crate) async fn find_file(&self, target: &Target) -> Lookup {
+        let Ok(Some(RelativePath { mut path, is_dir })) = target.relative_path() else {
+            return Lookup::Missing(None);
         };
-        match self.open_representation(&relative).await {
-            Ok(Lookup::Missing(_)) => self.not_found().await,
-            Ok(found) => found,
-            Err(problem) => Lookup::Failed(problem),
+        // Not served under this spelling, which a purge of the file's URL would miss.
+        let mut should_redirect = target.path.contains("//");
+        if is_dir {
+            path.push(INDEX);
+        }
+        let mut found = self.open_path(&path).await;
+        if matches!(found, Lookup::Redirect) && !is_dir {
+            should_redirect = true;
+            found = self.open_path(&path.join(INDEX)).await;
+        }
+        match found {
+            Lookup::Found(_) if should_redirect => Lookup::Redirect,
+            Lookup::Redirect => Lookup::Missing(None), // the index is a directory
+            found => found,
         }
     }
 
-    /// The result for a missing file, with the directory's own 404 page if there is one.
-    async fn not_found(&self) -> Lookup {
-        let page = RelativePath { path: NOT_FOUND_PAGE.into(), is_dir: false };
-        match self.open_representation(&page).await {
-            Ok(Lookup::Found(page)) => Lookup::Missing(Some(page)),
-            Ok(_) | Err(_) => Lookup::Missing(None),
-        }
-    }
-
-    async fn open_representation(&self, relative: &RelativePath) -> Result<Lookup, Problem> {
+    /// Any directory is a [`Lookup::Redirect`].
+    async fn open_path(&self, path: &Path) -> Lookup {
         for _ in 0..MAX_ATTEMPTS {
-            let root = Arc::clone(&self.root);
-            let requested = relative.clone();
-            let located = spawn_blocking(move || locate(&root, &requested)).await;
-            let found =
-                match located.map_err(io::Error::other).flatten().map_err(|e| to_problem(&e))? {
-                    PathTarget::File(found) => found,
-                    PathTarget::Directory => return Ok(Lookup::Redirect),
-                    PathTarget::PrivateKey(path) => {
-                        self.keys.warn_once(path);
-                        return Ok(Lookup::Missing(None));
-                    }
-                    PathTarget::Missing => return Ok(Lookup::Missing(None)),
-                };
-            // A file that has just changed could change again with the same timestamp, so wait
-            // before hashing it.
-            if let Some(delay) = found.version.settle_delay(SystemTime::now()) {
-                sleep(delay).await;
-                continue;
-            }
-            let OpenFile { path, file, version } = found;
-            let file = Arc::new(file);
-            match self.hashes.get_or_compute(&path, version, &file).await {
-                Ok(info) => return Ok(Lookup::Found(to_representation(file, version, info))),
-                Err(HashError::Changed) => {}
-                Err(HashError::Unreadable(error)) => return Err(to_problem(&error)),
+            let file = match self.locate(path).await {
+                Ok(PathTarget::File(file)) => Arc::new(file),
+                Ok(PathTarget::Directory) => return Lookup::Redirect,
+                Ok(PathTarget::Refused(reason)) => return self.refuse(path, reason),
+                Ok(PathTarget::Missing) => return Lookup::Missing(None),
+                Err(error) => return Lookup::Failed(to_problem(&error)),
+            };
+            match self.read_file(path, file).await {
+                Ok(found) => return found,
+                Err(ReadError::Changed) => {}
+                Err(ReadError::Io(error)) => return Lookup::Failed(to_problem(&error)),
             }
         }
         let detail = format!("the file changed {MAX_ATTEMPTS} times while it was read; try again");
-        Err(Problem::new(Code::Changing, detail))
+        Lookup::Failed(Problem::new(Code::Changing, detail))
+    }
+
+    async fn locate(&self, path: &Path) -> io::Result<PathTarget> {
+        if self.is_local.load(Ordering::Relaxed)
+            && let Some(found) = locate_cached(&self.root, path)
+        {
+            return Ok(found);
+        }
+        let root = Arc::clone(&self.root);
+        let path = path.to_owned();
+        let located = spawn_blocking(move || {
+            let is_local = File::open(root.join(".")).is_ok_and(|root| platform::is_local(&root));
+            (locate(&root, &path), is_local)
+        });
+        let (found, is_local) = located.await?;
+        self.is_local.store(is_local, Ordering::Relaxed);
+        found
+    }
+
+    async fn read_file(&self, path: &Path, file: Arc<OpenFile>) -> Result<Lookup, ReadError> {
+        // A file that has just changed could change again with the same timestamp, so wait before
+        // reading it.
+        if let Some(delay) = file.version.settle_delay(SystemTime::now()) {
+            sleep(delay).await;
+        }
+        let info = self.hashes.get_or_compute(path.as_os_str(), &file).await?;
+        if let Some(reason) = info.secret {
+            return Ok(self.refuse(path, reason));
+        }
+        let length = file.version.length();
+        let last_modified = file.version.modified();
+        let source = if length <= START_SIZE {
+            Source::Memory(file.read_start(length).await?)
+        } else {
+            Source::File(file)
+        };
+        Ok(Lookup::Found(Representation {
+            validators: Validators { etag: info.tag, last_modified, date: None },
+            content_type: info.content_type,
+            ttl: None,
+            is_live: info.is_live,
+            length,
+            source,
+        }))
+    }
+
+    fn refuse(&self, path: &Path, reason: &str) -> Lookup {
+        self.refusals.warn_once(self.root.join(path), reason);
+        Lookup::Missing(None)
     }
 
     /// A page of the list of files.
     pub(crate) async fn list(&self, after: Option<String>) -> Result<Listing, Problem> {
         let root = Arc::clone(&self.root);
-        let keys = Arc::clone(&self.keys);
+        let keys = Arc::clone(&self.refusals);
         let listed = spawn_blocking(move || {
+            let root = root.canonicalize()?;
             let mut collector = PageCollector::new(after.as_deref());
             walk(&root, |path| resolve_links(&root, path), &keys, &mut collector)?;
             Ok(collector.into_page())
@@ -182,86 +211,7 @@ impl Directory {
     }
 }
 
-fn to_representation(file: Arc<File>, version: FileVersion, info: FileInfo) -> Representation {
-    let last_modified = version.modified();
-    Representation {
-        validators: Validators { etag: Some(info.tag), last_modified, date: None },
-        content_type: info.content_type,
-        ttl: None,
-        length: version.length(),
-        source: Source::File(file, version),
-    }
-}
-
-/// Opens the file at `relative` in `root`. Blocks.
-fn locate(root: &Path, relative: &RelativePath) -> io::Result<PathTarget> {
-    let root = &match root.canonicalize() {
-        Ok(root) => root,
-        Err(error) if is_not_found(&error) => return Ok(PathTarget::Missing),
-        Err(error) => return Err(error),
-    };
-    let Some(path) = resolve_links(root, &root.join(&relative.path))? else {
-        return Ok(PathTarget::Missing);
-    };
-    let metadata = fs::metadata(&path)?;
-    if metadata.is_dir() && !relative.is_dir {
-        return Ok(PathTarget::Directory);
-    }
-    if metadata.is_dir() {
-        return match resolve_links(root, &path.join(INDEX))? {
-            Some(index) => open(index),
-            None => Ok(PathTarget::Missing),
-        };
-    }
-    if relative.is_dir { Ok(PathTarget::Missing) } else { open(path) }
-}
-
-/// Follows all links of `path`; `None` if the target is missing, hidden or outside `root`.
-fn resolve_links(root: &Path, path: &Path) -> io::Result<Option<PathBuf>> {
-    let real = match path.canonicalize() {
-        Ok(real) => real,
-        Err(error) if is_not_found(&error) => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let Ok(relative) = real.strip_prefix(root) else {
-        tracing::debug!(?path, "ignoring a link that leads out of the folder");
-        return Ok(None);
-    };
-    let hidden = relative.iter().any(|name| is_hidden(name.as_bytes()));
-    Ok((!hidden).then_some(real))
-}
-
-fn is_not_found(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::NotFound
-            | ErrorKind::NotADirectory
-            | ErrorKind::InvalidFilename
-            | ErrorKind::PermissionDenied
-    ) || error.raw_os_error() == Some(40) // ELOOP, which has no stable kind yet
-}
-
-fn open(path: PathBuf) -> io::Result<PathTarget> {
-    // Checked before opening, because opening a pipe would block.
-    match fs::metadata(&path) {
-        Ok(metadata) if metadata.is_file() => {}
-        Ok(_) => return Ok(PathTarget::Missing),
-        Err(error) if is_not_found(&error) => return Ok(PathTarget::Missing),
-        Err(error) => return Err(error),
-    }
-    let file = match File::open(&path) {
-        Ok(file) => file,
-        Err(error) if is_not_found(&error) => return Ok(PathTarget::Missing),
-        Err(error) => return Err(error),
-    };
-    if is_private_key_file(&file)? {
-        return Ok(PathTarget::PrivateKey(path));
-    }
-    let version = FileVersion::from_metadata(&file.metadata()?);
-    Ok(PathTarget::File(OpenFile { path, file, version }))
-}
-
-pub(crate) fn to_problem(error: &io::Error) -> Problem {
+fn to_problem(error: &io::Error) -> Problem {
     if error.raw_os_error().is_some_and(|code| OUT_OF_DESCRIPTORS.contains(&code)) {
         tracing::warn!(%error, "could not open a file; raise the limit of open files");
         return Problem::new(Code::Overloaded, "too many files are open; try again");

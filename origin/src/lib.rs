@@ -9,7 +9,8 @@
 //! - `content`: the served content; `directory`, `trace`, `sample`: its three kinds; `version`:
 //!   versions of a file; [`synthetic`]: bytes of a trace's objects; `representation`: the result of
 //!   a lookup, with its type ([`media`]) and [`charset`]; `listing`: lists of paths;
-//!   [`private_key`]: files that are left out
+//!   [`secrets`], `php`: files that are left out; `live`: playlists of live streams; `open_file`,
+//!   `platform`: reading files
 //! - [`releases`]: published sites, which replace the content; [`manifest`]: the files of a release;
 //!   [`versioned_name`]: which of them are versions of each other
 //! - `response`: conditions and ranges; `caching`: header fields; `body`: sends the bytes
@@ -37,8 +38,9 @@ mod listing;
 mod settings;
 
 mod directory;
-pub mod private_key;
+mod php;
 mod sample;
+pub mod secrets;
 mod trace;
 
 pub mod versioned_name;
@@ -47,7 +49,10 @@ pub mod manifest;
 pub mod releases;
 
 pub mod charset;
+mod live;
 pub mod media;
+mod open_file;
+mod platform;
 mod representation;
 pub mod synthetic;
 mod version;

@@ -5,6 +5,31 @@ use mime_guess::{Mime, mime};
 
 use crate::charset::{CharsetDetector, Language};
 
+/// Extensions for which `mime_guess` has an outdated type, or none.
+const TYPES: [(&str, &str); 17] = [
+    ("cjs", "text/javascript"),
+    ("cmfa", "audio/mp4"),
+    ("cmfv", "video/mp4"),
+    ("m2ts", "video/mp2t"),
+    ("m3u8", "application/vnd.apple.mpegurl"),
+    ("m4a", "audio/mp4"),
+    ("m4b", "audio/mp4"),
+    ("m4s", "video/iso.segment"),
+    ("mid", "audio/midi"),
+    ("midi", "audio/midi"),
+    ("mjs", "text/javascript"),
+    ("otf", "font/otf"),
+    ("rpm", "application/x-redhat-package-manager"),
+    ("ts", "video/mp2t"),
+    ("usdz", "model/vnd.usdz+zip"),
+    ("woff", "font/woff"),
+    ("zst", "application/zstd"),
+];
+
+pub(crate) fn has_extension(name: &str, extension: &str) -> bool {
+    name.rsplit_once('.').is_some_and(|(_, last)| last.eq_ignore_ascii_case(extension))
+}
+
 /// Whether the `Content-Type` of the file depends on its bytes.
 pub(crate) fn is_text(name: &str) -> bool {
     guess_mime(name).is_some_and(|mime| charset_language(&mime).is_some())
@@ -24,7 +49,10 @@ pub fn content_type(name: &str, detector: &CharsetDetector) -> HeaderValue {
 }
 
 fn guess_mime(name: &str) -> Option<Mime> {
-    mime_guess::from_path(name).first()
+    match TYPES.iter().find(|(extension, _)| has_extension(name, extension)) {
+        Some((_, media_type)) => media_type.parse().ok(),
+        None => mime_guess::from_path(name).first(),
+    }
 }
 
 /// How texts of this type declare their charset; `None` if the type needs none: JSON is always
@@ -57,6 +85,12 @@ mod tests {
             ("a.png", "image/png"),
             ("a.woff2", "font/woff2"),
             ("a.wasm", "application/wasm"),
+            ("a.M3U8", "application/vnd.apple.mpegurl"),
+            ("a.mpd", "application/dash+xml"),
+            ("a.ts", "video/mp2t"),
+            ("a.m4s", "video/iso.segment"),
+            ("a.m4a", "audio/mp4"),
+            ("a.cjs", "text/javascript; charset=utf-8"),
             ("LICENSE", "application/octet-stream"),
             ("a.tar.gz", "application/gzip"),
         ];

@@ -6,8 +6,9 @@
 //!   and prepared releases, so that old pages keep working, as do new pages that another origin
 //!   already serves.
 //! - Without a current release, the origin's own content is served.
-//! - A damaged file is never served, and does not prevent the others from being served. Publishing
-//!   it again replaces it.
+//! - A damaged file is not served, and does not prevent the others from being served. Publishing
+//!   it again replaces it. Only a large file that nothing has written to since it was published is
+//!   served while it is being verified.
 
 pub(crate) mod api;
 mod blob_store;
@@ -17,12 +18,11 @@ mod history;
 mod integrity;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
-use http::header::HeaderValue;
 use meridian_config::origin::Releases as ReleasesConfig;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_semantics::validate::{EntityTag, Validators};
@@ -36,15 +36,15 @@ use crate::error::RunError;
 use crate::key_locks::{KeyGuard, KeyLocks};
 use crate::listing::{Listing, PageCollector};
 use crate::manifest::{Entry, Manifest, UNVERSIONED, encode_path, file_tag};
+use crate::open_file::{MAX_HASHED, MAX_QUICK_HASH, OpenFile};
 use crate::releases::blob_store::BlobStore;
 use crate::releases::content_types::ContentTypes;
 use crate::releases::format::LoadError;
 use crate::releases::history::{ChangeMeta, History};
 use crate::representation::{Lookup, Representation};
 use crate::request_limits::to_usize;
-use crate::target::Target;
+use crate::target::{Target, merge_slashes};
 use crate::timestamp::{now_ms, rfc3339};
-use crate::version::FileVersion;
 
 /// The index file of a directory.
 const INDEX: &str = "index.html";
@@ -65,6 +65,8 @@ pub(crate) struct Releases {
     blob_locks: KeyLocks,
     uploads: Semaphore,
     hashing: Arc<Semaphore>,
+    /// The same for files above [`MAX_HASHED`], so that they delay no others.
+    hashing_large: Arc<Semaphore>,
 }
 
 /// The files that are served, as of the last change.
@@ -76,6 +78,10 @@ struct Snapshot {
     assets: HashMap<String, Entry>,
     /// Size of each blob.
     sizes: HashMap<String, u64>,
+    /// When the current release was published.
+    published_at: Option<SystemTime>,
+    /// When each blob above [`MAX_HASHED`] was last verified for a switch.
+    verified_at: HashMap<String, SystemTime>,
     summaries: Vec<ReleaseSummary>,
     /// Whether the manifests of all retained releases were read.
     is_complete: bool,
@@ -162,6 +168,7 @@ impl Releases {
             blob_locks: KeyLocks::default(),
             uploads: Semaphore::new(to_usize(config.max_uploads.get())),
             hashing: Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)),
+            hashing_large: Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)),
         })
     }
 
@@ -186,10 +193,17 @@ impl Releases {
                 tags: purge_tags(true, [path]),
             });
         };
+        let merged = merge_slashes(path);
+        let path = merged.as_deref().unwrap_or(path);
         let index = format!("{path}{}{INDEX}", if path.ends_with('/') { "" } else { "/" });
         let file_path = if path.ends_with('/') { index.as_str() } else { path };
         let entry = manifest.files.get(file_path).or_else(|| snapshot.assets.get(file_path));
         let lookup = match entry {
+            Some(_) if merged.is_some() => ReleaseLookup {
+                found: Lookup::Redirect,
+                is_immutable: false,
+                tags: purge_tags(false, [file_path]),
+            },
             Some(entry) => ReleaseLookup {
                 found: self.open_file(&snapshot, file_path, entry, Lookup::Found).await,
                 is_immutable: entry.immutable,
@@ -223,29 +237,32 @@ impl Releases {
         entry: &Entry,
         wrap: impl FnOnce(Representation) -> Lookup,
     ) -> Lookup {
+        // After a rollback, a page is newer than its blob.
+        let published_at = snapshot.published_at.filter(|_| !entry.immutable).map(Into::into);
         let store = Arc::clone(&self.store);
         let sha256 = entry.sha256.clone();
         let snapshot = Arc::clone(snapshot);
         let name = path.to_owned();
-        let guard = self.lock_for_hashing(&sha256).await;
+        let untouched = self.open_untouched(&snapshot, entry).await;
+        let guard = if untouched.is_none() { self.lock_for_hashing(entry).await } else { None };
         let opened = spawn_blocking(move || {
             let _guard = guard; // held even if the client disconnects
-            let file = store.open_blob(&sha256)?;
-            let version = FileVersion::from_metadata(&file.metadata()?);
-            let content_type = snapshot.types.get_or_detect(&name, &file)?;
-            Ok::<(File, FileVersion, HeaderValue), io::Error>((file, version, content_type))
+            let file = untouched.map_or_else(|| store.open_blob(&sha256), Ok)?;
+            let content_type = snapshot.types.get_or_detect(&name, &file);
+            Ok((file, content_type.map_err(io::Error::other)?))
         });
         match opened.await.map_err(io::Error::other).flatten() {
-            Ok((file, version, content_type)) => wrap(Representation {
+            Ok((file, content_type)) => wrap(Representation {
                 validators: Validators {
                     etag: EntityTag::strong(&entry.sha256),
-                    last_modified: version.modified(),
+                    last_modified: published_at.or(file.version.modified()),
                     date: None,
                 },
                 content_type,
                 ttl: None,
-                length: version.length(),
-                source: Source::File(Arc::new(file), version),
+                is_live: false,
+                length: file.version.length(),
+                source: Source::File(Arc::new(file)),
             }),
             Err(error) => {
                 tracing::error!(path, %error, "could not read a file of a release");
@@ -255,15 +272,44 @@ impl Releases {
         }
     }
 
-    /// Waits until this request may hash a blob. `None` if the blob was already hashed since
-    /// startup.
-    async fn lock_for_hashing(&self, sha256: &str) -> Option<(KeyGuard, OwnedSemaphorePermit)> {
-        if self.store.is_hashed(sha256) {
+    /// Opens a large blob that is not hashed yet, if nothing has written to it since it was
+    /// verified. A disk fault is still possible, so it is hashed meanwhile, or at a later request.
+    async fn open_untouched(&self, snapshot: &Snapshot, entry: &Entry) -> Option<OpenFile> {
+        let verified_at = *snapshot.verified_at.get(&entry.sha256)?;
+        if self.store.is_hashed(&entry.sha256) {
             return None;
         }
-        let guard = self.blob_locks.lock(sha256).await;
-        let permit = Arc::clone(&self.hashing).acquire_owned().await;
-        Some((guard, permit.ok()?)) // the semaphore is never closed
+        let store = Arc::clone(&self.store);
+        let sha256 = entry.sha256.clone();
+        let file = spawn_blocking(move || store.open_unverified(&sha256)).await.ok()?.ok()?;
+        if file.version.length() != entry.size || !file.version.is_unchanged_since(verified_at) {
+            return None;
+        }
+        if let Ok(guard) = self.blob_locks.try_lock(&entry.sha256)
+            && let Ok(permit) = Arc::clone(&self.hashing_large).try_acquire_owned()
+        {
+            let store = Arc::clone(&self.store);
+            let sha256 = entry.sha256.clone();
+            drop(spawn_blocking(move || {
+                let _guards = (guard, permit);
+                if let Err(error) = store.open_blob(&sha256) {
+                    tracing::error!(%error, "served a file that failed verification: purge the site");
+                }
+            }));
+        }
+        Some(file)
+    }
+
+    /// Waits until this request may hash a blob. `None` if the blob is small, or was already hashed
+    /// since startup.
+    async fn lock_for_hashing(&self, entry: &Entry) -> Option<(KeyGuard, OwnedSemaphorePermit)> {
+        if entry.size <= MAX_QUICK_HASH || self.store.is_hashed(&entry.sha256) {
+            return None;
+        }
+        let guard = self.blob_locks.lock(&entry.sha256).await;
+        let permits = if entry.size > MAX_HASHED { &self.hashing_large } else { &self.hashing };
+        let permit = Arc::clone(permits).acquire_owned().await;
+        Some((guard, permit.ok()?)) // the semaphores are never closed
     }
 
     /// A page of the release's paths, without versioned names; `None` if nothing was published yet.
@@ -308,8 +354,10 @@ impl Snapshot {
                     unreadable,
                 });
             }
-            manifest.iter().for_each(|manifest| snapshot.add(manifest));
+            let published_at = history.published_at(release);
+            manifest.iter().for_each(|manifest| snapshot.add(manifest, published_at));
             if current == Some(release) {
+                snapshot.published_at = published_at;
                 snapshot.current = Some((release.to_owned(), manifest));
             }
         }
@@ -318,7 +366,13 @@ impl Snapshot {
     }
 
     /// Adds the blobs of a release, and its immutable paths.
-    fn add(&mut self, manifest: &Manifest) {
+    fn add(&mut self, manifest: &Manifest, published_at: Option<SystemTime>) {
+        if let Some(time) = published_at {
+            for entry in manifest.files.values().filter(|entry| entry.size > MAX_HASHED) {
+                let latest = self.verified_at.entry(entry.sha256.clone()).or_insert(time);
+                *latest = time.max(*latest);
+            }
+        }
         let assets = manifest.files.iter().filter(|(_, entry)| entry.immutable);
         self.assets.extend(assets.map(|(path, entry)| (path.clone(), entry.clone())));
         let sizes = manifest.blob_sizes().into_iter();

@@ -10,7 +10,7 @@ use crate::body::Source;
 #[derive(Debug)]
 pub(crate) enum Lookup {
     Found(Representation),
-    /// A directory that was requested without a trailing slash.
+    /// A directory that was requested without a trailing slash, or a file with repeated slashes.
     Redirect,
     /// Not found, with an optional error page.
     Missing(Option<Representation>),
@@ -26,6 +26,8 @@ pub(crate) struct Representation {
     pub(crate) content_type: HeaderValue,
     /// The TTL in seconds, if known. A rule for the path takes precedence.
     pub(crate) ttl: Option<u32>,
+    /// The playlist of a live stream.
+    pub(crate) is_live: bool,
     pub(crate) length: u64,
     pub(crate) source: Source,
 }

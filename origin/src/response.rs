@@ -12,6 +12,7 @@ use http::header::{
 };
 use http::{Method, Response, StatusCode};
 use meridian_config::hex;
+use meridian_edge_semantics::date::format_unix_seconds;
 use meridian_edge_semantics::ranges::{self, ByteRange, Multipart, RangeSelection, select_ranges};
 use meridian_edge_semantics::time::HttpDate;
 use meridian_edge_semantics::validate::{
@@ -35,7 +36,7 @@ pub(crate) struct ContentRequest<'a> {
 /// Builds the response for `content`. `headers` are the headers configured for its path.
 pub(crate) fn build_response(
     request: &ContentRequest<'_>,
-    content: Representation,
+    mut content: Representation,
     mut headers: HeaderMap,
 ) -> Response<Body> {
     let now = HttpDate::from(request.now);
@@ -43,7 +44,7 @@ pub(crate) fn build_response(
         // RFC 9110 §8.8.2.1: `Last-Modified` must not be later than the response.
         last_modified: content.validators.last_modified.filter(|time| *time <= now),
         date: Some(now),
-        etag: content.validators.etag.clone(),
+        etag: content.validators.etag.take(),
     };
     add_validators(&validators, &mut headers);
     match precondition_at_origin(request.method, request.headers, &validators) {
@@ -96,7 +97,8 @@ fn add_validators(validators: &Validators, headers: &mut HeaderMap) {
         headers.insert(ETAG, etag.to_value());
     }
     if let Some(time) = validators.last_modified
-        && let Ok(value) = HeaderValue::from_str(&httpdate::fmt_http_date(time.get()))
+        && let Ok(elapsed) = time.get().duration_since(SystemTime::UNIX_EPOCH)
+        && let Ok(value) = HeaderValue::from_bytes(&format_unix_seconds(elapsed.as_secs()))
     {
         headers.insert(LAST_MODIFIED, value);
     }

@@ -67,6 +67,7 @@ fn to_representation(path: &str, content: &'static [u8]) -> Representation {
         validators: Validators { etag: tag, ..Validators::default() },
         content_type: content_type(path, &CharsetDetector::from_bytes(content)),
         ttl: None,
+        is_live: false,
         length: u64::try_from(content.len()).unwrap_or(u64::MAX),
         source: Source::Memory(Bytes::from_static(content)),
     }

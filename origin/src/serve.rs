@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use http::header::{CACHE_CONTROL, HeaderMap, HeaderValue, LOCATION, SERVER};
+use http::header::{HeaderMap, HeaderValue, LOCATION, SERVER};
 use http::{Method, Request, Response, StatusCode};
 use meridian_control_client::traces::span::Span;
 use meridian_control_client::traces::tracer;
@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::body::Body;
-use crate::caching::{CacheHeaders, NOT_FOUND_TTL, add_tags};
+use crate::caching::{CacheHeaders, add_tags};
 use crate::counts::RequestCounts;
 use crate::faults::{Fault, Faults};
 use crate::metrics::{FaultEffect, Metrics};
@@ -33,7 +33,7 @@ use crate::representation::Lookup;
 use crate::request_tracker::{LoggedRequest, RequestTracker};
 use crate::response::{ContentRequest, build_response, error_page_response};
 use crate::settings::SharedSettings;
-use crate::target::Target;
+use crate::target::{Target, merge_slashes};
 use crate::versioned_name::announce_dictionary;
 
 /// The `Server` header.
@@ -272,10 +272,13 @@ pub(crate) fn lookup_response(
     target: &Target,
     lookup: Lookup,
 ) -> Response<Body> {
-    let mut headers = HeaderMap::new();
+    let mut headers = HeaderMap::with_capacity(12); // enough for those that an edge adds, too
     match lookup {
         Lookup::Found(representation) => {
             caching.apply(&target.path, representation.ttl, &mut headers);
+            if representation.is_live {
+                caching.apply_live(&target.path, &mut headers);
+            }
             build_response(content_request, representation, headers)
         }
         Lookup::Redirect => {
@@ -286,8 +289,7 @@ pub(crate) fn lookup_response(
             response
         }
         Lookup::Missing(Some(representation)) => {
-            headers.insert(CACHE_CONTROL, NOT_FOUND_TTL);
-            caching.apply_tags(&target.path, &mut headers);
+            caching.apply_missing(&target.path, &mut headers);
             error_page_response(content_request, StatusCode::NOT_FOUND, representation, headers)
         }
         Lookup::Missing(None) => {
@@ -301,18 +303,18 @@ pub(crate) fn lookup_response(
 fn error_response(caching: &CacheHeaders, target: &Target, problem: &Problem) -> Response<Body> {
     let mut response = problem.to_response();
     if problem.code == Code::NotFound {
-        response.headers_mut().insert(CACHE_CONTROL, NOT_FOUND_TTL);
-        caching.apply_tags(&target.path, response.headers_mut());
+        caching.apply_missing(&target.path, response.headers_mut());
     }
     response
 }
 
-/// The target with a slash after its path. The path starts with a single slash, so that it cannot
-/// name another host.
+/// The target without repeated slashes, or else with a slash after its path. The path starts with a
+/// single slash, so that it cannot name another host.
 fn slash_location(target: &Target) -> HeaderValue {
     let path = target.raw_path();
     let query = target.raw.get(path.len()..).unwrap_or_default();
+    let path = merge_slashes(path).unwrap_or_else(|| format!("{path}/"));
     // A request target is a valid header value, unless it has non-ASCII bytes.
-    HeaderValue::from_str(&format!("{path}/{query}"))
+    HeaderValue::from_str(&format!("{path}{query}"))
         .unwrap_or_else(|_| HeaderValue::from_static("/"))
 }

@@ -58,8 +58,15 @@ pub(crate) struct RelativePath {
 
 impl Target {
     pub(crate) fn from_uri(uri: &Uri) -> Self {
-        let raw_path = uri.path();
-        let raw = uri.path_and_query().map_or_else(|| raw_path.to_owned(), ToString::to_string);
+        match uri.query() {
+            Some(query) => Self::parse(&format!("{}?{query}", uri.path())),
+            None => Self::parse(uri.path()),
+        }
+    }
+
+    /// Parses a path with an optional query.
+    pub(crate) fn parse(raw: &str) -> Self {
+        let raw_path = raw.split_once('?').map_or(raw, |(path, _)| path);
         let segments = decode_segments(raw_path);
         let path = match &segments {
             Ok(segments) => {
@@ -68,7 +75,7 @@ impl Target {
             }
             Err(_) => raw_path.to_owned(),
         };
-        Self { raw, path, segments }
+        Self { raw: raw.to_owned(), path, segments }
     }
 
     /// The path as written, without the query.
@@ -84,13 +91,13 @@ impl Target {
     /// The path within the served directory; `None` for hidden names.
     pub(crate) fn relative_path(&self) -> Result<Option<RelativePath>, PathError> {
         let segments = self.segments.as_ref().map_err(PathError::clone)?;
-        let Some((last, dirs)) = segments.split_last() else {
+        let Some(last) = segments.last() else {
             return Err(PathError::NotAbsolute);
         };
-        let names = dirs.iter().chain((!last.is_empty()).then_some(last));
-        let mut path = PathBuf::new();
+        let names = segments.iter().filter(|name| !name.is_empty());
+        let mut path = PathBuf::with_capacity(self.path.len());
         for name in names {
-            if name.is_empty() || is_hidden(name) {
+            if is_hidden(name) {
                 return Ok(None);
             }
             path.push(OsStr::from_bytes(name));
@@ -122,8 +129,19 @@ const HIDDEN_PREFIXES: [&[u8]; 16] = [
 
 /// Whether a file or directory with this name is hidden.
 pub fn is_hidden(name: &[u8]) -> bool {
-    let lower = name.to_ascii_lowercase(); // some file systems ignore case
-    HIDDEN_PREFIXES.iter().any(|start| lower.starts_with(start))
+    // Some file systems ignore case.
+    let has_prefix = |prefix: &&[u8]| {
+        name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+    };
+    name.starts_with(b".") && HIDDEN_PREFIXES.iter().any(has_prefix)
+}
+
+/// `path` with each run of slashes reduced to one; `None` if it has no such run.
+pub(crate) fn merge_slashes(path: &str) -> Option<String> {
+    path.contains("//").then(|| {
+        let names = path.split_inclusive('/').filter(|name| *name != "/");
+        std::iter::once("/").chain(names).collect()
+    })
 }
 
 fn decode_segments(path: &str) -> Result<Vec<Vec<u8>>, PathError> {
@@ -166,8 +184,8 @@ mod tests {
             ("/.env.local", Ok(None)),
             ("/sub/.GIT/config", Ok(None)),
             ("/.meridian/token", Ok(None)),
-            ("/a//b", Ok(None)),
-            ("//etc/passwd", Ok(None)),
+            ("/a//b", Ok(Some(("a/b", false)))),
+            ("//etc/passwd", Ok(Some(("etc/passwd", false)))),
             ("/.git/config", Ok(None)),
             ("/%2egit/config", Ok(None)),
             ("/.well-known/x", Ok(Some((".well-known/x", false)))),

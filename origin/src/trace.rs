@@ -154,6 +154,7 @@ impl Trace {
             validators: Validators { etag: EntityTag::strong(&tag), ..Validators::default() },
             content_type: HeaderValue::from_static("application/octet-stream"),
             ttl,
+            is_live: false,
             length: size,
             source: Source::Generated(Generator::new(key)),
         })

@@ -10,6 +10,10 @@ use meridian_edge_semantics::time::HttpDate;
 /// 10 ms), so two changes within one tick look alike.
 const SETTLED_AFTER: Duration = Duration::from_millis(20);
 
+/// 2 January 2000. Reproducible builds give every version of a file the same earlier date: 1970
+/// (Nix, ko), 1980 (ZIP, buildpacks), 1985 (npm) or the day before (Bazel).
+const FIRST_REAL_DATE: i64 = 946_771_200;
+
 /// A version of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct FileVersion {
@@ -18,6 +22,8 @@ pub(crate) struct FileVersion {
     length: u64,
     modified: (i64, i64),
     changed: (i64, i64),
+    /// The number of links, the mode, the owner and the group.
+    attributes: (u64, u32, u32, u32),
 }
 
 impl FileVersion {
@@ -28,6 +34,7 @@ impl FileVersion {
             length: metadata.len(),
             modified: (metadata.mtime(), metadata.mtime_nsec()),
             changed: (metadata.ctime(), metadata.ctime_nsec()),
+            attributes: (metadata.nlink(), metadata.mode(), metadata.uid(), metadata.gid()),
         }
     }
 
@@ -35,17 +42,34 @@ impl FileVersion {
         self.length
     }
 
-    /// Time of the last modification. `None` before 1970.
+    /// Time of the last modification, unless it is a placeholder.
     pub(crate) fn modified(&self) -> Option<HttpDate> {
-        to_system_time(self.modified.0, self.modified.1).map(HttpDate::from)
+        let time = to_system_time(self.modified.0, self.modified.1)?;
+        (self.modified.0 >= FIRST_REAL_DATE).then(|| time.into())
     }
 
-    /// Whether the content equals that of `other`, the same file at another time. Renaming changes
-    /// the version but not the content, so a replaced file is still sent completely.
-    pub(crate) fn has_same_content(&self, other: &Self) -> bool {
-        let file = |version: &Self| (version.device, version.inode);
-        let content = |version: &Self| (version.length, version.modified);
-        file(self) == file(other) && content(self) == content(other)
+    /// Whether nothing has written, replaced or moved the file after `time`.
+    pub(crate) fn is_unchanged_since(&self, time: SystemTime) -> bool {
+        to_system_time(self.changed.0, self.changed.1).is_some_and(|changed| changed <= time)
+    }
+
+    /// A text that differs for each version. It omits the device, whose number depends on the mount.
+    pub(crate) fn format_identity(&self) -> String {
+        let Self { inode, length, modified, changed, .. } = self;
+        format!("{inode} {length} {}.{} {}.{}", modified.0, modified.1, changed.0, changed.1)
+    }
+
+    pub(crate) fn is_same_file(&self, other: &Metadata) -> bool {
+        self.device == other.dev() && self.inode == other.ino()
+    }
+
+    /// Whether the content equals that of `later`, the same file at another time. A writer can
+    /// restore the modification time, as `cp -p` does, so a new change time needs another cause:
+    /// the file was replaced, deleted or moved, or got other permissions.
+    pub(crate) fn has_same_content(&self, later: &Self, is_moved: impl FnOnce() -> bool) -> bool {
+        self.length == later.length
+            && self.modified == later.modified
+            && (self.changed == later.changed || self.attributes != later.attributes || is_moved())
     }
 
     /// How long until the file's timestamps are reliable; `None` if they already are at `now`.

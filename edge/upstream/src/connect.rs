@@ -189,8 +189,8 @@ pub(crate) async fn open_stream(
             FetchError::ConnectionRefused { upstream: name(), source }
         }
     };
-    if let Some(connect) = &upstream.directory {
-        return connect().map(Stream::Unix).map_err(connect_error);
+    if upstream.directory.is_some() {
+        return Err(connect_error(io::ErrorKind::Unsupported.into())); // it has no address
     }
     let allowed = upstream.allowed.as_ref();
     if upstream.is_unix {

@@ -22,6 +22,7 @@ use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
 use crate::connect::{AcquiredConnection, acquire_connection, connect_http1};
+use crate::directory::{FileBody, FileFuture, request_file};
 use crate::http1::{ExchangeError, Http1Connection};
 use crate::http2::pool::Http2Pool;
 use crate::http2::stream::{Http2Error, ResponseStream, send_http2_request};
@@ -48,6 +49,7 @@ const MAX_BACKOFF_BEFORE_FAILOVER: Duration = Duration::from_millis(160);
 enum UpstreamConnection {
     Http1(Box<Http1Connection>),
     Http2(Box<ResponseStream>),
+    File(Box<FileBody>),
 }
 
 /// A connection in use, with its permit.
@@ -65,14 +67,13 @@ pub struct ConnectionLease {
 }
 
 impl ConnectionLease {
-    fn for_http2(
+    fn new(
         upstream: &Arc<Upstream>,
         core: usize,
-        stream: Box<ResponseStream>,
+        connection: UpstreamConnection,
         permit: BulkheadPermit,
     ) -> Self {
         let upstream = Arc::clone(upstream);
-        let connection = UpstreamConnection::Http2(stream);
         Self {
             upstream,
             core,
@@ -118,8 +119,11 @@ impl ConnectionLease {
         if self.is_end_stream() {
             return Some(Bytes::new());
         }
-        let UpstreamConnection::Http1(conn) = &mut self.connection else { return None };
-        conn.take_complete_body()
+        match &mut self.connection {
+            UpstreamConnection::Http1(conn) => conn.take_complete_body(),
+            UpstreamConnection::Http2(_) => None,
+            UpstreamConnection::File(body) => body.take_complete(),
+        }
     }
 
     /// Whether the response was read completely.
@@ -127,6 +131,7 @@ impl ConnectionLease {
         match &self.connection {
             UpstreamConnection::Http1(conn) => conn.is_end_stream(),
             UpstreamConnection::Http2(stream) => stream.is_end_stream(),
+            UpstreamConnection::File(body) => body.remaining == 0,
         }
     }
 
@@ -145,6 +150,12 @@ impl ConnectionLease {
                 conn.poll_frame(context)
             }
             UpstreamConnection::Http2(stream) => stream.poll_frame(context),
+            UpstreamConnection::File(body) => {
+                if self.upstream.bulkhead.has_many_slow_clients() {
+                    body.shrink_reads();
+                }
+                body.poll_chunk(context).map_ok(Frame::data).map_err(ExchangeError::Closed)
+            }
         }
     }
 
@@ -152,6 +163,7 @@ impl ConnectionLease {
         match &self.connection {
             UpstreamConnection::Http1(conn) => conn.size_hint(),
             UpstreamConnection::Http2(stream) => stream.size_hint(),
+            UpstreamConnection::File(body) => SizeHint::with_exact(body.remaining),
         }
     }
 
@@ -159,7 +171,7 @@ impl ConnectionLease {
     pub fn into_http1(self) -> Option<Box<Http1Connection>> {
         match self.connection {
             UpstreamConnection::Http1(conn) => Some(conn),
-            UpstreamConnection::Http2(_) => None,
+            UpstreamConnection::Http2(_) | UpstreamConnection::File(_) => None,
         }
     }
 
@@ -235,6 +247,9 @@ pub async fn send_request(
     timer: &mut CallTimer<'_>,
     tasks: &TaskTracker,
 ) -> Result<(Response<()>, ConnectionLease), ExchangeFailure> {
+    if let Some(server) = &upstream.directory {
+        return wait_for_file(upstream, core, permit, request_file(server, &request), timer).await;
+    }
     let CallTimer { started_at: mut now, deadline, .. } = *timer;
     let may_repeat = request.may_repeat();
     let (reuse, pinned) = choose_reuse(upstream, &mut request, now);
@@ -249,7 +264,8 @@ pub async fn send_request(
                 if let Some(upload) = stream.take_upload(upstream.limits.between_bytes) {
                     drop(tasks.spawn(upload));
                 }
-                return Ok((response, ConnectionLease::for_http2(upstream, core, stream, permit)));
+                let stream = UpstreamConnection::Http2(stream);
+                return Ok((response, ConnectionLease::new(upstream, core, stream, permit)));
             }
             Http2Attempt::NeedsHttp1(conn) => reusable = conn.map(|conn| (conn, false)),
         }
@@ -328,6 +344,25 @@ pub async fn send_request(
         let may_resend = was_idle && (may_repeat || conn.is_unsent());
         request.body = prepare_resend(upstream, &conn, source, spare, may_resend)?;
     }
+}
+
+/// Waits for the response of a directory, whose file system may hang like any origin.
+async fn wait_for_file(
+    upstream: &Arc<Upstream>,
+    core: usize,
+    permit: BulkheadPermit,
+    lookup: FileFuture,
+    timer: &mut CallTimer<'_>,
+) -> Result<(Response<()>, ConnectionLease), ExchangeFailure> {
+    join_batch().await;
+    let now = timer.started_at;
+    let (deadline, limit) = upstream.response_timeouts(timer.deadline, false, now);
+    let response = timer.timeout(deadline, now, limit, pin!(lookup)).await;
+    let response = response
+        .map_err(|limit| map_exchange_error(upstream, ExchangeError::ResponseTimeout(limit)))?;
+    join_batch().await;
+    let (response, body) = FileBody::split_response(response);
+    Ok((response, ConnectionLease::new(upstream, core, UpstreamConnection::File(body), permit)))
 }
 
 /// The body for a new connection, after `conn` has closed without a response.

@@ -25,7 +25,7 @@ use meridian_edge_http::http1::pool::Pools;
 use tracing::{info, warn};
 
 use crate::bypasses::Bypasses;
-use crate::directory::{Connector, open_directory};
+use crate::directory::{FileServer, open_directory};
 use crate::http2::pool::Http2Pool;
 use crate::networks::AllowedNetworks;
 use crate::origin_tls::OriginTls;
@@ -55,7 +55,7 @@ pub struct Upstream {
     /// Set if the origin is a private S3 bucket.
     pub bucket: Option<Bucket>,
     /// Set if the origin is a directory of this machine.
-    pub directory: Option<Connector>,
+    pub directory: Option<FileServer>,
     /// Load balancing weight among the origins of a site.
     pub weight: u16,
     /// The networks that the address must be in. Set if the origin was defined through the control

@@ -1,15 +1,13 @@
-//! Caches metadata for each version of a file: its strong `ETag`, which is the SHA-256 of its
-//! content, and its `Content-Type`.
+//! Caches metadata for each version of a file, such as its `Content-Type` and its strong `ETag`.
+//! That is the SHA-256 of its content or, for a large file, of its size, inode and times.
 //!
 //! # Invariants
 //! - Concurrent requests for a version read it once.
 //! - Files that change while they are read are not cached.
 
 use std::collections::{HashMap, VecDeque};
-use std::fs::File;
+use std::ffi::{OsStr, OsString};
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use http::header::HeaderValue;
@@ -21,37 +19,35 @@ use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::spawn_blocking;
 
 use crate::charset::CharsetDetector;
-use crate::media::{content_type, is_text};
+use crate::live::is_live_playlist;
+use crate::media::content_type;
 use crate::metrics::Metrics;
+use crate::open_file::{MAX_QUICK_HASH, OpenFile, ReadError, START_SIZE};
+use crate::secrets::{find_secret, find_secret_in, has_pem_prefix};
 use crate::version::FileVersion;
 
 /// Max files hashed concurrently, to leave CPU time for other work.
 const MAX_CONCURRENT: usize = 2;
-/// Bytes per read.
-const CHUNK_SIZE: usize = 256 << 10;
-
-/// Why a file could not be hashed.
-#[derive(Debug)]
-pub(crate) enum HashError {
-    /// The file has changed.
-    Changed,
-    Unreadable(io::Error),
-}
+/// The same for small files, which mostly wait for the disk.
+const MAX_CONCURRENT_QUICK: usize = 16;
 
 /// The metadata of one version of a file.
 #[derive(Debug, Clone)]
 pub(crate) struct FileInfo {
-    pub(crate) tag: EntityTag,
+    pub(crate) tag: Option<EntityTag>,
     pub(crate) content_type: HeaderValue,
+    pub(crate) is_live: bool,
+    /// The reason not to serve the file, if any.
+    pub(crate) secret: Option<&'static str>,
 }
 
 type Cell = Arc<OnceCell<FileInfo>>;
 
 #[derive(Debug, Default)]
 struct Entries {
-    cells: HashMap<PathBuf, (FileVersion, Cell)>,
+    cells: HashMap<OsString, (FileVersion, Cell)>,
     /// The eviction order, oldest first. Contains each path once.
-    order: VecDeque<PathBuf>,
+    order: VecDeque<OsString>,
 }
 
 /// The cached metadata, including files that are still being hashed.
@@ -60,6 +56,7 @@ pub(crate) struct HashCache {
     entries: Mutex<Entries>,
     capacity: usize,
     permits: Semaphore,
+    quick_permits: Semaphore,
     metrics: Arc<Metrics>,
 }
 
@@ -69,34 +66,49 @@ impl HashCache {
             entries: Mutex::default(),
             capacity,
             permits: Semaphore::new(MAX_CONCURRENT),
+            quick_permits: Semaphore::new(MAX_CONCURRENT_QUICK),
             metrics,
         }
     }
 
-    /// The metadata of `file` at `path` with this `version`. If the request that hashes it is
-    /// dropped, another waiting one takes over.
+    /// The metadata of `file`, requested as `path`. If the request that hashes it is dropped,
+    /// another waiting one takes over.
     pub(crate) async fn get_or_compute(
         &self,
-        path: &Path,
-        version: FileVersion,
-        file: &Arc<File>,
-    ) -> Result<FileInfo, HashError> {
-        let cell = self.cell(path, version);
-        let compute = || async {
-            // The semaphore is never closed; without a permit, hashing would only use more
-            // processors.
-            let _permit = self.permits.acquire().await.ok();
-            let file = Arc::clone(file);
-            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let result = spawn_blocking(move || hash_file(&file, version, &name)).await;
-            let info = result.map_err(|error| HashError::Unreadable(io::Error::other(error)))?;
-            self.metrics.record_hash(version.length());
-            info
-        };
-        cell.get_or_try_init(compute).await.cloned()
+        path: &OsStr,
+        file: &Arc<OpenFile>,
+    ) -> Result<FileInfo, ReadError> {
+        let cell = self.cell(path, file.version);
+        if let Some(info) = cell.get() {
+            return Ok(info.clone());
+        }
+        Box::pin(cell.get_or_try_init(|| self.compute(path, file))).await.cloned()
     }
 
-    fn cell(&self, path: &Path, version: FileVersion) -> Cell {
+    async fn compute(&self, path: &OsStr, file: &Arc<OpenFile>) -> Result<FileInfo, ReadError> {
+        let name = path.to_string_lossy().into_owned();
+        let length = file.examined_length();
+        if length == file.version.length() {
+            self.metrics.record_hash(length);
+        }
+        if length <= START_SIZE {
+            let start = file.read_start(length).await?;
+            // A key may follow many certificates.
+            if !has_pem_prefix(&start) {
+                return Ok(examine(&name, &start, file.version));
+            }
+        }
+        let permits = if length <= MAX_QUICK_HASH { &self.quick_permits } else { &self.permits };
+        let _permit = permits.acquire().await.ok(); // the semaphores are never closed
+        let file = Arc::clone(file);
+        let examined = spawn_blocking(move || {
+            let secret = find_secret_in(&file.file)?;
+            Ok(FileInfo { secret, ..examine(&name, &file.read_blocking(0, length)?, file.version) })
+        });
+        examined.await.map_err(io::Error::other)?
+    }
+
+    fn cell(&self, path: &OsStr, version: FileVersion) -> Cell {
         let mut entries = self.entries.lock();
         if let Some((cached_version, cell)) = entries.cells.get_mut(path) {
             if *cached_version != version {
@@ -116,51 +128,31 @@ impl HashCache {
     }
 }
 
-/// Hashes `file`, and detects its type from its `name` and content. Blocks.
-fn hash_file(file: &File, version: FileVersion, name: &str) -> Result<FileInfo, HashError> {
-    let mut digest = Sha256::new();
-    let mut detector = CharsetDetector::default();
-    let is_text = is_text(name);
-    let mut chunk = vec![0; CHUNK_SIZE];
-    let mut offset = 0;
-    loop {
-        match file.read_at(&mut chunk, offset) {
-            Ok(0) => break,
-            Ok(len) => {
-                let bytes = chunk.get(..len).unwrap_or_default();
-                digest.update(bytes);
-                if is_text {
-                    detector.push(bytes);
-                }
-                offset += u64::try_from(len).unwrap_or_default();
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(HashError::Unreadable(error)),
-        }
-        if offset > version.length() {
-            break;
-        }
+/// `start` is the whole content, unless the file is large.
+fn examine(name: &str, start: &[u8], version: FileVersion) -> FileInfo {
+    let tag = if start.len() as u64 == version.length() {
+        hex::encode(&Sha256::digest(start))
+    } else {
+        format!("v-{}", hex::encode(&Sha256::digest(version.format_identity())))
+    };
+    FileInfo {
+        tag: EntityTag::strong(&tag),
+        content_type: content_type(name, &CharsetDetector::from_start(start, version.length())),
+        is_live: is_live_playlist(name, start),
+        secret: find_secret(start),
     }
-    let metadata = file.metadata().map_err(HashError::Unreadable)?;
-    if offset != version.length()
-        || !version.has_same_content(&FileVersion::from_metadata(&metadata))
-    {
-        return Err(HashError::Changed);
-    }
-    let tag = EntityTag::strong(&hex::encode(&digest.finalize())).ok_or(HashError::Changed)?;
-    Ok(FileInfo { tag, content_type: content_type(name, &detector) })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs::{self, File};
+    use std::fs;
     use std::sync::Arc;
 
     use tempfile::TempDir;
 
     use super::HashCache;
     use crate::metrics::Metrics;
-    use crate::version::FileVersion;
+    use crate::open_file::OpenFile;
 
     fn computed(metrics: &Metrics) -> u64 {
         let mut text = String::new();
@@ -179,21 +171,19 @@ mod tests {
             if !path.exists() {
                 fs::write(&path, name.repeat(100_000)).unwrap();
             }
-            let file = Arc::new(File::open(&path).unwrap());
-            let version = FileVersion::from_metadata(&file.metadata().unwrap());
-            (path, version, file)
+            Arc::new(OpenFile::open(path).unwrap())
         };
         let mut tasks = tokio::task::JoinSet::new();
         for _ in 0..100 {
-            let ((path, version, file), hashes) = (file("a"), Arc::clone(&hashes));
-            tasks.spawn(async move { hashes.get_or_compute(&path, version, &file).await.unwrap() });
+            let file = file("a");
+            let hashes = Arc::clone(&hashes);
+            tasks.spawn(async move { hashes.get_or_compute("a".as_ref(), &file).await.unwrap() });
         }
         let tags = tasks.join_all().await;
         assert!(tags.iter().all(|facts| facts.tag == tags[0].tag));
         assert_eq!(computed(&metrics), 1);
         for (name, want) in [("b", 2), ("a", 2), ("c", 3), ("b", 3), ("a", 4)] {
-            let (path, version, file) = file(name);
-            hashes.get_or_compute(&path, version, &file).await.unwrap();
+            hashes.get_or_compute(name.as_ref(), &file(name)).await.unwrap();
             assert_eq!(computed(&metrics), want, "{name}");
         }
     }

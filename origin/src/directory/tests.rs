@@ -65,7 +65,8 @@ async fn no_path_leaves_the_folder() {
         ("/a.css/b", "missing"),
         ("/docs", "elsewhere"),
         ("/docs/", "here"),
-        ("/empty", "elsewhere"),
+        ("/empty", "missing"),
+        ("//docs//index.html", "elsewhere"),
         ("/empty/", "missing"),
         ("/in", "elsewhere"),
         ("/in/", "here"),
@@ -91,7 +92,8 @@ async fn no_path_leaves_the_folder() {
         ("/a.css%00.html", "bad"),
         ("/%2fetc/passwd", "bad"),
     ];
-    for (uri, want) in rows {
+    // The second round finds the paths in the kernel's cache.
+    for (uri, want) in rows.into_iter().chain(rows) {
         let got = match folder.find(&Target::from_uri(&uri.parse().unwrap())).await {
             Lookup::Found(_) => "here",
             Lookup::Redirect => "elsewhere",
@@ -109,7 +111,7 @@ fn overlong_names_are_not_found() {
     let dir = site();
     let target = Target::from_uri(&format!("/{}", "x".repeat(5_000)).parse().unwrap());
     let inside = target.relative_path().unwrap().unwrap();
-    assert!(matches!(locate(&dir.path().join("site"), &inside), Ok(PathTarget::Missing)));
+    assert!(matches!(locate(&dir.path().join("site"), &inside.path), Ok(PathTarget::Missing)));
 }
 
 #[test]

@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 
 use percent_encoding::percent_encode;
 
+use crate::directory::refusals::RefusalLog;
 use crate::listing::PageCollector;
-use crate::private_key::{LoggedKeys, is_private_key_file};
+use crate::secrets::find_secret_in;
 use crate::target::{SEGMENT_ESCAPES, is_hidden};
 
 /// Collects every file below `root` that `resolve` accepts. Private keys are skipped and logged
@@ -19,7 +20,7 @@ use crate::target::{SEGMENT_ESCAPES, is_hidden};
 pub(crate) fn walk(
     root: &Path,
     resolve: impl Fn(&Path) -> io::Result<Option<PathBuf>>,
-    keys: &LoggedKeys,
+    keys: &RefusalLog,
     collector: &mut PageCollector<'_>,
 ) -> io::Result<()> {
     let mut dirs = vec![(root.to_owned(), String::from("/"))];
@@ -47,8 +48,8 @@ pub(crate) fn walk(
                 && let Ok(file) = fs::metadata(&real)
                 && file.is_file()
             {
-                if File::open(&real).and_then(|file| is_private_key_file(&file)).unwrap_or(false) {
-                    keys.warn_once(real);
+                if let Ok(Some(reason)) = File::open(&real).and_then(|file| find_secret_in(&file)) {
+                    keys.warn_once(real, reason);
                     continue;
                 }
                 collector.offer(&path, file.len());

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! # Invariants
-//! - A file read from `blobs` matches the hash in its name: a damaged file is treated as missing.
+//! - A file from `open_blob` matches the hash in its name: a damaged file is treated as missing.
 //! - `history.json` is replaced atomically, which publishes a release: readers see the old or the
 //!   new file, even after a crash.
 //!
@@ -23,6 +23,7 @@ use meridian_config::atomic_file::{DEFAULT_MODE, sync_parent_dir, write_atomical
 use serde::Serialize;
 
 use crate::manifest::Manifest;
+use crate::open_file::OpenFile;
 use crate::releases::format::{self, LoadError};
 use crate::releases::history::History;
 use crate::releases::integrity::{IntegrityCache, hash_file};
@@ -122,10 +123,14 @@ impl BlobStore {
         self.integrity.contains(sha256)
     }
 
+    pub(crate) fn open_unverified(&self, sha256: &str) -> io::Result<OpenFile> {
+        OpenFile::open(self.blob_file(sha256))
+    }
+
     /// Opens and verifies the blob with this hash.
-    pub(crate) fn open_blob(&self, sha256: &str) -> io::Result<File> {
-        let file = File::open(self.blob_file(sha256))?;
-        if self.integrity.check(sha256, &file)? {
+    pub(crate) fn open_blob(&self, sha256: &str) -> io::Result<OpenFile> {
+        let file = self.open_unverified(sha256)?;
+        if self.integrity.check(sha256, &file.file)? {
             return Ok(file);
         }
         let text = format!("content {sha256} is damaged: publish the site again to replace it");
@@ -232,7 +237,7 @@ mod tests {
             assert_eq!(shelf.append_chunk(&name, 5, at, piece).unwrap(), want, "{at} {piece:?}");
         }
         let mut text = String::new();
-        shelf.open_blob(&name).unwrap().read_to_string(&mut text).unwrap();
+        shelf.open_blob(&name).unwrap().file.read_to_string(&mut text).unwrap();
         assert_eq!(text, "hello");
         let empty = hex::encode(&Sha256::digest(b""));
         assert_eq!(shelf.append_chunk(&empty, 0, 0, b"").unwrap(), UploadStatus::Complete);

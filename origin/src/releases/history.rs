@@ -8,6 +8,7 @@
 //! - The release of the last switch is served, and always retained.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
@@ -84,6 +85,13 @@ impl History {
     /// The last change for `release`.
     pub(crate) fn last_change(&self, release: &str) -> Option<&ReleaseChange> {
         self.orders.iter().rev().find(|change| change.release == release)
+    }
+
+    /// The time of the last switch to `release`, before which all its files were verified.
+    pub(crate) fn published_at(&self, release: &str) -> Option<SystemTime> {
+        let mut changes = self.orders.iter().filter(|change| change.release == release);
+        let switch = changes.rfind(|change| matches!(change.act, Action::Switch(_)))?;
+        SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(switch.at_ms))
     }
 
     /// Whether `release` was published, according to the remembered changes.

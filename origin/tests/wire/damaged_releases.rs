@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use meridian_config::origin::{Origin, Releases};
 use meridian_origin::bind;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::time::timeout;
 
 use crate::client::Answer;
 use crate::releases::{FIRST, SECOND, manifest, order, prepared, publishing, sha256, switch};
@@ -70,6 +72,31 @@ async fn damaged_files_are_not_served_until_they_are_published_again() {
         let answer = origin.get("/app.2.css").await;
         assert_eq!((answer.status, answer.text()), (200, "css two"));
         assert!(answer.field("cache-control").unwrap().contains("immutable"));
+        origin.stopped().await;
+    }
+}
+
+#[tokio::test]
+async fn large_files_wait_for_their_hash_only_after_a_write() {
+    let folder = TempDir::new().unwrap();
+    let film = "a".repeat((4 << 20) + 1);
+    let origin = started(folder.path()).await;
+    switch(&origin, "s1", &prepared(&origin, &[("/film", &film)]).await).await;
+    origin.stopped().await;
+    let blob = folder.path().join("blobs").join(sha256(film.as_bytes()));
+    fs::write(blob, vec![0; film.len()]).unwrap();
+    let file = folder.path().join("history.json");
+    let mut history: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    // With a switch after the write, the damage looks like a disk fault, which only a hash finds.
+    for (switched_at, want) in [(1, 500), (4_000_000_000_000_u64, 200)] {
+        history["orders"][1]["at_ms"] = json!(switched_at);
+        fs::write(&file, history.to_string()).unwrap();
+        let origin = started(folder.path()).await;
+        let mut client = origin.client().await;
+        assert_eq!(client.exchange("HEAD", "/film", &[]).await.status, want);
+        let verified = async { while !is_refused(&client.exchange("HEAD", "/film", &[]).await) {} };
+        timeout(Duration::from_secs(120), verified).await.unwrap();
+        drop(client);
         origin.stopped().await;
     }
 }

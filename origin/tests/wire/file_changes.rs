@@ -1,11 +1,14 @@
 //! Files that change: a tag always matches the sent bytes.
 
 use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, symlink};
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
+use meridian_config::origin::Content;
 use tokio::task::JoinSet;
 
-use crate::server::Running;
+use crate::server::{Running, config};
 
 #[tokio::test]
 async fn tags_change_with_the_content() {
@@ -48,6 +51,84 @@ async fn truncating_a_file_cuts_its_response() {
 #[tokio::test]
 async fn rewriting_a_file_cuts_its_response() {
     breaks_off(|path| fs::write(path, vec![8; LARGE]).unwrap()).await;
+}
+
+/// Changes the last byte, but not the size or the modification time.
+fn rewrite_with_old_date(path: &Path) {
+    let file = File::options().write(true).open(path).unwrap();
+    let before = file.metadata().unwrap();
+    file.write_all_at(&[8], before.len() - 1).unwrap();
+    file.set_modified(before.modified().unwrap()).unwrap();
+}
+
+#[tokio::test]
+async fn restoring_the_date_does_not_hide_a_rewrite() {
+    breaks_off(rewrite_with_old_date).await;
+}
+
+#[tokio::test]
+async fn large_files_get_a_tag_per_version_without_being_hashed() {
+    let origin = Running::folder(&[]).await;
+    File::create(origin.path("a")).unwrap().set_len(4 << 30).unwrap();
+    let first = origin.exchange("HEAD", "/a", &[]).await;
+    let condition = format!("If-Match: {}", first.field("etag").unwrap());
+    let fields = ["Range: bytes=-1", condition.as_str()];
+    assert_eq!(origin.exchange("GET", "/a", &fields).await.status, 206);
+    rewrite_with_old_date(&origin.path("a"));
+    assert_eq!(origin.exchange("GET", "/a", &fields).await.status, 412);
+    assert_eq!(origin.metric("origin_hashed_bytes_total").await, 0.0);
+}
+
+#[tokio::test]
+async fn placeholder_dates_validate_nothing() {
+    let origin = Running::folder(&[]).await;
+    for (seconds, want) in [(0, 200), (1, 200), (315_532_801, 200), (1_000_000_000, 304)] {
+        let date = UNIX_EPOCH + Duration::from_secs(seconds);
+        File::create(origin.path("a")).unwrap().set_modified(date).unwrap();
+        let condition = format!("If-Modified-Since: {}", httpdate::fmt_http_date(date));
+        assert_eq!(origin.exchange("GET", "/a", &[&condition]).await.status, want, "{seconds}");
+    }
+}
+
+#[tokio::test]
+async fn follows_a_switched_link_to_the_folder() {
+    let home = tempfile::tempdir().unwrap();
+    let at = |name: &str| home.path().join(name);
+    let deploy = |release: &str| {
+        fs::create_dir(at(release)).unwrap();
+        fs::write(at(release).join("a"), release).unwrap();
+        symlink(release, at("next")).unwrap();
+        fs::rename(at("next"), at("current")).unwrap();
+    };
+    deploy("one");
+    let content = Content { folder: Some(at("current")), ..Content::default() };
+    let origin = Running::start(|_| config(content)).await;
+    assert_eq!(origin.get("/a").await.text(), "one");
+    deploy("two");
+    assert_eq!(origin.get("/a").await.text(), "two");
+    fs::remove_dir_all(at("one")).unwrap();
+    assert!(origin.admin("GET", "/v1/paths", "").await.text().contains("\"/a\""));
+}
+
+#[tokio::test]
+async fn only_live_playlists_and_missing_segments_expire_in_a_second() {
+    let origin = Running::folder(&[]).await;
+    let live = "max-age=1, must-revalidate";
+    let rows = [
+        ("a.m3u8", "", live),
+        ("a.m3u8", "#EXTM3U\n#EXTINF:1,\n0.ts\n", live),
+        ("a.m3u8", "#EXTM3U\n#EXTINF:1,\n0.ts\n#EXT-X-ENDLIST\n", "max-age=60"),
+        ("a.m3u8", "#EXTM3U\n#EXT-X-STREAM-INF:BANDWIDTH=1\nb.m3u8\n", "max-age=60"),
+        ("a.mpd", "<MPD type='dynamic'></MPD>", live),
+        ("a.mpd", "<MPD type='static'></MPD>", "max-age=60"),
+        ("0.ts", "", "max-age=60"),
+    ];
+    for (name, text, want) in rows {
+        fs::write(origin.path(name), text).unwrap();
+        let answer = origin.get(&format!("/{name}")).await;
+        assert_eq!(answer.field("cache-control"), Some(want), "{name}: {text}");
+    }
+    assert_eq!(origin.get("/1.ts").await.field("cache-control"), Some(live));
 }
 
 async fn breaks_off(change: impl FnOnce(&Path)) {

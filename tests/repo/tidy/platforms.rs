@@ -15,11 +15,12 @@ use crate::modules::{Crate, is_for_tests};
 use crate::source::Source;
 
 /// Each with its submodules.
-const PLATFORM_MODULES: [&str; 4] = [
+const PLATFORM_MODULES: [&str; 5] = [
     "config/src/edge/access_log/platform",
     "control/node/src/sys/platform",
     "edge/disk/src/platform",
     "edge/function/src/sys",
+    "origin/src/platform",
 ];
 
 /// Strings that are one of these, or a path below it.

@@ -4,15 +4,15 @@
 //! - Text files that may contain references are kept in memory, up to [`MAX_TEXT_SIZE`] each. Only
 //!   the hash of other files is kept.
 //! - Text in an encoding other than UTF-8 is published unchanged.
-//! - Files with secrets are skipped: by name, and private keys by content. A cluster's directory is
-//!   rejected, because its token allows purging and publishing.
+//! - Files with secrets are skipped: by name, and private keys and PHP code by content. A cluster's
+//!   directory is rejected, because its token allows purging and publishing.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use meridian_origin::private_key::is_private_key;
+use meridian_origin::secrets::find_secret;
 use meridian_origin::target::is_hidden;
 use meridian_origin_release::may_have_references;
 use meridian_origin_release::site::{Content, Digest, Site};
@@ -30,6 +30,9 @@ const ISO_2022_ESCAPE: &str = "\u{1b}$";
 /// Size of a read when hashing a file.
 const CHUNK_SIZE: usize = 256 << 10;
 
+/// Max symbolic links to directories in one path. Each can multiply the number of files.
+const MAX_NESTED_LINKS: usize = 2;
+
 /// The files of a directory.
 #[derive(Debug, Default)]
 pub(crate) struct SiteDir {
@@ -41,15 +44,15 @@ pub(crate) struct SiteDir {
 }
 
 impl SiteDir {
-    /// Reads everything below `root`. Follows symbolic links to files, but not to directories,
-    /// which may form cycles.
+    /// Reads everything below `root`. See [`check_link`] for symbolic links.
     pub(crate) fn read(root: &Path) -> Result<Self, CommandError> {
         let unreadable = |path: &Path, error: &io::Error| {
             CommandError::Usage(format!("cannot read {}: {error}", path.display()))
         };
         let mut result = Self::default();
-        let mut dirs = vec![(root.to_owned(), String::from("/"))];
-        while let Some((dir, prefix)) = dirs.pop() {
+        let real_root = root.canonicalize().map_err(|error| unreadable(root, &error))?;
+        let mut dirs = vec![(root.to_owned(), String::from("/"), 0)];
+        while let Some((dir, prefix, links)) = dirs.pop() {
             if is_cluster_dir(&dir) {
                 return Err(CommandError::Usage(format!(
                     "{} is the folder of a cluster, with its token: publish another one",
@@ -65,16 +68,22 @@ impl SiteDir {
                     result.skipped.push(format!("{path:?}: the name is not valid in a URL"));
                     continue;
                 };
+                let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
                 if is_hidden(name.as_bytes()) {
                     result.skipped.push(format!("{prefix}{name}: may contain secrets"));
-                } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    dirs.push((path, format!("{prefix}{name}/")));
+                } else if is_link && let Some(reason) = check_link(&real_root, &path, links) {
+                    result.skipped.push(format!("{prefix}{name}: {reason}"));
+                } else if path.is_dir() {
+                    dirs.push((path, format!("{prefix}{name}/"), links + usize::from(is_link)));
                 } else if fs::metadata(&path).is_ok_and(|file| file.is_file()) {
                     let loaded =
                         read_content(&path, name).map_err(|error| unreadable(&path, &error))?;
-                    let Some((content, size)) = loaded else {
-                        result.skipped.push(format!("{prefix}{name}: is a private key"));
-                        continue;
+                    let (content, size) = match loaded {
+                        Ok(loaded) => loaded,
+                        Err(reason) => {
+                            result.skipped.push(format!("{prefix}{name}: {reason}"));
+                            continue;
+                        }
                     };
                     result.site.insert(format!("{prefix}{name}"), content);
                     result.files.insert(format!("{prefix}{name}"), (path, size));
@@ -90,6 +99,26 @@ impl SiteDir {
     }
 }
 
+/// The reason to skip `link`, if any. It is behind `depth` other links. A link to a file may leave
+/// the canonical `root`, as in the output of Nix and Bazel.
+fn check_link(root: &Path, link: &Path, depth: usize) -> Option<&'static str> {
+    let target = link.canonicalize().ok()?;
+    let common = root.iter().zip(&target).take_while(|(ours, theirs)| ours == theirs).count();
+    if target.iter().skip(common).any(|name| is_hidden(name.as_encoded_bytes())) {
+        return Some("may contain secrets");
+    }
+    if !target.is_dir() {
+        return None;
+    }
+    if !target.starts_with(root) {
+        return Some("is a link to a directory outside the site");
+    }
+    if link.ancestors().skip(1).any(|parent| parent.canonicalize().is_ok_and(|it| it == target)) {
+        return Some("is a link to its own parent");
+    }
+    (depth >= MAX_NESTED_LINKS).then_some("is behind too many links to directories")
+}
+
 /// Whether `name` can occur in a URL path. macOS stores icons in files with a carriage return in
 /// the name.
 fn is_valid_name(name: &str) -> bool {
@@ -102,15 +131,15 @@ fn is_cluster_dir(dir: &Path) -> bool {
     has("token") && (has("up.lock") || has("cluster.json"))
 }
 
-/// The content of a file and its size; `None` for a private key.
-fn read_content(path: &Path, name: &str) -> io::Result<Option<(Content, u64)>> {
+/// The content of a file and its size, or the reason to skip it.
+fn read_content(path: &Path, name: &str) -> io::Result<Result<(Content, u64), &'static str>> {
     let mut file = File::open(path)?;
     let size = file.metadata()?.len();
     if may_have_references(name) && size <= MAX_TEXT_SIZE {
         let mut bytes = Vec::with_capacity(usize::try_from(size).unwrap_or_default());
         file.take(MAX_TEXT_SIZE).read_to_end(&mut bytes)?;
-        if is_private_key(&bytes) {
-            return Ok(None);
+        if let Some(reason) = find_secret(&bytes) {
+            return Ok(Err(reason));
         }
         let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         let content = match String::from_utf8(bytes) {
@@ -118,7 +147,7 @@ fn read_content(path: &Path, name: &str) -> io::Result<Option<(Content, u64)>> {
             Ok(text) => Content::Opaque(Sha256::digest(text).into()),
             Err(error) => Content::Opaque(Sha256::digest(error.as_bytes()).into()),
         };
-        return Ok(Some((content, size)));
+        return Ok(Ok((content, size)));
     }
     let mut digest = Sha256::new();
     let mut size = 0;
@@ -126,11 +155,13 @@ fn read_content(path: &Path, name: &str) -> io::Result<Option<(Content, u64)>> {
     loop {
         let len = file.read(&mut chunk)?;
         if len == 0 {
-            return Ok(Some((Content::Opaque(Digest::from(digest.finalize())), size)));
+            return Ok(Ok((Content::Opaque(Digest::from(digest.finalize())), size)));
         }
         let data = chunk.get(..len).unwrap_or_default();
-        if size == 0 && is_private_key(data) {
-            return Ok(None);
+        if size == 0
+            && let Some(reason) = find_secret(data)
+        {
+            return Ok(Err(reason));
         }
         digest.update(data);
         size += u64::try_from(len).unwrap_or_default();
@@ -184,7 +215,7 @@ mod tests {
             fs::write(at(name), [text, page].concat()).unwrap();
         }
         symlink("a/b.css", at("link.css")).unwrap();
-        symlink("a", at("circle")).unwrap();
+        symlink(".", at("circle")).unwrap();
         let read = SiteDir::read(dir.path()).unwrap();
         let found: Vec<&str> = read.site.keys().map(String::as_str).collect();
         assert_eq!(

@@ -252,7 +252,9 @@ impl Options {
             },
             site: match &self.site {
                 SiteSource::Sample => "the built-in sample".to_owned(),
-                SiteSource::Dir(path) => format!("folder {}", path.display()),
+                SiteSource::Dir(path) => {
+                    format!("folder {}", path.canonicalize().as_ref().unwrap_or(path).display())
+                }
                 SiteSource::Trace(path) => format!("trace {}", path.display()),
                 SiteSource::Server(server) => match &self.bucket {
                     Some(s3 @ S3 { bucket: Some(name), .. }) => {
@@ -435,7 +437,10 @@ fn parse_site_arg(text: &str) -> Result<SiteSource, CommandError> {
         return Err(invalid(rule.to_owned()).into());
     }
     fs::read_dir(&path).map_err(|error| invalid(format!("cannot list it: {error}")))?;
-    Ok(SiteSource::Dir(path))
+    // A deployment may switch a link, so the origin has to follow it for each request.
+    let given = std::path::absolute(text).map(|given| PathBuf::from_iter(given.components()));
+    let linked = given.ok().filter(|given| given.ancestors().any(Path::is_symlink));
+    Ok(SiteSource::Dir(linked.unwrap_or(path)))
 }
 
 /// A hint for a missing directory that looks like the address of a web server, such as

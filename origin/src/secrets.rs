@@ -1,14 +1,14 @@
-//! Recognises private keys by their content: they are neither served nor published.
+//! Recognises private keys and PHP code by their content: they are neither served nor published.
 //!
 //! Keys in binary formats are not detected, because they look like other files.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 
 use meridian_control_tls::pem::extract_ascii;
-use parking_lot::Mutex;
+
+use crate::php::has_php_tag;
 
 /// How text files with keys and certificates start.
 const PEM_PREFIXES: [&str; 3] = ["-----BEGIN ", "Bag Attributes", "PuTTY-User-Key-File-"];
@@ -19,17 +19,14 @@ const PROBE_LEN: usize = 1_024;
 /// Bytes that are searched for a key: certificates may come first.
 const SEARCH_LEN: usize = 256 << 10;
 
-/// Max number of files that are logged.
-const MAX_LOGGED: usize = 1_000;
-
 /// Whether a file with this `start` may contain keys; nearly all files do not.
-fn has_pem_prefix(start: &[u8]) -> bool {
+pub(crate) fn has_pem_prefix(start: &[u8]) -> bool {
     let text = extract_ascii(start.get(..PROBE_LEN).unwrap_or(start));
     PEM_PREFIXES.iter().any(|prefix| text.trim_start().starts_with(prefix))
 }
 
 /// Whether a file with this `start` is a private key. A page that merely quotes a key is not.
-pub fn is_private_key(start: &[u8]) -> bool {
+fn is_private_key(start: &[u8]) -> bool {
     if !has_pem_prefix(start) {
         return false;
     }
@@ -40,38 +37,32 @@ pub fn is_private_key(start: &[u8]) -> bool {
     text.trim_start().starts_with("PuTTY") || text.split("-----BEGIN ").skip(1).any(is_private)
 }
 
-/// Whether `file` is a private key. Blocks.
-pub(crate) fn is_private_key_file(file: &File) -> io::Result<bool> {
+/// The reason to withhold a file with this `start`, if any.
+pub fn find_secret(start: &[u8]) -> Option<&'static str> {
+    if is_private_key(start) {
+        return Some("is a private key");
+    }
+    has_php_tag(start.get(..PROBE_LEN).unwrap_or(start)).then_some("is PHP source code")
+}
+
+/// Like [`find_secret`], and reads as little as possible. Blocks.
+pub(crate) fn find_secret_in(file: &File) -> io::Result<Option<&'static str>> {
     let mut start = [0; PROBE_LEN];
     let read = file.read_at(&mut start, 0)?;
-    if !has_pem_prefix(start.get(..read).unwrap_or_default()) {
-        return Ok(false);
+    let start = start.get(..read).unwrap_or_default();
+    if !has_pem_prefix(start) {
+        return Ok(find_secret(start));
     }
     let mut all = vec![0; SEARCH_LEN];
     let read = file.read_at(&mut all, 0)?;
-    Ok(is_private_key(all.get(..read).unwrap_or_default()))
-}
-
-/// The private keys that have been logged.
-#[derive(Debug, Default)]
-pub(crate) struct LoggedKeys(Mutex<Vec<PathBuf>>);
-
-impl LoggedKeys {
-    /// Logs a warning for `path`, once.
-    pub(crate) fn warn_once(&self, path: PathBuf) {
-        let mut logged = self.0.lock();
-        if logged.len() < MAX_LOGGED && !logged.contains(&path) {
-            tracing::warn!(?path, "not serving a private key in the folder");
-            logged.push(path);
-        }
-    }
+    Ok(find_secret(all.get(..read).unwrap_or_default()))
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs::{self, File};
 
-    use super::{PROBE_LEN, is_private_key_file};
+    use super::{PROBE_LEN, find_secret_in};
 
     #[test]
     fn recognises_private_keys_by_their_content() {
@@ -98,7 +89,7 @@ mod tests {
             let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
             for bytes in [text.as_bytes(), utf16.as_slice()] {
                 fs::write(&file, bytes).unwrap();
-                let found = is_private_key_file(&File::open(&file).unwrap()).unwrap();
+                let found = find_secret_in(&File::open(&file).unwrap()).unwrap().is_some();
                 assert_eq!(found, want, "{text}");
             }
         }
