@@ -42,7 +42,8 @@ count_instructions() {
 
 measure_large_files() {
     command -v nginx >/dev/null || tests/install nginx
-    tests/bench/large_files.py "$target/release/meridian"
+    tests/bench/large_files.py "$target/release/meridian" &&
+        tests/bench/directory.py "$target/release/meridian" stalled
 }
 
 test_over_tls() { # VARIABLE=VALUE
@@ -112,6 +113,7 @@ run_release_part() { # PART
             require_program
             step 'DNS' tests/interop/dns/run --install
             step 'nginx and Varnish' tests/interop/equivalents/run --install
+            step 'files next to nginx and Caddy' tests/interop/files/run --install
             step 'access log' tests/interop/access-log/run --install
             step 'plans from logs' tests/interop/log-plans/run --install
             step 'manual' tests/repo/manual/run --install
