@@ -73,7 +73,7 @@ use crate::state::limit_log::LimitLog;
 use crate::state::password_checks::PasswordChecks;
 use crate::state::purge_relay::PurgeRelay;
 use crate::state::seed_queue::SeedQueue;
-use crate::tls::Tls;
+use crate::tls::{Tls, unix_time};
 use crate::traffic::TrafficAnalytics;
 use crate::traffic::counters::{LagAction, SiteCounters};
 use crate::traffic::outcome::Outcome;
@@ -298,8 +298,14 @@ impl Edge {
         self.access_log.set_masked_parameters(sites.all().iter().map(|site| &*site.config));
         self.extend_timeouts(&sites);
         for old in self.sites.load().all() {
-            if sites.by_name(&old.name).is_none_or(|new| !Arc::ptr_eq(old, new)) {
-                self.retire_site(old);
+            let new = sites.by_name(&old.name);
+            if new.is_some_and(|new| Arc::ptr_eq(old, new)) {
+                continue;
+            }
+            self.retire_site(old);
+            if new.is_some_and(|new| new.config != old.config) {
+                let now = unix_time(self.clock.now().wall).as_secs();
+                old.traffic.record_change(&old.counters, now);
             }
         }
         self.sites.store(Arc::new(sites));

@@ -4,6 +4,7 @@
 //! - [`site_traffic`], [`findings`], [`history`], [`counts`]: the details of a site's misses, and its
 //!   counts over time
 //! - [`inputs`], [`recent_paths`]: how two requests for one path differ
+//! - [`tracking`]: the cookies and parameters of analytics services
 //! - [`top_lists`], [`tails`]: URLs and clients, aggregated and live
 //! - [`targets`]: the requests behind a row of the top list, for outage reports
 //!
@@ -24,6 +25,7 @@ pub mod site_traffic;
 pub(crate) mod tails;
 pub mod targets;
 pub(crate) mod top_lists;
+pub(crate) mod tracking;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

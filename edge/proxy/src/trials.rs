@@ -20,7 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::site::Site;
 use crate::traffic::findings::Suspect;
 use crate::trials::shadow::{ResponseSource, ShadowQueue, ShadowRequest, ShadowResponse};
-use crate::trials::simulation::{CacheResult, SimulatedOutcome, Simulation};
+use crate::trials::simulation::{CacheResult, CurrentIds, SimulatedOutcome, Simulation};
 
 /// Max concurrent trials, for different sites. Each may take about 70 MB.
 const MAX_TRIALS: usize = 4;
@@ -63,6 +63,8 @@ struct Replay {
     /// A private response would go to another request. Its credential may be anywhere, even in its
     /// path. Whether pages are stable is then irrelevant.
     shares_private: bool,
+    /// In all conflicts, the requests differed only in analytics cookies and parameters.
+    is_analytics_only: bool,
 }
 
 impl fmt::Debug for Trial {
@@ -106,6 +108,7 @@ impl Trials {
             report: TrialReport { id: id.clone(), ..TrialReport::default() },
             suspects: Vec::new(),
             shares_private: false,
+            is_analytics_only: true,
         });
         let trial = Arc::new(Trial { id, ends_at: now + duration, queue: Arc::default(), replay });
         trials.insert(name, Arc::clone(&trial));
@@ -156,6 +159,9 @@ impl Trial {
 
     /// Records the suspects whose responses also differ for identical requests, and adds that to
     /// `report`. A newer report could have conflicts that are not checked yet. Blocks.
+    ///
+    /// If such pages and analytics explain all conflicts, none is reported. `traffic misses` advises
+    /// on the same grounds.
     pub fn add_unstable(
         &self,
         found: &[(Suspect, String)],
@@ -170,6 +176,10 @@ impl Trial {
                 example.difference = Some(sample.clone());
             }
         }
+        if replay.is_analytics_only && report.examples.iter().all(|one| one.difference.is_some()) {
+            report.conflicts = 0;
+            report.examples.clear();
+        }
         report
     }
 }
@@ -183,21 +193,34 @@ impl Replay {
             | SimulatedOutcome::Redirected
             | SimulatedOutcome::Uncached => None,
         };
-        let proposed =
-            self.proposed.replay(request, response, Some((&self.current.site, current_id)));
+        let untracked =
+            response.and_then(|response| self.current.hash_untracked(request, response));
+        let ids = CurrentIds { id: current_id, untracked };
+        let proposed = self.proposed.replay(request, response, Some((&self.current.site, ids)));
         self.report.requests += 1;
         count_outcome(&mut self.report.current, &current);
         count_outcome(&mut self.report.proposed, &proposed);
-        let SimulatedOutcome::Cached(CacheResult { hit: Some(entry), inputs, .. }) = &proposed
+        let SimulatedOutcome::Cached(CacheResult {
+            hit: Some(entry), inputs, loses_cookies, ..
+        }) = &proposed
         else {
             return;
         };
         let digests = entry.digest.zip(response.and_then(|response| response.digest));
         let differs = digests.is_some_and(|(cached, real)| cached.is_equal(real) == Some(false));
         // If the two requests share a response today, the content has only changed over time.
-        if differs && (current_id.is_none() || current_id != entry.current_id) {
+        if differs && (current_id.is_none() || current_id != entry.current.id) {
             let inputs = inputs.describe_difference(&entry.inputs);
-            if entry.is_private || response.is_some_and(ShadowResponse::is_private) {
+            let is_private = response.is_some_and(ShadowResponse::is_private);
+            // Some applications make a page private for any cookie. Without its analytics cookies,
+            // the request gets what the current site gives to all new visitors.
+            let is_analytics = untracked.is_some()
+                && untracked == entry.current.untracked
+                && entry.current.id.is_some()
+                && !entry.is_private
+                && (!is_private || *loses_cookies);
+            self.is_analytics_only &= is_analytics;
+            if entry.is_private || is_private && !is_analytics {
                 self.shares_private = true;
                 self.suspects.clear();
                 self.report.examples.iter_mut().for_each(|example| example.difference = None);

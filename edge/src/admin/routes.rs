@@ -145,6 +145,7 @@ pub(super) const ROUTES: &[Route] = &[
                 Parameter::query("site", "The name of a site; default: all sites"),
                 Parameter::query("top", "Rows of each top list; default 20"),
                 Parameter::query("minutes", "Minutes of history; default: a day"),
+                Parameter::query("since", "With `change`, totals begin at a site's last change"),
             ])
             .returns::<EdgeTraffic>(),
         handler: Handler::Immediate(Admin::get_traffic),

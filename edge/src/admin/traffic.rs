@@ -172,7 +172,7 @@ async fn read_trial(edge: Arc<Edge>, trial: Arc<Trial>) -> Result<TrialReport, A
     let replay = move || (replayed.report(now), replayed.take_suspects());
     let (report, suspects) = run_blocking(replay).await?;
     let unstable = find_unstable(&edge, suspects).await;
-    if unstable.is_empty() {
+    if report.conflicts == 0 {
         return Ok(report);
     }
     run_blocking(move || trial.add_unstable(&unstable, report)).await
@@ -193,13 +193,17 @@ fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
     let mut site = None;
     let mut rows = DEFAULT_ROWS;
     let mut minutes = MAX_MINUTES;
+    let mut is_since_change = false;
     for (name, value) in parse_query(query).map_err(bad_request)? {
         match name.as_str() {
             "site" => site = Some(find_site(edge, &value)?),
             "top" => rows = parse_number(&name, &value)?,
             "minutes" => minutes = parse_number(&name, &value)?,
+            "since" if value == "change" => is_since_change = true,
+            "since" => return Err(bad_request(format!("since = {value:?}: must be change"))),
             _ => {
-                return Err(bad_request(format!("{name:?} is unknown: use site, top and minutes")));
+                let valid_names = "site, top, minutes and since";
+                return Err(bad_request(format!("{name:?} is unknown: use {valid_names}")));
             }
         }
     }
@@ -211,7 +215,8 @@ fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
         ..EdgeTraffic::default()
     };
     let now = unix_time(edge.clock.now().wall).as_secs();
-    add_counts(&mut report, site.as_ref().map_or(all.all(), std::slice::from_ref), now, minutes);
+    let sites = site.as_ref().map_or(all.all(), std::slice::from_ref);
+    add_counts(&mut report, sites, now, minutes, is_since_change);
     if let Some(site) = site {
         site.traffic.findings.lock().copy_evidence_to(&mut report);
         let is_uniform = site.config.rule.iter().all(|rule| rule.query.is_none());
@@ -250,7 +255,13 @@ fn read_series(edge: &Edge, query: &str) -> Result<EdgeSeries, AdminError> {
 }
 
 /// Adds the totals, the details and the last `minutes` of these sites.
-fn add_counts(report: &mut EdgeTraffic, sites: &[Arc<Site>], now: u64, minutes: usize) {
+fn add_counts(
+    report: &mut EdgeTraffic,
+    sites: &[Arc<Site>],
+    now: u64,
+    minutes: usize,
+    is_since_change: bool,
+) {
     let first = (now / 60 + 1).saturating_sub(minutes as u64) * 60;
     let mut totals = TrafficCounts::default();
     let mut by_minute = BTreeMap::<u64, TrafficCounts>::new();
@@ -260,8 +271,14 @@ fn add_counts(report: &mut EdgeTraffic, sites: &[Arc<Site>], now: u64, minutes: 
         site.traffic.findings.lock().add_details_to(&mut report.details);
         let counts = TrafficCounts::read(&site.counters, &site.traffic.origin_bytes);
         let history = site.traffic.history.lock();
-        totals.add(&counts);
-        report.since = report.since.min(history.since);
+        if is_since_change {
+            let change = site.traffic.last_change.lock();
+            totals.add(&counts.subtract(&change.counts));
+            report.since = report.since.min(history.since.max(change.at));
+        } else {
+            totals.add(&counts);
+            report.since = report.since.min(history.since);
+        }
         history.add_minutes(&mut by_minute, first, &counts);
     }
     by_minute.retain(|_, counts| counts.requests() > 0);

@@ -3,11 +3,13 @@
 //! The result is recorded on the request, where [`crate::state::miss_count`] reads it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use http::{HeaderMap, Response, header};
+use http::{HeaderMap, Response, StatusCode, header};
 use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, SET_COOKIE, UNCHANGED};
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
+use meridian_edge_base::message::event_stream::is_event_stream;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
@@ -15,6 +17,7 @@ use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::body::UpstreamBody;
@@ -26,13 +29,19 @@ use crate::traffic::findings::MissDetail;
 use crate::traffic::inputs::{RequestInputs, filter_name};
 use crate::traffic::outcome::Outcome;
 use crate::traffic::recent_paths::RecentFetch;
+use crate::traffic::tracking::is_anonymous_visitor;
 
 /// Max cookie names listed in the miss detail of one response.
 const MAX_COOKIES: usize = 4;
 /// Max cookie names recorded for one request.
 const MAX_REQUEST_COOKIES: usize = 16;
 
-/// Records whether the last response for `key` was evicted, purged or has expired. Call it before
+// Details of misses.
+const NO_TTL: &str = "no-ttl";
+const EVENT_STREAM: NotStoredReason = NotStoredReason("event-stream");
+const ANALYTICS_COOKIES: NotStoredReason = NotStoredReason("analytics-cookies");
+
+/// Records whether the last response for `key` was evicted or purged. Call it before
 /// the new one is cached.
 pub(super) fn record_removal(
     context: &RequestContext,
@@ -49,34 +58,86 @@ pub(super) fn record_removal(
         (Fwd::Stale, Some(old)) if store.purge_state(key.as_str(), old) != PurgeState::Current => {
             MissDetail::new(Cause::Purged, "soft")
         }
-        (Fwd::Stale, Some(old)) if old.head().no_cache || old.head().lifetime.get().is_zero() => {
-            MissDetail::new(Cause::Expired, "no-ttl")
-        }
         _ => return,
     };
     *context.client.miss.lock() = Some(miss);
 }
 
-/// Records that the expired response was unchanged.
-pub(super) fn record_unchanged(context: &RequestContext, reason: Fwd) {
+/// The details of a miss for an expired response.
+struct ExpiryDetails {
+    if_changed: &'static str,
+    if_unchanged: &'static str,
+}
+
+/// Separates the cases that need different settings. It reads the new `head`, because the expired
+/// one may be from before such a setting.
+fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails {
+    let always = |detail| ExpiryDetails { if_changed: detail, if_unchanged: detail };
+    if !head.no_cache && !head.lifetime.get().is_zero() {
+        let if_unchanged = if !head.stale_while_revalidate.get().is_zero() {
+            "too-stale"
+        } else if head.must_revalidate || context.site.policy.stale_max.is_zero() {
+            "must-revalidate"
+        } else {
+            UNCHANGED
+        };
+        return ExpiryDetails { if_changed: "", if_unchanged };
+    }
+    let has_identity = !context.identity().is_empty();
+    if !head.no_cache && head.lifetime_source == LifetimeSource::Unspecified && !has_identity {
+        return always(NotStorable::NoLifetime.token());
+    }
+    if has_cookie_or_login(context) {
+        return always("credentials");
+    }
+    if has_identity {
+        return always(NotStorable::IdentityHeader.token());
+    }
+    let is_plain = head.status == StatusCode::OK
+        && !head.headers.contains_key("cdn-cache-control")
+        && !head.headers.contains_key("surrogate-control");
+    let if_unchanged = match head.lifetime_source {
+        _ if is_plain && head.no_cache => "no-cache",
+        LifetimeSource::MaxAge | LifetimeSource::SMaxage if is_plain => "max-age-0",
+        _ => NO_TTL,
+    };
+    ExpiryDetails { if_changed: NO_TTL, if_unchanged }
+}
+
+/// Includes headers that a rule has removed, as the conditions of an advised rule would.
+fn has_cookie_or_login(context: &RequestContext) -> bool {
+    let mut headers = context.client.headers.iter().chain(context.withheld.iter());
+    headers.any(|(name, _)| *name == header::COOKIE || *name == header::AUTHORIZATION)
+}
+
+fn record_expiry(context: &RequestContext, detail: &'static str) {
+    let mut miss = context.client.miss.lock();
+    if !detail.is_empty() && miss.as_ref().is_none_or(|miss| miss.detail == NO_TTL) {
+        *miss = Some(MissDetail::new(Cause::Expired, detail));
+    }
+}
+
+/// Records that the expired response was unchanged, and now has `head`.
+pub(super) fn record_unchanged(context: &RequestContext, reason: Fwd, head: &StoredHead) {
     if reason == Fwd::Stale {
-        context
-            .client
-            .miss
-            .lock()
-            .get_or_insert_with(|| MissDetail::new(Cause::Expired, UNCHANGED));
+        record_expiry(context, classify_expiry(context, head).if_unchanged);
     }
 }
 
 pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReason) {
     let RequestContext { site, client, .. } = context;
-    *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, reason.0));
-    if reason.0 == NotStorable::Cookie.token() && !client.is_from_peer() {
+    // A request that is forwarded alone has no response yet.
+    let is_stream = reason.0 == NotStorable::NoLifetime.token()
+        && client.headers.get(header::ACCEPT).is_some_and(|types| types == "text/event-stream");
+    let detail = if is_stream { EVENT_STREAM.0 } else { reason.0 };
+    *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, detail));
+    let is_analytics = detail == ANALYTICS_COOKIES.0;
+    if is_analytics || detail == NotStorable::Cookie.token() && !client.is_from_peer() {
         let cookies = list_cookies(&client.headers);
         let names = cookies.filter_map(|cookie| cookie.value.and(filter_name(cookie.name)));
-        let personal = names.filter(|name| !site.config.is_harmless_cookie(name));
+        let blamed = names.filter(|name| is_analytics || !site.config.is_harmless_cookie(name));
         let mut findings = site.traffic.findings.lock();
-        personal.take(MAX_REQUEST_COOKIES).for_each(|name| findings.add_cookie(name));
+        blamed.take(MAX_REQUEST_COOKIES).for_each(|name| findings.add_cookie(name));
     }
 }
 
@@ -88,6 +149,10 @@ pub(super) fn compare_stored(
     head: &StoredHead,
     body: &mut UpstreamBody,
 ) {
+    let expiry = (reason == Fwd::Stale).then(|| classify_expiry(context, head));
+    if let Some(expiry) = &expiry {
+        record_expiry(context, expiry.if_changed);
+    }
     let digest = HeadDigest::new(head.status, &head.headers);
     let Some((entry, previous)) = record_fetch(context, key, head, digest) else { return };
     let names = previous.map(|it| it.inputs.describe_difference(&entry.inputs)).unwrap_or_default();
@@ -106,8 +171,8 @@ pub(super) fn compare_stored(
     compare_bodies(context, body, digest, entry, earlier, move |context, is_equal| {
         if !names.is_empty() {
             add_pair(context, &names, is_equal);
-        } else if is_equal {
-            record_unchanged(context, reason);
+        } else if is_equal && let Some(expiry) = expiry {
+            record_expiry(context, expiry.if_unchanged);
         }
     });
 }
@@ -117,21 +182,29 @@ pub(super) fn compare_stored(
 pub(super) fn examine_unstored(
     context: &RequestContext,
     key: &CacheKey,
+    forwarded: Fwd,
     reason: NotStoredReason,
     response: &mut Response<UpstreamBody>,
     times: &ExchangeTimes,
 ) {
     let RequestContext { site, client, .. } = context;
     let is_anonymous = || context.identity().is_empty();
-    if reason.0 != NotStorable::SetCookie.token() {
+    let is_stream = is_event_stream(response.headers());
+    if is_stream || reason.0 != NotStorable::SetCookie.token() {
         if client.query().is_some() && response.status().is_success() && is_anonymous() {
             blame_parameters(context, key, response);
+        }
+        if is_stream {
+            return record_not_stored(context, EVENT_STREAM);
+        }
+        if is_due_to_analytics(context, key, forwarded, reason, response) {
+            return record_not_stored(context, ANALYTICS_COOKIES);
         }
         return record_not_stored(context, reason);
     }
     let names = list_set_cookies(response.headers());
     *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, names.clone()));
-    if !is_anonymous() {
+    if !is_anonymous() || has_cookie_or_login(context) {
         return;
     }
     let mut headers = response.headers().clone();
@@ -147,13 +220,46 @@ pub(super) fn examine_unstored(
     });
 }
 
+/// Whether the origin forbids caching a public URL for a visitor with only analytics cookies. Some
+/// applications take any cookie for a login.
+fn is_due_to_analytics(
+    context: &RequestContext,
+    key: &CacheKey,
+    forwarded: Fwd,
+    reason: NotStoredReason,
+    response: &Response<UpstreamBody>,
+) -> bool {
+    let headers = &context.client.headers;
+    let is_same_url = |names: String| !names.contains(PARAMETER) && !names.contains(OTHER_NAME);
+    [NotStorable::Private.token(), NotStorable::NoStore.token()].contains(&reason.0)
+        && response.status().is_success()
+        && list_cookies(headers).next().is_some()
+        && is_anonymous_visitor(headers)
+        && (forwarded == Fwd::VaryMiss
+            || compare_inputs(context, key, response).is_some_and(is_same_url))
+}
+
+/// The inputs in which `key` differs from the last cacheable fetch of its path.
+fn compare_inputs(
+    context: &RequestContext,
+    key: &CacheKey,
+    response: &Response<UpstreamBody>,
+) -> Option<String> {
+    let digest = HeadDigest::new(response.status(), response.headers());
+    let (path, inputs) = split_key(context, key, digest);
+    Some(context.core.edge.traffic.recent_paths.find_inputs(path)?.describe_difference(&inputs))
+}
+
+/// The hash under which comparable fetches are remembered, and the inputs of `key`.
+fn split_key(context: &RequestContext, key: &CacheKey, digest: HeadDigest) -> (u64, RequestInputs) {
+    let (hash, inputs) = RequestInputs::split_key(key.as_str());
+    (hash ^ digest.coding ^ context.site.traffic.path_salt.load(Ordering::Relaxed), inputs)
+}
+
 /// Records the query parameters that turned a cached page into a private one, such as
 /// `?preview=TOKEN`. That counts as a difference, although the two bodies are not compared.
 fn blame_parameters(context: &RequestContext, key: &CacheKey, response: &Response<UpstreamBody>) {
-    let (path, inputs) = RequestInputs::split_key(key.as_str());
-    let coding = HeadDigest::new(response.status(), response.headers()).coding;
-    let stored = context.core.edge.traffic.recent_paths.find_inputs(path ^ coding);
-    let names = stored.map(|stored| stored.describe_difference(&inputs)).unwrap_or_default();
+    let names = compare_inputs(context, key, response).unwrap_or_default();
     let parameters: Vec<_> = names.split(' ').filter(|name| name.starts_with(PARAMETER)).collect();
     if !parameters.is_empty() {
         // Without a URL: being private is a real difference, whatever else the page does.
@@ -194,9 +300,12 @@ fn record_fetch(
     if paths.is_off() || client.has_credentials() || context.identity().has_auth_user() {
         return None;
     }
-    let (path, mut inputs) = RequestInputs::split_key(key.as_str());
+    if context.site.retired.get().is_some() {
+        return None;
+    }
+    let (path, mut inputs) = split_key(context, key, digest);
     inputs.add_headers(head.vary.names(), &client.headers);
-    let entry = RecentFetch { path: path ^ digest.coding, inputs, digest: None };
+    let entry = RecentFetch { path, inputs, digest: None };
     Some((entry, paths.replace(&entry)))
 }
 

@@ -83,10 +83,10 @@ impl Fetch {
             }
         };
         self.refresh_equal_variants(stored, headers, fill, times);
+        diagnosis::record_unchanged(context, forward.reason, &head);
         let entry = renew_entry(context, key, head, stored, leader.flight.fill_stamp(), times);
         let renewed = core.edge.store.commit(leader.flight.ticket(), entry, &client.headers);
         core.edge.collapse.clear_uncacheable(key);
-        diagnosis::record_unchanged(context, forward.reason);
         leader.flight.complete(FetchResult::Validated(renewed));
     }
 

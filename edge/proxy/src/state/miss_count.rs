@@ -23,7 +23,15 @@ pub(super) fn count_miss(
     waited: Duration,
 ) -> Option<Cause> {
     let counters = core.counters(site)?;
-    let miss = choose_cause(site, client, reason, status);
+    let mut miss = choose_cause(site, client, reason, status);
+    // Advice for the rules of a replaced site may have been applied already.
+    if site.retired.get().is_some() {
+        match miss.cause {
+            Cause::NotStored => miss.detail = "site-changed".into(),
+            Cause::Expired | Cause::Query | Cause::Variant => miss.detail = "".into(),
+            _ => {}
+        }
+    }
     let micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
     counters.count_miss(miss.cause, micros);
     if miss.detail == SERVED_STALE && client.owner_outcome.lock().is_some() {

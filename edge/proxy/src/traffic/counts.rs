@@ -65,7 +65,8 @@ impl TrafficCounts {
     }
 
     /// The increase since the packed counts `earlier`.
-    pub(super) fn subtract(&self, earlier: &[u8]) -> Self {
+    #[must_use]
+    pub fn subtract(&self, earlier: &[u8]) -> Self {
         let mut delta = Self::unpack(earlier);
         delta.0.iter_mut().zip(self.0).for_each(|(count, now)| *count = now.saturating_sub(*count));
         delta

@@ -63,6 +63,13 @@ pub struct Findings {
 }
 
 impl Findings {
+    /// Forgets all that supports advice. Differences, which withhold it, stay.
+    pub(super) fn clear_misses(&mut self) {
+        self.details.clear();
+        self.evidence.clear();
+        self.cookies.clear();
+    }
+
     pub(crate) fn add_miss(&mut self, miss: &MissDetail, path: &str) {
         let is_same = |row: &&mut Detail| row.cause == miss.cause && row.detail == miss.detail;
         if let Some(row) = self.details.iter_mut().find(is_same) {

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use http::{HeaderMap, Method, Uri, header};
+use http::{HeaderMap, HeaderName, Method, Uri, header};
 use meridian_edge_access::layers::Layers;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::digest::Digest;
@@ -27,6 +27,7 @@ use crate::site::signatures::without_signature;
 use crate::site::verdict::predict_head;
 use crate::site::{Site, evaluate};
 use crate::traffic::inputs::RequestInputs;
+use crate::traffic::tracking::{is_anonymous_visitor, is_tracking_parameter};
 use crate::trials::shadow::{ShadowRequest, ShadowResponse};
 
 /// Max responses in a simulated cache. Beyond that, about half of them are dropped.
@@ -34,14 +35,22 @@ const MAX_RESPONSES: usize = 50_000;
 const MAX_VARIANTS: usize = 16;
 
 /// A cached response.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct SimulatedEntry {
     head: StoredHead<()>,
     pub(super) digest: Option<Digest>,
     pub(super) inputs: RequestInputs,
-    /// [`CacheResult::id`] of its request under the current site.
-    pub(super) current_id: Option<u64>,
+    pub(super) current: CurrentIds,
     pub(super) is_private: bool,
+}
+
+/// Which requests the current site treats alike.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct CurrentIds {
+    /// See [`CacheResult::id`].
+    pub(super) id: Option<u64>,
+    /// See [`Simulation::hash_untracked`].
+    pub(super) untracked: Option<u64>,
 }
 
 #[derive(Debug, Clone)]
@@ -70,6 +79,8 @@ pub(super) struct CacheResult {
     /// Equal for requests that share a response; `None`: its response is not stored.
     pub(super) id: Option<u64>,
     pub(super) inputs: RequestInputs,
+    /// Rules remove all cookies of the request.
+    pub(super) loses_cookies: bool,
 }
 
 /// A request after rewrites and header rules.
@@ -90,13 +101,42 @@ impl Simulation {
         Self { site, cache: HashMap::new(), responses: 0 }
     }
 
+    /// Equal for anonymous requests that would share a response without their analytics cookies and
+    /// parameters. `None`: the request has other credentials, or bypasses the cache.
+    pub(super) fn hash_untracked(
+        &self,
+        request: &ShadowRequest,
+        response: &ShadowResponse,
+    ) -> Option<u64> {
+        if !is_anonymous_visitor(&request.headers) {
+            return None;
+        }
+        let site = &self.site;
+        let parameters = request.target.query().unwrap_or_default().split_terminator('&');
+        let kept: Vec<_> = parameters.filter(|one| !is_tracking_parameter(one)).collect();
+        let separator = if kept.is_empty() { "" } else { "?" };
+        let path = format!("{}{separator}{}", request.target.path(), kept.join("&"));
+        let mut parts = request.target.clone().into_parts();
+        parts.path_and_query = Some(path.parse().ok()?);
+        let target = Uri::from_parts(parts).ok()?;
+        let mut headers = request.headers.clone();
+        site.languages.negotiate(&mut headers);
+        let matched = match_rules(site, request, &request.target, &headers);
+        headers.remove(header::COOKIE);
+        let EffectiveRequest { key, headers, matched } =
+            make_effective(site, request, &target, headers, matched);
+        let varied = list_varied(response).filter(|name| *name != header::ACCEPT_ENCODING);
+        let values: Vec<_> = varied.flat_map(|name| headers.get_all(name)).collect();
+        (!site.rules.bypasses(matched)).then(|| self.cache.hasher().hash_one((&key, values)))
+    }
+
     /// Simulates one request. `current`: set when simulating the proposed site, to the current site
-    /// and its [`CacheResult::id`] for this request.
+    /// and its ids for this request.
     pub(super) fn replay(
         &mut self,
         request: &ShadowRequest,
         response: Option<&ShadowResponse>,
-        current: Option<(&Site, Option<u64>)>,
+        current: Option<(&Site, CurrentIds)>,
     ) -> SimulatedOutcome {
         let site = Arc::clone(&self.site);
         let mut headers = request.headers.clone();
@@ -107,11 +147,11 @@ impl Simulation {
         if let Some(outcome) = apply_access_rules(&site, matched, request, current_site) {
             return outcome;
         }
-        let effective = make_effective(&site, request, headers, matched);
+        let effective = make_effective(&site, request, &request.target, headers, matched);
         match response.filter(|_| !site.rules.bypasses(effective.matched)) {
             Some(response) => {
-                let current_id = current.and_then(|(_, id)| id);
-                SimulatedOutcome::Cached(self.use_cache(request, &effective, response, current_id))
+                let ids = current.map(|(_, ids)| ids).unwrap_or_default();
+                SimulatedOutcome::Cached(self.use_cache(request, &effective, response, ids))
             }
             None => SimulatedOutcome::Uncached,
         }
@@ -122,7 +162,7 @@ impl Simulation {
         request: &ShadowRequest,
         effective: &EffectiveRequest,
         response: &ShadowResponse,
-        current_id: Option<u64>,
+        current: CurrentIds,
     ) -> CacheResult {
         let EffectiveRequest { key, headers, matched } = effective;
         let view = RequestView { method: &request.method, headers };
@@ -130,7 +170,8 @@ impl Simulation {
         let variants = self.cache.get(&hash).map_or(&[][..], Vec::as_slice);
         let found =
             reusable::select_variant(variants, headers).and_then(|index| variants.get(index));
-        let lookup = found.cloned().map_or(Lookup::UriMiss, Lookup::Found);
+        let found = found.cloned();
+        let lookup = found.clone().map_or(Lookup::UriMiss, Lookup::Found);
         let (hit, fetches) = match decide(&view, lookup, &self.site.policy, request.at) {
             Decision::Serve { stored, revalidate, .. } => (Some(stored.0), revalidate.is_some()),
             Decision::Forward(forward) => (None, forward.store),
@@ -143,13 +184,25 @@ impl Simulation {
             self.cache.hasher().hash_one((hash, values))
         });
         let inputs = collect_inputs(request, response);
-        if let Some(head) = head.filter(|_| fetches && request.method == Method::GET) {
+        let stores = fetches && request.method == Method::GET;
+        let loses_cookies =
+            request.headers.contains_key(header::COOKIE) && !headers.contains_key(header::COOKIE);
+        if let Some(head) = head.filter(|_| stores) {
             let digest = response.digest;
             let is_private = response.is_private();
-            let entry = SimulatedEntry { head, digest, inputs, current_id, is_private };
+            let entry = SimulatedEntry { head, digest, inputs, current, is_private };
+            self.insert(hash, entry, headers);
+        } else if stores
+            && loses_cookies
+            && response.is_private()
+            && let Some(expired) = found
+        {
+            // The response was private for cookies that the origin would not receive.
+            let mut entry = Arc::unwrap_or_clone(expired.0);
+            entry.head.arrived = request.at.mono;
             self.insert(hash, entry, headers);
         }
-        CacheResult { hit, id, inputs }
+        CacheResult { hit, id, inputs, loses_cookies }
     }
 
     fn insert(&mut self, hash: u64, entry: SimulatedEntry, headers: &HeaderMap) {
@@ -235,12 +288,13 @@ fn apply_access_rules(
 fn make_effective(
     site: &Site,
     request: &ShadowRequest,
+    target: &Uri,
     mut headers: HeaderMap,
     matched: RuleSet,
 ) -> EffectiveRequest {
     let ShadowRequest { scheme, visitor, .. } = request;
-    let unsigned = without_signature(site, &request.target);
-    let target = unsigned.as_ref().unwrap_or(&request.target);
+    let unsigned = without_signature(site, target);
+    let target = unsigned.as_ref().unwrap_or(target);
     let rewritten =
         rewrite_target(site, matched, scheme, &Destination::resolve(target), &headers, None);
     let (target, matched) = match &rewritten {
@@ -283,9 +337,13 @@ fn build_head(
 fn collect_inputs(request: &ShadowRequest, response: &ShadowResponse) -> RequestInputs {
     let mut inputs = RequestInputs::NONE;
     inputs.add_query(request.target.query().unwrap_or_default());
-    let lines = response.headers.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
-    let varied = lines.flat_map(|line| line.split(',')).filter_map(|name| name.trim().parse().ok());
-    let names: Vec<_> = varied.chain([header::AUTHORIZATION, header::COOKIE]).collect();
+    let names: Vec<_> =
+        list_varied(response).chain([header::AUTHORIZATION, header::COOKIE]).collect();
     inputs.add_headers(names.iter(), &request.headers);
     inputs
+}
+
+fn list_varied(response: &ShadowResponse) -> impl Iterator<Item = HeaderName> {
+    let lines = response.headers.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).filter_map(|name| name.trim().parse().ok())
 }
