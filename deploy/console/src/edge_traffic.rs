@@ -19,7 +19,7 @@ use crate::edge_admin::{EdgeAdmin, Responses, call_edges, list_edges};
 use crate::nodes::Nodes;
 use crate::outage::report::build_report;
 use crate::outage::{self, Options, QUERY_TIMEOUT};
-use crate::traffic::{Report, Unreachable, merge};
+use crate::traffic::{Report, SINCE_CHANGE, Unreachable, merge, rejects_since};
 
 /// Timeout for one edge. Well below the five seconds after which an edge stops recording its tail.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,15 +57,32 @@ pub(crate) async fn fetch_report(nodes: &Nodes, query: &str) -> Result<Report, P
     for (name, value) in parameters.iter().filter(|(name, _)| **name != "site") {
         value.parse::<u16>().map_err(|error| bad_query(format!("{name}={value}: {error}")))?;
     }
-    let mut responses = query_edges(nodes, |_| build_target("/v1/traffic", &parameters)).await;
+    let mut responses = query_traffic(nodes, &parameters).await;
     // Edges include the data that the advice is based on only if the query names a site.
     if !parameters.contains_key("site")
         && let Some(site) = find_only_site(&responses)
     {
         parameters.insert("site", site);
-        responses = query_edges(nodes, |_| build_target("/v1/traffic", &parameters)).await;
+        responses = query_traffic(nodes, &parameters).await;
     }
     Ok(merge(responses, parameters.get("site").map(String::as_str)))
+}
+
+async fn query_traffic(
+    nodes: &Nodes,
+    parameters: &BTreeMap<&str, String>,
+) -> Responses<EdgeTraffic> {
+    let get = |_: &str, edge: EdgeAdmin| {
+        let target = build_target("/v1/traffic", parameters);
+        let separator = if parameters.is_empty() { '?' } else { '&' };
+        async move {
+            match edge.get::<EdgeTraffic>(&format!("{target}{separator}{SINCE_CHANGE}")).await {
+                Err(error) if rejects_since(&error) => edge.get(&target).await,
+                response => response,
+            }
+        }
+    };
+    call_edges(nodes, TIMEOUT, get).await
 }
 
 /// The lines since the positions in `from`. An edge without a position starts now.

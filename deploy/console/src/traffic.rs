@@ -1,11 +1,13 @@
 //! The traffic of all edges as one report, for the console and for `meridian traffic`.
 //!
 //! - `sum` adds up the responses of the edges · `advice` derives settings from the evidence ·
+//!   [`remedy`] lists their kinds ·
 //!   [`wording`] describes the causes · `tracking` knows the names that analytics services use
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
 
 pub(crate) mod advice;
+pub mod remedy;
 mod sum;
 #[cfg(test)]
 mod tests;
@@ -21,7 +23,16 @@ use meridian_control_wire::traffic::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::traffic::advice::Advisor;
+use crate::traffic::advice::{Advisor, advise_on_edges};
+use crate::traffic::remedy::{Advice, Remedy};
+
+/// The parameter of `/v1/traffic` that leaves out the misses from before a site's last change.
+pub const SINCE_CHANGE: &str = "since=change";
+
+/// Whether `error` is how an earlier version rejects [`SINCE_CHANGE`].
+pub fn rejects_since(error: &str) -> bool {
+    error.contains("use site, top and minutes")
+}
 
 /// The traffic of all edges. `hits`, `local` and the requests of `causes` add up to `requests`.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
@@ -31,7 +42,8 @@ pub struct Report {
     pub site: Option<String>,
     /// The number of requests of each site, whichever site was asked for.
     pub sites: BTreeMap<String, u64>,
-    /// When the first edge began to count, in seconds since 1970.
+    /// When the first edge began to count, in seconds since 1970. A change of the site restarts
+    /// the counts, except for `sites`, `top` and `minutes`.
     pub since: u64,
     /// The number of edges that answered.
     pub edges: usize,
@@ -80,6 +92,8 @@ pub struct CauseRow {
     pub detail: String,
     /// The cause in one sentence.
     pub summary: String,
+    /// The kind of change that `advice` and `hint` propose.
+    pub remedy: Option<Remedy>,
     /// TOML for the end of the site file. Several rows may have the same.
     pub advice: Option<String>,
     /// The evidence for the advice, why there is none, or what else may help.
@@ -128,15 +142,24 @@ fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
     let details = split_causes(all);
     let advisor = has_site.then(|| Advisor::new(all, &details));
     let to_row = |detail: &Detail| {
-        let found = advisor.as_ref().map(|advisor| advisor.advise(detail)).unwrap_or_default();
+        let found = match &advisor {
+            Some(advisor) => advisor.advise(detail),
+            None => advise_on_edges(detail, all),
+        };
+        let (remedy, advice, hint) = match found {
+            Advice::None => (None, None, wording::find_note(detail).map(str::to_owned)),
+            Advice::Withheld(reason) => (None, None, Some(format!("No advice: {reason}."))),
+            Advice::Change { remedy, toml, hint } => (Some(remedy), toml, Some(hint)),
+        };
         CauseRow {
             cause: detail.cause,
             requests: detail.requests,
             share: compute_share(detail.requests, all.totals.requests),
             detail: detail.detail.clone(),
             summary: wording::summarize_cause(detail),
-            advice: found.toml,
-            hint: found.hint.or_else(|| wording::suggest_remedy(detail, all)),
+            remedy,
+            advice,
+            hint,
         }
     };
     let mut rows: Vec<CauseRow> = details.iter().map(to_row).collect();

@@ -17,6 +17,7 @@ import { menu } from "./parts.js";
  * @property {string | null} hint
  * @typedef {object} Report
  * @property {string | null} site
+ * @property {Record<string, number>} sites
  * @property {number} since
  * @property {number} edges
  * @property {EdgeError[]} unreachable

@@ -43,7 +43,8 @@ function createSummary(showErrors) {
   /** @param {Report} report */
   const show = (report) => {
     if (report.edges === 0) return showMessage(report.unreachable.length ? "No edge has sent its statistics. Retrying." : "The cluster has no edges.");
-    setText(text, report.requests === 0 ? "No requests yet. " : `All regions since ${formatSince(report.since)}: ${many(report.requests, "request")} at ${
+    const none = report.site && report.sites[report.site] ? "No requests since the site changed. " : "No requests yet. ";
+    setText(text, report.requests === 0 ? none : `All regions since ${formatSince(report.since)}: ${many(report.requests, "request")} at ${
       many(report.edges, "edge")}, hit ratio ${percent(report.hit_ratio)}${report.errors ? ", " : "."}`);
     setText(errors, `${count(report.errors)} with status 5xx`);
     errors.hidden = report.errors === 0;

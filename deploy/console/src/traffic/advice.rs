@@ -4,18 +4,21 @@
 //!
 //! A wrong cache key shows one user's page to another, so no advice is given in case of doubt.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use meridian_config::load::parse_site;
 use meridian_config::pattern::glob_match;
+use meridian_config::preset::Preset;
 use meridian_config::query::Query;
 use meridian_control_wire::traffic::{
     COOKIE, Cause, Detail, EdgeTraffic, Evidence, HEADER, PARAMETER, SET_COOKIE, UNCHANGED,
 };
 use serde_json::Value;
 
-use crate::traffic::tracking::is_tracking;
+use crate::traffic::remedy::{Advice, Remedy};
+use crate::traffic::tracking::{is_tracking, is_tracking_cookie};
 use crate::traffic::wording::describe_input;
 
 /// Min pairs of equal responses for any advice.
@@ -37,18 +40,37 @@ pub(crate) const READS_ONLY: &str = "when.method = [\"GET\", \"HEAD\"]\n";
 pub(crate) const ANONYMOUS_ONLY: &str = "when.header = [{ name = \"Cookie\", present = false }, \
                               { name = \"Authorization\", present = false }]\n";
 
-/// The advice for one row.
-#[derive(Debug, Default)]
-pub(super) struct Advice {
-    pub(super) toml: Option<String>,
-    pub(super) hint: Option<String>,
-}
+/// Conditions for a TTL against the origin's headers. `override_no_store` would also lift `private`
+/// and `no-store`, so responses that may have those are excluded.
+const PUBLIC_REVALIDATIONS: &str = r#"when.header = [
+    { name = "Cookie", present = false },
+    { name = "Authorization", present = false },
+    { name = "X-Api-Key", present = false },
+]
+when.status = ["200"]
+when.response_header = [
+    { name = "Cache-Control", regex = "DIRECTIVE", ignore_case = true },
+    { name = "CDN-Cache-Control", present = false },
+    { name = "Surrogate-Control", present = false },
+]
+unless.response_header = [{ name = "Cache-Control", regex = "private|no-store", ignore_case = true }]
+"#;
 
-impl Advice {
-    fn withhold(hint: String) -> Self {
-        Self { toml: None, hint: Some(hint) }
-    }
-}
+/// Goes with advice for a TTL, which would otherwise replay old events to new clients.
+const BYPASS_STREAMS: &str = r#"when.response_header = [
+    { name = "Content-Type", regex = "^(text/event-stream|application/x-ndjson)", ignore_case = true },
+    { name = "Content-Length", present = false },
+]
+bypass = true"#;
+
+/// Max cookies in a hint.
+const MAX_COOKIES: usize = 10;
+
+/// Max entries that `cookies.remove` accepts.
+const MAX_REMOVED: usize = 64;
+
+/// A smaller gain from more memory is not worth suggesting.
+const MIN_MEMORY_GAIN: f64 = 0.005;
 
 /// An input that the cache can ignore.
 #[derive(Debug)]
@@ -159,30 +181,116 @@ impl<'t> Advisor<'t> {
     /// The advice for the requests of `row`.
     pub(super) fn advise(&self, row: &Detail) -> Advice {
         match (row.cause, row.detail.as_str()) {
-            (_, "") => Advice::default(),
+            (_, "") => advise_on_edges(row, self.traffic),
             (Cause::Query | Cause::Variant, inputs) => self.advise_on_inputs(inputs),
             (Cause::NotStored, inputs) if inputs.starts_with(SET_COOKIE) => {
                 self.advise_on_inputs(inputs)
             }
+            (Cause::NotStored, "analytics-cookies") => self.advise_on_analytics(),
+            (Cause::NotStored, "cookie") => self.advise_on_cookies(),
+            (Cause::NotStored | Cause::Expired, "no-lifetime") => self.advise_default_ttl(),
             (Cause::Expired, UNCHANGED) => self.advise_on_expiry(row),
-            _ => Advice::default(),
+            (Cause::Expired, "no-cache" | "max-age-0") => self.advise_on_revalidation(row),
+            (Cause::Expired, "no-ttl" | "credentials") | (Cause::NotStored, "no-validator") => {
+                advise_origin_ttl()
+            }
+            (Cause::Expired, "must-revalidate") => Advice::Withheld(
+                "must-revalidate, s-maxage or stale_max forbids a refresh in the background".into(),
+            ),
+            _ => advise_on_edges(row, self.traffic),
         }
     }
 
-    fn advise_on_expiry(&self, row: &Detail) -> Advice {
-        let expired = self.traffic.totals.causes.get(&Cause::Expired).copied().unwrap_or_default();
-        if row.requests < MIN_PAIRS || row.requests * 100 < expired * MIN_UNCHANGED {
-            return Advice::default();
+    /// The misses with `detail` that may be under `scope`.
+    fn count_misses(&self, detail: &str, scope: &str) -> u64 {
+        let rows = self.traffic.details.iter().filter(|row| row.detail == detail);
+        rows.filter(|row| overlaps_scope(row, scope)).map(|row| row.requests).sum()
+    }
+
+    fn advise_on_analytics(&self) -> Advice {
+        let Some(rule) = self.format_tracking_rule() else { return Advice::None };
+        let hint = "Only scripts in the browser use analytics cookies. The rule removes them.";
+        Advice::Change { remedy: Remedy::RemoveAnalytics, toml: Some(rule), hint: hint.to_owned() }
+    }
+
+    /// Only analytics cookies get a rule: any other may be a session.
+    fn advise_on_cookies(&self) -> Advice {
+        let mut ranked = Vec::from_iter(&self.traffic.cookies);
+        ranked.retain(|(name, _)| !is_tracking_cookie(name));
+        ranked.sort_by_key(|(_, requests)| Reverse(**requests));
+        if ranked.is_empty() {
+            return self.advise_on_analytics();
         }
-        let rule = find_scope(&row.prefix)
+        let names: Vec<_> =
+            ranked.iter().take(MAX_COOKIES).map(|(name, _)| name.as_str()).collect();
+        let hint = format!(
+            "Of these cookies, add those that do not change pages to harmless_cookies at the top of \
+             the site file, but never a session or login cookie: {}.",
+            names.join(", ")
+        );
+        Advice::Change { remedy: Remedy::HarmlessCookies, toml: self.format_tracking_rule(), hint }
+    }
+
+    fn advise_default_ttl(&self) -> Advice {
+        let presets = Preset::ALL.map(Preset::name).join(", ");
+        let mut hint = format!(
+            "Put default_ttl = \"5m\" at the top of the site file, or better preset = \"NAME\" if \
+             there is one for your application: {presets}."
+        );
+        let has_streams = self.count_misses("event-stream", ROOT) > 0;
+        if has_streams {
+            hint.push_str(" The rule keeps event streams out of the cache.");
+        }
+        let toml = has_streams.then(|| format!("[[rule]]\n{BYPASS_STREAMS}"));
+        Advice::Change { remedy: Remedy::DefaultTtl, toml, hint }
+    }
+
+    fn advise_on_expiry(&self, row: &Detail) -> Advice {
+        let all = self.traffic.totals.causes.get(&Cause::Expired).copied().unwrap_or_default();
+        // The rule does not affect responses with other details. Changed ones have none.
+        let known = self.traffic.details.iter().filter(|other| other.cause == Cause::Expired);
+        let expired = row.requests + all.saturating_sub(known.map(|other| other.requests).sum());
+        let toml = find_scope(&row.prefix)
             .map(|scope| format_rule(scope, "stale_while_revalidate = \"1m\""));
-        let Some(toml) = rule.filter(|rule| is_valid(rule)) else { return Advice::default() };
+        if !is_stable(row.requests, expired) || !toml.as_deref().is_some_and(is_valid) {
+            return Advice::None;
+        }
         let hint = format!(
             "{} of {expired} expired responses were unchanged. With this rule, clients do not wait \
-             for the refresh. A longer TTL would also reduce origin requests.",
+             for the refresh.",
             row.requests
         );
-        Advice { toml: Some(toml), hint: Some(hint) }
+        Advice::Change { remedy: Remedy::StaleWhileRevalidate, toml, hint }
+    }
+
+    /// The advice for unchanged responses with `no-cache` or `max-age=0`.
+    fn advise_on_revalidation(&self, row: &Detail) -> Advice {
+        let Some(scope) = find_scope(&row.prefix) else { return advise_origin_ttl() };
+        let (remedy, directive, lift) = match row.detail.as_str() {
+            "no-cache" => (Remedy::OverrideNoCache, "no-cache", "\noverride_no_store = true"),
+            _ => (Remedy::OverrideTtl, "max-?age=0", ""),
+        };
+        let when = PUBLIC_REVALIDATIONS.replace("DIRECTIVE", directive);
+        let settings = format!("{READS_ONLY}{when}ttl = \"1m\"\nbrowser_ttl = \"0s\"{lift}");
+        // Event streams often have the directive, too. Naming it keeps this rule distinct from that
+        // of other advice: a site must not have the same rule twice.
+        let test = format!(
+            "[\n    {{ name = \"Cache-Control\", regex = \"{directive}\", ignore_case = true }},"
+        );
+        let streams = format_rule(scope, &BYPASS_STREAMS.replacen('[', &test, 1));
+        let toml = format!("{}\n\n{streams}", format_rule(scope, &settings));
+        let all = row.requests + self.count_misses("no-ttl", scope);
+        // The rule cannot exclude every header that may identify a user.
+        let has_users = self.count_misses("identity-header", scope) > 0;
+        if has_users || !is_stable(row.requests, all) || !is_valid(&toml) {
+            return advise_origin_ttl();
+        }
+        let hint = format!(
+            "{} of {all} responses were unchanged. The rule caches them for a minute, for requests \
+             without cookies. Do not use it if the client's address or a custom header identifies users.",
+            row.requests
+        );
+        Advice::Change { remedy, toml: Some(toml), hint }
     }
 
     /// The advice for misses that differed in the inputs listed in `detail`. It only helps if it
@@ -192,11 +300,10 @@ impl<'t> Advisor<'t> {
         let found = inputs.iter().map(|input| self.find_verdict(input));
         let found: Vec<&IgnorableInput<'t>> = match found.collect() {
             Ok(found) => found,
-            Err(reason) => return Advice::withhold(format!("No advice: {reason}.")),
+            Err(reason) => return Advice::Withheld(reason),
         };
         if found.is_empty() {
-            let text = "The site now ignores these parameters; the misses are from before that.";
-            return Advice::withhold(text.to_owned());
+            return Advice::Withheld("the site already ignores these parameters".to_owned());
         }
         let mut hint = match found.iter().filter_map(|one| one.pairs).min() {
             Some(pairs) => format!("{pairs} pairs of responses were equal, and none differed."),
@@ -205,10 +312,13 @@ impl<'t> Advisor<'t> {
         let mut blocks = Vec::new();
         if inputs.iter().any(|input| input.starts_with(PARAMETER)) {
             let Some(query) = &self.query else {
-                return Advice::withhold(format!(
-                    "{hint} The site has several query settings: if these parameters are not \
-                     dropped yet, add them to drop in the one for these paths."
-                ));
+                let names = inputs.iter().filter_map(|input| input.strip_prefix(PARAMETER));
+                let names = names.map(quote_text).collect::<Vec<_>>().join(", ");
+                let hint = format!(
+                    "{hint} The site has several query settings: add {names} to query.drop in the \
+                     last one that applies to these paths."
+                );
+                return Advice::Change { remedy: Remedy::ExtendQuery, toml: None, hint };
             };
             blocks.push(self.format_query_advice(query));
             if *query != Query::default() {
@@ -217,7 +327,7 @@ impl<'t> Advisor<'t> {
         }
         let rules = inputs.iter().zip(found);
         blocks.extend(rules.filter_map(|(input, one)| match one.pairs {
-            None if input.starts_with(COOKIE) => Some(self.format_tracking_rule()),
+            None if input.starts_with(COOKIE) => self.format_tracking_rule(),
             _ => format_input_rule(input, one.scope),
         }));
         blocks.dedup();
@@ -226,15 +336,18 @@ impl<'t> Advisor<'t> {
         } else if inputs.iter().any(|input| !input.starts_with(PARAMETER)) {
             hint.push_str(" The origin will no longer receive it on these paths.");
         }
-        Advice { toml: Some(blocks.join("\n\n")), hint: Some(hint) }
+        Advice::Change { remedy: choose_remedy(&inputs), toml: Some(blocks.join("\n\n")), hint }
     }
 
     /// One rule for all analytics cookies, since visitors have them in any combination.
-    fn format_tracking_rule(&self) -> String {
-        let inputs = self.verdicts.keys().filter(|input| is_tracking(input));
-        let names: Vec<_> =
-            inputs.filter_map(|input| input.strip_prefix(COOKIE)).map(quote_text).collect();
-        format_rule(ROOT, &format!("{READS_ONLY}cookies.remove = [{}]", names.join(", ")))
+    fn format_tracking_rule(&self) -> Option<String> {
+        let in_keys = self.verdicts.keys().filter_map(|input| input.strip_prefix(COOKIE));
+        let all = in_keys.chain(self.traffic.cookies.keys().map(String::as_str));
+        let names: BTreeSet<_> = all.filter(|name| is_tracking_cookie(name)).collect();
+        let names =
+            names.into_iter().take(MAX_REMOVED).map(quote_text).collect::<Vec<_>>().join(", ");
+        let rule = format_rule(ROOT, &format!("{READS_ONLY}cookies.remove = [{names}]"));
+        is_valid(&rule).then_some(rule)
     }
 
     fn find_verdict(&self, input: &str) -> Result<&IgnorableInput<'t>, String> {
@@ -265,10 +378,61 @@ impl<'t> Advisor<'t> {
             let covering = harmless.iter().filter(|(_, wider)| scope.starts_with(wider));
             let mut query = current.clone();
             query.drop.extend(covering.map(|(name, _)| (*name).to_owned()));
+            if scope == ROOT && *current == Query::default() {
+                // A plain key at the end of a file would become part of the last rule. A second
+                // table would be invalid, so an existing setting is overridden by a rule.
+                return format!("[query]\n{}", list_query_keys(&query).join("\n"));
+            }
             format_query(scope, &query)
         });
         blocks.collect::<Vec<_>>().join("\n\n")
     }
+}
+
+/// The advice that is about the edges, and so needs no site.
+pub(super) fn advise_on_edges(row: &Detail, traffic: &EdgeTraffic) -> Advice {
+    let (remedy, hint) = match (row.cause, row.detail.as_str(), traffic.memory_gain) {
+        (Cause::Evicted, _, Some(gain)) if gain < MIN_MEMORY_GAIN => {
+            return Advice::Withheld("twice the memory would hardly raise the hit ratio".into());
+        }
+        (Cause::Evicted, _, gain) => {
+            let gain = gain.map(|gain| {
+                format!(" Twice the memory would gain about {:.1} points.", gain * 100.0)
+            });
+            let hint = "Raise cache.capacity at the edges, or --capacity of meridian up.";
+            (Remedy::RaiseCapacity, format!("{hint}{}", gain.unwrap_or_default()))
+        }
+        (Cause::NotStored, "max-body", _) => {
+            (Remedy::RaiseMaxBody, "Raise cache.max_body at the edges to cache it.".to_owned())
+        }
+        _ => return Advice::None,
+    };
+    Advice::Change { remedy, toml: None, hint }
+}
+
+/// For responses of which only the application knows whether they may be shared.
+fn advise_origin_ttl() -> Advice {
+    let hint = "For pages that are the same for all clients, make the origin send \
+                Cache-Control: max-age=60 in place of its caching headers.";
+    Advice::Change { remedy: Remedy::OriginTtl, toml: None, hint: hint.to_owned() }
+}
+
+fn choose_remedy(inputs: &[&str]) -> Remedy {
+    match inputs.first().copied().unwrap_or_default() {
+        input if input.starts_with(PARAMETER) => Remedy::DropParameters,
+        input if input.starts_with(HEADER) => Remedy::RemoveHeaders,
+        input if input.starts_with(SET_COOKIE) => Remedy::StripSetCookie,
+        input if is_tracking(input) => Remedy::RemoveAnalytics,
+        _ => Remedy::RemoveCookies,
+    }
+}
+
+const fn is_stable(unchanged: u64, all: u64) -> bool {
+    unchanged >= MIN_PAIRS && unchanged * 100 >= all * MIN_UNCHANGED
+}
+
+fn overlaps_scope(row: &Detail, scope: &str) -> bool {
+    row.prefix.starts_with(scope) || scope.starts_with(&row.prefix)
 }
 
 /// Judges one input on its own.
@@ -291,7 +455,7 @@ fn judge_evidence<'t>(
     let is_uncompared = |row: &Detail| {
         matches!(row.cause, Cause::NotStored | Cause::Rule)
             && row.detail != input
-            && (row.prefix.starts_with(scope) || scope.starts_with(&row.prefix))
+            && overlaps_scope(row, scope)
     };
     if !input.starts_with(PARAMETER) && rows.iter().any(is_uncompared) {
         return Err(format!("other responses under {scope} are not cached, and may be personal"));
@@ -339,9 +503,11 @@ fn format_rule(scope: &str, settings: &str) -> String {
     format!("[[rule]]\nwhen.path = [{}]\n{settings}", quote_text(&format!("{scope}*")))
 }
 
-/// Formats a `query` setting for `scope`. For the entire site it is a `[query]` table, because a
-/// plain key at the end of a file would become part of the last rule.
 fn format_query(scope: &str, query: &Query) -> String {
+    format_rule(scope, &format!("query.{}", list_query_keys(query).join("\nquery.")))
+}
+
+fn list_query_keys(query: &Query) -> Vec<String> {
     let format_list = |key: &str, names: &[String]| {
         let names: Vec<String> = names.iter().map(|name| quote_text(name)).collect();
         format!("{key} = [{}]", names.join(", "))
@@ -349,11 +515,7 @@ fn format_query(scope: &str, query: &Query) -> String {
     let mut keys = Vec::from_iter(query.keep.as_deref().map(|keep| format_list("keep", keep)));
     keys.push(format_list("drop", &query.drop));
     keys.extend(query.sort.then(|| "sort = true".to_owned()));
-    if scope == ROOT {
-        format!("[query]\n{}", keys.join("\n"))
-    } else {
-        format_rule(scope, &format!("query.{}", keys.join("\nquery.")))
-    }
+    keys
 }
 
 /// The rule for a cookie, a header or `Set-Cookie`.

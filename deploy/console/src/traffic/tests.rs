@@ -189,8 +189,8 @@ fn never_advises_on_wildcards_credentials_or_reserved_names() {
 fn query_advice_keeps_the_current_setting() {
     let mut edge = make_edge(&[("?a", 20, "/x"), ("?b", 20, "/"), ("?utm_id", 20, "/")]);
     edge.query = Some(json!({"keep": ["a", "b", "id"], "drop": ["utm_*"], "sort": true}));
-    let want =
-        "[query]\nkeep = [\"a\", \"b\", \"id\"]\ndrop = [\"utm_*\", \"a\", \"b\"]\nsort = true";
+    let want = "[[rule]]\nwhen.path = [\"/*\"]\nquery.keep = [\"a\", \"b\", \"id\"]\n\
+                query.drop = [\"utm_*\", \"a\", \"b\"]\nquery.sort = true";
     assert_eq!(find_advice(&edge, "?a").as_deref(), Some(want));
     assert_eq!(find_advice(&edge, "?b").as_deref(), Some(want));
     assert_eq!(find_advice(&edge, "?utm_id"), None);
@@ -255,6 +255,22 @@ fn serves_stale_only_what_rarely_changes() {
         add_misses(&mut edge, Cause::Expired, "", changed, "");
         let want = "[[rule]]\nwhen.path = [\"/news/*\"]\nstale_while_revalidate = \"1m\"";
         assert_eq!(find_advice(&edge, UNCHANGED).as_deref(), is_advised.then_some(want));
+    }
+}
+
+#[test]
+fn overrides_no_cache_only_for_stable_pages_without_users() {
+    for (unchanged, other, prefix, is_advised) in [
+        (20, "credentials", "/docs/b", true),
+        (19, "credentials", "/docs/b", false),
+        (20, "no-ttl", "/docs/b", false),
+        (20, "identity-header", "/", false),
+        (20, "identity-header", "/api/", true),
+    ] {
+        let mut edge = make_edge(&[]);
+        add_misses(&mut edge, Cause::Expired, "no-cache", unchanged, "/docs/a");
+        add_misses(&mut edge, Cause::Expired, other, 5, prefix);
+        assert_eq!(find_advice(&edge, "no-cache").is_some(), is_advised, "{other} {prefix}");
     }
 }
 

@@ -1,31 +1,30 @@
 //! Describes the causes of cache misses in plain sentences.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-
-use meridian_config::preset::Preset;
 use meridian_control_wire::traffic::{
-    COOKIE, Cause, Detail, EdgeTraffic, HEADER, OTHER_NAME, PARAMETER, SERVED_STALE, SET_COOKIE,
-    UNCHANGED,
+    COOKIE, Cause, Detail, HEADER, OTHER_NAME, PARAMETER, SERVED_STALE, SET_COOKIE, UNCHANGED,
 };
-
-use crate::traffic::tracking::is_tracking_cookie;
-
-/// Max cookies of each kind in a hint.
-const MAX_COOKIES: usize = 10;
-
-/// A smaller gain from more memory is not worth suggesting.
-const MIN_MEMORY_GAIN: f64 = 0.005;
 
 /// One sentence about the requests of `row`.
 pub fn summarize_cause(row: &Detail) -> String {
     let detail = row.detail.as_str();
     let text = match (row.cause, detail) {
         (Cause::First, _) => "The URL was requested for the first time".to_owned(),
-        (Cause::Expired, UNCHANGED) => {
+        (Cause::Expired, "too-stale") => {
+            "The cached response was unchanged, but too old to be served stale".to_owned()
+        }
+        (Cause::Expired, UNCHANGED | "must-revalidate") => {
             "The cached response had expired, but was unchanged".to_owned()
         }
-        (Cause::Expired, "no-ttl") => {
+        (Cause::Expired, "no-cache") => {
+            "The response has no-cache, so each request revalidates it".to_owned()
+        }
+        (Cause::Expired, "max-age-0") => {
+            "The response has max-age=0, so each request revalidates it".to_owned()
+        }
+        (Cause::Expired, "credentials" | "identity-header") => {
+            "The response has no TTL, and the request had cookies or credentials".to_owned()
+        }
+        (Cause::Expired, "no-ttl" | "no-lifetime") => {
             "The response has no TTL, so each request revalidates it".to_owned()
         }
         (Cause::Expired, _) => "The cached response had expired".to_owned(),
@@ -94,6 +93,9 @@ pub(crate) fn explain_reason(reason: &str) -> String {
         "identity-header" => {
             "the request had a header, such as X-Api-Key, that may make it personal"
         }
+        "analytics-cookies" => "the origin forbids that if the request has analytics cookies",
+        "event-stream" => "it is an event stream",
+        "site-changed" => "its request began under an earlier version of the site",
         "provoked" => "it is an error that may be specific to this request",
         "set-cookie" => "it sets a cookie",
         "vary-any" => "it has Vary: *",
@@ -107,67 +109,16 @@ pub(crate) fn explain_reason(reason: &str) -> String {
     text.to_owned()
 }
 
-/// A general hint for misses that have no specific advice.
-pub(super) fn suggest_remedy(row: &Detail, traffic: &EdgeTraffic) -> Option<String> {
-    let text = match (row.cause, row.detail.as_str()) {
-        (Cause::Evicted, _) => match traffic.memory_gain {
-            Some(gain) if gain >= MIN_MEMORY_GAIN => {
-                let points = gain * 100.0;
-                return Some(format!(
-                    "Twice the cache memory would raise the hit ratio by about {points:.1} points."
-                ));
-            }
-            Some(_) => "Twice the cache memory would hardly raise the hit ratio.",
-            None => "More cache memory or a disk cache would keep more responses.",
-        },
-        (Cause::Expired, UNCHANGED) => "A longer TTL would avoid these requests.",
+/// Where to learn more about misses that have no advice. A note proposes no change.
+pub(super) fn find_note(row: &Detail) -> Option<&'static str> {
+    Some(match (row.cause, row.detail.as_str()) {
         (Cause::Purged, _) => "This is normal after a purge or a site change.",
-        (Cause::NotStored, "no-lifetime") => {
-            let presets = Preset::ALL.map(Preset::name).join(", ");
-            return Some(format!(
-                "Put default_ttl = \"5m\" at the top of the site file, or better preset = \"NAME\" \
-                 if there is one for your application: {presets}."
-            ));
-        }
-        (Cause::Expired, "no-ttl") => {
-            "If these responses are public, set ttl in a rule, or send max-age from the origin."
-        }
         (Cause::NotStored, "private" | "no-store") => {
             "That is right for logged-in users. If it also applies to public pages, see \
              \"Applications that forbid caching\" in meridian help hit-ratio."
         }
-        (Cause::NotStored, "cookie") => return Some(suggest_harmless_cookies(&traffic.cookies)),
-        (Cause::NotStored, "max-body") => "Raise cache.max_body at the edges to cache it.",
         (Cause::Failed, SERVED_STALE) => "meridian status lists the origins that fail.",
         (Cause::Failed, _) => "meridian traffic top --by errors lists the URLs.",
         _ => return None,
-    };
-    Some(text.to_owned())
-}
-
-/// Only analytics cookies are advised: any other may be a session.
-fn suggest_harmless_cookies(cookies: &BTreeMap<String, u64>) -> String {
-    let mut ranked = Vec::from_iter(cookies);
-    ranked.sort_by_key(|(_, requests)| Reverse(**requests));
-    let list_names = |is_tracking: bool| -> Vec<&str> {
-        let names = ranked.iter().map(|(name, _)| name.as_str());
-        names.filter(|name| is_tracking_cookie(name) == is_tracking).take(MAX_COOKIES).collect()
-    };
-    let tracking = list_names(true);
-    let others = list_names(false);
-    let mut sentences = Vec::new();
-    if !tracking.is_empty() {
-        sentences.push(format!("Put harmless_cookies = {tracking:?} at the top of the site file."));
-    }
-    if !others.is_empty() {
-        sentences.push(format!(
-            "Of these cookies, add those that do not change pages to harmless_cookies, but never a \
-             session or login cookie: {}.",
-            others.join(", ")
-        ));
-    }
-    if sentences.is_empty() {
-        return "List cookies that do not change pages in harmless_cookies.".to_owned();
-    }
-    sentences.join(" ")
+    })
 }
