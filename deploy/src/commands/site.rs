@@ -36,7 +36,7 @@ use crate::commands::purge::list_pending;
 use crate::commands::run::runtime;
 use crate::commands::site::confirm::Confirmation;
 use crate::commands::site::preview::Preview;
-use crate::commands::site::site_file::{LoadedSite, format_key, format_site, read_site};
+use crate::commands::site::site_file::{LoadedSite, export_site, format_key, read_site};
 use crate::error::CommandError;
 use crate::numbers::format_count;
 use crate::output::{Format, print_notice, write_result};
@@ -60,7 +60,7 @@ pub(crate) fn run_site(args: &SiteArgs) -> Result<(), CommandError> {
             SiteCommand::Abort(args) => rollout::abort_rollout(args).await,
             SiteCommand::Test(args) => test::run_tests(args).await,
             SiteCommand::Try(args) => {
-                trial::try_site(args, read_site(&args.name, &args.file)?.site).await
+                trial::try_site(args, read_site(&args.name, &args.file)?).await
             }
         }
     })
@@ -189,7 +189,8 @@ async fn find_site(
 }
 
 async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
-    let found = find_site(&Target::discover(&args.target)?, &format_key(&args.name)).await?;
+    let target = Target::discover(&args.target)?;
+    let found = find_site(&target, &format_key(&args.name)).await?;
     let (site, edge) =
         found.ok_or_else(|| CommandError::Failed(format!("there is no site {}", args.name)))?;
     if let Some(edge) = edge {
@@ -198,7 +199,7 @@ async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
         ));
     }
     let site = expand_preset(&args.name, site);
-    let text = format_site(&site)?;
+    let text = export_site(&args.name, &site, &target)?;
     write_result(&site, Format::from_flag(args.target.json), |_| text.trim_end().to_owned())
 }
 

@@ -8,6 +8,7 @@
 
 pub(crate) mod edges;
 mod misses;
+pub(crate) mod steps;
 mod tail;
 pub(crate) mod text;
 mod top;

@@ -100,6 +100,7 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
     let mut options = Options::from_args(args)?;
     let dir = ClusterDir::open(&options.dir, options.start, &options.to_saved())?;
     if let Some(last) = dir.last_options() {
+        options.keep_directory(last);
         options.keep_site_address(last);
         options.region_cache.get_or_insert(last.region_cache);
     }

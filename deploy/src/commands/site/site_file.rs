@@ -12,6 +12,7 @@ use meridian_config::edge::site_file::SiteFile;
 use meridian_config::edge::site_json::{format_site_file, site_from_json, without_defaults};
 use meridian_config::file::read_text;
 use meridian_config::load::parse_site;
+use meridian_config::origin_url::OriginUrl;
 use meridian_config::text::read_text_file;
 use meridian_config::units::SiteName;
 use meridian_config::violation::KeyPath;
@@ -20,7 +21,7 @@ use serde_json::Value;
 
 use crate::commands::config::site::SITE_PREFIX;
 use crate::commands::config::{MAX_FILE_SIZE, fetch_value};
-use crate::commands::up::local_site::adapt_to_up;
+use crate::commands::up::local_site::{adapt_to_up, find_source, restore_source};
 use crate::error::CommandError;
 use crate::output::print_notice;
 use crate::target::Target;
@@ -42,12 +43,14 @@ pub(super) struct LoadedSite {
 }
 
 impl LoadedSite {
+    /// The site as the `up` of `target` would run it, if it is that of `up`.
+    pub(super) fn adapt_to_up(&self, target: &Target) -> Option<Site> {
+        adapt_to_up(&self.site, self.explicit_keys.as_ref()?, target.cluster.as_ref()?, &target.dir)
+    }
+
     /// If this replaces the site of `up`, adapts it in the same way.
     pub(super) async fn adapt_to_target(&mut self, target: &Target) -> Result<(), CommandError> {
-        let (Some(cluster), Some(keys)) = (&target.cluster, &self.explicit_keys) else {
-            return Ok(());
-        };
-        let adapted = adapt_to_up(&self.site, keys, cluster, &target.dir);
+        let adapted = self.adapt_to_up(target);
         let Some(site) = adapted.filter(|site| *site != self.site) else { return Ok(()) };
         // If the site is stored as written, as by the console, adapting it would drop its cache.
         let is_as_written = |stored: &Value| {
@@ -61,9 +64,34 @@ impl LoadedSite {
         self.value =
             self.secrets.restore(&without_defaults(&site)).map_err(CommandError::Failed)?;
         self.site = site;
-        print_notice("adapted to this machine as by `meridian up`; `meridian site get` shows how");
+        print_notice("adapted to this machine as by `meridian up`; `site get --json` shows how");
         Ok(())
     }
+}
+
+/// Like [`format_site`]. The site of `up` becomes a file from which `up` can start it again.
+pub(super) fn export_site(
+    name: &SiteName,
+    stored: &Value,
+    target: &Target,
+) -> Result<String, CommandError> {
+    let Some(cluster) = &target.cluster else { return format_site(stored) };
+    let mut site = stored.clone();
+    let source = find_source(name.as_str(), cluster, &target.dir);
+    let Some(source) = source.filter(|source| restore_source(&mut site, source)) else {
+        return format_site(stored);
+    };
+    let text = format_site(&site)?;
+    // `up` derives these lines from its port, which may be another at the next start.
+    let address = cluster.site.as_deref().unwrap_or_default().trim_start_matches("http://");
+    let derived = [format!("default_host = \"{address}\"\n"), "preserve_host = false\n".to_owned()];
+    let is_derived = site.get("hosts").is_none()
+        && source.parse::<OriginUrl>().is_ok_and(|url| url.host().is_some() && !url.has_domain())
+        && derived.iter().all(|line| text.contains(line));
+    if !is_derived {
+        return Ok(text);
+    }
+    Ok(derived.iter().fold(text, |text, line| text.replacen(line, "", 1)))
 }
 
 /// Formats a stored site as a site file.

@@ -21,8 +21,9 @@ use crate::cli::site::SiteTryArgs;
 use crate::client::error::ClientError;
 use crate::commands::purge::random_key;
 use crate::commands::run::Signals;
+use crate::commands::site::site_file::LoadedSite;
 use crate::commands::traffic::edges::{
-    Edge, describe_error, find_deployment, run_calls, warn_of_edges,
+    Deployment, Edge, describe_error, find_deployment, run_calls, warn_of_edges,
 };
 use crate::commands::traffic::text::{escape_text, format_unstable, write_escaped};
 use crate::discovery::Search;
@@ -91,16 +92,18 @@ fn replace_directories(site: &mut Site) {
     });
 }
 
-pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), CommandError> {
+pub(super) async fn try_site(args: &SiteTryArgs, loaded: LoadedSite) -> Result<(), CommandError> {
     let duration = args.duration.get();
     if duration < Duration::from_secs(1) {
         return Err(CommandError::Usage("--for must be at least 1s".to_owned()));
     }
+    let Deployment { edges, target } =
+        find_deployment(&args.single, &args.target, Search::Here).await?;
+    let mut site = target.and_then(|target| loaded.adapt_to_up(&target)).unwrap_or(loaded.site);
     if site.function.take().is_some() {
         print_notice("the site's function is left out: trials do not run functions");
     }
     replace_directories(&mut site);
-    let edges = find_deployment(&args.single, &args.target, Search::Here).await?.edges;
     let mut signals = Signals::new(|| print_notice("SIGHUP ignored"))?;
     let request = TrialRequest {
         id: random_key(),
@@ -282,6 +285,11 @@ fn format_outcome(outcome: &TrialOutcome) -> String {
         table.add_row([name.to_owned(), ratio, refused.to_string(), redirected.to_string()]);
     }
     text += &format!("\n\n{table}\nBoth are simulated, starting with an empty cache.\n\n");
+    if outcome.conflicts == 0 && !outcome.inputs.is_empty() {
+        return text
+            + "No conflicts. Some pages differ at every fetch, so they could not be compared.\n\
+               For those, the file ignores only analytics cookies and parameters.";
+    }
     if outcome.conflicts == 0 {
         return text + "No conflicts: each request would have received the same response.";
     }

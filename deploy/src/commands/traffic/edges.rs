@@ -2,7 +2,7 @@
 
 use meridian_config::shared::Scope;
 use meridian_console::outage;
-use meridian_console::traffic::{Report, Unreachable, merge};
+use meridian_console::traffic::{Report, SINCE_CHANGE, Unreachable, merge, rejects_since};
 use meridian_control_wire::traffic::EdgeTraffic;
 use tokio::task::JoinSet;
 
@@ -98,7 +98,8 @@ pub(crate) fn no_response_error(edges: &[Unreachable]) -> CommandError {
 }
 
 /// The traffic of `site` or of all sites, with `rows` rows in each top list. Fails if no edge
-/// responds, or if none has the site.
+/// responds, or if none has the site. Top lists begin at the start of an edge; a report without
+/// them begins at the last change of the site.
 pub(super) async fn fetch_report(
     edges: &[Edge],
     site: Option<&str>,
@@ -126,7 +127,12 @@ async fn query_edges(edges: &[Edge], site: Option<&str>, rows: usize) -> Report 
     let calls = edges.iter().cloned().map(|Edge { name, api, .. }| {
         let path = format!("/v1/traffic?top={rows}&minutes=0{site_param}");
         async move {
-            (name, api.get::<EdgeTraffic>(&path).await.map_err(|error| describe_error(&error)))
+            let first = if rows == 0 { format!("{path}&{SINCE_CHANGE}") } else { path.clone() };
+            let mut response = api.get::<EdgeTraffic>(&first).await;
+            if response.as_ref().is_err_and(|error| rejects_since(&describe_error(error))) {
+                response = api.get(&path).await;
+            }
+            (name, response.map_err(|error| describe_error(&error)))
         }
     });
     merge(run_calls(calls).await, site)
@@ -138,6 +144,16 @@ mod tests {
 
     use super::*;
     use crate::scripted::{Reaction, Scripted, ok};
+
+    #[tokio::test]
+    async fn an_edge_that_rejects_since_still_counts() {
+        let detail = "\"since\" is unknown: use site, top and minutes";
+        let rejection = Reaction::Answer(400, "", json!({ "detail": detail }));
+        let old = Scripted::start([rejection, ok(json!(EdgeTraffic::default()))]).await;
+        let api = Client::for_edge(old.url(), None).unwrap();
+        let edge = Edge { name: "old".to_owned(), region: "fra".to_owned(), api };
+        assert_eq!(fetch_report(&[edge], None, 0).await.unwrap().edges, 1);
+    }
 
     #[tokio::test]
     async fn names_older_edges_and_unknown_sites() {

@@ -6,13 +6,18 @@ use std::time::Duration;
 
 use meridian_config::timestamp;
 use meridian_config::units::SiteName;
+use meridian_console::traffic::remedy::Remedy;
 use meridian_console::traffic::wording::summarize_cause;
 use meridian_console::traffic::{CauseRow, Report, compute_share};
 use meridian_control_wire::traffic::{Cause, Detail, UnstablePage};
 
 use crate::cli::traffic::TrafficSource;
-use crate::commands::traffic::edges::{Edge, fetch_report, find_edges, run_calls, warn_of_edges};
+use crate::commands::traffic::edges::{
+    Deployment, Edge, fetch_report, find_deployment, run_calls, warn_of_edges,
+};
+use crate::commands::traffic::steps::format_steps;
 use crate::commands::traffic::text::{escape_text, format_unstable, write_escaped};
+use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
 use crate::output::Format;
@@ -21,7 +26,8 @@ use crate::output::Format;
 const MAX_ROWS: usize = 6;
 
 pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandError> {
-    let edges = find_edges(&args.single, &args.target).await?;
+    let Deployment { edges, target } =
+        find_deployment(&args.single, &args.target, Search::Machine).await?;
     let mut report = fetch_report(&edges, args.site.as_ref().map(SiteName::as_str), 0).await?;
     // Advice needs a site.
     let only_site = <[String; 1]>::try_from(list_busy_sites(&report)).ok().map(|[site]| site);
@@ -30,7 +36,15 @@ pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandErro
         report = fetch_report(&edges, Some(&site), 0).await?;
     }
     warn_of_edges(&report.unreachable);
-    write_escaped(&report, Format::from_flag(args.target.json), format_report)
+    let mut steps = String::new();
+    let edits_site = report.causes.iter().filter_map(|row| row.remedy).any(Remedy::edits_site);
+    if let Some(site) = report.site.as_ref().filter(|_| edits_site && !args.target.json) {
+        steps =
+            format!("\n{}", format_steps(site, target.as_ref(), &args.single, &args.target).await);
+    }
+    write_escaped(&report, Format::from_flag(args.target.json), |report| {
+        format_report(report) + &steps
+    })
 }
 
 /// Makes the edges check whether the pages that differed do so for identical requests, too. Where
@@ -116,7 +130,11 @@ fn list_distinct<'t>(texts: impl Iterator<Item = &'t str>) -> Vec<&'t str> {
 
 fn describe_details(rows: &[&CauseRow]) -> Vec<String> {
     let mut lines = Vec::new();
-    for row in rows.iter().take(MAX_ROWS) {
+    for (index, row) in rows.iter().enumerate() {
+        // The hint of advice may have a condition for it.
+        if index >= MAX_ROWS && row.remedy.is_none() {
+            continue;
+        }
         let count = if rows.len() > 1 { format!("{}: ", row.requests) } else { String::new() };
         lines.push(format!("{count}{}", row.summary));
         let hint = row.hint.as_ref().map(|hint| format!("  {hint}"));
@@ -128,27 +146,17 @@ fn describe_details(rows: &[&CauseRow]) -> Vec<String> {
 }
 
 fn format_advice(report: &Report) -> String {
-    let Some(site) = &report.site else {
+    if report.site.is_none() {
         let sites: Vec<String> = list_busy_sites(report).into_iter().take(MAX_ROWS).collect();
         return format!("\nFor advice, name a site: {}\n", escape_text(&sites.join(", ")));
-    };
+    }
     let blocks = list_advice(&report.causes);
     if blocks.is_empty() {
         return String::new();
     }
     let blocks = blocks.join("\n\n");
     let lines: Vec<String> = blocks.lines().map(escape_text).collect();
-    let replaces = lines.iter().any(|line| line == "[query]");
-    format!(
-        "\nAdd this to the end of the site file{}:\n\n{}\n\n\
-         Without a site file, create one: meridian site get {site} >site.toml\n\
-         Test it on live traffic:         meridian site try {site} site.toml\n\
-         Apply it:                        meridian site put {site} site.toml\n\
-         The counts include requests from before a change: skip advice that you have applied.\n",
-        if replaces { " ([query] replaces any query setting of the site)" } else { "" },
-        lines.join("\n"),
-        site = escape_text(site),
-    )
+    format!("\nAdd this to the end of the site file:\n\n{}\n", lines.join("\n"))
 }
 
 /// The distinct TOML tables of the advice; several rows may suggest the same one.

@@ -266,9 +266,13 @@ impl Advisor {
             }
             _ => (!self.has_site_file && needs_last_resort(&page.headers)).then(|| {
                 format!(
-                    "hint: {} would fail if the origin went down. To keep serving it, set \
-                     last_resort = \"1d\" in a rule; see `meridian help outages`",
-                    page.target
+                    "hint: {} would fail if the origin went down. To keep serving it, run:\n    \
+                     meridian site get default{dir} >site.toml\n    \
+                     printf '[[rule]]\\nlast_resort = \"1d\"\\n' >>site.toml\n    \
+                     meridian site put default site.toml{dir}\n  \
+                     See `meridian help outages`.",
+                    page.target,
+                    dir = self.dir_flag
                 )
             }),
         }

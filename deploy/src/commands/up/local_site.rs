@@ -1,18 +1,64 @@
 //! What `up` changes in a site to run it on this machine. `site put` repeats that, because edges
-//! would otherwise take the same file for another site, and drop its cache.
+//! would otherwise take the same file for another site, and drop its cache. `site get` reverses it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use meridian_config::edge::{Edge, Site};
 use meridian_config::load::load;
+use meridian_config::origin::Origin;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::violation::KeyPath;
+use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::commands::up::addresses::node_name;
 use crate::commands::up::dir::locate_node_file;
 use crate::commands::up::web_server::WebServer;
+
+/// The name that `up` gives to the origin of its site.
+const ORIGIN: &str = "origin-1";
+
+/// The site file that `up` watches, as it was given.
+pub(crate) fn find_watched_file(cluster: &Cluster) -> Option<&str> {
+    cluster.content.as_deref()?.strip_prefix("site file ")
+}
+
+/// The URL or directory behind `origin-1`, if `name` is the site of the `up` in `dir`. The sample, a
+/// trace and a bucket with its key have none.
+pub(crate) fn find_source(name: &str, cluster: &Cluster, dir: &Path) -> Option<String> {
+    let edge: Edge = load(&locate_node_file(dir, &cluster.edges.first()?.name)).ok()?;
+    let has_site = edge.site.iter().any(|site| site.name.as_str() == name);
+    let origin = cluster.origins.first().filter(|_| has_site)?;
+    if origin.admin.is_none() {
+        return edge.origin.iter().all(|origin| origin.s3.is_none()).then(|| origin.url.clone());
+    }
+    let config: Origin = load(&locate_node_file(dir, &origin.name)).ok()?;
+    config.content.folder?.to_str().map(str::to_owned)
+}
+
+/// Replaces `origin-1` in a stored site by `source`, if it is the first origin.
+pub(crate) fn restore_source(site: &mut Value, source: &str) -> bool {
+    let is_first = |path: &&str| site.pointer(path).is_some_and(|origin| origin == ORIGIN);
+    if !["/origin", "/origins/0", "/fallback_origin"].iter().any(is_first) {
+        return false;
+    }
+    replace_origin(site, source);
+    true
+}
+
+fn replace_origin(value: &mut Value, source: &str) {
+    const KEYS: [&str; 5] = ["origin", "origins", "backup_origins", "fallback_origin", "rule"];
+    match value {
+        Value::String(name) if name == ORIGIN => source.clone_into(name),
+        Value::Array(list) => list.iter_mut().for_each(|one| replace_origin(one, source)),
+        Value::Object(table) => {
+            let entries = table.iter_mut().filter(|(key, _)| KEYS.contains(&key.as_str()));
+            entries.for_each(|(_, one)| replace_origin(one, source));
+        }
+        _ => {}
+    }
+}
 
 /// Replaces the URL of `origin-1` by that name, so that `meridian net` can cut and delay it.
 pub(super) fn use_link(site: &mut Site, server: &WebServer) {
@@ -23,7 +69,7 @@ pub(super) fn use_link(site: &mut Site, server: &WebServer) {
     let Some(first) = first.filter(|first| is_server(first.as_str())) else { return };
     site.visit_origins(&KeyPath::root(""), |_, origin| {
         if *origin == first {
-            *origin = OriginRef::Name(node_name("origin-1"));
+            *origin = OriginRef::Name(node_name(ORIGIN));
         }
     });
 }
@@ -38,15 +84,24 @@ pub(crate) fn adapt_to_up(
     let edge: Edge = load(&locate_node_file(dir, &cluster.edges.first()?.name)).ok()?;
     let local = edge.site.iter().find(|local| local.name == site.name)?;
     let origin = cluster.origins.first()?;
-    if site.find_main_origin()?.as_str() == origin.name.as_str() {
-        return None; // from `site get`, so it is adapted already
+    if site.find_main_origin().is_some_and(|main| main.as_str() == ORIGIN) {
+        return None; // it is adapted already
     }
     let mut site = site.clone();
-    // For a bucket, the URL is only the endpoint.
-    if origin.admin.is_none() && edge.origin.iter().all(|origin| origin.s3.is_none()) {
-        use_link(&mut site, &WebServer::parse(&origin.url).ok()?);
+    let source = find_source(site.name.as_str(), cluster, dir);
+    if let Some(source) = source {
+        if origin.admin.is_none() {
+            use_link(&mut site, &WebServer::parse(&source).ok()?);
+        } else if site.list_directories().any(|path| path == Path::new(&source)) {
+            site.visit_origins(&KeyPath::root(""), |_, origin| {
+                if origin.as_directory() == Some(Path::new(&source)) {
+                    *origin = OriginRef::Name(node_name(ORIGIN));
+                }
+            });
+            return Some(site);
+        }
     }
-    if site.find_main_origin() != local.find_main_origin() {
+    if site.find_main_origin()? != local.find_main_origin()? {
         return None;
     }
     let keeps_hosts =

@@ -8,12 +8,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use meridian_config::control::consistency::Consistency;
-use meridian_config::edge::Profile;
 use meridian_config::edge::access_log::Format as LogFormat;
 use meridian_config::edge::origin_networks::OriginNetwork;
 use meridian_config::edge::s3::S3;
+use meridian_config::edge::{Profile, Site};
 use meridian_config::loopback::is_address;
 use meridian_config::network::Network;
+use meridian_config::origin_url::OriginRef;
 use meridian_config::places::{Place, parse_place, places};
 use meridian_config::preset::Preset;
 use meridian_config::shared::Level;
@@ -138,6 +139,21 @@ pub(crate) enum SiteSource {
     Server(WebServer),
 }
 
+impl SiteSource {
+    /// Rejects a site file that would get the sample in place of its own origin.
+    pub(crate) fn check_origin(&self, site: &Site, file: &Path) -> Result<(), UpError> {
+        let is_undefined =
+            |origin: &OriginRef| origin.as_str() == "origin-1" && site.find_url(origin).is_none();
+        if *self != Self::Sample || !site.ordered_origins().into_iter().any(is_undefined) {
+            return Ok(());
+        }
+        let rule = "origin-1 has no address: replace it by a URL such as \"http://127.0.0.1:8000\", \
+                    or by a directory. Or start `meridian up` as before, and apply the file with \
+                    `meridian site put`";
+        Err(UpError::Site { site: file.display().to_string(), rule: rule.to_owned() })
+    }
+}
+
 impl Options {
     /// Validates `args`.
     pub(crate) fn from_args(args: &UpArgs) -> Result<Self, CommandError> {
@@ -232,6 +248,16 @@ impl Options {
         self.has_fixed_port = last.has_fixed_port || !is_same || !self.preserve_host;
     }
 
+    /// Keeps the directory of `last` behind `origin-1`, if the site file names it. A site that
+    /// `site put` has stored in that run would otherwise get the sample.
+    pub(crate) fn keep_directory(&mut self, last: &SavedOptions) {
+        let Some(root) = last.site.strip_prefix("folder ").map(Path::new) else { return };
+        let mut roots = self.site_file.iter().flat_map(|file| file.loaded.site.list_directories());
+        if self.site == SiteSource::Sample && roots.any(|path| path == root) {
+            self.site = SiteSource::Dir(root.to_owned());
+        }
+    }
+
     pub(crate) fn has_region_cache(&self) -> bool {
         self.region_cache.unwrap_or(true)
     }
@@ -280,7 +306,9 @@ fn read_site(args: &UpArgs) -> Result<(SiteSource, Option<WatchedSite>), Command
                 Path::new(text),
                 args.preserve_host.map(|flag| flag == YesNo::Yes),
             )?;
-            (find_first_origin(&file), Some(file))
+            let source = find_first_origin(&file);
+            source.check_origin(&file.loaded.site, &file.path)?;
+            (source, Some(file))
         }
         (None, Some(text)) => (parse_site_arg(text)?, None),
         (None, None) => (SiteSource::Sample, None),
@@ -288,7 +316,7 @@ fn read_site(args: &UpArgs) -> Result<(SiteSource, Option<WatchedSite>), Command
 }
 
 /// Chooses `origin-1`: the file's first origin if that has an address, so that it gets a link, and
-/// otherwise the sample site.
+/// otherwise the sample site, which the file cannot use.
 fn find_first_origin(file: &WatchedSite) -> SiteSource {
     let site = &file.loaded.site;
     let url = site.find_main_origin().and_then(|origin| site.find_url(origin));

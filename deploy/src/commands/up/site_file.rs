@@ -117,7 +117,9 @@ async fn replace_site(
     cluster: &Cluster,
     topology: &mut Topology<'_>,
 ) -> Result<BTreeSet<DroppedPaths>, CommandError> {
-    let last = topology.layout.site_file.replace(load_absolute(path)?);
+    let file = load_absolute(path)?;
+    topology.options.site.check_origin(&file.site, path)?;
+    let last = topology.layout.site_file.replace(file);
     let outcome = reload_edges(cluster, topology).await;
     if outcome.is_err() {
         topology.layout.site_file = last;

@@ -62,7 +62,10 @@ impl Planner<'_> {
             site.challenge = None;
         }
         site.function = self.function().or(site.function);
-        site.rule.extend(self.site_rules());
+        // The output of `site get` has them already.
+        let mut added = self.site_rules();
+        added.retain(|rule| !site.rule.contains(rule));
+        site.rule.extend(added);
         if let SiteSource::Server(server) = &self.options.site {
             use_link(&mut site, server);
         }

@@ -1,0 +1,81 @@
+//! From `up URL` or `up DIR` to a site file, and back to `up`.
+
+use std::fs;
+
+use meridian_tests::binary::meridian_binary;
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::origin::{PROBE, ScriptedOrigin, ok, status};
+use meridian_tests::process::Process;
+use tokio::process::Command;
+
+use crate::site::files::{save, wait_for_output};
+
+#[tokio::test]
+async fn up_serves_the_same_site_from_the_output_of_site_get() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("own"));
+    let root = tempfile::tempdir().unwrap();
+    for name in ["a", "b"] {
+        fs::write(root.path().join(name), "own").unwrap();
+    }
+    for source in [&origin.url(), root.path().to_str().unwrap()] {
+        let mut first = Cluster::start(&[source]).await;
+        let file = first.home().join("site.toml");
+        let name = file.to_str().unwrap();
+        save(&file, &first.run_ok(&["site", "get", "default"]).await);
+
+        let second = Cluster::start(&[name]).await;
+        let site = second.file().site;
+        assert_eq!(Client::get(&format!("{site}/a")).await.text(), "own", "{source}");
+        if source == origin.url() {
+            assert_eq!(origin.requests("/a")[0].header("host"), site.strip_prefix("http://"));
+            let text = second.run_ok(&["traffic", "misses"]).await;
+            assert!(text.contains(name) && !text.contains("site put"), "{text}");
+        }
+
+        // The stored site names origin-1, and takes precedence over the file.
+        let done = first.run_ok(&["site", "put", "default", name]).await;
+        assert!(done.contains("dropped no cached"), "{done}");
+        first.crash_and_restart(&[name]).await;
+        assert_eq!(first.edge("fra").get("/b").await.text(), "own", "{source}");
+    }
+}
+
+#[tokio::test]
+async fn a_site_file_never_gets_the_sample() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::create_dir(folder.path().join("public")).unwrap();
+    let file = folder.path().join("site.toml");
+    let name = file.to_str().unwrap();
+    save(&file, "origin = './public'");
+    let cluster = Cluster::start(&[name]).await;
+    let texts = ["origins = ['origin-1']", "origin = './public'\nfallback_origin = 'origin-1'"];
+    for (index, text) in texts.into_iter().enumerate() {
+        save(&file, text);
+        let ended = Process::run(&["up", name, "--dir", cluster.dir().to_str().unwrap()]).await;
+        assert!(ended.stderr.contains("origin-1 has no address"), "{ended:?}");
+        wait_for_output(cluster.up(), "origin-1 has no address", index + 1).await;
+    }
+}
+
+#[tokio::test]
+async fn the_commands_in_the_first_hint_of_up_work() {
+    let origin = ScriptedOrigin::start().await;
+    let home = ok("home").header("content-type", "text/html");
+    origin.script(PROBE, home.clone());
+    origin.script_default(home);
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    wait_for_output(cluster.up(), "meridian help outages", 1).await;
+    let output = cluster.up().stderr();
+    let lines = output.lines().filter(|line| line.contains("site.toml"));
+    let commands: Vec<_> = lines.map(|line| line.rsplit_once("  ").unwrap().1).collect();
+    let script = format!("meridian() {{ \"$0\" \"$@\"; }}\n{}", commands.join("\n"));
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &script]).arg(meridian_binary()).current_dir(cluster.home());
+    let ended = shell.output().await.unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+    cluster.edge("fra").get("/").await;
+    origin.script_default(status(503));
+    assert_eq!(cluster.edge("fra").get("/").await.text(), "home");
+}
