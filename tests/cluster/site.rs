@@ -1,11 +1,13 @@
 //! One address that browsers stay on, while the edges behind it come and go; site files, their secrets and tests.
 
+mod advice;
 pub(crate) mod changes;
 mod dropped_paths;
 mod files;
 mod outage_edits;
 mod outage_report;
 mod presets;
+mod round_trip;
 mod secrets;
 mod static_files;
 mod test_command;

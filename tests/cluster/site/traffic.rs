@@ -211,7 +211,7 @@ async fn a_page_that_always_differs_leaves_a_trial_undecided_unless_it_is_privat
     let file = edge.home().join("proposed.toml");
     let file_name = file.to_str().unwrap();
     for (cookie, rule, verdict) in [
-        ("_ga", "", "cannot decide"),
+        ("theme", "", "cannot decide"),
         ("session", "ttl = '1h'\noverride_no_store = true", "do not apply"),
     ] {
         let text = format!(
@@ -228,7 +228,40 @@ async fn a_page_that_always_differs_leaves_a_trial_undecided_unless_it_is_privat
         let ended = trial.wait().await;
         assert!(ended.status.code() == Some(1) && ended.stderr.contains(verdict), "{ended:?}");
         assert!(ended.stdout.contains(&format!("the cookie {cookie}")), "{ended:?}");
-        assert_eq!(ended.stdout.contains(SAMPLE), cookie == "_ga", "{ended:?}");
+        assert_eq!(ended.stdout.contains(SAMPLE), cookie == "theme", "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn analytics_cookies_excuse_no_other_conflict() {
+    let (origin, _unused) = start_wiki().await;
+    origin.script_fn("/bucket", |seen| {
+        let page = ok(seen.header("cookie").unwrap_or_default().to_owned());
+        page.header("cache-control", "max-age=3600").header("vary", "Cookie")
+    });
+    let rule = toml::from_str("name = 'tenants'\nkey_headers = ['X-Tenant']").unwrap();
+    let edge = EdgeProcess::start(&origin, |edge| edge.site[0].rule.push(rule)).await;
+    let file = edge.home().join("proposed.toml");
+    fs::write(&file, format!("origin = '{}'\n[[rule]]\nrequest_remove = ['Cookie']", origin.url()))
+        .unwrap();
+    for (path, header, verdict) in [
+        ("/page", ("x-other", "a"), "No conflicts"),
+        ("/page", ("x-tenant", "a"), "cannot decide"),
+        ("/page", ("cookie", "session=a"), "do not apply"),
+        ("/bucket", ("x-other", "a"), "do not apply"),
+    ] {
+        let file = file.to_str().unwrap();
+        let words = ["site", "try", "default", file, "--requests", "2", "--edge", edge.admin()];
+        let logs = tempfile::tempdir().unwrap();
+        let mut trial = Process::start(logs.path(), &words);
+        wait_for_notice(&trial, "on live traffic").await;
+        edge.get(path).await;
+        edge.get_with(path, &[("cookie", "_ga=1"), header]).await;
+        let ProcessOutput { stdout, stderr, .. } = trial.wait().await;
+        assert!(
+            stdout.contains(verdict) || stderr.contains(verdict),
+            "{verdict}: {stdout}{stderr}"
+        );
     }
 }
 
@@ -244,7 +277,7 @@ async fn pages_without_caching_headers_get_the_settings_by_name() {
     let set_ttl = |edge: &mut Edge| edge.site[0].default_ttl = Some("5m".parse().unwrap());
     let edge = EdgeProcess::start(&origin, set_ttl).await;
     send_visitors(&edge, "PHPSESSID=secret; _ga").await;
-    let text = wait_for_misses(&edge, "harmless_cookies = [\"_ga\"]").await;
+    let text = wait_for_misses(&edge, "cookies.remove = [\"_ga\"]").await;
     assert!(text.contains("login cookie: PHPSESSID.") && !text.contains("secret"), "{text}");
 }
 

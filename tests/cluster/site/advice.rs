@@ -1,0 +1,240 @@
+//! Applies the printed text of every kind of advice. Its cause must vanish, and the advice with it.
+
+mod cases;
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use futures_util::{StreamExt, stream};
+use meridian_config::edge::Edge;
+use meridian_config::units::ByteSize;
+use meridian_tests::client::{Client, Reply};
+use meridian_tests::cluster::Cluster;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::{Process, Signal};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::Value;
+
+use crate::site::advice::cases::{CASES, Case, FRESH, answer};
+use crate::site::files::wait_for_output;
+
+/// Requests of one workload.
+const REQUESTS: usize = 30;
+
+/// Advice for the edges: its kind, the size of responses, and the number of URLs.
+const EDGE_CASES: [(&str, usize, usize); 2] =
+    [("raise-capacity", 40_000, 32), ("raise-max-body", 100_000, 2)];
+
+#[test]
+fn every_kind_of_advice_has_a_case() {
+    let source = include_str!("../../../deploy/console/src/traffic/remedy.rs");
+    let items = syn::parse_file(source).unwrap().items;
+    let variants = items.into_iter().find_map(|item| match item {
+        syn::Item::Enum(item) if item.ident == "Remedy" => Some(item.variants),
+        _ => None,
+    });
+    let kinds = variants.unwrap().into_iter().map(|one| one.ident.to_string().to_lowercase());
+    let tested = CASES.iter().map(|case| case.remedy).chain(EDGE_CASES.map(|case| case.0));
+    let tested: BTreeSet<_> = tested.map(|kind| kind.replace('-', "")).collect();
+    assert_eq!(kinds.collect::<BTreeSet<_>>(), tested);
+}
+
+fn find_between<'t>(text: &'t str, start: &str, end: &str) -> Option<&'t str> {
+    Some(text.split_once(start)?.1.split_once(end)?.0)
+}
+
+/// Edits a site file as `text` tells its reader to.
+fn edit_file(mut file: String, text: &str) -> String {
+    if let Some(line) = find_between(text, "Put ", " at the top of the site file") {
+        file = format!("{line}\n{file}");
+    }
+    if let Some(key) = find_between(text, "change pages to ", " at the top of the site file") {
+        let names = find_between(text, "login cookie: ", ".\n").unwrap();
+        file = format!("{key} = {:?}\n{file}", Vec::from_iter(names.split(", ")));
+    }
+    if let Some(names) = find_between(text, "query settings: add ", " to query.drop") {
+        file = file.replace("drop = [", &format!("drop = [{names}, "));
+    }
+    file + find_between(text, "to the end of the site file:", "If you have no").unwrap_or_default()
+}
+
+/// The report of `traffic misses`, once it has this many requests.
+async fn read_report(arguments: &[&str], requests: usize) -> Value {
+    eventually(format!("{arguments:?} has {requests} requests"), WAIT_TIMEOUT, async || {
+        let ended = Process::run(&[&["traffic", "misses", "--json"], arguments].concat()).await;
+        let report: Value = serde_json::from_str(&ended.stdout).unwrap();
+        (report["requests"] == requests).then_some(report)
+    })
+    .await
+}
+
+fn list_rows(report: &Value) -> impl Iterator<Item = &Value> {
+    report["causes"].as_array().unwrap().iter()
+}
+
+fn check_cure(remedy: &str, before: &Value, after: &Value) -> Result<(), String> {
+    let advised = list_rows(before).find(|row| row["remedy"] == remedy);
+    let advised = advised.ok_or_else(|| format!("{remedy} is not advised: {before:#}"))?;
+    let is_same = |row: &Value| ["cause", "detail"].iter().all(|key| row[key] == advised[key]);
+    let gain = after["hit_ratio"].as_f64().unwrap() - before["hit_ratio"].as_f64().unwrap();
+    if gain < 0.1 || list_rows(after).any(|row| is_same(row) || !row["remedy"].is_null()) {
+        return Err(format!("{remedy} does not work: {before:#} became {after:#}"));
+    }
+    Ok(())
+}
+
+/// The site of one case, with an origin of its own.
+struct Site<'c> {
+    cluster: &'c Cluster,
+    case: &'c Case,
+    origin: ScriptedOrigin,
+    file: String,
+}
+
+impl<'c> Site<'c> {
+    async fn add(cluster: &'c Cluster, name: &str) -> Self {
+        let case = CASES.iter().find(|case| case.name == name).unwrap();
+        let origin = ScriptedOrigin::start().await;
+        origin.script_fn("", answer);
+        let file = format!("{}/{name}.toml", cluster.home().display());
+        let text =
+            format!("hosts = ['{name}.example']\norigin = '{}'\n{}", origin.url(), case.site);
+        fs::write(&file, text).unwrap();
+        cluster.run_ok(&["site", "put", name, &file]).await;
+        Self { cluster, case, origin, file }
+    }
+
+    /// `request` is a path, and optionally a space and a header line.
+    async fn get(&self, request: &str) -> Reply {
+        let (path, line) = request.split_once(' ').unwrap_or((request, ""));
+        let host = format!("{}.example", self.case.name);
+        let headers = Vec::from_iter(line.split_once(": ").into_iter().chain([("host", &*host)]));
+        Client::get_with(&format!("{}{path}", self.cluster.edge("fra").url), &headers).await
+    }
+
+    async fn send_requests(&self, round: usize) {
+        for (number, request) in self.case.requests.iter().cycle().take(REQUESTS).enumerate() {
+            self.get(&request.replace('#', &format!("{round}x{number}"))).await;
+        }
+    }
+
+    async fn measure(&self, round: usize) -> Value {
+        self.send_requests(round).await;
+        read_report(&[self.case.name, "--dir", self.cluster.dir().to_str().unwrap()], REQUESTS)
+            .await
+    }
+
+    /// The arguments of the printed `meridian site VERB`.
+    fn read_command<'t>(&'t self, text: &'t str, verb: &'t str) -> Vec<&'t str> {
+        let line = find_between(text, &format!("meridian site {verb} "), "\n").expect(text);
+        let words = line.trim_end_matches(" >site.toml").split(' ');
+        let words = words.map(|word| if word == "site.toml" { &self.file } else { word });
+        ["site", verb].into_iter().chain(words).collect()
+    }
+
+    async fn follow_text(&self, text: &str) {
+        if let Some(line) = find_between(text, "make the origin send ", " in place of") {
+            let (name, value) = line.split_once(": ").unwrap();
+            self.origin.script_default(ok("page").header(name, value));
+            // Only a change of the site restarts the counts.
+            let file = fs::read_to_string(&self.file).unwrap();
+            fs::write(&self.file, format!("cache_status_key = true\n{file}")).unwrap();
+            self.cluster.run_ok(&["site", "put", self.case.name, &self.file]).await;
+            return;
+        }
+        let file = Process::run(&self.read_command(text, "get")).await.stdout;
+        fs::write(&self.file, edit_file(file, text)).unwrap();
+        let limit = format!("--requests={REQUESTS}");
+        let logs = tempfile::tempdir().unwrap();
+        let words = [self.read_command(text, "try"), vec![&limit]].concat();
+        let mut trial = Process::start(logs.path(), &words);
+        wait_for_output(&trial, "on live traffic", 1).await;
+        self.send_requests(1).await;
+        for ended in [trial.wait().await, Process::run(&self.read_command(text, "put")).await] {
+            assert!(ended.status.success(), "{text}: {ended:?}");
+        }
+    }
+
+    /// Follows the advice, except for the text `omitted`.
+    async fn check_advice(&self, omitted: &str) -> Result<(), String> {
+        let before = self.measure(0).await;
+        let text = self.cluster.run_ok(&["traffic", "misses", self.case.name]).await;
+        self.follow_text(&text.replace(omitted, "")).await;
+        check_cure(self.case.remedy, &before, &self.measure(2).await)?;
+        for request in self.case.uncached {
+            self.get(request).await;
+            if self.get(request).await.cache_status().contains("; hit") {
+                return Err(format!("{request} is cached after {text}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn advice_for_a_site_removes_its_cause() {
+    let cluster = Cluster::start(&[]).await;
+    let check = async |case: &Case| Site::add(&cluster, case.name).await.check_advice("").await;
+    // An edge runs at most four trials.
+    let results: Vec<_> = stream::iter(CASES).map(check).buffer_unordered(4).collect().await;
+    let failures: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[tokio::test]
+async fn broken_advice_is_caught() {
+    let cluster = Cluster::start(&[]).await;
+    for (name, omitted, want) in [
+        ("no-cache", "override_no_store = true", "does not work"),
+        ("no-cache-with-ttl", "private|", "/private is cached"),
+    ] {
+        let error = Site::add(&cluster, name).await.check_advice(omitted).await.unwrap_err();
+        assert!(error.contains(want), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn no_setting_is_advised_where_it_would_not_help() {
+    let cluster = Cluster::start(&[]).await;
+    let site = Site::add(&cluster, "parameter").await;
+    let requests =
+        ["/events", "/strict", "/private cookie: _ga=1", "/table", "/table cookie: _ga=1; id=1"];
+    for request in requests.repeat(REQUESTS) {
+        site.get(request).await;
+    }
+    let arguments = ["--dir", cluster.dir().to_str().unwrap()];
+    let report = read_report(&arguments, requests.len() * REQUESTS).await;
+    assert!(list_rows(&report).all(|row| row["remedy"].is_null()), "{report:#}");
+    assert!(list_rows(&report).any(|row| row["detail"] == "event-stream"), "{report:#}");
+}
+
+#[tokio::test]
+async fn advice_for_the_edges_removes_its_cause() {
+    for (remedy, size, urls) in EDGE_CASES {
+        let origin = ScriptedOrigin::start().await;
+        origin.script_default(ok("x".repeat(size)).header("cache-control", FRESH));
+        let shrink = |edge: &mut Edge| {
+            edge.cache.capacity = "1MiB".parse().unwrap();
+            edge.cache.max_body = "64KiB".parse().unwrap();
+        };
+        let mut edge = EdgeProcess::start(&origin, shrink).await;
+        let measure = async |edge: &EdgeProcess| {
+            for number in 0..urls * 5 {
+                edge.get(&format!("/{}", number % urls)).await;
+            }
+            read_report(&["--edge", edge.admin()], urls * 5).await
+        };
+        let before = measure(&edge).await;
+        let text = Process::run(&["traffic", "misses", "--edge", edge.admin()]).await.stdout;
+        let key = find_between(&text, "Raise ", " at the edges").expect(&text);
+        let (table, key) = key.split_once('.').unwrap();
+        let file = edge.home().join("edge.toml");
+        let mut config: toml::Table = fs::read_to_string(&file).unwrap().parse().unwrap();
+        let old: ByteSize = config[table][key].as_str().unwrap().parse().unwrap();
+        config[table][key] = format!("{}B", old.get() * 2).into();
+        fs::write(&file, config.to_string()).unwrap();
+        edge.restart(Signal::KILL).await;
+        check_cure(remedy, &before, &measure(&edge).await).unwrap();
+    }
+}
