@@ -119,7 +119,7 @@ pub(crate) const WARNING_PREFIX: &str = "warning: ";
 pub(crate) fn terminal_message(line: &str) -> Option<String> {
     match LogLine::parse(line) {
         Some(parsed) if parsed.target == FUNCTION_TARGET => Some(parsed.text.to_owned()),
-        Some(parsed) if !parsed.is_important() => None,
+        Some(parsed) if !parsed.is_important() || is_breaker_step(parsed.text) => None,
         Some(parsed) if parsed.level == "INFO" => Some(truncate_line(parsed.text)),
         Some(parsed) if parsed.level == "WARN" => {
             Some(truncate_line(&format!("{WARNING_PREFIX}{}", parsed.text)))
@@ -130,6 +130,22 @@ pub(crate) fn terminal_message(line: &str) -> Option<String> {
         None if line.is_empty() => None,
         None => Some(truncate_line(line)), // output from before logging was initialized, such as a startup error
     }
+}
+
+/// Whether a breaker only probes its origin again or ends its ramp. The terminal shows when an
+/// outage starts and when it ends.
+fn is_breaker_step(text: &str) -> bool {
+    let Some(fields) = text.strip_prefix("breaker state changed") else { return false };
+    let read = |name: &str| {
+        fields
+            .split(' ')
+            .find_map(|field| field.strip_prefix(name))
+            .unwrap_or_default()
+            .trim_matches('"')
+    };
+    let change = (read("from="), read("to="));
+    read("reason=") != "operator"
+        && matches!(change, (_, "half-open") | ("half-open", "open") | ("ramping-up", "closed"))
 }
 
 fn truncate_line(line: &str) -> String {
