@@ -495,7 +495,7 @@ pub(crate) struct LogsArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  meridian explain /style.css --region fra
+  meridian explain /style.css --region iad
   meridian explain /style.css --edge edge.toml
   meridian explain http://127.0.0.1:8080/ --header 'Accept-Encoding: gzip'")]
 pub(crate) struct ExplainArgs {

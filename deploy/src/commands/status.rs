@@ -54,6 +54,9 @@ use crate::target::single_edge::SingleEdge;
 struct Status {
     /// The front door, if the cluster runs in a local directory.
     front: Option<String>,
+    /// The address of the site for browsers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
     /// The address of the site over HTTPS.
     #[serde(skip_serializing_if = "Option::is_none")]
     https: Option<String>,
@@ -201,6 +204,7 @@ async fn collect_cluster(
     };
     Ok(Status {
         front: target.cluster.as_ref().map(|cluster| cluster.front.clone()),
+        site: target.cluster.as_ref().and_then(|cluster| cluster.site.clone()),
         https: target.cluster.as_ref().and_then(|cluster| cluster.https.clone()),
         serves,
         control: Some(target.control_url.clone()),
@@ -343,14 +347,18 @@ fn format_status(status: &Status, all: bool) -> String {
         .map(|node| Replica { name: &node.name, status: node.replica.as_ref() })
         .collect();
     let replicas = replicas::format_replicas(&replicas);
-    let serves = status.serves.as_ref().map(|serves| format!("serves {serves}\n\n"));
+    let serves = match (&status.site, &status.serves) {
+        (Some(site), Some(serves)) => format!("The site at {site} serves {serves}\n\n"),
+        (Some(site), None) => format!("The site is at {site}\n\n"),
+        (None, Some(serves)) => format!("The site serves {serves}\n\n"),
+        (None, None) => String::new(),
+    };
     let notes: String = status.notes.iter().map(|note| format!("\nnote: {note}")).collect();
     let expiries = status.nodes.iter();
     let expiries =
         expiries.filter_map(|node| Some((node.name.as_str(), node.certificate_expires?)));
     format!(
-        "{}{}{}{replicas}{}{}{}{}{}{notes}{}",
-        serves.unwrap_or_default(),
+        "{serves}{}{}{replicas}{}{}{}{}{}{notes}{}",
         node_table(&status.nodes, all),
         format_https(&status.nodes),
         format_memory(&status.nodes, all),
