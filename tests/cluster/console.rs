@@ -421,7 +421,7 @@ async fn problems_are_those_of_status_with_their_effect() {
     let url = cluster.file().origins[0].url.clone();
     let title = format!("Origin {} returns errors", url.trim_start_matches("http://"));
     assert!(worst["title"].as_str().unwrap().starts_with(&title), "{worst:#}");
-    assert!(worst["effect"].as_str().unwrap().ends_with("% fail."), "{worst:#}");
+    assert!(worst["effect"].as_str().unwrap().ends_with("% failed."), "{worst:#}");
     assert_eq!(worst["links"], json!([{"from": "fra-1", "to": "origin-1"}]));
     assert_eq!(origin["last_error"]["message"], "origin-1 answered 503 Service Unavailable");
     assert!(worst["since"].as_u64() <= origin["last_error"]["at"].as_u64(), "{worst:#}");

@@ -428,8 +428,9 @@ impl ClusterProblem {
         let cached = sum.count(&[ResponseKind::Hit, ResponseKind::Stale]);
         let failed = sum.count(&[ResponseKind::Error]);
         let figures = format!(
-            "{} of requests are served from the cache, {} fail.",
+            "{} of requests in the last {} s were served from the cache, {} failed.",
             format_share(cached, requests),
+            seconds.max(1),
             format_share(failed, requests)
         );
         let total = responses.len();

@@ -13,7 +13,7 @@ const buildProblem = (code, kind, name, title, effect, more) => ({
 // The problems of each failure, with its symptoms, from the names of the edges.
 export const FAILURES = {
   origin (nodes) {
-    const effect = '75 % of requests are served from the cache, 25 % fail.'
+    const effect = '75 % of requests in the last 60 s were served from the cache, 25 % failed.'
     const more = { nodes, links: nodes.map(from => ({ from, to: 'origin-1' })) }
     return [
       buildProblem('origin_unhealthy', 'origin', 'origin-1', 'Origin 127.0.0.1:8085 refuses connections', effect, more),
