@@ -4,11 +4,13 @@
 //! - [`pages`] the site, and what a client may get for each page
 //! - [`nodes`] the processes · [`player`] takes the steps, with a client running
 //! - [`sequences`] fixed cases · [`variant`] a handover that ignores purges
+//! - [`report`] `meridian outage` after such steps
 
 mod case;
 mod nodes;
 mod pages;
 mod player;
+mod report;
 mod sequences;
 mod variant;
 

@@ -44,10 +44,16 @@ impl Replica {
 
     /// Runs a command of `meridian` against it, which must succeed.
     pub async fn run(&self, words: &[&str]) {
+        self.run_for_output(words).await;
+    }
+
+    /// The same, and returns its standard output.
+    pub async fn run_for_output(&self, words: &[&str]) -> String {
         let url = format!("http://{}", self.address());
         let arguments = [words, &["--control", &url]].concat();
         let ended = Process::run_with(&[("MERIDIAN_TOKEN", TOKEN)], &arguments).await;
         assert!(ended.status.success(), "{words:?}: {ended:?}");
+        ended.stdout
     }
 
     /// Kills it, and starts a new control plane at its address. As after `init --restore`, edges

@@ -6,6 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::outage::Verdict;
+
 /// How an edge handles one URL.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
@@ -48,6 +50,9 @@ pub struct Explanation {
     pub purges: ExplainedPurges,
     /// What the next such request gets.
     pub next: NextRequest,
+    /// What it gets from this edge alone if the origins are unreachable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Verdict>,
 }
 
 /// The function of a site, for one URL.

@@ -58,6 +58,9 @@ pub struct OutageVerdicts {
 pub struct Verdict {
     /// As in the query.
     pub url: String,
+    /// With `any_query`: the URL with the scheme and port of its latest request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub full_url: Option<String>,
     /// The name of its site.
     pub site: Option<String>,
     /// Whether it is answered now.
@@ -69,6 +72,12 @@ pub struct Verdict {
     pub reason: String,
     /// What would make it survive, or survive longer.
     pub fix: Option<Fix>,
+    /// What advice for `fix` must take into account.
+    pub fix_detail: FixDetail,
+    /// The origins of this URL are already failing at this edge.
+    pub is_origin_down: bool,
+    /// What decides between the copies of several edges.
+    pub sharing: Sharing,
     /// The other edge of the region cache that owns the URL. The URL also survives if it does there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
@@ -78,11 +87,52 @@ pub struct Verdict {
     pub by_query: bool,
     /// It survives, and is an HTML page.
     pub is_page: bool,
+    /// Whether it is an HTML page, even if it does not survive; `null` if the edge has seen no
+    /// response for it.
+    pub is_html: Option<bool>,
     /// With `assets`: the styles and scripts that the page loads from its own host, in the form of `url`.
     pub assets: Vec<String>,
     /// With `any_query`: the requests for this path that had a query or cookies, or did not use the
     /// cache. The verdict itself is for the other requests.
     pub parts: Vec<Part>,
+}
+
+/// What advice for a [`Fix`] must take into account.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct FixDetail {
+    /// The fix applies to a response that is already cached, so it works without the origin.
+    pub is_immediate: bool,
+    /// How long ago the cached response expired. `last_resort` counts from then.
+    pub expired_seconds: u64,
+    /// The highest `last_resort` of the site, which a new rule must not lower.
+    pub last_resort_seconds: u64,
+    /// The path that a cache rule must match, if a rewrite or a function changes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+}
+
+/// How the copies of a URL pass between edges. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "VerdictSharing")]
+pub struct Sharing {
+    /// The edges in whose caches this one searches after a failure. Empty if it has a response.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub siblings: Vec<String>,
+    /// Whether a sibling may get this edge's response.
+    pub may_move: bool,
+    /// For how much longer that response is served without a request to another edge.
+    pub fresh_seconds: u64,
+    /// When it was cached.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cached_at: Option<u64>,
+    /// When the origin withdrew the page. Edges that fetch from this one drop their older copies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub withdrawn_at: Option<u64>,
+    /// When the page was last withdrawn or invalidated. This edge refuses older copies of siblings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub invalidated_at: Option<u64>,
 }
 
 /// Requests for one path that are answered alike.
@@ -100,14 +150,25 @@ pub struct Part {
     pub reason: String,
     /// As in a verdict.
     pub fix: Option<Fix>,
+    /// As in a verdict.
+    pub fix_detail: FixDetail,
+    /// As in the `sharing` of a verdict.
+    pub may_move: bool,
 }
 
 impl Part {
     /// `requests` that get `verdict`.
     pub fn new(requests: u64, verdict: &Verdict) -> Self {
         let seconds_left = if verdict.survives { verdict.seconds_left } else { Some(0) };
-        let reason = verdict.reason.clone();
-        Self { requests, query: String::new(), seconds_left, reason, fix: verdict.fix }
+        Self {
+            requests,
+            query: String::new(),
+            seconds_left,
+            reason: verdict.reason.clone(),
+            fix: verdict.fix,
+            fix_detail: verdict.fix_detail.clone(),
+            may_move: verdict.sharing.may_move,
+        }
     }
 
     /// `requests` that fail for `reason`, or whose result is unknown.

@@ -106,6 +106,7 @@ pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::R
         site: parameters.remove("site"),
         after_seconds: after.unwrap_or_default().as_secs(),
         seed_command: ["meridian", "seed"].map(str::to_owned).into(),
+        registry: nodes.topology().edges.values().cloned().collect(),
         ..Options::default()
     };
     Ok(build_report(&list_edges(nodes, QUERY_TIMEOUT), options).await)

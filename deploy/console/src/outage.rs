@@ -2,6 +2,7 @@
 //!
 //! - `survey` queries the edges, owners and shields · [`report`] adds up the verdicts · `advice`
 //!   describes the failures and their fixes · `steering` assigns URLs to the edges of a region
+//! - [`tiers`] combines the verdicts of the edges that one request passes
 //!
 //! # Invariants
 //! - An unknown result never counts as served, and is reported as unknown. An edge with any failed call is omitted and listed
@@ -15,10 +16,12 @@ mod steering;
 mod survey;
 #[cfg(test)]
 mod tests;
+pub mod tiers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use meridian_control_wire::EdgeView;
 use meridian_control_wire::outage::{Fix, OutageQuery, OutageVerdicts};
 use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::EdgeTraffic;
@@ -75,6 +78,8 @@ pub struct Options {
     pub sitemap: Option<String>,
     /// Whether to fill [`Report::urls`].
     pub lists_urls: bool,
+    /// The control plane's view of the edges. One that is not listed is assumed to get clients.
+    pub registry: Vec<EdgeView>,
 }
 
 /// URLs with their weights.
@@ -119,6 +124,10 @@ pub struct Report {
     pub share: Option<f64>,
     /// The share whose result is unknown. It is not part of `share`.
     pub unknown: f64,
+    /// The same for HTML pages only.
+    pub pages: PageSummary,
+    /// The sites with an origin that is already failing.
+    pub sites_in_outage: BTreeSet<String>,
     /// The regions, by name.
     pub regions: Vec<RegionRow>,
     /// What does not survive or is unknown, largest share first.
@@ -128,6 +137,20 @@ pub struct Report {
     /// Each URL in each region, or at each edge whose top list has it.
     /// Only `meridian outage --json` fills it.
     pub urls: Vec<UrlRow>,
+}
+
+/// The HTML pages among the checked URLs, whether or not their assets survive.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "OutagePages")]
+pub struct PageSummary {
+    /// Their number.
+    pub checked: usize,
+    /// Those that survive at every edge that has checked them.
+    pub surviving: usize,
+    /// The share of their requests that survives; `null` without pages.
+    pub share: Option<f64>,
+    /// The regions, with shares of the requests for pages.
+    pub regions: Vec<RegionRow>,
 }
 
 /// The shares that one region answers; `null` if it has no requests.
@@ -162,6 +185,8 @@ pub struct Failure {
     pub summary: String,
     /// Their share of the requests of all regions.
     pub share: f64,
+    /// Their share of the requests for pages.
+    pub page_share: f64,
     /// The regions in which some of them fail.
     pub regions: Vec<String>,
     /// The number of URLs.
@@ -172,6 +197,8 @@ pub struct Failure {
     pub fix: Option<Fix>,
     /// A shell command for the fix `seed`; otherwise TOML for the end of the site file.
     pub advice: Option<String>,
+    /// The advice takes effect only once the URLs are fetched again, so it cannot help in an outage.
+    pub needs_origin: bool,
 }
 
 /// A page that survives without some of its styles or scripts.
@@ -197,6 +224,8 @@ pub struct UrlRow {
     pub edge: String,
     /// Whether it is answered after `after_seconds`.
     pub survives: bool,
-    /// `fresh`, `stale`, `last-resort`, `rule`, `owner` or `shield`, or else why it fails.
+    /// Whether it counts as a page.
+    pub is_page: bool,
+    /// `fresh`, `stale`, `last-resort`, `rule`, `owner`, `shield` or `sibling`, or else why it fails.
     pub reason: String,
 }

@@ -7,9 +7,9 @@ import { buildQuery, describeUnreachable, getCluster } from "./traffic-common.js
 
 /**
  * @typedef {{ region: string } & Record<"now" | "after_1h" | "after_1d", number | null>} Region
- * @typedef {{ share: number, is_unknown: boolean, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
+ * @typedef {{ share: number, page_share: number, is_unknown: boolean, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
  * @typedef {{ url: string, regions: string[], missing: Record<string, string> }} Page
- * @typedef {{ share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
+ * @typedef {{ pages: { checked: number, surviving: number, regions: Region[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
  */
 
 const TIMES = [["", "Now"], ["1h", "After 1 h"], ["1d", "After 1 d"]];
@@ -19,25 +19,34 @@ const MAX_PAGES = 20;
 const linkUrl = (url) => h("a", { href: `#edges//${encodeURIComponent(url)}` }, url);
 
 /** @param {Failure} failure */
-function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, url_count: count, regions, examples, fix, advice }) {
+function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, page_share: pageShare, url_count: count, regions, examples, fix, advice }) {
   const text = h("pre", {}, advice), status = h("p", { class: "quiet", role: "status" });
   const copy = () => copyAdvice(text, status, fix === "seed" ? "Run it in a terminal." : `Add it to the end of the site file (${site}).`);
-  return h("li", {}, h("b", {}, percent(share)), h("div", {},
-    h("h3", {}, isUnknown ? `unknown (${reason})` : reason), h("p", {}, summary), h("small", {}, `${many(count, "URL")} in ${regions.join(", ")}`),
+  return h("li", {}, h("b", {}, percent(pageShare || share)), h("div", {},
+    h("h3", {}, isUnknown ? `unknown (${reason})` : reason),
+    h("small", {}, `${pageShare ? `${percent(pageShare)} of page views, ` : ""}${percent(share)} of all requests; ${many(count, "URL")} in ${regions.join(", ")}`),
+    h("p", {}, summary),
     examples.map((url) => h("p", {}, linkUrl(url))),
     advice && h("div", { class: "advice" }, text, h("button", { type: "button", click: copy }, "Copy")), status));
 }
 
+/**
+ * @param {string} title
+ * @param {Region[]} regions
+ */
+const drawShares = (title, regions) => [h("h2", {}, title),
+  h("table", {}, h("thead", {}, h("tr", {}, h("td"), TIMES.map(([, name]) => h("th", { scope: "col" }, name)))),
+    h("tbody", {}, regions.map((row) => h("tr", {}, h("th", { scope: "row" }, row.region),
+      [row.now, row.after_1h, row.after_1d].map((share) => h("td", {}, percent(share)))))))];
+
 /** @param {Report} report */
-const drawReport = ({ regions, failures, incomplete_pages: pages }) => [
-  h("section", {}, h("h2", {}, "Requests answered"),
-    h("table", {}, h("thead", {}, h("tr", {}, h("td"), TIMES.map(([, name]) => h("th", { scope: "col" }, name)))),
-      h("tbody", {}, regions.map((row) => h("tr", {}, h("th", { scope: "row" }, row.region),
-        [row.now, row.after_1h, row.after_1d].map((share) => h("td", {}, percent(share))))))),
+const drawReport = ({ pages: summary, regions, failures, incomplete_pages: pages }) => [
+  h("section", {}, summary.checked > 0 && drawShares("Page views answered", summary.regions), drawShares("All requests answered", regions),
     pages.length > 0 && h("h2", {}, `${many(pages.length, "page")} with missing styles or scripts`),
     pages.slice(0, MAX_PAGES).map(({ url, regions: names, missing }) => [h("p", {}, linkUrl(url), ` in ${names.join(", ")}`),
       h("ul", {}, Object.entries(missing).map(([asset, reason]) => h("li", {}, linkUrl(asset), ` (${reason})`)))])),
-  h("section", {}, h("h2", {}, failures.length ? "What fails" : "No checked URL fails"), h("ol", { class: "causes" }, failures.map(drawFailure))),
+  h("section", {}, h("h2", {}, failures.length ? "What fails" : "No checked URL fails"), h("ol", { class: "causes" },
+    [...failures].sort((one, other) => other.page_share - one.page_share).map(drawFailure))),
 ];
 
 /**
@@ -55,8 +64,10 @@ export function outagePage(page, { signal }) {
     problem.append(describeUnreachable(report.unreachable));
     note.textContent = report.edges ? "The edges have had no requests yet." : "";
     if (report.share === null) return;
-    title.textContent = `${percent(report.share)} of requests survive an origin outage${after && ` of ${after}`}`;
-    note.textContent = `Checked ${many(report.checked_urls, "URL")} at ${clock(Date.now())}, covering ${percent(report.coverage)} of all requests.`;
+    const { checked, surviving } = report.pages, isDown = report.sites_in_outage.length > 0;
+    const subject = checked ? `${surviving} of ${many(checked, "page")}` : `${percent(report.share)} of requests`;
+    title.textContent = `${subject} ${checked === 1 ? "survives" : "survive"} ${after ? `an origin outage of ${after}` : isDown ? "this outage" : "an origin outage"}`;
+    note.textContent = `Checked ${many(report.checked_urls, "URL")} at ${clock(Date.now())}, covering ${percent(report.coverage)} of the requests since the edges started.`;
     if (report.unknown > 0) note.append(` For ${percent(report.unknown)} the result is unknown.`);
     note.append(...report.unchecked_shields.map((name) => ` The shield or peer ${name} was not queried.`));
     results.append(...drawReport(report));

@@ -16,6 +16,7 @@ to the origin. The command needs a token with the scope operate.
 
 Examples:
   meridian outage
+  meridian outage --min-pages 95%
   meridian outage shop --sitemap sitemap.xml
   meridian outage --url / /pricing --after 1h --min 100%")]
 pub(crate) struct OutageArgs {
@@ -37,9 +38,12 @@ pub(crate) struct OutageArgs {
     /// Report what fails when the outage has lasted this long [default: at its start]
     #[arg(long, value_name = "TIME")]
     pub(crate) after: Option<HumanDuration>,
-    /// Exit with 1 if a region answers a smaller share, an edge is unreachable, or there are no URLs
+    /// Exit with 1 if a region answers a smaller share of all requests, an edge is unreachable, or there are no URLs
     #[arg(long, value_name = "SHARE", value_parser = parse_percentage)]
     pub(crate) min: Option<f64>,
+    /// Like --min, but counts only HTML pages, without their assets
+    #[arg(long, value_name = "SHARE", value_parser = parse_percentage)]
+    pub(crate) min_pages: Option<f64>,
     #[command(flatten)]
     pub(crate) source: TrafficSource,
 }

@@ -2,15 +2,19 @@
 //! request.
 //!
 //! JSON output contains the unchanged responses of the edges, including fields that this version
-//! does not know.
+//! does not know. Only the prediction for an outage is replaced, to include other edges.
+
+use std::collections::BTreeMap;
 
 use meridian_config::shared::Scope;
+use meridian_console::outage::tiers::combine_verdicts;
 use meridian_control_wire::explain::{
     AppliedRules, DiskEntryInfo, ExplainedBreaker, ExplainedFunction, ExplainedPurges, Explanation,
     MatchingRule, RejectedTag, StoredVariant,
 };
+use meridian_control_wire::outage::{Verdict, is_unknown};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cli::ExplainArgs;
 use crate::client::encode_query;
@@ -64,13 +68,22 @@ async fn query_edges(args: &ExplainArgs, path: &str) -> Result<EdgeResponses, Co
         }
         let response: Value = edge.connect(Scope::Read).await?.get(path).await?;
         edge.check_name(response.get("edge").and_then(Value::as_str).unwrap_or_default())?;
+        if let Some(own) = read_verdict(&response).filter(|own| !own.survives) {
+            combine_verdicts(&own, &mut |name| {
+                warn_of_unchecked(name);
+                None
+            });
+        }
         return Ok(EdgeResponses { responses: vec![response], failed: 0, cluster: None });
     }
     let target = Target::discover(&args.target)?;
     let mut responses = Vec::new();
     let mut failed = 0;
+    let mut verdicts = BTreeMap::new();
     for edge in target.edges_in(args.region.as_ref().map(|region| region.as_str())).await? {
-        match target.edge_reader(&edge)?.get(path).await {
+        let response = target.edge_reader(&edge)?.get(path).await;
+        verdicts.insert(edge.name.to_string(), response.as_ref().ok().and_then(read_verdict));
+        match response {
             Ok(response) => responses.push(response),
             Err(error) => {
                 failed += 1;
@@ -78,7 +91,72 @@ async fn query_edges(args: &ExplainArgs, path: &str) -> Result<EdgeResponses, Co
             }
         }
     }
+    for response in &mut responses {
+        add_other_copies(response, &mut verdicts, &target, path).await?;
+    }
     Ok(EdgeResponses { responses, failed, cluster: target.cluster })
+}
+
+fn read_verdict(response: &Value) -> Option<Verdict> {
+    Verdict::deserialize(response.get("outage")?).ok()
+}
+
+/// Completes the `outage` of a response. Queries the edges that `verdicts` lacks, such as a shield
+/// in another region.
+async fn add_other_copies(
+    response: &mut Value,
+    verdicts: &mut BTreeMap<String, Option<Verdict>>,
+    target: &Target,
+    path: &str,
+) -> Result<(), CommandError> {
+    let (Some(own), Some(field)) = (read_verdict(response), response.get_mut("outage")) else {
+        return Ok(());
+    };
+    loop {
+        let mut missing = None;
+        let combined = combine_verdicts(&own, &mut |name| {
+            if missing.is_none() && !verdicts.contains_key(name) {
+                missing = Some(name.to_owned());
+            }
+            verdicts.get(name)?.clone()
+        });
+        let Some(name) = missing else {
+            *field = json!(combined);
+            if !combined.survives
+                && let Some(flag) = response.pointer_mut("/next/stale_may_stand_in")
+            {
+                *flag = false.into();
+            }
+            return Ok(());
+        };
+        let other = match target.edges().await?.iter().find(|edge| edge.name.as_str() == name) {
+            Some(edge) => target.edge_reader(edge)?.get(path).await.ok(),
+            None => None,
+        };
+        let verdict = other.as_ref().and_then(read_verdict);
+        if verdict.is_none() {
+            warn_of_unchecked(&name);
+        }
+        verdicts.insert(name, verdict);
+    }
+}
+
+fn warn_of_unchecked(name: &str) {
+    print_notice(&format!(
+        "note: in an outage, {} may have a copy that is not counted",
+        show_separators(name)
+    ));
+}
+
+/// What the next request gets if the origin is down.
+fn format_outage(verdict: &Verdict) -> String {
+    let reason = &verdict.reason;
+    match verdict.seconds_left {
+        _ if is_unknown(reason) => format!("unknown ({reason})"),
+        _ if !verdict.survives => format!("fails if the origin is down ({reason})"),
+        Some(seconds) => format!("served for {seconds} s if the origin is down ({reason})"),
+        None => format!("served if the origin is down ({reason})"),
+    }
 }
 
 /// Formats one edge's response as text, or as JSON if this version cannot parse it.
@@ -182,6 +260,9 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
             format_breaker(&origin.breaker)
         ));
     }
+    lines.extend(
+        explanation.outage.iter().map(|verdict| format!("  outage  {}", format_outage(verdict))),
+    );
     lines.push(format!("  purges  {}", format_purge_state(&explanation.purges)));
     lines.push(String::new());
     lines.join("\n")
@@ -371,14 +452,17 @@ fn describe_bypass(explanation: &Explanation) -> String {
 fn format_next(explanation: &Explanation) -> String {
     let next = &explanation.next;
     let outcome = next.fwd.as_deref().unwrap_or(&next.decision);
+    let verdict = explanation.outage.as_ref();
+    let parent = verdict.and_then(|verdict| verdict.owner.as_ref().or(verdict.shield.as_ref()));
+    let upstream = parent.map_or("the origin", String::as_str);
     let meaning = match outcome {
         "hit" => "served from the cache",
         "bypass" => &describe_bypass(explanation),
-        "uri-miss" | "miss" => "not in the cache, so it goes to the origin",
-        "vary-miss" => "only other variants are cached, so it goes to the origin",
-        "stale" => "expired, so it goes to the origin",
-        "partial" => "only some ranges are cached, so it goes to the origin",
-        "request" => "the request's Cache-Control sends it to the origin",
+        "uri-miss" | "miss" => &format!("not in the cache, so it goes to {upstream}"),
+        "vary-miss" => &format!("only other variants are cached, so it goes to {upstream}"),
+        "stale" => &format!("expired, so it goes to {upstream}"),
+        "partial" => &format!("only some ranges are cached, so it goes to {upstream}"),
+        "request" => &format!("the request's Cache-Control sends it to {upstream}"),
         "redirect" => "a rule redirects it",
         "respond" => "a rule sends a fixed response",
         "unsatisfiable" => "504, because the request has only-if-cached",

@@ -28,7 +28,7 @@ mod recheck;
 pub(crate) mod request_head;
 pub(crate) mod revalidation;
 pub(crate) mod send_options;
-pub(crate) mod sibling;
+pub mod sibling;
 pub(crate) mod slice_run;
 mod span;
 pub(crate) mod storing;

@@ -11,7 +11,7 @@
 //! # Invariants
 //! - A response is dropped only after its new owner has confirmed it.
 
-pub(crate) mod export;
+pub mod export;
 mod offers;
 pub(crate) mod receiver;
 mod sender;

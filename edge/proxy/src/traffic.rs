@@ -24,7 +24,7 @@ pub mod response_counters;
 pub mod site_traffic;
 pub(crate) mod tails;
 pub mod targets;
-pub(crate) mod top_lists;
+pub mod top_lists;
 pub(crate) mod tracking;
 
 use std::sync::Arc;

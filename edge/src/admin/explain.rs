@@ -42,6 +42,7 @@ use meridian_edge_semantics::time::{CompactDuration, Now};
 use meridian_edge_upstream::server::Upstream;
 use serde_json::json;
 
+use crate::admin::outage::verdict::judge_url;
 use crate::admin::resolve::{
     ProbeRequest, ResolvedUrl, Routing, list_shields, read_from_disk, resolve_url,
 };
@@ -56,12 +57,10 @@ const DATE_PRECISION_SECS: u64 = 1;
 pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Explanation> {
     let sites = edge.sites.load_full();
     let site = sites.route(|| host::host(&probe.target, &probe.headers))?;
-    let resolved = resolve_url(edge, &sites, site, probe)?;
+    let mut resolved = resolve_url(edge, &sites, site, probe)?;
     let decided_by_rule = resolved.find_rule_decision();
-    let ResolvedUrl { site, function, routing, matched, key, mut variants } = resolved;
-    let Routing { client_rules, redirected_to, rewritten_to, .. } = routing;
     let probe = &*probe;
-    let loaded = read_from_disk(edge, site, &key).await;
+    let loaded = read_from_disk(edge, resolved.site, &resolved.key).await;
     let now = edge.clock.now();
     let disk = loaded.as_ref().map(|loaded| DiskEntryInfo {
         segment: loaded.segment,
@@ -71,11 +70,15 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
             .variants
             .last()
             .map_or(0, |last| last.head().current_age(now).as_secs()),
-        in_memory: !variants.is_empty(),
+        in_memory: !resolved.variants.is_empty(),
     });
-    if variants.is_empty() {
-        variants = loaded.map(|loaded| loaded.variants).unwrap_or_default();
+    if resolved.variants.is_empty() {
+        resolved.variants = loaded.map(|loaded| loaded.variants).unwrap_or_default();
     }
+    let (mut outage, _) = judge_url(edge, &resolved, probe, false);
+    outage.url.clone_from(&probe.url);
+    let ResolvedUrl { site, function, routing, matched, key, variants } = resolved;
+    let Routing { client_rules, redirected_to, rewritten_to, .. } = routing;
     let error_page = edge.store.variants(CacheKey::from(key.as_str()).subkey(ERROR_PAGE).as_str());
     Some(Explanation {
         disk,
@@ -106,8 +109,15 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
             Some(decision) => {
                 NextRequest { decision: decision.to_owned(), ..NextRequest::default() }
             }
-            None => predict_next_request(edge, site, &key, &variants, probe, matched, now),
+            None => {
+                let next = predict_next_request(edge, site, &key, &variants, probe, matched, now);
+                NextRequest {
+                    stale_may_stand_in: next.stale_may_stand_in && outage.survives,
+                    ..next
+                }
+            }
         },
+        outage: Some(outage),
         redirected_to,
         rewritten_to,
         key,

@@ -3,18 +3,20 @@
 //!
 //! - [`parts`] judges the requests behind a path of the top list
 //! - [`verdict`] judges one cached URL
+//! - [`tiers`] names the edges that may have other copies
 //! - [`assets`] lists the styles and scripts of a page
 //! - [`paths`] finds cached responses for URLs without their query
 
 mod assets;
 mod parts;
 mod paths;
-mod verdict;
+mod tiers;
+pub(super) mod verdict;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use http::{HeaderMap, Method, Response, StatusCode};
+use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use meridian_config::shared::Scope;
 use meridian_control_node::sys;
 use meridian_control_wire::outage::{
@@ -27,9 +29,9 @@ use meridian_edge_cache::store::key::resource;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_proxy::state::owner::find_owner;
 use meridian_edge_proxy::tls::unix_time;
 use meridian_edge_proxy::traffic::targets::PathTargets;
+use meridian_edge_proxy::traffic::top_lists::PathNote;
 use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::{Admin, AsyncCall, add_header, auth_error_response, parse_target};
@@ -38,7 +40,6 @@ use crate::admin::outage::parts::{PathRequests, judge_parts};
 use crate::admin::outage::paths::CachedPaths;
 use crate::admin::outage::verdict::{failure_verdict, judge_url, resolve_get};
 use crate::admin::purges::read_json;
-use crate::admin::resolve::{list_shields, name_parent};
 use crate::admin::traffic::{AdminError, bad_request, find_site, into_response};
 
 impl Admin {
@@ -112,7 +113,9 @@ async fn judge_urls(edge: &Arc<Edge>, query: &OutageQuery) -> Result<OutageVerdi
     };
     let targets = read_targets(edge, query).await;
     let sites = edge.sites.load_full();
-    let report = OutageContext { edge, query, sites, site, headers, paths, targets };
+    let traffic = Arc::clone(&edge.traffic);
+    let notes = sys::blocking(move || traffic.top_lists.read_notes()).await.unwrap_or_default();
+    let report = OutageContext { edge, query, sites, site, headers, paths, targets, notes };
     let mut urls = Vec::with_capacity(query.urls.len());
     for url in &query.urls {
         consume_budget().await; // yield, since health checks share this thread
@@ -132,6 +135,16 @@ async fn read_targets(edge: &Arc<Edge>, query: &OutageQuery) -> HashMap<String, 
     sys::blocking(move || edge.traffic.targets.read(site.as_deref())).await.unwrap_or_default()
 }
 
+/// Adds the scheme and port that a URL of the top list has lost.
+fn complete_url(target: &Uri, note: PathNote) -> Option<Uri> {
+    if target.port().is_some() || target.scheme_str() != Some("http") {
+        return None;
+    }
+    let scheme = if note.is_https { "https" } else { "http" };
+    let port = note.port.map(|port| format!(":{port}")).unwrap_or_default();
+    format!("{scheme}://{}{port}{}", target.host()?, target.path_and_query()?).parse().ok()
+}
+
 /// State shared by all URLs of one query.
 struct OutageContext<'a> {
     edge: &'a Edge,
@@ -141,14 +154,22 @@ struct OutageContext<'a> {
     headers: HeaderMap,
     paths: CachedPaths,
     targets: HashMap<String, PathTargets>,
+    notes: HashMap<String, PathNote>,
 }
 
 impl OutageContext<'_> {
     async fn find_verdict(&self, url: &str) -> Result<Verdict, &'static str> {
         let Self { edge, query, sites, headers, .. } = self;
-        let target = parse_target(url).map_err(|_invalid| "invalid-url")?;
+        let mut target = parse_target(url).map_err(|_invalid| "invalid-url")?;
         let routed = || sites.route(|| host::host(&target, headers));
         let site = self.site.as_ref().or_else(routed).ok_or("unknown-site")?;
+        let default_host =
+            || edge.site_host.as_deref().or(site.first_host()).and_then(host::without_port);
+        let host = target.host().or_else(default_host).unwrap_or_default();
+        let note = self.notes.get(&format!("{} {host}{}", site.name, target.path()));
+        let full = note.filter(|_| query.any_query).and_then(|note| complete_url(&target, *note));
+        let full_url = full.as_ref().map(Uri::to_string);
+        target = full.unwrap_or(target);
         let (mut resolved, probe) =
             resolve_get(edge, sites, site, target.clone(), headers.clone()).await?;
         let mut by_query = false;
@@ -162,10 +183,7 @@ impl OutageContext<'_> {
         if let Some(page) = page.filter(|_| query.assets) {
             verdict.assets = list_assets(edge, site, &target, page).await;
         }
-        let shields = list_shields(edge, resolved.site, &resolved.key);
-        let shield = shields.first().and_then(|shield| name_parent(shield, resolved.site));
-        let owner = find_owner(edge, resolved.site, &resolved.key)
-            .and_then(|owner| name_parent(&owner, resolved.site));
+        verdict.is_html = verdict.is_html.max(note.and_then(|note| note.is_html));
         if let Some(targets) = self.targets.get(url.strip_prefix("http://").unwrap_or(url)) {
             let requests = PathRequests {
                 edge,
@@ -175,8 +193,8 @@ impl OutageContext<'_> {
                 path: target.path(),
                 key: &resolved.key,
             };
-            verdict.parts = judge_parts(&requests, targets, shield.is_some()).await;
+            verdict.parts = judge_parts(&requests, targets, verdict.shield.is_some()).await;
         }
-        Ok(Verdict { site: Some(site.name.clone()), owner, shield, by_query, ..verdict })
+        Ok(Verdict { site: Some(site.name.clone()), full_url, by_query, ..verdict })
     }
 }

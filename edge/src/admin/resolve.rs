@@ -51,8 +51,18 @@ impl ResolvedUrl<'_> {
         if self.routing.redirected_to.is_some() {
             return Some("redirect");
         }
-        is_answered_by_rule(self.site, self.routing.client_rules.union(self.matched))
-            .then_some("respond")
+        self.find_fixed_status().map(|_| "respond")
+    }
+
+    /// The status of the fixed response, if a rule sends one.
+    pub(super) fn find_fixed_status(&self) -> Option<u16> {
+        let matched = self.routing.client_rules.union(self.matched);
+        let rules = &self.site.config.rule;
+        matched
+            .indices()
+            .rev()
+            .find_map(|index| rules.get(index)?.respond.as_ref())?
+            .effective_status()
     }
 }
 
@@ -135,12 +145,6 @@ fn apply_rewrites(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> Routing
     let rewritten_to = to.path_and_query().map(ToString::to_string);
     probe.target = to;
     Routing { client_rules, redirected_to, rewritten_to, client_targets: Some(client_targets) }
-}
-
-fn is_answered_by_rule(site: &Site, matched: RuleSet) -> bool {
-    let last =
-        matched.indices().rev().find_map(|index| site.config.rule.get(index)?.respond.as_ref());
-    last.is_some_and(|respond| respond.effective_status().is_some())
 }
 
 /// The `Location` of a matching redirect rule.

@@ -36,7 +36,7 @@ pub(super) struct Nodes {
 pub(super) struct Edge {
     pub(super) url: String,
     pub(super) is_drained: bool,
-    admin: String,
+    pub(super) admin: String,
     /// `None` while it is stopped. After an upgrade, this is no longer the id of `process`.
     pid: Option<u32>,
     process: Option<Process>,

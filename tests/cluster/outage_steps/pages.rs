@@ -70,7 +70,7 @@ pub(super) struct Page {
     pub(super) group: usize,
     pub(super) path: String,
     pub(super) state: Cell<State>,
-    theme: &'static str,
+    pub(super) theme: &'static str,
 }
 
 impl Page {

@@ -65,7 +65,7 @@ pub(super) async fn play_case(case: &Case) -> Result<(), String> {
 
 pub(super) struct Player {
     pub(super) nodes: Nodes,
-    pages: Rc<Pages>,
+    pub(super) pages: Rc<Pages>,
     origin: Option<ScriptedOrigin>,
     rules: String,
 }

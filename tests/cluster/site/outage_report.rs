@@ -69,7 +69,7 @@ async fn reports_traffic_and_missing_assets_without_origin_requests() {
     let shares = ["now", "after_1h", "after_1d"].map(|time| report["regions"][0][time].clone());
     assert_eq!(shares, [0.75, 0.75, 0.0], "{report:#}");
     assert_eq!(report["failures"][0]["reason"], "private");
-    let missing = json!({"http://127.0.0.1/app.js": "not-cached"});
+    let missing = json!({format!("{}/app.js", edge.url()): "not-cached"});
     assert_eq!(report["incomplete_pages"][0]["missing"], missing, "{report:#}");
 
     let ended = run(target, "outage --after 1h --min 75%").await;
@@ -144,7 +144,7 @@ async fn the_default_report_agrees_with_a_real_outage() {
     let failures = report["failures"].as_array().unwrap();
     let reasons = Vec::from_iter(failures.iter().map(|row| row["reason"].as_str().unwrap()));
     assert_eq!(reasons, ["bypass", "method", "private", "variant"]);
-    assert_eq!(failures[2]["examples"], json!(["http://127.0.0.1/index.php?title&action"]));
+    assert_eq!(failures[2]["examples"], json!([format!("{}/index.php?title&action", edge.url())]));
     assert!(!report.to_string().contains("secret"), "{report:#}");
 }
 
@@ -181,8 +181,7 @@ async fn counts_the_shield_and_never_passes_without_an_edge() {
     request_paths(&cluster.edge("iad").url, &["/", "/site.css"]).await;
     let line = "outage --url / /site.css";
     let report = wait_for_report(target, line, |report| report["share"] == 1.0).await;
-    let row =
-        json!({"url": "/", "region": "fra", "edge": "fra-1", "survives": true, "reason": "shield"});
+    let row = json!({"url": "/", "region": "fra", "edge": "fra-1", "survives": true, "is_page": true, "reason": "shield"});
     assert_eq!(report["urls"][0], row);
     let pages =
         json!([{"url": "/", "regions": ["fra", "iad"], "missing": {"/app.js": "not-cached"}}]);

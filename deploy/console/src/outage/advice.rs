@@ -2,19 +2,45 @@
 //!
 //! URLs come from clients: advice quotes them, and omits those that would act as patterns.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_wire::outage::{AT_SHIELD, Fix, NEW_QUERIES, UNRECORDED};
+use meridian_control_wire::outage::{AT_SHIELD, Fix, FixDetail, NEW_QUERIES, UNRECORDED};
 
 use crate::outage::Options;
-use crate::outage::steering::find_target;
+use crate::outage::steering::find_path;
 use crate::traffic::advice::{ANONYMOUS_ONLY, READS_ONLY, is_literal, is_valid, quote_text};
 use crate::traffic::wording::explain_reason;
 
 /// Max paths in one rule, and max URLs in one command.
 const MAX_NAMED: usize = 10;
 
-pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
+const DAY_SECONDS: u64 = 86_400;
+
+/// What one rule needs to fix several URLs.
+#[derive(Debug, Default)]
+pub(super) struct RuleNeeds {
+    min_days: u64,
+    /// The rewritten paths, by URL.
+    paths: BTreeMap<String, String>,
+}
+
+impl RuleNeeds {
+    pub(super) fn add_url(&mut self, url: &str, detail: &FixDetail, after_seconds: u64) {
+        // With a margin, so that the copy does not expire again just after the rule is applied.
+        let end =
+            detail.expired_seconds.saturating_add(after_seconds).saturating_add(DAY_SECONDS / 2);
+        let days = end.max(detail.last_resort_seconds).div_ceil(DAY_SECONDS);
+        self.min_days = self.min_days.max(days);
+        self.paths.extend(detail.path.clone().map(|path| (url.to_owned(), path)));
+    }
+}
+
+pub(super) fn summarize_failure(
+    reason: &str,
+    fix: Option<Fix>,
+    needs_origin: bool,
+    is_in_outage: bool,
+) -> String {
     let cause = match reason {
         "not-cached" => "The URL is not cached",
         "evicted" => "The response was evicted to make room",
@@ -32,12 +58,13 @@ pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
         "method" => "Requests such as POST always need the origin",
         NEW_QUERIES => "These queries are cached but rarely repeat, and a new query would fail",
         AT_SHIELD => {
-            "The edge has no copy, but its shield or the owner of the URL may. Check full URLs with --url"
+            "These requests go to another edge, which may have a copy. Check full URLs with --url"
         }
         UNRECORDED => {
             "The result depends on a query, cookie or header that the edge has not recorded. \
              Check such a request with --url and --header"
         }
+        "rule-error" => "A rule answers with an error, such as a maintenance page",
         "partial" => "Only parts of the response are cached",
         "error-status" => "The cached response is an error",
         "function" => "A function handles these requests. Test them with meridian open --outage",
@@ -49,34 +76,41 @@ pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
         Some(Fix::LastResort) => {
             " If it is the same for all clients, last_resort keeps a copy for outages."
         }
+        Some(Fix::Seed) if is_in_outage => "",
         Some(Fix::Seed) => " Request it once without cookies, or seed it.",
         Some(Fix::StripCookie) => {
             " Strip the cookie only if the page is public and works without it."
         }
         None => "",
     };
-    format!("{cause}.{remedy}")
+    let timing = match fix {
+        Some(_) if !needs_origin => " The rule applies at once, even while the origin is down.",
+        Some(_) if is_in_outage => " No rule or seed helps until the origin is back.",
+        Some(Fix::Seed) | None => "",
+        Some(_) => " The rule applies from the next fetch of each URL.",
+    };
+    format!("{cause}.{remedy}{timing}")
 }
 
 /// The rule or the command for `urls`, which are sorted by weight.
-pub(super) fn build_advice(fix: Fix, urls: &[&str], options: &Options) -> Option<String> {
-    let paths = urls.iter().map(|url| find_path(url)).filter(|path| is_literal(path));
+pub(super) fn build_advice(
+    fix: Fix,
+    urls: &[&str],
+    needs: &RuleNeeds,
+    options: &Options,
+) -> Option<String> {
+    let paths = urls.iter().map(|url| needs.paths.get(*url).map_or(find_path(url), String::as_str));
+    let paths = paths.filter(|path| is_literal(path));
+    let last_resort = format!("last_resort = \"{}d\"", needs.min_days);
     match fix {
         Fix::Seed => format_seed(urls, options),
-        Fix::LastResort => {
-            let days = options.after_seconds / 86_400 + 1;
-            format_rule(&cover_paths(&paths.collect()), &format!("last_resort = \"{days}d\""))
-        }
-        // Never widened to a directory, which may contain a login form.
+        Fix::LastResort => format_rule(&cover_paths(&paths.collect()), &last_resort),
+        // Never widened to a directory, which may contain a login form. Such pages rarely have a TTL.
         Fix::StripCookie => format_rule(
             &paths.take(MAX_NAMED).map(str::to_owned).collect(),
-            &format!("{READS_ONLY}{ANONYMOUS_ONLY}set_cookie = \"strip\""),
+            &format!("{READS_ONLY}{ANONYMOUS_ONLY}set_cookie = \"strip\"\n{last_resort}"),
         ),
     }
-}
-
-fn find_path(url: &str) -> &str {
-    find_target(url.split_once('?').map_or(url, |(start, _)| start))
 }
 
 /// Patterns that cover `paths`: the paths themselves if they are few, else their top-level

@@ -5,14 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control_wire::outage::{Fix, Part, UNRECORDED, Verdict, is_unknown};
 
-use crate::outage::advice::{build_advice, summarize_failure};
+use crate::outage::advice::{RuleNeeds, build_advice, summarize_failure};
+use crate::outage::steering::find_path;
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
 use crate::outage::{
-    Edge, EdgeApi, Failure, IncompletePage, Options, RegionRow, Report, UrlRow, WeightedUrl,
+    Edge, EdgeApi, Failure, IncompletePage, Options, PageSummary, RegionRow, Report, UrlRow,
+    WeightedUrl,
 };
 use crate::traffic::compute_share;
 
 const MAX_EXAMPLES: usize = 5;
+
+const PAGE_EXTENSIONS: [&str; 8] = ["html", "htm", "xhtml", "php", "asp", "aspx", "jsp", "cgi"];
 
 /// The number of checked requests, and how many would be served at each point of the outage.
 #[derive(Debug, Default)]
@@ -42,6 +46,7 @@ struct Cause<'v> {
     site: Option<&'v str>,
     reason: String,
     fix: Option<Fix>,
+    needs_origin: bool,
 }
 
 /// The failures with one cause.
@@ -50,6 +55,103 @@ struct Group<'v> {
     regions: BTreeSet<&'v str>,
     /// Failing requests by URL.
     urls: BTreeMap<String, u64>,
+    page_requests: u64,
+    needs: RuleNeeds,
+}
+
+/// The sums over all edges.
+#[derive(Debug, Default)]
+struct Totals<'v> {
+    requests: BTreeMap<&'v str, Counts>,
+    page_requests: BTreeMap<&'v str, Counts>,
+    /// Whether each page survives everywhere.
+    pages: BTreeMap<&'v str, bool>,
+    groups: BTreeMap<Cause<'v>, Group<'v>>,
+    sites_in_outage: BTreeSet<String>,
+}
+
+impl<'v> Totals<'v> {
+    fn add_url(
+        &mut self,
+        edge: &'v EdgeFindings,
+        url: &'v WeightedUrl,
+        verdict: &'v Verdict,
+        after: u64,
+    ) -> UrlRow {
+        let parts = split_requests(url, verdict);
+        let is_view = |part: &Part| is_page(verdict) && part.reason != "method";
+        for part in &parts {
+            self.requests.entry(&edge.region).or_default().add_part(part, after);
+            if is_view(part) {
+                self.page_requests.entry(&edge.region).or_default().add_part(part, after);
+            }
+            if part.survives_after(after) {
+                continue;
+            }
+            let is_immediate = part.fix == Some(Fix::LastResort) && part.fix_detail.is_immediate;
+            let cause = Cause {
+                site: verdict.site.as_deref(),
+                reason: find_reason(part, after).to_owned(),
+                fix: part.fix,
+                needs_origin: part.fix.is_some() && !is_immediate,
+            };
+            let name = format!("{}{}", url.url, part.query);
+            let group = self.groups.entry(cause).or_default();
+            group.regions.insert(&edge.region);
+            group.page_requests += if is_view(part) { part.requests } else { 0 };
+            group.needs.add_url(&name, &part.fix_detail, after);
+            *group.urls.entry(name).or_default() += part.requests;
+        }
+        if verdict.is_origin_down {
+            self.sites_in_outage.extend(verdict.site.clone());
+        }
+        // A URL survives if some of its requests do.
+        let main = parts.iter().max_by_key(|part| (part.survives_after(after), part.requests));
+        let row = UrlRow {
+            url: url.url.clone(),
+            region: edge.region.clone(),
+            edge: edge.name.clone(),
+            survives: main.is_some_and(|part| part.survives_after(after)),
+            is_page: parts.iter().any(is_view),
+            reason: main.map(|part| find_reason(part, after)).unwrap_or_default().to_owned(),
+        };
+        if row.is_page {
+            *self.pages.entry(&url.url).or_insert(true) &= row.survives;
+        }
+        row
+    }
+
+    fn summarize_pages(&self) -> PageSummary {
+        PageSummary {
+            checked: self.pages.len(),
+            surviving: self.pages.values().filter(|survives| **survives).count(),
+            share: compute_total_share(&self.page_requests),
+            regions: self
+                .page_requests
+                .iter()
+                .map(|(name, counts)| build_region(name, counts))
+                .collect(),
+        }
+    }
+}
+
+fn count_checked(regions: &BTreeMap<&str, Counts>) -> u64 {
+    regions.values().map(|counts| counts.checked).sum()
+}
+
+fn compute_total_share(regions: &BTreeMap<&str, Counts>) -> Option<f64> {
+    let checked = count_checked(regions);
+    let surviving = regions.values().map(|counts| counts.surviving).sum();
+    (checked > 0).then(|| compute_share(surviving, checked))
+}
+
+/// If no edge has seen a response, the URL decides.
+fn is_page(verdict: &Verdict) -> bool {
+    verdict.is_html.unwrap_or_else(|| {
+        let name = find_path(&verdict.url).rsplit('/').next().unwrap_or_default();
+        let extension = name.rsplit_once('.').map(|(_, end)| end.to_ascii_lowercase());
+        verdict.is_page || extension.is_none_or(|end| PAGE_EXTENSIONS.contains(&&*end))
+    })
 }
 
 /// Builds the outage report by querying `edges` concurrently. This causes no requests to origins.
@@ -60,35 +162,23 @@ pub async fn build_report<A: EdgeApi>(edges: &[Edge<A>], options: Options) -> Re
 fn summarize_findings(findings: Findings, options: &Options) -> Report {
     let after = options.after_seconds;
     let mut urls = Vec::new();
-    let mut regions = BTreeMap::<&str, Counts>::new();
-    let mut groups = BTreeMap::<Cause<'_>, Group<'_>>::new();
+    let mut totals = Totals::default();
     for edge in &findings.edges {
-        let counts = regions.entry(&edge.region).or_default();
+        totals.requests.entry(&edge.region).or_default();
+        totals.page_requests.entry(&edge.region).or_default();
         for (url, verdict) in edge.list.urls.iter().zip(&edge.verdicts) {
-            let parts = split_requests(url, verdict);
-            for part in &parts {
-                counts.add_part(part, after);
-                if !part.survives_after(after) {
-                    let reason = find_reason(part, after).to_owned();
-                    let cause = Cause { site: verdict.site.as_deref(), reason, fix: part.fix };
-                    let group = groups.entry(cause).or_default();
-                    group.regions.insert(&edge.region);
-                    *group.urls.entry(format!("{}{}", url.url, part.query)).or_default() +=
-                        part.requests;
-                }
-            }
-            if options.lists_urls {
-                urls.push(build_row(edge, &url.url, &parts, after));
-            }
+            let row = totals.add_url(edge, url, verdict, after);
+            urls.extend(options.lists_urls.then_some(row));
         }
     }
-    let checked = regions.values().map(|counts| counts.checked).sum();
-    let surviving = regions.values().map(|counts| counts.surviving).sum();
+    let regions = &totals.requests;
+    let checked = count_checked(regions);
     let unknown = regions.values().map(|counts| counts.unknown).sum();
     let requests: u64 = findings.edges.iter().map(|edge| edge.list.requests).sum();
-    let mut failures: Vec<Failure> = groups
-        .into_iter()
-        .map(|(cause, group)| build_failure(&cause, group, checked, options))
+    let mut failures: Vec<Failure> = totals
+        .groups
+        .iter()
+        .map(|(cause, group)| build_failure(cause, group, &totals, options))
         .collect();
     failures.sort_by(|one, other| other.share.total_cmp(&one.share));
     Report {
@@ -99,7 +189,9 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
         unchecked_shields: findings.unchecked_shields.into_iter().collect(),
         checked_urls: count_urls(&findings.edges),
         coverage: compute_share(checked, requests.max(checked)), // top lists are sampled
-        share: (checked > 0).then(|| compute_share(surviving, checked)),
+        share: compute_total_share(regions),
+        pages: totals.summarize_pages(),
+        sites_in_outage: totals.sites_in_outage.clone(),
         unknown: compute_share(unknown, checked),
         regions: regions.iter().map(|(name, counts)| build_region(name, counts)).collect(),
         failures,
@@ -161,18 +253,6 @@ fn count_urls(edges: &[EdgeFindings]) -> usize {
         .len()
 }
 
-/// A URL survives if some of its requests do.
-fn build_row(edge: &EdgeFindings, url: &str, parts: &[Part], seconds: u64) -> UrlRow {
-    let main = parts.iter().max_by_key(|part| (part.survives_after(seconds), part.requests));
-    UrlRow {
-        url: url.to_owned(),
-        region: edge.region.clone(),
-        edge: edge.name.clone(),
-        survives: main.is_some_and(|part| part.survives_after(seconds)),
-        reason: main.map(|part| find_reason(part, seconds)).unwrap_or_default().to_owned(),
-    }
-}
-
 fn build_region(name: &str, counts: &Counts) -> RegionRow {
     let to_share = |part| (counts.checked > 0).then(|| compute_share(part, counts.checked));
     RegionRow {
@@ -185,22 +265,30 @@ fn build_region(name: &str, counts: &Counts) -> RegionRow {
     }
 }
 
-fn build_failure(cause: &Cause<'_>, group: Group<'_>, checked: u64, options: &Options) -> Failure {
-    let share = compute_share(group.urls.values().sum(), checked);
-    let mut weighted = Vec::from_iter(group.urls);
-    weighted.sort_by_key(|(_, requests)| Reverse(*requests));
+fn build_failure(
+    cause: &Cause<'_>,
+    group: &Group<'_>,
+    totals: &Totals<'_>,
+    options: &Options,
+) -> Failure {
+    let share = compute_share(group.urls.values().sum(), count_checked(&totals.requests));
+    let is_in_outage = cause.site.is_some_and(|site| totals.sites_in_outage.contains(site));
+    let mut weighted = Vec::from_iter(&group.urls);
+    weighted.sort_by_key(|(_, requests)| Reverse(**requests));
     let urls: Vec<&str> = weighted.iter().map(|(url, _)| url.as_str()).collect();
     Failure {
         site: cause.site.map(str::to_owned),
         reason: cause.reason.clone(),
         is_unknown: is_unknown(&cause.reason),
-        summary: summarize_failure(&cause.reason, cause.fix),
+        summary: summarize_failure(&cause.reason, cause.fix, cause.needs_origin, is_in_outage),
         share,
-        regions: group.regions.into_iter().map(str::to_owned).collect(),
+        page_share: compute_share(group.page_requests, count_checked(&totals.page_requests)),
+        regions: group.regions.iter().copied().map(str::to_owned).collect(),
         url_count: urls.len(),
         examples: urls.iter().take(MAX_EXAMPLES).map(|url| (*url).to_owned()).collect(),
         fix: cause.fix,
-        advice: cause.fix.and_then(|fix| build_advice(fix, &urls, options)),
+        advice: cause.fix.and_then(|fix| build_advice(fix, &urls, &group.needs, options)),
+        needs_origin: cause.needs_origin,
     }
 }
 

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use meridian_control_wire::outage::{MAX_URLS, OutageQuery, Verdict};
+use meridian_control_wire::outage::{AT_SHIELD, MAX_URLS, OutageQuery, Part, Verdict};
 use meridian_control_wire::traffic::{EdgeTraffic, TopList};
 use meridian_edge_url::key_targets::KeyTargets;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::task::JoinSet;
 
-use crate::outage::steering::{UrlKeys, split_assets, split_urls};
+use crate::outage::steering::{Steering, select_edge, split_assets, split_urls};
+use crate::outage::tiers::combine_verdicts;
 use crate::outage::{Edge, EdgeApi, Options, UrlList, WeightedUrl};
 use crate::traffic::Unreachable;
 
@@ -25,8 +26,8 @@ const MAX_PAGES: usize = 200;
 /// Max bytes of URLs per query, so that long URLs fit into its body.
 const MAX_QUERY_BYTES: usize = 256 << 10;
 
-/// The reason of a URL that survives only because its owner has it.
-const OWNER: &str = "owner";
+/// What edges have answered to one kind of query, by edge and URL.
+type KnownVerdicts = BTreeMap<(String, String), Verdict>;
 
 /// The results from all edges.
 #[derive(Debug, Default)]
@@ -36,7 +37,7 @@ pub(super) struct Findings {
     pub(super) unchecked_shields: BTreeSet<String>,
 }
 
-/// The verdicts of one edge, combined with those of owners and shields.
+/// The verdicts of one edge, combined with those of owners, shields and siblings.
 #[derive(Debug)]
 pub(super) struct EdgeFindings {
     pub(super) name: String,
@@ -67,13 +68,33 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
     // Even without rows, this finds an unknown site, and dead edges that get none of the URLs.
     let rows = if any_query { MAX_TOP_ROWS } else { 0 };
     let top_lists = survey.fetch_top_lists(options.site.as_deref(), rows).await;
-    let keys = UrlKeys { targets: survey.fetch_key_targets().await, site: options.site.as_deref() };
-    let lists = options.urls.as_ref().map_or(top_lists, |list| split_urls(edges, list, &keys));
+    let failed = survey.errors.keys().filter_map(|index| edges.get(*index));
+    let unreachable = failed.map(|edge| &*edge.name).collect();
+    let steering = &Steering {
+        targets: survey.fetch_key_targets().await,
+        site: options.site.as_deref(),
+        registry: &options.registry,
+        unreachable,
+    };
+    let mut lists =
+        options.urls.as_ref().map_or(top_lists, |list| split_urls(edges, list, steering));
     let urls = lists.iter().map(|list| list.urls.iter().map(|entry| entry.url.clone()).collect());
-    let verdicts = survey.judge_urls(urls.collect(), &query).await;
+    let mut verdicts = survey.query_edges(urls.collect(), &query).await;
+    for (list, verdicts) in lists.iter_mut().zip(&mut verdicts) {
+        for (entry, verdict) in list.urls.iter_mut().zip(verdicts) {
+            if let Some(url) = verdict.full_url.take() {
+                entry.url.clone_from(&url);
+                verdict.url = url;
+            }
+        }
+    }
+    survey.follow_requests(&mut verdicts, &query, steering).await;
     let urls = verdicts.iter().map(|all| list_pages(all, options.after_seconds)).collect();
-    let pages = survey.judge_urls(urls, &OutageQuery { assets: true, ..query.clone() }).await;
-    let assets = survey.judge_urls(split_assets(edges, &pages, &keys), &query).await;
+    let with_assets = OutageQuery { assets: true, ..query.clone() };
+    let mut pages = survey.query_edges(urls, &with_assets).await;
+    survey.follow_requests(&mut pages, &with_assets, steering).await;
+    let mut assets = survey.query_edges(split_assets(edges, &pages, steering), &query).await;
+    survey.follow_requests(&mut assets, &query, steering).await;
 
     let mut findings =
         Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
@@ -152,51 +173,118 @@ impl<A: EdgeApi> Survey<'_, A> {
         self.run_calls(calls.collect()).await
     }
 
-    /// The verdicts of each edge for its `urls`. The verdict of a URL's owner or shield replaces the
-    /// edge's if it is better.
-    async fn judge_urls(
+    /// Replaces the verdicts that each edge gives alone by what its clients get.
+    async fn follow_requests(
         &mut self,
-        urls: Vec<Vec<String>>,
+        verdicts: &mut [Vec<Verdict>],
         query: &OutageQuery,
-    ) -> Vec<Vec<Verdict>> {
-        let mut verdicts = self.query_edges(urls, query).await;
-        let mut by_upstream = BTreeMap::<&str, BTreeSet<&str>>::new();
+        steering: &Steering<'_>,
+    ) {
+        let mut known = KnownVerdicts::new();
+        for (edge, own) in self.edges.iter().zip(&*verdicts) {
+            known.extend(own.iter().map(|it| ((edge.name.clone(), it.url.clone()), it.clone())));
+        }
+        self.steer_requests(verdicts, &mut known, query, steering).await;
+
+        let mut parents = BTreeSet::new();
         for verdict in verdicts.iter().flatten() {
-            for upstream in verdict.owner.iter().chain(&verdict.shield) {
-                by_upstream.entry(upstream).or_default().insert(&verdict.url);
-            }
+            let names = verdict.owner.iter().chain(&verdict.shield);
+            parents.extend(names.map(|name| (name.clone(), verdict.url.clone())));
         }
-        // These are usually among the edges, and have already reported on many of these URLs.
-        let mut known = Vec::<Vec<Verdict>>::new();
-        let mut urls = Vec::new();
-        for (edge, own) in self.edges.iter().zip(&verdicts) {
-            let mut rest = by_upstream.remove(edge.name.as_str()).unwrap_or_default();
-            known.push(
-                own.iter().filter(|entry| rest.remove(entry.url.as_str())).cloned().collect(),
-            );
-            urls.push(rest.into_iter().map(str::to_owned).collect());
+        self.fetch_missing(&mut known, parents, query).await;
+
+        // Only now is it known which requests would search the siblings.
+        let mut siblings = BTreeSet::new();
+        for verdict in verdicts.iter().flatten() {
+            combine_verdicts(verdict, &mut |name| {
+                let id = (name.to_owned(), verdict.url.clone());
+                let found = known.get(&id).cloned();
+                siblings.insert(id);
+                found
+            });
         }
-        self.unchecked_shields.extend(by_upstream.into_keys().map(str::to_owned));
-        let more = self.query_edges(urls, query).await;
-        let mut upstreams = BTreeMap::<&str, BTreeMap<&str, &Verdict>>::new();
-        for (edge, (known, more)) in self.edges.iter().zip(known.iter().zip(&more)) {
-            upstreams.insert(
-                &edge.name,
-                known.iter().chain(more).map(|entry| (&*entry.url, entry)).collect(),
-            );
-        }
+        self.fetch_missing(&mut known, siblings, query).await;
+
         for verdict in verdicts.iter_mut().flatten() {
-            let find =
-                |name: Option<&str>| upstreams.get(name?)?.get(verdict.url.as_str()).copied();
-            let at_owner = find(verdict.owner.as_deref());
-            let at_shield = find(verdict.shield.as_deref());
-            for (tier, upstream) in [(OWNER, at_owner), ("shield", at_shield)] {
-                if let Some(upstream) = upstream {
-                    apply_upstream(verdict, upstream, tier);
+            let mut find = |name: &str| known.get(&(name.to_owned(), verdict.url.clone())).cloned();
+            *verdict = combine_verdicts(verdict, &mut find);
+        }
+    }
+
+    /// Takes each verdict from the edge that would get its request now.
+    async fn steer_requests(
+        &mut self,
+        verdicts: &mut [Vec<Verdict>],
+        known: &mut KnownVerdicts,
+        query: &OutageQuery,
+        steering: &Steering<'_>,
+    ) {
+        let edges = self.edges;
+        let mut moved = Vec::new();
+        for (edge, own) in edges.iter().zip(verdicts) {
+            let entrances = steering.list_entrances(edges, edge);
+            let has_clients = entrances.contains(&&*edge.name);
+            let is_same_region = edges
+                .iter()
+                .any(|other| other.region == edge.region && entrances.contains(&&*other.name));
+            for verdict in own {
+                if !has_clients {
+                    let has_siblings = is_same_region && verdict.owner.is_some();
+                    doubt_parts(verdict, |part| !has_siblings || !part.may_move);
+                } else if verdict.owner.is_some() || verdict.by_query {
+                    continue; // it follows the owner anyway, or is steered by its query
+                }
+                let entrance = select_edge(&entrances, &verdict.url, steering);
+                if entrance != edge.name {
+                    moved.push(((entrance.to_owned(), verdict.url.clone()), verdict));
                 }
             }
         }
-        verdicts
+        let wanted = moved.iter().map(|(id, _)| id.clone()).collect();
+        self.fetch_missing(known, wanted, query).await;
+        for (id, verdict) in moved {
+            let other = known.get(&id).cloned().unwrap_or_else(|| Verdict {
+                url: id.1,
+                reason: AT_SHIELD.to_owned(),
+                ..Verdict::default()
+            });
+            if !other.survives && other.sharing.siblings.is_empty() {
+                doubt_parts(verdict, |part| part.query.is_empty());
+            }
+            let is_html = verdict.is_html.max(other.is_html);
+            *verdict = Verdict { parts: take(&mut verdict.parts), is_html, ..other };
+        }
+    }
+
+    /// Adds the verdicts for these pairs of edge and URL to `known`.
+    async fn fetch_missing(
+        &mut self,
+        known: &mut KnownVerdicts,
+        wanted: BTreeSet<(String, String)>,
+        query: &OutageQuery,
+    ) {
+        let mut by_edge = BTreeMap::<String, Vec<String>>::new();
+        for (name, url) in wanted.into_iter().filter(|id| !known.contains_key(id)) {
+            by_edge.entry(name).or_default().push(url);
+        }
+        let urls =
+            self.edges.iter().map(|edge| by_edge.remove(&edge.name).unwrap_or_default()).collect();
+        self.unchecked_shields.extend(by_edge.into_keys());
+        let fetched = self.query_edges(urls, query).await;
+        for (edge, verdicts) in self.edges.iter().zip(fetched) {
+            known.extend(verdicts.into_iter().map(|it| ((edge.name.clone(), it.url.clone()), it)));
+        }
+    }
+}
+
+/// Marks served parts as unknown if they now go to another edge, which does not know their queries
+/// and cookies.
+fn doubt_parts(verdict: &mut Verdict, is_elsewhere: impl Fn(&Part) -> bool) {
+    for part in &mut verdict.parts {
+        if part.survives_after(0) && part.reason != "rule" && is_elsewhere(part) {
+            *part =
+                Part { query: take(&mut part.query), ..Part::unserved(part.requests, AT_SHIELD) };
+        }
     }
 }
 
@@ -241,24 +329,6 @@ fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
         }
     });
     UrlList { urls: urls.collect(), requests: traffic.totals.requests }
-}
-
-/// Combines an edge's verdict with that of the owner or shield, which `tier` names.
-fn apply_upstream(own: &mut Verdict, upstream: &Verdict, tier: &str) {
-    // These requests may never reach the other edge's cache.
-    if matches!(&*own.reason, "control-loss" | "function" | "bypass") {
-        return;
-    }
-    let rank = |entry: &Verdict| {
-        entry.survives.then_some((!entry.by_query, entry.seconds_left.unwrap_or(u64::MAX)))
-    };
-    if rank(upstream) > rank(own) {
-        let reason = if own.survives { own.reason.clone() } else { tier.to_owned() };
-        *own = Verdict { reason, parts: take(&mut own.parts), ..upstream.clone() };
-    } else if own.reason == "not-cached" || tier == OWNER && !own.survives {
-        // Its verdict may explain why seeding would not help. Only the owner tries to cache a URL.
-        *own = Verdict { parts: take(&mut own.parts), ..upstream.clone() };
-    }
 }
 
 fn list_pages(verdicts: &[Verdict], after_seconds: u64) -> Vec<String> {

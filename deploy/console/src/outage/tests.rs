@@ -1,12 +1,11 @@
 //! Reports from scripted edges.
 
-use meridian_control_wire::outage::{MAX_URLS, Part, Verdict};
+use meridian_control_wire::outage::{FixDetail, MAX_URLS, Part, Verdict};
 use meridian_control_wire::peers::rendezvous_score;
 use meridian_control_wire::traffic::{TopList, TopRow, Totals};
-use meridian_edge_url::key_targets::KeyTargets;
 use serde_json::json;
 
-use super::advice::build_advice;
+use super::advice::{RuleNeeds, build_advice};
 use super::report::build_report;
 use super::*;
 
@@ -195,7 +194,7 @@ fn a_signed_link_is_checked_at_the_edge_of_its_path() {
         requests: 1,
         misses: 0,
     });
-    let keys = steering::UrlKeys { targets: KeyTargets::default(), site: None };
+    let keys = steering::Steering::default();
     let parts =
         steering::split_urls(&edges, &UrlList { urls: urls.collect(), requests: 21 }, &keys);
     assert_eq!(parts.iter().map(|part| part.urls.len()).max(), Some(21));
@@ -206,20 +205,41 @@ fn widens_only_last_resort_rules() {
     let urls = Vec::from_iter((0..11).map(|number| format!("https://a.example/blog/{number}?x=/")));
     let urls = Vec::from_iter(["/", "/*"].into_iter().chain(urls.iter().map(String::as_str)));
     let options = Options { after_seconds: 86_400, ..Options::default() };
-    let rule = build_advice(Fix::LastResort, &urls, &options).unwrap();
+    let mut needs = RuleNeeds::default();
+    needs.add_url("/", &FixDetail::default(), options.after_seconds);
+    let rule = build_advice(Fix::LastResort, &urls, &needs, &options).unwrap();
     assert_eq!(rule, "[[rule]]\nwhen.path = [\"/\", \"/blog/*\"]\nlast_resort = \"2d\"");
-    assert!(!build_advice(Fix::StripCookie, &urls, &options).unwrap().contains('*'));
-    assert_eq!(build_advice(Fix::StripCookie, &["/*"], &options), None);
+    assert!(!build_advice(Fix::StripCookie, &urls, &needs, &options).unwrap().contains('*'));
+    assert_eq!(build_advice(Fix::StripCookie, &["/*"], &needs, &options), None);
 }
 
 #[test]
 fn seed_commands_quote_urls_and_stay_on_the_site() {
     let mut options = Options { seed_command: vec!["seed".to_owned()], ..Options::default() };
     let urls = ["/a", r"/$(b)'\;", "/c*", "/\u{1b}"];
-    let command = build_advice(Fix::Seed, &urls, &options).unwrap();
+    let needs = RuleNeeds::default();
+    let command = build_advice(Fix::Seed, &urls, &needs, &options).unwrap();
     assert_eq!(command.split_once("\n# and 2 more").unwrap().0, r"seed /a '/$(b)'\'''\\';'");
     options.sitemap = Some("my map".to_owned());
-    assert_eq!(build_advice(Fix::Seed, &urls, &options).unwrap(), "seed --sitemap 'my map'");
+    assert_eq!(
+        build_advice(Fix::Seed, &urls, &needs, &options).unwrap(),
+        "seed --sitemap 'my map'"
+    );
     options.site = Some("shop".to_owned());
-    assert_eq!(build_advice(Fix::Seed, &urls, &options), None);
+    assert_eq!(build_advice(Fix::Seed, &urls, &needs, &options), None);
+}
+
+#[test]
+fn a_siblings_copy_counts_unless_it_is_personal_or_invalidated() {
+    for (may_move, invalidated_at, survives) in
+        [(true, None, true), (true, Some(9), true), (true, Some(11), false), (false, None, false)]
+    {
+        let mut own = fail_with("not-cached");
+        own.sharing.siblings = vec!["fra-2".to_owned()];
+        own.sharing.invalidated_at = invalidated_at;
+        let mut copy = survive_for(60);
+        copy.sharing.may_move = may_move;
+        copy.sharing.cached_at = Some(10);
+        assert_eq!(tiers::combine_verdicts(&own, &mut |_| Some(copy.clone())).survives, survives);
+    }
 }

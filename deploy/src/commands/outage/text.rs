@@ -1,6 +1,6 @@
 //! The outage report for a terminal.
 
-use meridian_console::outage::{Failure, IncompletePage, Report};
+use meridian_console::outage::{Failure, IncompletePage, PageSummary, RegionRow, Report};
 use meridian_control_wire::outage::Fix;
 
 use crate::cli::outage::OutageArgs;
@@ -28,18 +28,30 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
     if has_weights {
         checked += &format!(", covering {} of all requests", format_share(Some(report.coverage)));
     }
-    let unit = if has_weights { "Requests" } else { "URLs" };
-    let mut lines =
-        vec![format!("{unit} served from the cache if the origin fails now:"), String::new()];
-    lines.extend(format_regions(report, args).to_string().lines().map(str::to_owned));
+    let mut lines = vec![format_headline(report, args)];
+    let [pages, all] =
+        if has_weights { ["page views", "all requests"] } else { ["pages", "all URLs"] };
+    for (unit, regions) in [(pages, &report.pages.regions), (all, &report.regions)] {
+        if regions.iter().any(|row| row.share.is_some()) {
+            lines.push(String::new());
+            lines
+                .extend(format_regions(unit, regions, args).to_string().lines().map(str::to_owned));
+        }
+    }
     lines.extend([String::new(), format!("{checked}.")]);
     if args.after.is_none() && report.regions.iter().any(|row| row.after_1d < row.now) {
         lines.push("To see what fails later, add --after 1d.".to_owned());
     }
     let time = args.after.map(|after| format!(" after {after}")).unwrap_or_default();
     let (unknown, failing) = report.failures.iter().partition(|failure| failure.is_unknown);
-    lines.extend(format_failures(&format!("Would fail{time}:"), failing));
-    lines.extend(format_failures("Unknown, and not counted as served:", unknown));
+    let verb = if report.sites_in_outage.is_empty() { "Would fail" } else { "Failing" };
+    lines.extend(format_failures(report, &format!("{verb}{time}:"), failing, [pages, all]));
+    lines.extend(format_failures(
+        report,
+        "Unknown, and not counted as served:",
+        unknown,
+        [pages, all],
+    ));
     if !report.incomplete_pages.is_empty() {
         lines.extend([String::new(), "Pages with missing styles or scripts:".to_owned()]);
         lines.extend(report.incomplete_pages.iter().take(MAX_ROWS).flat_map(format_page));
@@ -48,15 +60,40 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
     lines.iter().map(|line| escape_text(line)).collect::<Vec<_>>().join("\n")
 }
 
-fn format_regions(report: &Report, args: &OutageArgs) -> Table {
-    let table = Table::default().text_col("region").num_col("now");
+fn format_headline(report: &Report, args: &OutageArgs) -> String {
+    let PageSummary { checked, surviving, regions, .. } = &report.pages;
+    let sites: Vec<&str> = report.sites_in_outage.iter().map(String::as_str).collect();
+    let start = match sites[..] {
+        [] => "If the origin fails now".to_owned(),
+        ["default"] => "The origin is down".to_owned(),
+        _ => format!("The origin of {} is down", sites.join(", ")),
+    };
+    let time = args.after.map(|after| format!(" after {after}")).unwrap_or_default();
+    if *checked == 0 {
+        return format!(
+            "{start}: {} still served{time}. No checked URL is a page.",
+            format_share(report.share)
+        );
+    }
+    let pages = format_count(*checked as u64, "page");
+    let has_several = regions.iter().filter(|row| row.share.is_some()).count() > 1;
+    let place = if has_several { " in all their regions" } else { "" };
+    let incomplete = match report.incomplete_pages.len() {
+        0 => String::new(),
+        count => format!("; {count} with missing styles or scripts"),
+    };
+    format!("{start}: {surviving} of {pages} still served{time}{place}{incomplete}.")
+}
+
+fn format_regions(unit: &str, regions: &[RegionRow], args: &OutageArgs) -> Table {
+    let table = Table::default().text_col(&format!("{unit:<12}")).num_col("now");
     let table = match args.after {
         Some(after) => table.num_col(&format!("after {after}")),
         None => table.num_col("after 1h").num_col("after 1d"),
     };
-    let has_unknown = report.unknown > 0.0;
+    let has_unknown = regions.iter().any(|row| row.unknown > Some(0.0));
     let mut table = if has_unknown { table.num_col("unknown") } else { table }.text_col("");
-    for row in &report.regions {
+    for row in regions {
         let mut cells = vec![row.region.clone(), format_share(row.now)];
         match args.after {
             Some(_) => cells.push(format_share(row.share)),
@@ -69,31 +106,60 @@ fn format_regions(report: &Report, args: &OutageArgs) -> Table {
     table
 }
 
-fn format_failures(title: &str, failures: Vec<&Failure>) -> Vec<String> {
+/// `units` name what the two shares of a failure count.
+fn format_failures(
+    report: &Report,
+    title: &str,
+    mut failures: Vec<&Failure>,
+    units: [&str; 2],
+) -> Vec<String> {
     if failures.is_empty() {
         return Vec::new();
     }
+    // What can be fixed now comes first, then what costs the most pages.
+    failures.sort_by(|one, other| other.page_share.total_cmp(&one.page_share));
+    failures.sort_by_key(|failure| must_wait(report, failure));
     let rest = format_rest(failures.len(), "");
     let mut lines = vec![String::new(), title.to_owned()];
-    lines.extend(failures.into_iter().take(MAX_ROWS).flat_map(format_failure).chain(rest));
+    lines.extend(
+        failures
+            .into_iter()
+            .take(MAX_ROWS)
+            .flat_map(|failure| format_failure(report, failure, units))
+            .chain(rest),
+    );
     lines
 }
 
-fn format_failure(failure: &Failure) -> Vec<String> {
+/// Whether its advice needs an origin that is down.
+fn must_wait(report: &Report, failure: &Failure) -> bool {
+    failure.needs_origin
+        && failure.site.as_ref().is_some_and(|site| report.sites_in_outage.contains(site))
+}
+
+fn format_failure(report: &Report, failure: &Failure, [pages, all]: [&str; 2]) -> Vec<String> {
     let Failure { reason, summary, examples, url_count, .. } = failure;
-    let share = format_percent(failure.share);
+    let mut share = format!("{} of {all}", format_percent(failure.share));
+    if failure.page_share > 0.0 {
+        share = format!("{} of {pages}, {share}", format_percent(failure.page_share));
+    }
     let urls = format_count(*url_count as u64, "URL");
     let mut lines = vec![
         String::new(),
-        format!("{share}  {reason}: {urls} in {}", failure.regions.join(", ")),
-        format!("  {summary}"),
+        format!("{reason}: {share} ({urls} in {})", failure.regions.join(", ")),
     ];
+    lines
+        .extend(summary.split_inclusive(". ").map(|sentence| format!("  {}", sentence.trim_end())));
     lines.extend(examples.iter().map(|url| format!("    {url}")));
     lines.extend((*url_count > examples.len()).then(|| "    ...".to_owned()));
     if let (Some(advice), Some(site)) = (&failure.advice, &failure.site) {
-        lines.push(match failure.fix {
-            Some(Fix::Seed) => "  Run:".to_owned(),
-            _ => format!("  Add to the end of the site file ({site}):"),
+        lines.push(match (failure.fix, must_wait(report, failure)) {
+            (Some(Fix::Seed), false) => "  Run:".to_owned(),
+            (Some(Fix::Seed), true) => "  Once the origin is back, run:".to_owned(),
+            (_, false) => format!("  Add to the end of the site file ({site}):"),
+            (_, true) => {
+                format!("  For the next outage, add to the end of the site file ({site}):")
+            }
         });
         lines.extend(advice.lines().map(|line| format!("    {line}")));
     }

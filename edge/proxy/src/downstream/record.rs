@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::StatusCode;
+use http::{Response, StatusCode};
 use meridian_control_client::traces::span::Span;
 use meridian_control_wire::traffic::Cause;
 use meridian_edge_base::message::min_rate::ConnectionRate;
@@ -110,6 +110,13 @@ impl RequestRecord {
             start: None,
             line: None,
             span: None,
+        }
+    }
+
+    /// Records what the top lists need of the response to this request.
+    pub(crate) fn record_response<B>(&mut self, response: &Response<B>) {
+        if let Some(line) = &mut self.line {
+            line.record_response(response);
         }
     }
 

@@ -1,7 +1,6 @@
 //! Finds the cached response that a waiting request gets if upstream fails.
 
 use http::HeaderMap;
-use http::header::COOKIE;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Decision, Forward};
@@ -10,7 +9,7 @@ use meridian_edge_semantics::fallback::FallbackCause;
 
 use crate::fetch::sibling::is_absent;
 use crate::site::evaluate;
-use crate::site::fallback::Fallback;
+use crate::site::fallback::{Fallback, find_anonymous_headers};
 use crate::state::request_context::RequestContext;
 
 /// The response that may replace `failure` now: the client's own variant, or else the copy that anonymous clients get.
@@ -33,14 +32,10 @@ pub(crate) fn find_fallback(
         return Some(own);
     }
     // The anonymous page is better than an error, but worse than a wait for the client's own.
-    if failure == FallbackCause::Slow
-        || !site.rules.has_last_resort(client.matched)
-        || !client.headers.contains_key(COOKIE)
-    {
+    if failure == FallbackCause::Slow {
         return None;
     }
-    let mut anonymous = client.headers.clone();
-    anonymous.remove(COOKIE);
+    let anonymous = find_anonymous_headers(site, client.matched, &client.headers)?;
     check_fallback(context, &look_up(context, key, &anonymous)?, FallbackCause::OtherVariant)
 }
 

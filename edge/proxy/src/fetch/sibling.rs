@@ -42,8 +42,13 @@ pub(crate) fn may_be_moving(core: &Core, site: &Site, key: &str, is_from_edge: b
         && !edge.peers.load().siblings.list_sources(key, false, core.mono()).is_empty()
 }
 
+/// Whether responses of `site` move between `edge` and its siblings.
+pub fn uses_siblings(edge: &Edge, site: &Site) -> bool {
+    edge.handover.is_enabled() && site.may_use_edges()
+}
+
 fn may_search(core: &Core, site: &Site) -> bool {
-    core.edge.handover.is_enabled() && site.may_use_edges() && !core.is_rehearsal()
+    uses_siblings(&core.edge, site) && !core.is_rehearsal()
 }
 
 /// Searches all siblings if upstream has failed, and this edge has nothing to serve instead.

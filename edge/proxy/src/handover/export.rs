@@ -18,7 +18,7 @@ use crate::site::Site;
 use crate::state::Edge;
 
 /// Whether another edge may get `stored`, apart from purges.
-pub(super) fn may_move(stored: &CacheObject) -> bool {
+pub fn may_move(stored: &CacheObject) -> bool {
     let head = stored.head();
     !head.is_personal
         && !stored.is_withdrawn()

@@ -194,11 +194,12 @@ impl Handler for ClientHandler {
             Handled::Response(mut future) => {
                 // Started only now, which saves hits a clock read. The steps so far have taken
                 // microseconds.
-                let record = RequestRecord::begin(&connection.rate, line);
+                let mut record = RequestRecord::begin(&connection.rate, line);
                 if let ResponseFuture::Ready(Some(response)) = &mut future
                     && is_small(response, connection)
                 {
                     let status = response.status();
+                    record.record_response(response);
                     response.body_mut().attach_record(record, status);
                     return FastPathResult::Ready(write_small(response, connection));
                 }
@@ -228,7 +229,7 @@ fn attach_guards(
     future: ResponseFuture,
     connection: &Arc<Connection>,
     mut guard: RequestGuard,
-    record: RequestRecord,
+    mut record: RequestRecord,
 ) -> ResponseFuture {
     let finish = move |response: &mut Response<Body>| {
         let status = response.status();
@@ -237,6 +238,7 @@ fn attach_guards(
         if is_stream {
             guard.mark_stream(); // the upstream's timeouts apply instead
         }
+        record.record_response(response);
         let body = response.body_mut();
         body.hold_request(guard);
         body.attach_record(record, status);

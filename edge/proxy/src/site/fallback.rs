@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use http::HeaderMap;
+use http::header::COOKIE;
 use meridian_config::control_loss::ControlLoss;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::header_lines::unpack_head;
@@ -63,6 +64,21 @@ impl Fallback {
     }
 }
 
+/// The headers that select the anonymous copy, if a client with `headers` may get that one instead
+/// of an error.
+pub fn find_anonymous_headers(
+    site: &Site,
+    matched: RuleSet,
+    headers: &HeaderMap,
+) -> Option<HeaderMap> {
+    if !site.rules.has_last_resort(matched) || !headers.contains_key(COOKIE) {
+        return None;
+    }
+    let mut anonymous = headers.clone();
+    anonymous.remove(COOKIE);
+    Some(anonymous)
+}
+
 /// For how much longer `stored` is a last-resort copy.
 pub fn find_last_resort_time(
     site: &Site,
@@ -77,17 +93,18 @@ pub fn find_last_resort_time(
 /// How long `stored` may serve as a last-resort copy. Uses the current rules, so that an operator
 /// can start, extend or end that period during an outage.
 fn find_last_resort_limit(site: &Site, matched: RuleSet, stored: &CacheObject) -> Duration {
-    let head = stored.head();
-    let is_copy = head.has_last_resort() || head.is_public && site.rules.may_raise_limits();
-    if !is_copy
-        || !site.rules.has_last_resort(matched)
-        || !stored.body().is_complete()
-        || stored.is_withdrawn()
-    {
+    if !follows_last_resort_rules(site, stored) || !site.rules.has_last_resort(matched) {
         return Duration::ZERO;
     }
     let (policy, _) = apply_current_rules(site, matched, stored);
     policy.overrides.last_resort.unwrap_or_default()
+}
+
+/// Whether a `last_resort` rule applies to `stored`, even one that is added later.
+pub fn follows_last_resort_rules(site: &Site, stored: &CacheObject) -> bool {
+    let head = stored.head();
+    let is_copy = head.has_last_resort() || head.is_public && site.rules.may_raise_limits();
+    is_copy && stored.body().is_complete() && !stored.is_withdrawn()
 }
 
 /// The stale limit that the current rules give `stored`. It applies if it exceeds the stored one.

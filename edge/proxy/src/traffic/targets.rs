@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 
+use http::{HeaderMap, StatusCode, header};
 use meridian_control_wire::traffic::{Cause, OTHER_NAME, TopList, TopRow};
 
 use crate::traffic::inputs::find_parameter_name;
@@ -153,6 +154,20 @@ fn parse_row(row: &str, requests: u64) -> Option<(&str, Target)> {
         name,
         Target { requests, handling, authority, cookies, query: fields.next()?.to_owned() },
     ))
+}
+
+/// Whether a response is an HTML page; `None` if it does not show what its URL normally has.
+pub fn is_html_page(status: StatusCode, headers: &HeaderMap) -> Option<bool> {
+    let content_type = headers.get(header::CONTENT_TYPE).map(|value| value.as_bytes());
+    let is_type = |name: &str| {
+        let start = content_type.and_then(|value| value.get(..name.len()));
+        start.is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    match status.as_u16() {
+        200 => content_type.map(|_| is_type("text/html") || is_type("application/xhtml+xml")),
+        304 | 429 | 500.. => None,
+        _ => Some(false),
+    }
 }
 
 /// The names in `query`, such as `?q&page`.

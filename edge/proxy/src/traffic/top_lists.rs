@@ -3,7 +3,7 @@
 //! Each list is a set of small Space-Saving tables (Metwally, Agrawal and El Abbadi, 2005): a new
 //! name replaces the lightest row of its bucket and inherits its value as an error bound.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::sync::OnceLock;
@@ -35,6 +35,17 @@ struct Row {
     error: u64,
     /// The site, a space, and the name.
     text: Vec<u8>,
+    note: PathNote,
+}
+
+/// What outage reports need to know of a row of [`TopList::Requests`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PathNote {
+    /// The scheme and port of the latest request.
+    pub is_https: bool,
+    pub port: Option<u16>,
+    /// Whether the path has ever been an HTML page; `None` if no response has shown that.
+    pub is_html: Option<bool>,
 }
 
 impl TopLists {
@@ -59,8 +70,7 @@ impl TopLists {
         name: [&[u8]; N],
         amounts: &[(TopList, u64)],
     ) {
-        let hash = self.hasher.hash_one((site, name));
-        let index = usize::try_from(hash >> 32).unwrap_or_default() % self.bucket_count;
+        let (hash, index) = self.locate_row(site, name);
         for (list, amount) in amounts.iter().filter(|(_, amount)| *amount > 0) {
             let allocate = || (0..self.bucket_count).map(|_| Mutex::default()).collect();
             let buckets = self.lists.get(*list as usize).map(|list| list.get_or_init(allocate));
@@ -71,6 +81,7 @@ impl TopLists {
                 row.value += amount;
             } else if let Some(row) = bucket.iter_mut().min_by_key(|row| row.value) {
                 (row.hash, row.error, row.value) = (hash, row.value, row.value + amount);
+                row.note = PathNote::default();
                 row.text.clear();
                 let length = site.len() + 1 + name.iter().map(|part| part.len()).sum::<usize>();
                 row.text.reserve(length.min(self.max_name));
@@ -82,6 +93,38 @@ impl TopLists {
                 }
             }
         }
+    }
+
+    /// The hash of a name, and the index of its bucket.
+    fn locate_row<const N: usize>(&self, site: &str, name: [&[u8]; N]) -> (u64, usize) {
+        let hash = self.hasher.hash_one((site, name));
+        (hash, usize::try_from(hash >> 32).unwrap_or_default() % self.bucket_count)
+    }
+
+    fn request_buckets(&self) -> &[Mutex<Bucket>] {
+        let list = self.lists.get(TopList::Requests as usize).and_then(OnceLock::get);
+        list.map_or(&[], |buckets| buckets)
+    }
+
+    /// Updates the note of a host and path that has just been added.
+    pub(crate) fn add_note(&self, site: &str, name: [&[u8]; 2], note: PathNote) {
+        let (hash, index) = self.locate_row(site, name);
+        if let Some(bucket) = self.request_buckets().get(index)
+            && let Some(row) = bucket.lock().iter_mut().find(|row| row.hash == hash)
+        {
+            row.note = PathNote { is_html: row.note.is_html.max(note.is_html), ..note };
+        }
+    }
+
+    /// All notes, by the site, a space, and the name of their row.
+    pub fn read_notes(&self) -> HashMap<String, PathNote> {
+        let mut notes = HashMap::new();
+        for bucket in self.request_buckets() {
+            for row in bucket.lock().iter().filter(|row| row.value > 0) {
+                notes.insert(String::from_utf8_lossy(&row.text).into_owned(), row.note);
+            }
+        }
+        notes
     }
 
     /// The first `count` rows of each list, for one site or for all.

@@ -7,7 +7,6 @@ use http::{HeaderMap, HeaderValue, header};
 use meridian_control_wire::outage::{AT_SHIELD, Fix, NEW_QUERIES, Part, UNRECORDED, Verdict};
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_proxy::state::owner::find_owner;
 use meridian_edge_proxy::traffic::targets::{
     Handling, PathTargets, Target, format_parameter_names,
 };
@@ -15,7 +14,6 @@ use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::parse_target;
 use crate::admin::outage::verdict::{failure_verdict, judge_url, resolve_get};
-use crate::admin::resolve::name_parent;
 
 /// With fewer cached queries, a path is assumed to have a fixed set of them, such as versions.
 const MIN_NEW_QUERIES: usize = 20;
@@ -46,11 +44,14 @@ pub(super) async fn judge_parts(
         let (mut verdict, key) = path.judge_target(target).await;
         let may_be_at_owner = verdict.owner.is_some()
             && matches!(&*verdict.reason, "not-cached" | "evicted" | "purged");
-        // Such as a dropped parameter: the owner's verdict of the path also applies to these.
-        let is_like_path = may_be_at_owner
-            && key == path.key
+        // Such as a dropped parameter: what other edges have for the path also applies to these.
+        let is_like_path = key == path.key
             && target.cookies.is_empty()
-            && target.handling == Handling::Cached;
+            && match target.handling {
+                Handling::Cached => may_be_at_owner,
+                Handling::NotStored => target.query.is_empty(),
+                _ => false,
+            };
         if target.handling == Handling::NewQuery && verdict.survives && new_keys.insert(key) {
             new_requests += target.requests;
         }
@@ -132,9 +133,7 @@ impl PathRequests<'_> {
         match resolve_get(edge, sites, site, target, headers).await {
             Ok((resolved, probe)) => {
                 let (verdict, _) = judge_url(edge, &resolved, &probe, any_variant);
-                let owner = find_owner(edge, resolved.site, &resolved.key);
-                let owner = owner.and_then(|owner| name_parent(&owner, resolved.site));
-                (Verdict { owner, ..verdict }, resolved.key)
+                (verdict, resolved.key)
             }
             Err(reason) => (failure_verdict(reason, None), String::new()),
         }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, Method, StatusCode, Uri, header};
+use http::{HeaderMap, Method, Uri, header};
 use meridian_config::control_loss::ControlLoss;
-use meridian_control_wire::outage::{Fix, Verdict};
+use meridian_control_wire::outage::{Fix, FixDetail, Sharing, Verdict};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
@@ -13,20 +13,29 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_proxy::range::slices::has_all_slices;
 use meridian_edge_proxy::site::fallback::{
-    Fallback, find_current_stale_limit, find_last_resort_time,
+    Fallback, find_anonymous_headers, find_current_stale_limit, find_last_resort_time,
+    follows_last_resort_rules,
 };
 use meridian_edge_proxy::site::{Site, Sites, evaluate};
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::traffic::targets::is_html_page;
 use meridian_edge_semantics::decide::{Decision, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::last_resort::is_last_resort_status;
 use meridian_edge_semantics::time::Now;
 
+use crate::admin::outage::tiers::{add_tiers, find_failure_cause};
 use crate::admin::resolve::{ProbeRequest, ResolvedUrl, read_from_disk, resolve_url};
 
 pub(super) fn failure_verdict(reason: &str, fix: Option<Fix>) -> Verdict {
     Verdict { seconds_left: Some(0), reason: reason.to_owned(), fix, ..Verdict::default() }
+}
+
+fn survival_verdict(reason: &str, remaining: Duration, fix: Option<Fix>) -> Verdict {
+    // Round up, since 0 means that the URL fails.
+    let seconds_left = Some(remaining.as_secs() + u64::from(remaining.subsec_nanos() > 0));
+    Verdict { survives: true, seconds_left, reason: reason.to_owned(), fix, ..Verdict::default() }
 }
 
 /// Finds the cached responses for a GET, in memory or on disk. An error is the reason of a verdict.
@@ -55,42 +64,75 @@ pub(super) async fn resolve_get<'s>(
 
 /// Returns the verdict for a URL, and the cached response if it is an HTML page that survives the
 /// outage. `any_variant`: ignore `Vary`, except that the probe's cookies match no cached ones.
-pub(super) fn judge_url(
+pub(in crate::admin) fn judge_url(
     edge: &Edge,
     resolved: &ResolvedUrl<'_>,
     probe: &ProbeRequest,
     any_variant: bool,
 ) -> (Verdict, Option<CacheObject>) {
-    let ResolvedUrl { key, variants, .. } = resolved;
     let now = edge.clock.now();
-    if let Some(verdict) = judge_rules(resolved, probe, now) {
-        return (verdict, None);
+    let (mut verdict, stored) = match judge_rules(resolved, probe, now) {
+        Some(verdict) => (verdict, None),
+        None if any_variant => judge_best_variant(edge, resolved, probe, now),
+        None => judge_own_variant(edge, resolved, &probe.headers, now),
+    };
+    let head = stored.as_ref().or(resolved.variants.last()).map(|stored| stored.head());
+    verdict.is_html = head.and_then(|head| is_html_page(head.status, &head.headers.to_map()));
+    verdict.is_page = verdict.survives && stored.is_some() && verdict.is_html == Some(true);
+    if verdict.fix.is_some() {
+        verdict.fix_detail = describe_fix(resolved, probe, stored.as_ref(), now);
     }
-    let candidates: Vec<CacheObject> = if any_variant {
-        let usable = variants.iter().filter_map(|stored| edge.store.usable_view(key, stored, now));
-        let has_cookies = probe.headers.contains_key(header::COOKIE);
-        let (fitting, others): (Vec<_>, Vec<_>) =
-            usable.partition(|stored| !has_cookies || fits_any_cookies(resolved, stored));
-        if fitting.is_empty() && !others.is_empty() {
-            return (failure_verdict("variant", None), None);
+    let verdict = add_tiers(edge, resolved, stored.as_ref(), verdict);
+    let page = stored.filter(|_| verdict.is_page);
+    (verdict, page)
+}
+
+fn judge_best_variant(
+    edge: &Edge,
+    resolved: &ResolvedUrl<'_>,
+    probe: &ProbeRequest,
+    now: Now,
+) -> (Verdict, Option<CacheObject>) {
+    let ResolvedUrl { key, variants, .. } = resolved;
+    let usable = variants.iter().filter_map(|stored| edge.store.usable_view(key, stored, now));
+    let has_cookies = probe.headers.contains_key(header::COOKIE);
+    let (fitting, others): (Vec<_>, Vec<_>) =
+        usable.partition(|stored| !has_cookies || fits_any_cookies(resolved, stored));
+    if fitting.is_empty() && !others.is_empty() {
+        return (failure_verdict("variant", None), None);
+    }
+    let judge =
+        |stored| (judge_response(edge, resolved, &probe.headers, &stored, now), Some(stored));
+    let best = fitting.into_iter().map(judge).max_by_key(|(verdict, _)| verdict.seconds_left);
+    best.unwrap_or_else(|| (explain_absence(edge, resolved), None))
+}
+
+/// As for a real request: the client's own variant, or else the copy that anonymous clients get.
+fn judge_own_variant(
+    edge: &Edge,
+    resolved: &ResolvedUrl<'_>,
+    headers: &HeaderMap,
+    now: Now,
+) -> (Verdict, Option<CacheObject>) {
+    let ResolvedUrl { site, matched, key, variants, .. } = resolved;
+    let (own, stored) = match edge.store.select(key, variants, headers, now) {
+        Lookup::Found(stored) => {
+            (judge_response(edge, resolved, headers, &stored, now), Some(stored))
         }
-        fitting
-    } else {
-        match edge.store.select(key, variants, &probe.headers, now) {
-            Lookup::Found(stored) => vec![stored],
-            Lookup::VaryMiss => return (failure_verdict("variant", None), None),
-            Lookup::UriMiss => Vec::new(),
-        }
+        Lookup::VaryMiss => (failure_verdict("variant", None), None),
+        Lookup::UriMiss => (explain_absence(edge, resolved), None),
     };
-    let request = RequestView { method: &Method::GET, headers: &probe.headers };
-    let judged = candidates
-        .into_iter()
-        .map(|stored| (judge_response(edge, resolved, &request, &stored, now), stored));
-    let Some((verdict, stored)) = judged.max_by_key(|(verdict, _)| verdict.seconds_left) else {
-        return (explain_absence(edge, resolved), None);
-    };
-    let is_page = verdict.survives && is_html(&stored);
-    (Verdict { is_page, ..verdict }, is_page.then_some(stored))
+    if !own.survives
+        && let Some(anonymous) = find_anonymous_headers(site, *matched, headers)
+        && let Lookup::Found(copy) = edge.store.select(key, variants, &anonymous, now)
+        && judge_response(edge, resolved, &anonymous, &copy, now).survives
+        && Fallback::check(site, *matched, &edge.store, &copy, FallbackCause::OtherVariant, now)
+            .is_some()
+    {
+        let remaining = find_last_resort_time(site, *matched, &copy, now);
+        return (survival_verdict("last-resort", remaining, Some(Fix::LastResort)), Some(copy));
+    }
+    (own, stored)
 }
 
 /// Clients with cookies get a last-resort copy despite `Vary: Cookie`.
@@ -105,7 +147,10 @@ fn fits_any_cookies(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> bool {
 fn judge_rules(resolved: &ResolvedUrl<'_>, probe: &ProbeRequest, now: Now) -> Option<Verdict> {
     let ResolvedUrl { site, matched, function, .. } = resolved;
     let fetches = function.as_ref().map(|function| function.fetched.as_ref().map(Vec::len));
-    if resolved.find_rule_decision().is_some() || fetches == Some(Some(0)) {
+    let decision = resolved.find_rule_decision();
+    if decision == Some("respond") && resolved.find_fixed_status() >= Some(500) {
+        Some(failure_verdict("rule-error", None))
+    } else if decision.is_some() || fetches == Some(Some(0)) {
         Some(Verdict { survives: true, reason: "rule".to_owned(), ..Verdict::default() })
     } else if fetches.is_some_and(|count| count != Some(1)) {
         Some(failure_verdict("function", None))
@@ -120,7 +165,7 @@ fn judge_rules(resolved: &ResolvedUrl<'_>, probe: &ProbeRequest, now: Now) -> Op
 fn judge_response(
     edge: &Edge,
     resolved: &ResolvedUrl<'_>,
-    request: &RequestView<'_>,
+    headers: &HeaderMap,
     stored: &CacheObject,
     now: Now,
 ) -> Verdict {
@@ -136,13 +181,16 @@ fn judge_response(
         return failure_verdict("partial", Some(Fix::Seed));
     }
     let last_resort_time = find_last_resort_time(site, *matched, stored, now);
-    let check = |stale: &CacheObject| {
-        Fallback::check(site, *matched, &edge.store, stale, FallbackCause::Disconnected, now)
-    };
-    let stale_window =
-        head.stale_while_revalidate.max(head.stale_if_error).max(head.stale_if_disconnected);
-    let raised = find_current_stale_limit(site, *matched, stored, FallbackCause::Disconnected);
+    let cause = find_failure_cause(edge, resolved);
+    let check =
+        |stale: &CacheObject| Fallback::check(site, *matched, &edge.store, stale, cause, now);
+    let mut stale_window = head.stale_while_revalidate.max(head.stale_if_error);
+    if cause == FallbackCause::Disconnected {
+        stale_window = stale_window.max(head.stale_if_disconnected);
+    }
+    let raised = find_current_stale_limit(site, *matched, stored, cause);
     let stale_time = head.time_left(stale_window.get().max(raised).min(site.policy.stale_max), now);
+    let request = &RequestView { method: &Method::GET, headers };
     let (reason, remaining) =
         match evaluate::decide_cache(site, *matched, request, Lookup::Found(stored.clone()), now) {
             Decision::Serve { ttl, .. } => {
@@ -155,13 +203,15 @@ fn judge_response(
             },
             Decision::Unsatisfiable => ("", Duration::ZERO),
         };
-    let fix = suggest_fix(resolved, stored);
+    let is_fresh = reason == "fresh";
+    // Neither a request nor a seed replaces a fresh response.
+    let fix = suggest_fix(resolved, stored).filter(|fix| !is_fresh || *fix != Fix::Seed);
     if remaining.is_zero() {
         return failure_verdict(explain_expiry(stored), fix);
     }
-    // Round up, since 0 means that the URL fails.
-    let seconds_left = Some(remaining.as_secs() + u64::from(remaining.subsec_nanos() > 0));
-    Verdict { survives: true, seconds_left, reason: reason.to_owned(), fix, ..Verdict::default() }
+    let fresh_seconds = if is_fresh { head.ttl(now).unsigned_abs() } else { 0 };
+    let sharing = Sharing { fresh_seconds, ..Sharing::default() };
+    Verdict { sharing, ..survival_verdict(reason, remaining, fix) }
 }
 
 fn explain_expiry(stored: &CacheObject) -> &'static str {
@@ -181,18 +231,51 @@ fn suggest_fix(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> Option<Fix> 
         !head.has_last_resort() && resolved.site.rules.overrides_no_store(resolved.matched);
     let can_be_copy =
         is_last_resort_status(head.status) && stored.body().is_complete() && !is_forced;
-    can_be_copy.then(|| {
-        if head.may_be_last_resort() { Fix::LastResort } else { suggest_last_resort(resolved) }
-    })
+    let fix = suggest_last_resort(resolved).filter(|_| can_be_copy)?;
+    Some(if head.may_be_last_resort() { Fix::LastResort } else { fix })
+}
+
+fn describe_fix(
+    resolved: &ResolvedUrl<'_>,
+    probe: &ProbeRequest,
+    stored: Option<&CacheObject>,
+    now: Now,
+) -> FixDetail {
+    let site = resolved.site;
+    let limits = site.config.rule.iter().filter_map(|rule| rule.last_resort);
+    let is_rewritten = resolved.routing.rewritten_to.is_some() || resolved.function.is_some();
+    let mut detail = FixDetail {
+        last_resort_seconds: limits.map(|limit| limit.get().as_secs()).max().unwrap_or_default(),
+        path: is_rewritten.then(|| probe.target.path().to_owned()),
+        ..FixDetail::default()
+    };
+    if let Some(stored) = stored {
+        let head = stored.head();
+        let lifetime = if head.no_cache { Duration::ZERO } else { head.lifetime.get() };
+        detail.expired_seconds = head.current_age(now).saturating_sub(lifetime).as_secs();
+        let needs_new_fetch =
+            head.no_cache && site.policy.honour_client_directives && !head.has_last_resort();
+        detail.is_immediate = follows_last_resort_rules(site, stored) && !needs_new_fetch;
+    }
+    detail
 }
 
 /// Suggests how to get a last-resort copy. If a `last_resort` rule already applies, only a request
 /// without cookies is missing, which a seed provides.
-fn suggest_last_resort(resolved: &ResolvedUrl<'_>) -> Fix {
-    if resolved.site.rules.has_last_resort(resolved.matched) { Fix::Seed } else { Fix::LastResort }
+/// `None`: the operator has turned copies off for this URL.
+fn suggest_last_resort(resolved: &ResolvedUrl<'_>) -> Option<Fix> {
+    let ResolvedUrl { site, matched, .. } = resolved;
+    let last = matched.indices().rev().find_map(|index| site.config.rule.get(index)?.last_resort);
+    if last.is_some_and(|limit| limit.get().is_zero()) {
+        return None;
+    }
+    Some(if site.rules.has_last_resort(*matched) { Fix::Seed } else { Fix::LastResort })
 }
 
 fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
+    if resolved.variants.iter().any(CacheObject::is_withdrawn) {
+        return failure_verdict("withdrawn", None);
+    }
     let removal = edge.store.removal_cause(&resolved.key).map(|removal| match removal {
         RemovalCause::Evicted => "evicted",
         RemovalCause::Purged => "purged",
@@ -203,7 +286,10 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
     match not_stored.map(|not_stored| not_stored.reason.0) {
         Some("no-lifetime" | "no-validator") if !can_be_copy => failure_verdict("status", None),
         Some(reason @ ("no-lifetime" | "no-validator")) => {
-            failure_verdict(removal.unwrap_or(reason), Some(suggest_last_resort(resolved)))
+            let fix = suggest_last_resort(resolved);
+            // With the rule in place, the missing TTL no longer matters.
+            let reason = if fix == Some(Fix::Seed) { "not-cached" } else { reason };
+            failure_verdict(removal.unwrap_or(reason), fix)
         }
         Some(reason @ "set-cookie") => failure_verdict(reason, Some(Fix::StripCookie)),
         Some(reason @ ("cookie" | "identity-header" | "no-room" | "incomplete")) => {
@@ -214,11 +300,4 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         }
         Some(reason) => failure_verdict(reason, None),
     }
-}
-
-fn is_html(stored: &CacheObject) -> bool {
-    let headers = stored.head().headers.to_map();
-    let start = headers.get(header::CONTENT_TYPE).and_then(|value| value.as_bytes().get(..9));
-    stored.head().status == StatusCode::OK
-        && start.is_some_and(|start| start.eq_ignore_ascii_case(b"text/html"))
 }

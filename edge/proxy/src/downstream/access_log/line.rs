@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use http::{HeaderName, Request, header};
+use http::{HeaderName, Request, Response, header};
 use meridian_config::signed_path::strip_token;
 use meridian_control_node::trace_context::trace_id;
 use meridian_control_wire::traffic::Cause;
@@ -17,6 +17,7 @@ use crate::downstream::access_log::queue::CoreQueue;
 use crate::downstream::access_log::traffic_report::{RequestExtras, report_request};
 use crate::traffic::TrafficSample;
 use crate::traffic::outcome::Outcome;
+use crate::traffic::targets::is_html_page;
 
 /// The status logged if the client disconnected before there was a response. This is nginx's
 /// convention, which log tools recognize.
@@ -133,6 +134,12 @@ impl PendingLine {
         self.texts.extend_from_slice(value);
         if let Some(end) = self.entry.ends.get_mut(text as usize) {
             *end = self.texts.len();
+        }
+    }
+
+    pub(crate) fn record_response<B>(&mut self, response: &Response<B>) {
+        if self.targets.sample.is_some() {
+            self.extras.is_html = is_html_page(response.status(), response.headers());
         }
     }
 

@@ -10,6 +10,7 @@ use crate::tls::unix_time;
 use crate::traffic::TrafficSample;
 use crate::traffic::inputs::{MAX_NAME, filter_name};
 use crate::traffic::targets::{Handling, TargetSample, format_parameter_names};
+use crate::traffic::top_lists::PathNote;
 
 /// Longer URLs are truncated in a live tail.
 const MAX_URL_LEN: usize = 512;
@@ -23,11 +24,13 @@ pub(super) struct RequestExtras {
     authority: String,
     /// The names of the cookies, each followed by `;`.
     cookies: String,
+    pub(super) is_html: Option<bool>,
 }
 
 impl RequestExtras {
     pub(super) fn read_request(&mut self, target: &Uri, headers: &HeaderMap) {
         host::authority(target, headers).unwrap_or_default().clone_into(&mut self.authority);
+        self.is_html = None;
         self.cookies.clear();
         for cookie in list_cookies(headers).take(MAX_COOKIES) {
             // Rules match the start of long names, such as `wordpress_logged_in_HASH`.
@@ -43,7 +46,7 @@ pub(super) fn report_request(sample: &TrafficSample, view: &EntryView<'_>, extra
     }
     if sample.weight > 0 {
         add_to_targets(sample, view, extras);
-        add_to_top_lists(sample, view);
+        add_to_top_lists(sample, view, extras);
     }
     if sample.traffic.tails.is_active() {
         sample.traffic.tails.push(&build_tail_line(view));
@@ -69,7 +72,7 @@ fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &Request
     sample.traffic.targets.add(&target, sample.weight.into());
 }
 
-fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>) {
+fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>, extras: &RequestExtras) {
     let lists = &sample.traffic.top_lists;
     let weight = u64::from(sample.weight);
     let entry = view.entry;
@@ -81,7 +84,14 @@ fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>) {
         (TopList::Bytes, weight * entry.bytes_sent),
         (TopList::Errors, weight * u64::from(is_own_error)),
     ];
-    lists.add(site, [view.text(TextField::Host), view.text(TextField::Path)], &amounts);
+    let name = [view.text(TextField::Host), view.text(TextField::Path)];
+    lists.add(site, name, &amounts);
+    let note = PathNote {
+        is_https: entry.scheme == "https",
+        port: extras.authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok()),
+        is_html: extras.is_html.filter(|_| view.text(TextField::Method) == b"GET"),
+    };
+    lists.add_note(site, name, note);
     let agent = Some(view.text(TextField::UserAgent)).filter(|agent| !agent.is_empty());
     lists.add(site, [agent.unwrap_or(b"-"), b""], &[(TopList::UserAgents, weight)]);
     lists.add_client(site, entry.client, weight);

@@ -1,0 +1,81 @@
+//! Adds to a verdict where a request goes from this edge. The caller of the API combines the verdicts
+//! of those edges.
+
+use std::time::Instant;
+
+use meridian_control_wire::outage::{Sharing, Verdict};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::tombstones::list_names;
+use meridian_edge_proxy::fetch::sibling::uses_siblings;
+use meridian_edge_proxy::handover::export::may_move;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::state::owner::find_owner;
+use meridian_edge_proxy::tls::unix_time;
+use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_upstream::resilience::breaker::BreakerPhase;
+use meridian_edge_upstream::server::Upstream;
+
+use crate::admin::resolve::{ResolvedUrl, list_shields, name_parent};
+
+/// `stored` is the response that `verdict` is about.
+pub(super) fn add_tiers(
+    edge: &Edge,
+    resolved: &ResolvedUrl<'_>,
+    stored: Option<&CacheObject>,
+    verdict: Verdict,
+) -> Verdict {
+    let ResolvedUrl { site, key, matched, .. } = resolved;
+    let now = edge.clock.now();
+    let uses_siblings = uses_siblings(edge, site);
+    let mut siblings = Vec::new();
+    if uses_siblings && stored.is_none() {
+        let peers = edge.peers.load();
+        let sources = peers.siblings.list_sources(key, true, now.mono);
+        siblings.extend(sources.iter().filter_map(|source| name_parent(&source.upstream, site)));
+    }
+    let find_tombstone =
+        |name: &str| Some(to_unix_millis(edge.store.tombstones.get(name)?.at, now));
+    let sharing = Sharing {
+        siblings,
+        may_move: uses_siblings && stored.is_some_and(may_move),
+        fresh_seconds: verdict.sharing.fresh_seconds,
+        cached_at: stored.map(|stored| to_unix_millis(stored.head().arrived, now)),
+        withdrawn_at: find_tombstone(key),
+        invalidated_at: list_names(key).filter_map(|name| find_tombstone(name.as_str())).max(),
+    };
+    let origins = site.origins_for(*matched);
+    Verdict {
+        site: Some(site.name.clone()),
+        owner: find_owner(edge, site, key).and_then(|owner| name_parent(&owner, site)),
+        shield: list_shields(edge, site, key).first().and_then(|shield| name_parent(shield, site)),
+        is_origin_down: !origins.is_empty() && origins.iter().all(|origin| is_down(origin, now)),
+        sharing,
+        ..verdict
+    }
+}
+
+/// How an outage reaches this edge: an owner or a shield answers it with an error status.
+pub(super) fn find_failure_cause(edge: &Edge, resolved: &ResolvedUrl<'_>) -> FallbackCause {
+    let ResolvedUrl { site, key, .. } = resolved;
+    let mut parents = list_shields(edge, site, key).into_iter().chain(find_owner(edge, site, key));
+    if parents.any(|parent| parent.guard.is_up(edge.clock.mono())) {
+        return FallbackCause::ServerError;
+    }
+    FallbackCause::Disconnected
+}
+
+/// One page with a 500 is no outage, but one refused connection is.
+fn is_down(origin: &Upstream, now: Now) -> bool {
+    let guard = &origin.guard;
+    let phase = guard.breaker(now.mono).phase;
+    let failure = guard.counters.last_failure.read().filter(|last| last.failing_since.is_some());
+    !guard.is_up(now.mono)
+        || phase == BreakerPhase::Open
+        || failure.is_some_and(|last| last.kind != "status" || phase == BreakerPhase::HalfOpen)
+}
+
+fn to_unix_millis(at: Instant, now: Now) -> u64 {
+    let time = unix_time(now.wall).saturating_sub(now.mono.saturating_duration_since(at));
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

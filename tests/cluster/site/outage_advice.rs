@@ -1,0 +1,171 @@
+//! Applies the advice that `meridian outage` prints, as its reader would.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::Process;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+
+const RULES: &str = "
+[[rule]]
+when.path = ['/old/*']
+rewrite = '/new/$1'
+[[rule]]
+when.path = ['/short']
+last_resort = '1h'
+[[rule]]
+when.path = ['/never']
+last_resort = '0s'
+";
+
+const NO_CACHE: &str = "cache-control: no-cache\netag: \"1\"";
+
+/// The path, the origin's headers, and whether a rule can still save it in an outage.
+const PAGES: [(&str, &str, bool); 10] = [
+    ("/no-cache", NO_CACHE, true),
+    ("/caf%C3%A9%20x", NO_CACHE, true),
+    ("/old/page", NO_CACHE, true),
+    ("/must-revalidate", "cache-control: max-age=0, must-revalidate\netag: \"1\"", true),
+    ("/three-days-old", "cache-control: max-age=60\nage: 259200\netag: \"1\"", true),
+    ("/short", "cache-control: no-cache\nage: 7200\netag: \"1\"", true),
+    ("/no-lifetime", "", false),
+    ("/no-validator", "cache-control: no-cache", false),
+    ("/set-cookie", "set-cookie: visit=1", false),
+    ("/purged", "cache-control: max-age=600", false),
+];
+
+/// A site of which only the styles would survive.
+async fn start_site() -> (ScriptedOrigin, Cluster) {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(
+        ok("p {}").header("cache-control", "max-age=900000").header("content-type", "text/css"),
+    );
+    let cluster = Cluster::start(&[&origin.url(), "--console", "off"]).await;
+    append_to_site(
+        &cluster,
+        &format!("default = true\norigin = '{}'\npreserve_host = true{RULES}", origin.url()),
+    )
+    .await;
+    let site = cluster.file().site;
+    for (path, headers, _) in PAGES.into_iter().chain([("/never", NO_CACHE, false)]) {
+        let lines = headers.lines().filter_map(|line| line.split_once(": "));
+        let page = ok("page").header("content-type", "text/html");
+        origin.script(
+            &path.replace("/old/", "/new/"),
+            lines.fold(page, |page, (name, value)| page.header(name, value)),
+        );
+        for path in [path, "/styles/a", "/styles/b", "/styles/c"] {
+            assert_eq!(Client::get(&format!("{site}{path}")).await.status, 200);
+        }
+    }
+    cluster.run_ok(&["purge", "--url", "/purged", "--wait", "effective"]).await;
+    (origin, cluster)
+}
+
+async fn append_to_site(cluster: &Cluster, text: &str) {
+    let file = cluster.home().join("site.toml");
+    fs::write(&file, format!("{}\n{text}\n", fs::read_to_string(&file).unwrap_or_default()))
+        .unwrap();
+    cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
+}
+
+/// The indented blocks below the lines that start with `heading`.
+fn list_blocks(report: &str, heading: &str) -> Vec<String> {
+    let read_block = |rest: &str| {
+        let lines = rest.lines().skip(1).take_while(|line| line.starts_with("    "));
+        lines.collect::<Vec<_>>().join("\n")
+    };
+    report.split(&format!("\n  {heading}")).skip(1).map(read_block).collect()
+}
+
+/// Applies all advice until there is none, and returns the last report.
+async fn follow_advice(cluster: &Cluster, command: &[&str]) -> String {
+    let mut applied = BTreeSet::new();
+    loop {
+        let report = cluster.run_ok(command).await;
+        let rules = list_blocks(&report, "Add to the end of the site file");
+        let seeds = list_blocks(&report, "Run:");
+        if rules.is_empty() && seeds.is_empty() {
+            return report;
+        }
+        for advice in rules.iter().chain(&seeds) {
+            assert!(applied.insert(advice.clone()), "this had no effect:\n{advice}\n\n{report}");
+        }
+        append_to_site(cluster, &rules.join("\n")).await;
+        for seed in seeds {
+            let ended = Process::run(&seed.split_whitespace().skip(1).collect::<Vec<_>>()).await;
+            assert!(ended.status.success(), "{seed}: {ended:?}");
+        }
+    }
+}
+
+async fn is_served(cluster: &Cluster, path: &str) -> bool {
+    Client::get(&format!("{}{path}", cluster.file().site)).await.status.is_success()
+}
+
+#[tokio::test]
+async fn the_advice_saves_every_page_before_an_outage() {
+    let (origin, cluster) = start_site().await;
+    let site = cluster.file().site;
+    let report = cluster.run_ok(&["outage", "--min", "75%"]).await;
+    assert!(report.starts_with("If the origin fails now: 0 of 11 pages still served."), "{report}");
+    assert!(report.contains(&format!("    {site}/no-lifetime\n")), "{report}");
+    let ended = cluster.run(&["outage", "--min-pages", "1%"]).await;
+    assert!(
+        ended.status.code() == Some(1) && ended.stderr.contains("fra serves 0.0 %"),
+        "{ended:?}"
+    );
+    let ended = cluster.run(&["outage", "--url", "/styles/a", "--min-pages", "0%"]).await;
+    assert!(ended.status.code() == Some(1) && ended.stderr.contains("no pages"), "{ended:?}");
+    assert!(cluster.run_ok(&["status"]).await.contains(&site));
+
+    for command in [&["outage"][..], &["outage", "--after", "5d"]] {
+        let report = follow_advice(&cluster, command).await;
+        assert!(report.contains(": 10 of 11 pages"), "{report}");
+    }
+    cluster.run_ok(&["outage", "--min-pages", "90%"]).await;
+    drop(origin);
+    for (path, ..) in PAGES {
+        assert!(is_served(&cluster, path).await, "{path}");
+    }
+    assert!(!is_served(&cluster, "/never").await);
+}
+
+#[tokio::test]
+async fn in_an_outage_only_what_works_without_the_origin_is_advised() {
+    let (origin, cluster) = start_site().await;
+    drop(origin);
+    for (path, ..) in PAGES {
+        assert!(!is_served(&cluster, path).await, "{path}");
+    }
+    let report = follow_advice(&cluster, &["outage"]).await;
+    assert!(report.starts_with("The origin is down: 6 of 11 pages still served."), "{report}");
+    for heading in ["Once the origin is back", "For the next outage"] {
+        assert!(report.contains(heading), "{report}");
+    }
+    for (path, _, is_saved) in PAGES {
+        assert_eq!(is_served(&cluster, path).await, is_saved, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn up_prints_one_breaker_line_while_an_outage_lasts() {
+    let origin = ScriptedOrigin::start().await;
+    let settings = "[breaker]\ncool_down = '100ms'\ncool_down_max = '100ms'";
+    let cluster =
+        Cluster::with_origin_settings(settings, &[&origin.url(), "--console", "off"]).await;
+    drop(origin);
+    let mut number = 0;
+    eventually("three probes fail", WAIT_TIMEOUT, async || {
+        number += 1;
+        is_served(&cluster, &format!("/{number}")).await;
+        let log = cluster.run_ok(&["logs", "fra-1"]).await;
+        (log.matches("breaker state changed").count() >= 7).then_some(())
+    })
+    .await;
+    let shown = cluster.up().stderr();
+    assert_eq!(shown.matches("breaker state changed").count(), 1, "{shown}");
+}
