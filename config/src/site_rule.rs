@@ -47,6 +47,7 @@ pub(crate) mod rewrite;
 pub mod security_headers;
 pub mod signed;
 pub mod template;
+pub mod try_files;
 mod value_matcher;
 pub(crate) mod when;
 
@@ -110,6 +111,10 @@ pub struct SiteRule {
     /// Example: `"http://127.0.0.1:3000"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_origin: Option<OriginRef>,
+    /// Replaces `site.try_files`. `[]` turns it off, and so does a later rule with an `origin`.
+    /// Example: `["$path", "/img/missing.png"]`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub try_files: Option<Vec<String>>,
     /// The query parameters in the cache key, in place of `site.query`. The rule may only depend on
     /// the path, because a purge knows nothing but the URL.
     #[serde(default)]

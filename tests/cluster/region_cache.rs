@@ -30,8 +30,14 @@ struct Region {
 impl Region {
     async fn start() -> Self {
         let origin = ScriptedOrigin::start().await;
+        let url = origin.url();
+        Self::start_site(origin, &url).await
+    }
+
+    /// `site` is the URL of `origin`, or a site file that names it.
+    async fn start_site(origin: ScriptedOrigin, site: &str) -> Self {
         origin.script_default(public("page"));
-        let cluster = Cluster::start(&[&origin.url(), "--regions", "fra", "--edges", "3"]).await;
+        let cluster = Cluster::start(&[site, "--regions", "fra", "--edges", "3"]).await;
         let edges = cluster.file().edges;
         for edge in &edges {
             eventually(format!("{} knows its region", edge.name), WAIT_TIMEOUT, async || {

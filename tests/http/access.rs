@@ -13,6 +13,7 @@
 //! - [`presets`] with the responses of their applications · [`mismatches`] how table tests report
 //! - [`compression_dictionaries`] who gets a delta, and from which dictionaries
 //! - [`origin_paths`] two URLs for one path of an origin · [`deleted_files`] before a `fallback_origin`
+//! - [`try_files`] access rules, purges and withdrawals for each candidate
 //! - [`report_samples`] what traffic reports request again, and show
 //! - [`rule_changes`] rules that change while edges run; front doors, seeds
 
@@ -42,3 +43,4 @@ mod signed_paths;
 mod signed_urls;
 mod signing_examples;
 mod subrequests;
+mod try_files;

@@ -32,7 +32,6 @@ const MAX_LIST_LENGTH: usize = 100;
 /// Directives of nginx, and what replaces them. A `*` at the end matches any suffix.
 const NGINX_WORDS: &[(&str, &str)] = &[
     ("root alias index autoindex", "a directory is an origin: `origin = \"./public\"`"),
-    ("try_files", "use `origin = \"./public\"` with `fallback_origin`"),
     ("proxy_pass grpc_pass", "use `origin`"),
     ("fastcgi_* uwsgi_*", "an origin speaks HTTP: put a web server in front of the application"),
     ("server_name", "use `hosts` of the site"),

@@ -8,6 +8,7 @@ use crate::edge::compression::Coding;
 use crate::edge::{RangeFill, Site};
 use crate::site_rule::check::{check_rules, is_reserved};
 use crate::site_rule::foreign_syntax;
+use crate::site_rule::try_files::check_candidates;
 use crate::units::{ByteSize, HumanDuration, Language, Protocol};
 use crate::violation::{KeyPath, Violation};
 
@@ -77,6 +78,7 @@ impl Site {
         }
         foreign_syntax::check_hosts(&self.hosts, &at.key("hosts"), errors);
         self.check_origins(at, errors);
+        check_candidates(&self.try_files, &at.key("try_files"), errors);
         let durations =
             [("serve_stale_after", self.serve_stale_after), ("failure_ttl", self.failure_ttl)];
         for (key, time) in durations {

@@ -75,12 +75,19 @@ pub struct Site {
     /// Example: `"http://127.0.0.1:8000"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<OriginRef>,
-    /// The origin for requests that the site's origins answer with 404, like `try_files` in nginx.
+    /// The origin for requests that the site's origins answer with 404, like `@app` in nginx.
     /// Unless it is a directory or a bucket, it also gets all methods other than GET and HEAD. It
     /// is not used for requests that a rule sends to another `origin`.
     /// Example: `"http://127.0.0.1:3000"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_origin: Option<OriginRef>,
+    /// Up to 8 paths to request from the origin for a GET or HEAD. The first that it does not answer
+    /// with 404 is the response. Each is a fixed path, or `$path` with an optional suffix. Access
+    /// rules and purges cover all of them. It is not used for requests that a rule sends to another
+    /// `origin`.
+    /// Example: `["$path", "$path.html", "/index.html"]`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub try_files: Vec<String>,
     /// Its origins, in order of preference. One that a rule names serves only that rule, unless it
     /// is the first.
     /// Example: `["origin-1"]`

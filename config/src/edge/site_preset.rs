@@ -11,8 +11,8 @@ use crate::edge::Site;
 use crate::load::parse_unchecked;
 use crate::preset::COMMON;
 use crate::query::Query;
-use crate::site_rule::SiteRule;
-use crate::site_rule::check::find_overriding;
+use crate::site_rule::check::{find_overriding, list_keys};
+use crate::site_rule::{SiteRule, When};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
@@ -54,6 +54,36 @@ impl Site {
         );
     }
 
+    /// Whether the `try_files` of a preset would leave the rest of the site working as written.
+    fn accepts_preset_files(&self) -> bool {
+        self.try_files.is_empty() && self.fallback_origin.is_none() && !self.guards_index_apart()
+    }
+
+    /// Whether `/index.html` may be closed while another page, such as a login form, is open. As a
+    /// candidate, it would close that page too.
+    fn guards_index_apart(&self) -> bool {
+        let has_index =
+            |when: &When| ["/", "/index.html"].iter().any(|path| when.matches_path(path));
+        let is_partial = |when: &When| {
+            when.has_path() && !when.path.iter().any(|path| matches!(path.as_str(), "*" | "/*"))
+        };
+        let has_exceptions = self.rule.iter().any(|rule| rule.when.form.is_exception);
+        let guards = |rule: &SiteRule| {
+            let restricts = list_keys(rule)
+                .any(|key| ["basic_auth", "networks", "respond", "signed"].contains(&key));
+            let spares_paths = has_exceptions
+                || is_partial(&rule.when)
+                || rule.unless.as_ref().is_some_and(When::has_path);
+            // An auth service has exceptions of its own.
+            (rule.forward_auth.is_some() || restricts && spares_paths) && has_index(&rule.when)
+        };
+        self.rule.iter().any(guards)
+            || self
+                .function
+                .iter()
+                .any(|function| is_partial(&function.when) && has_index(&function.when))
+    }
+
     fn add_preset(&mut self, file: PresetFile) {
         let PresetFile {
             default_ttl,
@@ -69,6 +99,9 @@ impl Site {
         add_missing(&mut self.tag_headers, tag_headers);
         if self.query.keep.is_none() {
             add_missing(&mut self.query.drop, query.drop);
+        }
+        if !self.accepts_preset_files() {
+            rule.retain(|rule| rule.try_files.is_none());
         }
         let site_rules = mem::take(&mut self.rule);
         rule.retain(|rule| {

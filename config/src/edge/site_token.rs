@@ -23,7 +23,7 @@ const ALLOWED_KEYS: &[(&[&str], &str)] = &[
          store_set_cookie store_provoked_errors store_post store_short_parts honour_client_directives \
          obey_cdn_cache_control obey_surrogate_control languages language_order match_content_language \
          range_fill range_skip slice_size slice_above slice_run disk control_loss max_control_lag tag_headers \
-         purge_allow",
+         purge_allow try_files",
     ),
     // Client-facing behaviour
     (
@@ -45,7 +45,7 @@ const ALLOWED_KEYS: &[(&[&str], &str)] = &[
         "name bypass key_headers key_cookies ttl override_no_store browser_ttl stale_while_revalidate \
          stale_if_error last_resort control_loss max_control_lag disk set_cookie request_set request_remove \
          response_set response_remove variables image_types delta body_size redirects rewrite security_headers \
-         error_pages",
+         error_pages try_files",
     ),
     (
         &["rule.when", "rule.unless", "function.when"],

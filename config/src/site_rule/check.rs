@@ -8,6 +8,7 @@ use crate::site_rule::forward_auth::AuthScope;
 use crate::site_rule::header_template::{Variable, find_nginx_variable_error, list_variables};
 use crate::site_rule::image_types::check_image_types;
 use crate::site_rule::rate_limits::check_rate_limits;
+use crate::site_rule::try_files::check_try_files;
 use crate::site_rule::when::{MAX_ENTRIES, check_unless, check_when, status_range};
 use crate::site_rule::{MAX_RULES, SiteRule, error_pages, rewrite, split_header};
 use crate::units::HumanDuration;
@@ -78,6 +79,7 @@ pub(crate) fn check_rules(
         }
         check_image_types(rule, &at, errors);
         check_delta(rule, &at, errors);
+        check_try_files(rule, &at, errors);
         check_variables(rule, &at, errors);
         if let Some(cookies) = &rule.cookies {
             cookies.check(&at.key("cookies"), errors);
@@ -180,10 +182,11 @@ fn pre_cache_keys(rule: &SiteRule) -> [(&'static str, bool); 14] {
 }
 
 /// The settings that apply to the path under which a response is cached, and whether each is set.
-fn cache_keys(rule: &SiteRule) -> [(&'static str, bool); 21] {
+fn cache_keys(rule: &SiteRule) -> [(&'static str, bool); 22] {
     [
         ("bypass", rule.bypass.is_some()),
         ("origin", rule.origin.is_some()),
+        ("try_files", rule.try_files.is_some()),
         ("query", rule.query.is_some()),
         ("ttl", rule.ttl.is_some()),
         ("browser_ttl", rule.browser_ttl.is_some()),
@@ -273,6 +276,7 @@ fn header_lists(rule: &SiteRule) -> [(&'static str, &[String]); 6] {
 fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     let request_side = [
         ("origin", rule.origin.is_some()),
+        ("try_files", rule.try_files.is_some()),
         ("query", rule.query.is_some()),
         ("control_loss", rule.control_loss.is_some()),
         ("max_control_lag", rule.max_control_lag.is_some()),

@@ -6,7 +6,7 @@ use crate::checks::is_token;
 use crate::countries::country_location;
 use crate::host_pattern::HostPattern;
 use crate::network_set::NetworkSet;
-use crate::pattern::PathPattern;
+use crate::pattern::{PathPattern, glob_match};
 use crate::regex_pattern::RegexPattern;
 use crate::site_rule::condition::Condition;
 use crate::site_rule::foreign_syntax;
@@ -66,7 +66,7 @@ pub struct When {
 #[derive(Debug, Clone, Default)]
 pub struct Form {
     /// The conditions exempt requests from an access rule.
-    pub(super) is_exception: bool,
+    pub(crate) is_exception: bool,
     /// The keys that were written without entries.
     empty_lists: Vec<&'static str>,
 }
@@ -210,6 +210,19 @@ impl When {
     /// Whether there is a condition on the path.
     pub fn has_path(&self) -> bool {
         !self.path.is_empty() || !self.path_regex.is_empty()
+    }
+
+    /// Whether its conditions on the path, if any, match `path`. Too slow for requests.
+    pub(crate) fn matches_path(&self, path: &str) -> bool {
+        let matches = |pattern: &PathPattern| {
+            pattern.matches(path)
+                || self.ignore_case
+                    && glob_match(&pattern.as_str().to_lowercase(), &path.to_lowercase())
+        };
+        let mut regexes = self.path_regex.iter().map(|regex| regex.compile(self.ignore_case));
+        !self.has_path()
+            || self.path.iter().any(matches)
+            || regexes.any(|regex| regex.is_match(path.as_ref()))
     }
 }
 

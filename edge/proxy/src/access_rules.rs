@@ -34,7 +34,7 @@ pub(crate) mod signed_link;
 
 use std::sync::Arc;
 
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Method, Request, Response};
 use meridian_edge_access::layers::Layers;
 use meridian_edge_access::respond::FixedResponse;
 use meridian_edge_base::message::destination::Destination;
@@ -163,7 +163,7 @@ pub(crate) fn is_unaffected(
         && !matched.indices().any(applies)
         && !site.rules.may_restrict(path, headers)
         && (!site.rules.has_access_rules()
-            || Resolved::new(site, *matched, destination, headers).is_empty())
+            || Resolved::new(site, *matched, &Method::GET, destination, headers).is_empty())
 }
 
 /// Runs the layers that a request has not passed yet. `None`: it has passed all.

@@ -21,6 +21,7 @@ pub mod rules;
 pub mod settings;
 pub mod signatures;
 pub mod stage;
+pub mod try_files;
 pub mod verdict;
 pub mod visitor;
 
@@ -239,6 +240,11 @@ impl Site {
             None => *fallback,
         };
         self.origins.get(index?)
+    }
+
+    #[inline]
+    pub(crate) fn has_try_files(&self) -> bool {
+        self.rules.has_try_files() || !self.config.try_files.is_empty()
     }
 
     /// All origins that may answer requests that match these rules.

@@ -203,6 +203,7 @@ impl SiteBuilder<'_> {
             log_warnings(site);
         }
         let names = site.tag_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok());
+        let names = names.chain(site::try_files::find_tag_header(site));
         let access_rules = site::build_access_rules(site, old_site.map(|existing| &**existing));
         let mut rules = SiteRules::new(&site.rule, &site.ordered_origins(), normalize);
         rules.old_keys = old_site.map(|old| old.rules.old_keys.clone()).unwrap_or_default();

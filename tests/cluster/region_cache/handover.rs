@@ -164,6 +164,30 @@ async fn a_hot_copy_outlives_its_owner_unless_it_was_withdrawn() {
 }
 
 #[tokio::test]
+async fn siblings_drop_a_page_that_was_deleted_before_a_fallback_origin() {
+    let origin = ScriptedOrigin::start().await;
+    let app = ScriptedOrigin::start().await;
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("site.toml");
+    let text = format!("origin = '{}'\nfallback_origin = '{}'", origin.url(), app.url());
+    std::fs::write(&file, text).unwrap();
+    let region = Region::start_site(origin, file.to_str().unwrap()).await;
+    for (path, of_app) in
+        [("/replaced", public("app").header("vary", "x-device")), ("/failing", status(500))]
+    {
+        let [owner, holder, _] = region.rank(path);
+        region.origin.script(path, public("page").header("vary", "x-device"));
+        make_hot_copy(holder, path).await;
+        region.origin.script(path, status(404));
+        app.script(path, of_app);
+        // Another variant misses, so that the owner sees the 404.
+        Client::get_with(&format!("{}{path}", owner.url), &[("x-device", "phone")]).await;
+        let is_gone = async || (holder.get(path).await.text() != "page").then_some(());
+        eventually(format!("the copy of {path} is gone"), WAIT_TIMEOUT, is_gone).await;
+    }
+}
+
+#[tokio::test]
 async fn the_error_of_a_shield_reports_a_withdrawal() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page").header("cache-control", "max-age=0, stale-if-error=600"));

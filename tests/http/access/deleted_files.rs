@@ -8,8 +8,8 @@ use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use crate::access::fixtures::{cacheable, site, start_shielded};
 
 /// Every request revalidates, and may get a stale response only after a failure.
-const ALWAYS_STALE: &str =
-    "serve_stale_after = '1h'\nfailure_ttl = '0s'\n[[rule]]\nttl = '0s'\nstale_if_error = '1h'\n";
+const ALWAYS_STALE: &str = "serve_stale_after = '1h'\nfailure_ttl = '0s'\nnegative = {}\n\
+     [[rule]]\nttl = '0s'\nstale_if_error = '1h'\n";
 
 #[tokio::test]
 async fn a_deleted_file_stays_deleted_when_the_fallback_fails() {
@@ -61,6 +61,21 @@ async fn only_a_404_withdraws_the_page_of_the_first_origin() {
         app.script("/a", of_app);
         assert_eq!(edge.get("/a").await.text(), want, "step {step}");
     }
+}
+
+#[tokio::test]
+async fn the_error_of_a_shield_reports_a_deleted_page() {
+    let first = ScriptedOrigin::start().await;
+    let app = ScriptedOrigin::start().await;
+    app.script_default(status(500));
+    let text = format!("fallback_origin = '{}'\n{ALWAYS_STALE}", app.url());
+    let [edge, shield] = start_shielded(&first, &text).await;
+    first.script("/a", ok("page").header("etag", "\"1\""));
+    assert_eq!(edge.get("/a").await.text(), "page");
+    first.script("/a", status(404));
+    assert_eq!(shield.get("/a").await.status, 500);
+    first.script("/a", status(500));
+    assert_eq!(edge.get("/a").await.status, 500);
 }
 
 #[tokio::test]

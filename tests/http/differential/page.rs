@@ -80,7 +80,7 @@ impl Page {
             }
         }
         let varied = ["accept-language", "accept", "x-device"];
-        let is_error = dice.chance_for(&["404", "fallback"]);
+        let is_error = dice.chance_for(&["404", "fallback", "try_files"]);
         Self {
             path: format!("/{}/{id}.{}", dice.pick(&["a", "a", "b"]), dice.pick(&["html", "css"])),
             id,
@@ -151,7 +151,9 @@ impl Page {
             200 if is_unchanged => status(304),
             200 if allows_range => select_range(body, request.header("range")),
             301 | 302 => status(self.status).header("location", &format!("{path}/new")).body(body),
-            404 if request.get("server") == "api" => status(200).body(body),
+            404 if request.get("server") == "api" || path.contains(".found") => {
+                status(200).body(body)
+            }
             other => status(other).body(body),
         };
         let cookie = format!("visit=1; Path={path}");

@@ -1,4 +1,4 @@
-//! The rows for a directory as the origin, and for the `fallback_origin` behind it.
+//! The rows for a directory as the origin, for `try_files`, and for the `fallback_origin` behind it.
 
 use std::fs::{self, File};
 use std::time::UNIX_EPOCH;
@@ -14,12 +14,23 @@ const RULES: &str = "
 when = { path_regex = ['^/files/[^/]*/(.*)$'] }
 origin = 'DIRECTORY/images'
 rewrite = '/$1'
-response_remove = ['etag']
+try_files = ['$path', '$path.png']
+response_remove = ['etag', 'server']
 
 [[rule]]
 when = { path = ['/app/*'] }
 origin = 'DIRECTORY'
 fallback_origin = 'origin-1'
+
+[[rule]]
+when = { path = ['/spa/*'] }
+origin = 'DIRECTORY'
+try_files = ['$path', '/images/a.png']
+response_remove = ['etag', 'server']
+
+[[rule]]
+when = { path = ['/export/*'] }
+try_files = ['$path.html']
 ";
 
 fn list_rows() -> Vec<Row> {
@@ -42,7 +53,16 @@ fn list_rows() -> Vec<Row> {
         origin_gets: Some(ambiguous().header("host", HOST)),
         ..Exchange::forward(ambiguous(), uncached("200"))
     };
+    let whole = |start| Exchange::hit(Message::new(start), file("200").sized("0123456789"));
+    let get_part = Message::new("GET /spa/$ID/x").header("range", "bytes=2-4");
+    let exported = Exchange::forward(Message::new("GET /export/$ID/x?a=1"), page())
+        .origin_gets(Message::new("GET /export/$ID/x.html?a=1"));
     vec![
+        Row::new("candidate with a suffix", [whole("GET /files/$ID/a")]),
+        Row::new("fixed candidate", [whole("GET /spa/$ID/x"), whole("GET /spa/$ID/x")]),
+        Row::new("range of a candidate", [Exchange::hit(get_part, part.clone())]),
+        Row::new("candidate at a server", [exported]),
+        forward("form without candidates", Message::new("POST /export/$ID/x").sized("a=1")),
         Row::new("file", [Exchange::hit(get_file(), file("200").sized("0123456789"))]),
         Row::new("range", [Exchange::hit(get_file().header("range", "bytes=2-4"), part)]),
         Row::new("cached page", [Exchange::forward(get(), page()), Exchange::hit(get(), page())]),

@@ -17,7 +17,7 @@ use crate::privacy::history::Fetch;
 use crate::privacy::page::{Answer, Page, Protection, TTL};
 use crate::privacy::request::Headers;
 use crate::privacy::response::Mark;
-use crate::privacy::url::find_case;
+use crate::privacy::url::{find_case, split_target};
 use crate::privacy::world::{CaseState, Gate, HeldPart, World};
 
 /// The start of each body, which a range may cut off. It makes the body worth compressing, and a
@@ -115,6 +115,8 @@ fn respond(
         auth::respond(target, headers)
     } else if name == "failing" {
         format_response(method, 503, "", "")
+    } else if split_target(target).0.rsplit('.').next() == Some("none") {
+        format_response(method, 404, "", "")
     } else if let Some(rest) = target.strip_prefix("/go/") {
         let location = rest.trim_start_matches(['/', '\\']);
         let head = format!("location: /{location}\r\ncache-control: max-age={TTL}\r\n");

@@ -60,6 +60,7 @@ const OUTCOMES: &[&str] = &[
     "origin backup",
     "origin bucket",
     "page of a fallback_origin",
+    "shared page of another candidate",
     "error page",
     "routed",
     "address of the client",

@@ -22,6 +22,8 @@ pub(super) struct Site {
     pub(super) backup: Option<&'static str>,
     /// An empty directory comes first, and `origin` is its `fallback_origin`.
     pub(super) is_behind_files: bool,
+    /// No origin has a path that ends with `.none`.
+    pub(super) try_files: &'static [&'static str],
     /// The cookie that does not keep `default_ttl` from storing a response.
     pub(super) harmless_cookie: Option<&'static str>,
     pub(super) preset: Option<&'static str>,
@@ -277,6 +279,16 @@ impl Site {
         self.has_action(|action| action == Action::SetCookie("strip"))
     }
 
+    /// The further paths that its own origin may get for `path`.
+    pub(super) fn list_candidates(&self, path: &str) -> Vec<String> {
+        let templates = match self.try_files {
+            _ if self.is_behind_files => &[][..],
+            [] if self.preset == Some("spa") => &["$path.html", "/index.html"],
+            templates => templates,
+        };
+        templates.iter().map(|template| template.replace("$path", path)).collect()
+    }
+
     pub(super) fn uses_shield(&self) -> bool {
         self.shielded && self.tiers.has_shield()
     }
@@ -296,6 +308,9 @@ impl Site {
              shielded = {shielded}\ndisk = {disk}\npreserve_host = {preserve_host}"
         )];
         lines.extend(self.is_behind_files.then(|| format!("fallback_origin = {origin:?}")));
+        if !self.try_files.is_empty() {
+            lines.push(format!("try_files = {:?}", self.try_files));
+        }
         lines.extend(self.backup.map(|name| format!("backup_origins = [{name:?}]")));
         lines.extend(self.harmless_cookie.map(|name| format!("harmless_cookies = [{name:?}]")));
         lines.extend(self.preset.map(|name| format!("preset = {name:?}")));

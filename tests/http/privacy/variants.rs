@@ -170,6 +170,19 @@ async fn catches_missing_access_rules() {
 }
 
 #[tokio::test]
+async fn catches_access_rules_that_miss_a_candidate() {
+    let change_site = |site: &mut Site| {
+        simplify_site(site);
+        site.rules.retain(|rule| rule.feature != "candidate");
+    };
+    let is_relevant = |site: &Site, _: &Case| {
+        site.function.is_none() && site.rules.iter().any(|rule| rule.feature == "candidate")
+    };
+    let sabotage = Sabotage { change_site, is_relevant, ..Sabotage::NONE };
+    assert_caught(sabotage, &[(Property::Access, "at the origin")]).await;
+}
+
+#[tokio::test]
 async fn catches_verdicts_that_are_reused_for_a_session() {
     let layer = |history: &History, request: &Request, response: &mut Response| {
         let session = request.headers.cookie("session");

@@ -53,7 +53,7 @@ impl Fetch {
             }
         }
         let replaced_for = verdict.new.is_ok().then_some(&context.client.headers);
-        apply_finding(context, key, leader.flight.ticket(), &verdict.old, fill, replaced_for);
+        context.apply_finding(key, leader.flight.ticket(), &verdict.old, fill, replaced_for);
         if let Some(headers) = verdict.personal_headers {
             leader.flight.set_personal_headers(headers);
         }
@@ -117,46 +117,49 @@ pub(crate) fn apply_uncached(
     times: &ExchangeTimes,
 ) {
     let verdict = context.site_request().judge(source, response, times);
-    apply_finding(context, key, ticket, &verdict.old, fill, None);
+    context.apply_finding(key, ticket, &verdict.old, fill, None);
 }
 
-/// Outdates or withdraws the cached responses of `key`. `replaced_for`: the request, if the new response is about to
-/// replace the variant that it selects.
-pub(super) fn apply_finding(
-    context: &RequestContext,
-    key: &CacheKey,
-    ticket: &Ticket,
-    finding: &UrlFinding,
-    fill: Option<ShieldFill>,
-    replaced_for: Option<&HeaderMap>,
-) {
-    let RequestContext { core, client, .. } = context;
-    // The `no-store` of a shield's last-resort copy does not come from the origin.
-    if finding.is_empty() || core.is_rehearsal() || fill.is_some_and(ShieldFill::is_last_resort) {
-        return;
-    }
-    let store = &core.edge.store;
-    let identity = context.identity();
-    // Before the tickets are voided, so that no sibling's copy slips in between.
-    if finding.withdraws_page(identity) {
-        record_tombstone(context, key, finding);
-    }
-    let withdrawn =
-        store.apply_finding(key, ticket, finding, &client.headers, identity, core.now());
-    let was_public = withdrawn.iter().any(is_withdrawn_public);
-    if was_public && !finding.withdraws_page(identity) {
-        record_tombstone(context, key, finding);
-    }
-    let is_worth_a_recheck = |old: &CacheObject| {
-        is_withdrawn_public(old)
-            && old.head().status.as_u16() < 400
-            && !replaced_for.is_some_and(|request| old.head().vary.matches(request))
-    };
-    // The origin may have refused only this client, so find out whether the page is still public.
-    if withdrawn.iter().any(is_worth_a_recheck) {
-        start_recheck(context, key);
-    } else if was_public {
-        core.edge.handover.announce_withdrawal(key);
+impl RequestContext {
+    /// Outdates or withdraws the cached responses of `key`. `replaced_for`: the request, if the new response is about to
+    /// replace the variant that it selects.
+    pub(super) fn apply_finding(
+        &self,
+        key: &CacheKey,
+        ticket: &Ticket,
+        finding: &UrlFinding,
+        fill: Option<ShieldFill>,
+        replaced_for: Option<&HeaderMap>,
+    ) {
+        let Self { core, client, .. } = self;
+        // The `no-store` of a shield's last-resort copy does not come from the origin.
+        if finding.is_empty() || core.is_rehearsal() || fill.is_some_and(ShieldFill::is_last_resort)
+        {
+            return;
+        }
+        let store = &core.edge.store;
+        let identity = self.identity();
+        // Before the tickets are voided, so that no sibling's copy slips in between.
+        if finding.withdraws_page(identity) {
+            record_tombstone(self, key, finding);
+        }
+        let withdrawn =
+            store.apply_finding(key, ticket, finding, &client.headers, identity, core.now());
+        let was_public = withdrawn.iter().any(is_withdrawn_public);
+        if was_public && !finding.withdraws_page(identity) {
+            record_tombstone(self, key, finding);
+        }
+        let is_worth_a_recheck = |old: &CacheObject| {
+            is_withdrawn_public(old)
+                && old.head().status.as_u16() < 400
+                && !replaced_for.is_some_and(|request| old.head().vary.matches(request))
+        };
+        // The origin may have refused only this client, so find out whether the page is still public.
+        if withdrawn.iter().any(is_worth_a_recheck) {
+            start_recheck(self, key);
+        } else if was_public {
+            core.edge.handover.announce_withdrawal(key);
+        }
     }
 }
 

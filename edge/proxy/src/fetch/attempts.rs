@@ -4,7 +4,7 @@
 //! - [`hop`] what these add for an owner or a shield
 //! - [`retry`] failover and retries, which are prepared only after an attempt has failed
 //! - [`restart`] the wait for an origin that refuses connections
-//! - [`next_origin`] what follows a response if there is a `fallback_origin`
+//! - [`next_origin`] what follows a response if there is `try_files` or a `fallback_origin`
 //! - [`resume`] continues a body that another edge has broken off
 //!
 //! # Invariants
@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::Response;
+use meridian_edge_access::target::split_query;
 use meridian_edge_base::error::{BodyError, FetchError};
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
@@ -41,6 +42,7 @@ use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
 use crate::fetch::upstream_order::{UpstreamOrder, explain_empty_order, order_upstreams};
 use crate::site::Site;
+use crate::site::try_files::{Candidate, list_candidates};
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
@@ -75,6 +77,8 @@ struct Attempts<'a> {
     is_timed: bool,
     /// The shields and origins, in the order in which they are tried.
     order: UpstreamOrder<'a>,
+    /// The remaining paths of `try_files`. An origin gets the first.
+    candidates: &'a [Candidate],
 }
 
 /// A call that the upstream's circuit breaker has admitted.
@@ -131,24 +135,30 @@ async fn try_upstreams(
     let settings = core.edge.settings.load_full();
     let peers = core.edge.peers.load_full();
     let shields = peers.select_shields(&settings.shields);
+    let candidates = &if site.has_try_files() && !matches!(purpose, Purpose::Upgrade(_)) {
+        list_candidates(site, client.matched, &client.method, split_query(&client.target).0)
+    } else {
+        Vec::new()
+    };
     let order = order_upstreams(core, options.owner, shields, site, client, withheld, purpose);
     *client.owner_outcome.lock() = None; // of an earlier fetch
-    let mut attempts = Attempts { core, site, client, withheld, purpose, options, is_timed, order };
+    let mut attempts =
+        Attempts { core, site, client, withheld, purpose, options, is_timed, order, candidates };
     attempts.skip_disagreeing_shields();
     // The time that a client needs to send its body does not count against the origin.
     let since = if had_body { core.mono() } else { options.since };
-    // Only a site with a `fallback_origin` needs more than one round.
+    let mut tags = Vec::new();
+    // Only a site with `try_files` or a `fallback_origin` needs more than one round.
     loop {
-        let spare_body = attempts.keep_for_fallback(&mut body);
+        let spare_body = attempts.keep_spare_body(&mut body);
         let mut reply = attempts.try_in_order(body, since).await?;
-        let Some(next) = attempts.select_next_origins(context, &mut reply) else {
+        if !attempts.prepare_next_round(context, &mut reply, &mut tags) {
             return Ok(reply);
-        };
-        // Passing the 404 on instead would withdraw the fallback's cached response.
+        }
+        // Passing the 404 on instead would withdraw the next source's cached response.
         body = spare_body.ok_or(FetchError::HttpRequestError {
-            reason: "its body is too large to send it to fallback_origin too",
+            reason: "its body is too large to send it again for try_files or fallback_origin",
         })?;
-        attempts.order = next;
     }
 }
 
@@ -223,11 +233,15 @@ impl<'a> Attempts<'a> {
         Ok(deadline)
     }
 
-    /// The body for `fallback_origin`: a copy, or else `body` itself if only files are tried first.
-    fn keep_for_fallback(&self, body: &mut RequestBody) -> Option<RequestBody> {
-        let fallback = self.site.find_fallback_origin(self.client.matched)?;
-        let needs_no_body =
-            |upstream: &&Arc<Upstream>| upstream.has_only_files() && upstream.name != fallback.name;
+    /// The body for the next source: a copy, or else `body` itself if only files are tried first.
+    fn keep_spare_body(&self, body: &mut RequestBody) -> Option<RequestBody> {
+        let fallback = self.site.find_fallback_origin(self.client.matched);
+        if fallback.is_none() && self.candidates.len() < 2 {
+            return None;
+        }
+        let needs_no_body = |upstream: &&Arc<Upstream>| {
+            upstream.has_only_files() && fallback.is_none_or(|last| last.name != upstream.name)
+        };
         if let Some(copy) = body.try_clone() {
             return Some(copy);
         }

@@ -27,15 +27,13 @@ const HOST_PREFIX: &[u8] = b"__Host-";
 pub(super) fn reject_for_bucket(
     site: &Site,
     client: &ClientRequest,
+    target: &str,
     origin: &Upstream,
 ) -> Option<Response<UpstreamBody>> {
     let bucket = origin.bucket.as_ref()?;
-    let routed =
-        OriginPath::for_origin(site, client, origin).map(|path| path.map_target(&client.target));
-    let rejection = bucket.reject_request(
-        &client.method,
-        routed.transpose().ok()?.as_ref().unwrap_or(&client.target),
-    )?;
+    let routed = OriginPath::for_origin(site, client, origin).map(|path| path.map_target(target));
+    let rejection = bucket
+        .reject_request(&client.method, routed.transpose().ok()?.as_deref().unwrap_or(target))?;
     Some(rejection.map(|()| UpstreamBody::Complete(Bytes::new())))
 }
 

@@ -25,9 +25,9 @@ use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use crate::collapse::{CollapseRole, FetchPurpose, LeaderGuard};
 use crate::downstream::counters::RecheckResult;
 use crate::fetch::attempts::send_upstream;
-use crate::fetch::fallback_origin::confirms_deletion;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
+use crate::fetch::source_rank::{find_withdrawn_rank, read_rank};
 use crate::state::request_context::RequestContext;
 
 /// Max attempts per recheck. It is repeated if another rejection supersedes it.
@@ -45,9 +45,11 @@ pub(super) fn start_recheck(rejected: &RequestContext, key: &CacheKey) {
         return core.edge.counters.count_recheck(RecheckResult::Skipped);
     };
     core.edge.counters.rechecks_running.fetch_add(1, Relaxed);
+    // The next source may replace the withdrawn response before the recheck ends.
+    let rank = find_withdrawn_rank(rejected, key);
     let key = key.clone();
     drop(core.tasks.spawn(async move {
-        let result = recheck(&context, &key, leader).await;
+        let result = recheck(&context, &key, rank, leader).await;
         drop(permit);
         context.core.edge.handover.announce_withdrawal(&key);
         let counters = &context.core.edge.counters;
@@ -89,7 +91,12 @@ fn build_anonymous_context(rejected: &RequestContext, key: &CacheKey) -> Option<
     Some(RequestContext::new(core, site, anonymous, WithheldHeaders::default()))
 }
 
-async fn recheck(context: &RequestContext, key: &CacheKey, first: LeaderGuard) -> RecheckResult {
+async fn recheck(
+    context: &RequestContext,
+    key: &CacheKey,
+    rank: usize,
+    first: LeaderGuard,
+) -> RecheckResult {
     let RequestContext { core, .. } = context;
     let store = &core.edge.store;
     let mut first = Some(first);
@@ -106,7 +113,7 @@ async fn recheck(context: &RequestContext, key: &CacheKey, first: LeaderGuard) -
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             return RecheckResult::Failed;
         }
-        if confirms_deletion(context, key, received.response.headers())
+        if read_rank(received.response.headers()) > rank.min(find_withdrawn_rank(context, key))
             || !is_public(context, &received.response, &received.times(sent, core.now()))
         {
             store.drop_withdrawn(key);

@@ -20,7 +20,7 @@ use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::flight::FetchResult;
-use crate::fetch::apply::apply_finding;
+use crate::fetch::source_rank::has_other_source;
 use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::task::{Fetch, may_confirm};
 use crate::fetch::{diagnosis, not_storable};
@@ -107,6 +107,7 @@ impl Fetch {
             if head.vary == confirmed.head().vary
                 || !head.vary.matches(request)
                 || !head.validators.etag.as_ref().is_some_and(|own| own.strong_eq(&tag))
+                || has_other_source(headers, &other)
                 || !may_confirm(context, &other)
             {
                 continue;
@@ -142,14 +143,15 @@ pub(crate) fn refresh_by_head<B>(
         !is_newer(stored)
             && head.vary.matches(&client.headers)
             && head.validators.matches_head(response.headers(), stored.body().len())
-            && !head.is_last_resort_only() // the HEAD cannot confirm that such a copy's body is current
+            && !has_other_source(response.headers(), stored)
+&& !head.is_last_resort_only() // the HEAD cannot confirm that such a copy's body is current
             && may_confirm(context, stored)
     });
     for stored in &described {
         let update = merge_headers(context, stored, response.headers());
         let request = SiteRequest { matched, ..context.site_request() };
         let verdict = request.judge(Source::Update(&update), &update.view(), times);
-        apply_finding(context, key, client.ticket(), &verdict.old, fill, None);
+        context.apply_finding(key, client.ticket(), &verdict.old, fill, None);
         let Ok(draft) = verdict.new else { continue };
         if fill.is_some_and(|fill| fill.verdict != HopVerdict::Shared) {
             continue;

@@ -24,6 +24,7 @@ use crate::fetch::fallback::has_stale_fallback;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
 use crate::fetch::sibling::search_after_failure;
+use crate::fetch::source_rank::has_other_source;
 use crate::state::request_context::RequestContext;
 
 /// A fetch that clients may share.
@@ -79,7 +80,8 @@ impl Fetch {
         let mut reply = send(purpose(validated)).await;
         if let (Ok(UpstreamResponse { response, .. }), Some(stored)) = (&reply, validated)
             && response.status() == StatusCode::NOT_MODIFIED
-            && !stored.head().validators.is_confirmed_by(response.headers())
+            && (!stored.head().validators.is_confirmed_by(response.headers())
+                || has_other_source(response.headers(), stored))
         {
             validated = None;
             reply = send(purpose(None)).await;

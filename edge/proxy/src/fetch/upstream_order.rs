@@ -35,7 +35,7 @@ pub(super) fn order_upstreams<'a>(
     withheld: &WithheldHeaders,
     purpose: Purpose<'_>,
 ) -> UpstreamOrder<'a> {
-    let mut origins = order_origins(core, site, client);
+    let mut origins = order_origins(core, site, client, purpose);
     let excluded = list_excluded(purpose);
     if !excluded.is_empty() {
         origins.retain(|origin| !excluded.contains(&origin.name));
@@ -80,8 +80,7 @@ fn list_excluded(purpose: Purpose<'_>) -> &[String] {
     }
 }
 
-/// The origin that gets the request next, after `upstream` has answered with `status`. A shield has
-/// tried it already.
+/// The origin that gets the request next, after `upstream` has answered with `status`.
 pub(super) fn select_fallback_origin<'a>(
     site: &'a Site,
     client: &ClientRequest,
@@ -89,12 +88,13 @@ pub(super) fn select_fallback_origin<'a>(
     upstream: &Upstream,
     status: StatusCode,
 ) -> Option<&'a Arc<Upstream>> {
-    if status != StatusCode::NOT_FOUND || upstream.is_shield || !is_read(client) {
-        return None;
-    }
-    site.find_fallback_origin(client.matched).filter(|fallback| {
-        fallback.name != upstream.name && !list_excluded(purpose).contains(&fallback.name)
-    })
+    let fallback = site.find_fallback_origin(client.matched).filter(|_| is_read(client))?;
+    // A file server ignores `Upgrade`, and sends a file.
+    let is_ignored =
+        matches!(purpose, Purpose::Upgrade(_)) && status.is_success() && !fallback.has_only_files();
+    let is_untried =
+        fallback.name != upstream.name && !list_excluded(purpose).contains(&fallback.name);
+    ((status == StatusCode::NOT_FOUND || is_ignored) && is_untried).then_some(fallback)
 }
 
 pub(super) fn is_read(client: &ClientRequest) -> bool {
@@ -123,14 +123,21 @@ pub(super) fn pin_key(site: &Site, client: &ClientRequest, purpose: Purpose<'_>)
 }
 
 /// The origins of `site` in the order of the attempts.
-fn order_origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> UpstreamOrder<'a> {
-    if !is_read(client)
+fn order_origins<'a>(
+    core: &Core,
+    site: &'a Site,
+    client: &ClientRequest,
+    purpose: Purpose<'_>,
+) -> UpstreamOrder<'a> {
+    let all = site.origins_for(client.matched);
+    let cannot_upgrade =
+        matches!(purpose, Purpose::Upgrade(_)) && all.iter().all(|origin| origin.has_only_files());
+    if (cannot_upgrade || !is_read(client))
         && let Some(fallback) = site.find_fallback_origin(client.matched)
         && !fallback.has_only_files()
     {
         return UpstreamOrder::from_elem(fallback, 1);
     }
-    let all = site.origins_for(client.matched);
     if all.len() < 2 {
         return all.iter().collect();
     }

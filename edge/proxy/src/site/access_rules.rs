@@ -95,7 +95,8 @@ impl AccessRules {
         if !site.rules.has_access_rules() {
             return Default::default();
         }
-        let Resolved { aliases, is_unknown } = Resolved::new(site, matched, target, headers);
+        let Resolved { aliases, is_unknown } =
+            Resolved::new(site, matched, method, target, headers);
         let mut overridden = OverriddenParts::from_headers(headers);
         overridden.path |= is_unknown;
         let select_for = |target: &Destination<'_>, matched| {

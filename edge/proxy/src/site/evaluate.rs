@@ -97,14 +97,18 @@ pub fn find_function<'s>(
     let is_for_url = |url: &Uri| is_for(&Destination::resolve(url));
     let is_for_alias = || {
         let matched = match_rules(site, method, target, headers, visitor);
-        let Resolved { aliases, is_unknown } = Resolved::new(site, matched, target, headers);
+        let Resolved { aliases, is_unknown } =
+            Resolved::new(site, matched, method, target, headers);
         let guards = |alias: &Alias| {
             is_for_url(&alias.url) && !alias.whole_route.as_ref().is_some_and(is_for_url)
         };
         is_unknown && function.may_guard() || aliases.iter().any(guards)
     };
-    let has_aliases =
-        || site.routes.has_overlaps() || site.origins.iter().any(|origin| origin.has_only_files());
+    let has_aliases = || {
+        site.routes.has_overlaps()
+            || site.has_try_files()
+            || site.origins.iter().any(|origin| origin.has_only_files())
+    };
     (is_for(target) || has_aliases() && is_for_alias()).then_some(function)
 }
 

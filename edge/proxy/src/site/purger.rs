@@ -19,6 +19,8 @@ use meridian_config::signed_path::strip_token;
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector as WireSelector;
+use meridian_edge_access::target::join_query;
+use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::epochs::Epochs;
@@ -31,7 +33,7 @@ use tracing::warn;
 
 use crate::site::cache_key::list_purge_keys;
 use crate::site::signatures::without_signature;
-use crate::site::{Sites, evaluate};
+use crate::site::{Site, Sites, evaluate, try_files};
 
 /// The purge state of this edge.
 pub struct Purger {
@@ -84,6 +86,8 @@ enum KeySelector {
     All,
     Site(String),
     Url(Vec<String>),
+    /// A URL, and what has it as a candidate of `try_files`.
+    Several(Vec<Self>),
     Prefix(Option<String>, String),
     Tag(String),
     SiteTag(String, String),
@@ -97,11 +101,30 @@ impl KeySelector {
             Self::Url(keys) => {
                 return keys.iter().map(|key| Selector::Url(key::resource(key))).collect();
             }
+            Self::Several(all) => return all.iter().flat_map(Self::list_selectors).collect(),
             Self::Prefix(site, path) => Selector::Prefix { site: site.as_deref(), path },
             Self::Tag(tag) => Selector::Tag(tag),
             Self::SiteTag(site, tag) => Selector::SiteTag { site, tag },
         };
         vec![selector]
+    }
+
+    /// For a prefix: what has a candidate of `try_files` with that prefix.
+    fn list_dependents(&self, sites: &Sites) -> Vec<Self> {
+        let mut dependents = Vec::new();
+        let Self::Prefix(name, prefix) = self else { return dependents };
+        let is_purged = |site: &Site| {
+            site.has_try_files() && name.as_ref().is_none_or(|name| *name == site.name)
+        };
+        for site in sites.all().iter().filter(|site| is_purged(site)) {
+            let tags =
+                try_files::list_purged_tags(&site.config, |path| path.starts_with(prefix.as_str()));
+            dependents.extend(tags.into_iter().map(|tag| Self::SiteTag(site.name.clone(), tag)));
+            if let Some(shorter) = try_files::shorten_prefix(&site.config, prefix) {
+                dependents.push(Self::Prefix(Some(site.name.clone()), shorter.to_owned()));
+            }
+        }
+        dependents
     }
 
     /// The prefix in the encoding of bucket cache keys, if that differs.
@@ -185,6 +208,9 @@ impl Purger {
                 translated.push(KeySelector::Prefix(None, key::normalize_prefix(path)));
             }
         }
+        let dependents: Vec<KeySelector> =
+            translated.iter().flat_map(|entry| entry.list_dependents(sites)).collect();
+        translated.extend(dependents);
         let folded: Vec<KeySelector> =
             translated.iter().filter_map(|entry| entry.fold_for_buckets(sites)).collect();
         let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
@@ -272,10 +298,25 @@ fn translate_selector(
                 // URL at all of them.
                 let authority = authority.filter(|host| !is_address(host));
                 let uri = &without_signature(site, &uri).unwrap_or_else(|| uri.clone());
-                KeySelector::Url(list_purge_keys(site, authority, uri))
+                translate_url(site, authority, uri)
             })
         }
     })
+}
+
+fn translate_url(site: &Site, host: Option<&str>, url: &Uri) -> KeySelector {
+    let select = |url: &Uri| KeySelector::Url(list_purge_keys(site, host, url));
+    if !site.has_try_files() {
+        return select(url);
+    }
+    let target = Destination::resolve(url);
+    let mut all = vec![select(url)];
+    for path in try_files::list_purged_paths(&site.config, target.path()) {
+        all.extend(target.replace_target(&join_query(path, target.query())).as_ref().map(select));
+    }
+    let tags = try_files::list_purged_tags(&site.config, |path| path == target.path());
+    all.extend(tags.into_iter().map(|tag| KeySelector::SiteTag(site.name.clone(), tag)));
+    KeySelector::Several(all)
 }
 
 #[cfg(test)]
@@ -291,7 +332,7 @@ mod tests {
     use crate::site::languages::SiteLanguages;
     use crate::site::resilience::SiteResilience;
     use crate::site::rules::SiteRules;
-    use crate::site::{RangeRules, Site, build_policy};
+    use crate::site::{RangeRules, build_policy};
 
     fn site(text: &str) -> Arc<Site> {
         let config: SiteConfig = toml::from_str(text).unwrap();

@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 
-use http::{HeaderMap, Uri};
+use http::{HeaderMap, Method, Uri};
 use meridian_edge_access::aliases::list_roots;
 use meridian_edge_access::interpretations::{Interpretations, decode_lowercase};
 use meridian_edge_access::target::{PrefixMap, join_query, split_query};
@@ -20,6 +20,7 @@ use crate::site::Site;
 use crate::site::overlaps::Overlap;
 use crate::site::routes::route_target;
 use crate::site::rules::RuleSet;
+use crate::site::try_files::list_candidates;
 
 /// The file that answers for a directory of an origin such as `./public`.
 const DIRECTORY_INDEX: &str = "index.html";
@@ -45,13 +46,22 @@ impl Resolved {
     pub(crate) fn new(
         site: &Site,
         matched: RuleSet,
+        method: &Method,
         target: &Destination<'_>,
         headers: &HeaderMap,
     ) -> Self {
         let mut resolved = Self::default();
-        if site.routes.has_overlaps() || is_directory(target.path()) {
-            for origin in site.list_reachable_origins(matched) {
-                resolved.add_origin(site, matched, target, headers, origin);
+        resolved.add_origins(site, matched, target, headers);
+        if !site.has_try_files() {
+            return resolved;
+        }
+        // Which candidate exists is not known before the cache lookup, so all of them count.
+        let candidates = list_candidates(site, matched, method, target.path());
+        for candidate in candidates.iter().filter(|candidate| candidate.path != target.path()) {
+            let alias = join_query(&candidate.path, target.query());
+            resolved.add_alias(target, &alias, None);
+            if let Some(url) = target.replace_target(&alias) {
+                resolved.add_origins(site, matched, &Destination::resolve(&url), headers);
             }
         }
         resolved
@@ -60,6 +70,20 @@ impl Resolved {
     /// Whether only the request's own URL has its content.
     pub(crate) const fn is_empty(&self) -> bool {
         self.aliases.is_empty() && !self.is_unknown
+    }
+
+    fn add_origins(
+        &mut self,
+        site: &Site,
+        matched: RuleSet,
+        target: &Destination<'_>,
+        headers: &HeaderMap,
+    ) {
+        if site.routes.has_overlaps() || is_directory(target.path()) {
+            for origin in site.list_reachable_origins(matched) {
+                self.add_origin(site, matched, target, headers, origin);
+            }
+        }
     }
 
     fn add_origin(

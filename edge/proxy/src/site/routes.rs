@@ -14,6 +14,8 @@ use crate::site::overlaps::{Mount, Overlap};
 
 /// The route of one rule.
 pub(crate) struct Route {
+    /// The index of its rule.
+    pub(super) rule: usize,
     pub(crate) rewrite: Rewrite,
     overlaps: Box<[Overlap]>,
 }
@@ -60,7 +62,7 @@ pub fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Routes {
     }
     let routes = rewrites.into_iter().enumerate().map(|(index, rewrite)| {
         let mount = mounts.iter().find(|mount| mount.rule == Some(index))?;
-        Some(Route { rewrite: rewrite?, overlaps: mount.list_overlaps(&mounts) })
+        Some(Route { rule: index, rewrite: rewrite?, overlaps: mount.list_overlaps(&mounts) })
     });
     let by_rule: Box<[_]> =
         if mounts.iter().any(Mount::is_route) { routes.collect() } else { Box::default() };

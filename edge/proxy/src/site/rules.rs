@@ -91,6 +91,7 @@ pub struct SiteRules {
     filters_cookies: bool,
     has_image_types: bool,
     has_deltas: bool,
+    has_try_files: bool,
     hash: u64,
     /// Whether any rule sets `control_loss` or `max_control_lag`.
     has_control: bool,
@@ -143,6 +144,7 @@ impl SiteRules {
                 .any(|rule| rule.variables == Some(true) || rule.conditions().any(needs_visitor)),
             has_image_types: config.iter().any(|rule| rule.image_types.is_some()),
             has_deltas: config.iter().any(|rule| rule.delta.is_some()),
+            has_try_files: config.iter().any(|rule| rule.try_files.is_some()),
             filters_cookies: config.iter().any(|rule| rule.cookies.is_some()),
             rules,
             hash: hash_rules(config),
@@ -177,6 +179,21 @@ impl SiteRules {
         let cache_rules = self.rules.iter().filter(|rule| !rule.is_access_only);
         let mut conditions = cache_rules.flat_map(|rule| rule.unless.iter().chain([&rule.when]));
         conditions.any(|when| when.matches_path(first) != when.matches_path(second))
+    }
+
+    /// Whether the rule at `index` is for `path`.
+    pub(super) fn matches_path(&self, index: usize, path: &str) -> bool {
+        self.rules.get(index).is_some_and(|rule| rule.when.matches_path(path))
+    }
+
+    pub(super) const fn has_try_files(&self) -> bool {
+        self.has_try_files
+    }
+
+    /// Whether the rules `other` keep clients from sharing a response in a way that `own` do not.
+    pub(crate) fn shares_less(&self, other: RuleSet, own: RuleSet) -> bool {
+        self.bypasses(other) && !self.bypasses(own)
+            || self.select(other.without(own)).any(CompiledRule::limits_sharing)
     }
 
     /// Whether `stale_if_error` and `last_resort` also apply to responses of earlier rules.

@@ -93,6 +93,7 @@ pub(super) fn list_entries<'s>(
         text.extend(site.tag_headers.iter().flat_map(|name| format!("\n{name}").into_bytes()));
         text.extend(site.store_with_cookies.filter(|stores| !stores).map(|_| 0));
         text.extend(describe_site_buckets(site).bytes());
+        text.extend(site.try_files.join(" ").bytes());
         text.extend(site.fallback_origin.iter().flat_map(|origin| origin.as_str().bytes()));
         entries.insert(name.to_string(), xxh3_64(&text));
         // Without a function, URL purges skip custom keys, so these entries must not reappear with
@@ -161,6 +162,7 @@ fn key_affecting_rules(rules: &[SiteRule]) -> impl Iterator<Item = &SiteRule> {
             || rule.cookies.is_some()
             || rule.forward_auth.as_ref().is_some_and(|auth| !auth.copy_headers.is_empty())
             || rule.query.is_some()
+            || rule.try_files.is_some()
             || rule.origin.is_some()
             || lists.iter().any(|list| !list.is_empty())
     })

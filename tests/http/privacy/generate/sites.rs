@@ -17,6 +17,13 @@ const SETTINGS: [&str; 7] = [
     "negative = {}",
 ];
 
+const TRY_FILES: [&[&str]; 4] = [
+    &["$path", "/any.none"],
+    &["/any.none", "$path"],
+    &["$path.none", "$path.pdf", "$path"],
+    &["$path.pdf", "$path"],
+];
+
 /// Sites in a row with the same tiers, so that a default run has each kind once.
 const SITES_PER_TIERS: u64 = 17;
 
@@ -80,6 +87,21 @@ fn generate_function(dice: &mut Dice, rules: &[Rule]) -> Function {
     // All users share the cache of such a function, so only the auth service keeps them apart.
     let is_shared = !guards && has_site_login(rules) && dice.chance(0.5);
     if is_shared { Function { style: "none", caching: "api", ..function } } else { function }
+}
+
+/// May add an access rule that only a candidate matches.
+fn generate_try_files(dice: &mut Dice, rules: &mut Vec<Rule>) -> &'static [&'static str] {
+    let templates = dice.maybe(0.2, &TRY_FILES).unwrap_or_default();
+    if templates.contains(&"$path.pdf") && rules.iter().all(|rule| rule.path != "*.pdf") {
+        let action = Action::Require(dice.pick(&[Credential::Password(0), Credential::Network]));
+        rules.push(Rule {
+            feature: "candidate",
+            path: "*.pdf",
+            condition: Condition::Always,
+            action,
+        });
+    }
+    templates
 }
 
 pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
@@ -146,6 +168,7 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
         serves_stale_early: dice.chance(0.15),
         settings: SETTINGS.into_iter().filter(|_| dice.chance(0.4)).collect(),
         is_behind_files: dice.chance(0.25) && backup.is_none() && !is_bucket,
+        try_files: generate_try_files(dice, &mut rules),
         rules,
         function,
     }

@@ -64,10 +64,12 @@ fn has_rule_for_head(site: &Site) -> bool {
 fn add_outcomes(visit: &Visit<'_>, fetch: &Fetch, verdict: &mut Verdict) {
     let is_shared = !fetch.is_for(visit.request) && fetch.has_page();
     let own = &visit.effective;
+    let is_candidate = split_target(&fetch.target).0 == own.origin_path() + ".pdf";
     let outcomes = [
         ("shared response", is_shared),
         ("shared with image_types", is_shared && own.has(Action::ImageTypes)),
         ("shared with a preset", is_shared && visit.site.preset.is_some()),
+        ("shared page of another candidate", is_shared && is_candidate),
         ("shared with Vary", is_shared && !fetch.answer.content.variant.is_empty()),
         ("personal page", fetch.answer.content.user.is_some()),
         ("personal 304", fetch.status == 304 && fetch.answer.is_private()),
@@ -109,7 +111,8 @@ fn list_faults(
     // The producer's way is not known if its function failed, or fetched more afterwards.
     let producer = visits.iter().find(|other| fetch.is_for(other.request)).filter(|other| {
         (other.response.function.is_some() || visit.site.function.is_none())
-            && other.effective.origin_path() == normalize_path(split_target(&fetch.target).0)
+            && list_origin_paths(visit.site, &other.effective)
+                .contains(&normalize_path(split_target(&fetch.target).0))
     });
     for declared in [own].into_iter().chain(producer.map(|other| &other.effective)) {
         faults.extend(compare_declared_inputs(own, declared, fetch));
@@ -125,6 +128,14 @@ fn is_right_origin(site: &Site, rules: &[&Rule], origin: &str) -> bool {
     }
 }
 
+fn list_origin_paths(site: &Site, own: &Effective<'_>) -> Vec<String> {
+    let mut paths = vec![own.origin_path()];
+    if !own.rules.iter().any(|rule| rule.action.uses_api()) {
+        paths.extend(site.list_candidates(&own.origin_path()));
+    }
+    paths
+}
+
 fn compare_resource(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Vec<String> {
     let is_relevant = |pair: &&str| {
         let name = pair.split('=').next().unwrap();
@@ -134,15 +145,19 @@ fn compare_resource(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Ve
     let (hop, (path, query)) = (own.last_hop(), split_target(&fetch.target));
     let queries =
         [query, &hop.query].map(|query| query.split('&').filter(is_relevant).collect::<Vec<_>>());
-    let (is_bucket, wanted) = (fetch.origin == "bucket", own.origin_path());
+    let is_bucket = fetch.origin == "bucket";
+    let wanted = list_origin_paths(visit.site, own);
     let is_overridden =
         |name| fetch.headers.get(name).is_some_and(|value| own.headers.get(name) != Some(value));
     let differences = [
         ("origin", !is_right_origin(visit.site, &own.rules, fetch.origin)),
         ("method", (fetch.method == "POST") != (visit.request.method == "POST")),
         ("host", visit.site.preserve_host && fetch.headers.get("host") != Some(&hop.host)),
-        ("path", !is_bucket && normalize_path(path) != wanted),
-        ("object", is_bucket && resolve_object(path) != resolve_object(&wanted)),
+        ("path", !is_bucket && !wanted.contains(&normalize_path(path))),
+        (
+            "object",
+            is_bucket && wanted.iter().all(|one| resolve_object(one) != resolve_object(path)),
+        ),
         ("query", !is_bucket && queries[0] != queries[1]),
         ("path override", is_overridden("x-original-url")),
         ("method override", is_overridden("x-http-method-override")),

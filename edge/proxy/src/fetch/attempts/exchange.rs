@@ -43,7 +43,8 @@ impl Attempts<'_> {
     ) -> Result<Response<UpstreamBody>, ExchangeFailure> {
         let Attempt { position, mut call, since } = attempt;
         let upstream = position.upstream;
-        if let Some(rejection) = reject_for_bucket(self.site, self.client, upstream) {
+        let target = self.candidates.first().map_or(self.client.target.as_str(), |it| &it.path);
+        if let Some(rejection) = reject_for_bucket(self.site, self.client, target, upstream) {
             return Ok(rejection);
         }
         let can_fail_over =

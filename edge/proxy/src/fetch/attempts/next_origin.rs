@@ -1,44 +1,144 @@
-//! What follows a response to a request that has a `fallback_origin`.
+//! What follows a response to a request that has `try_files` or a `fallback_origin`.
+
+use std::sync::Arc;
+
+use http::header::VARY;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use meridian_edge_access::target::{join_query, split_query};
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::header_kinds::{HeaderKinds, SURROGATE_SOURCE};
+use meridian_edge_semantics::targeted::SURROGATE_CONTROL;
+use meridian_edge_upstream::server::Upstream;
 
 use crate::fetch::attempts::{Attempts, UpstreamResponse};
-use crate::fetch::fallback_origin::{
-    find_first_origin_key, is_from_fallback, is_inconclusive, mark_source, withdraw_deleted,
-};
 use crate::fetch::request_head::Purpose;
+use crate::fetch::source_rank::{
+    FALLBACK_RANK, find_earlier_key, is_inconclusive, read_rank, withdraw_deleted, write_rank,
+};
+use crate::fetch::storing::list_surrogate_headers;
 use crate::fetch::upstream_order::{UpstreamOrder, is_read, select_fallback_origin};
+use crate::site::Site;
+use crate::site::evaluate::match_rules;
+use crate::site::try_files::{SURROGATE_FILES, list_tags};
 use crate::state::request_context::RequestContext;
 
-impl<'a> Attempts<'a> {
-    /// Withdraws the page if `reply` shows that the first origin has deleted it, and returns the
-    /// origins to try next. `None`: `reply` is final.
-    pub(super) fn select_next_origins(
-        &self,
+impl Attempts<'_> {
+    /// Withdraws the page if `reply` shows that its source has deleted it, and moves on to the next
+    /// source. `false`: `reply` is final. `tags` collects the tag headers of the 404s.
+    pub(super) fn prepare_next_round(
+        &mut self,
         context: &RequestContext,
         reply: &mut UpstreamResponse,
-    ) -> Option<UpstreamOrder<'a>> {
+        tags: &mut Vec<(HeaderName, HeaderValue)>,
+    ) -> bool {
         let Self { site, client, purpose, .. } = *self;
-        let fallback = site.find_fallback_origin(client.matched)?;
+        let fallback = site.find_fallback_origin(client.matched);
+        if fallback.is_none() && self.candidates.is_empty() {
+            return false;
+        }
         let UpstreamResponse { response, upstream } = reply;
         let status = response.status();
-        let next = select_fallback_origin(site, client, purpose, upstream, status)
-            .map(|next| UpstreamOrder::from_elem(next, 1));
+        let next_rank = self.advance_source(upstream, status);
         if matches!(purpose, Purpose::Upgrade(_)) {
-            return next;
+            return next_rank.is_some();
         }
-        mark_source(upstream, fallback, response.headers_mut());
+        if next_rank.is_some() {
+            collect_tags(site, response.headers(), tags);
+        } else if !upstream.is_shield {
+            let is_update = status == StatusCode::NOT_MODIFIED || client.method == Method::HEAD;
+            add_tags(response.headers_mut(), tags, is_update);
+            let is_fallback = fallback.is_some_and(|fallback| fallback.name == upstream.name);
+            self.mark_response(is_fallback, response.headers_mut());
+        }
         // With an override, the origin may have looked for another page.
         if !is_read(client) || !purpose.is_shared() && client.has_override() {
-            return next;
+            return next_rank.is_some();
         }
-        if next.is_some() || upstream.is_shield && is_from_fallback(response.headers()) {
-            withdraw_deleted(context, self.options.find_ticket());
+        let reached =
+            if upstream.is_shield { Some(read_rank(response.headers())) } else { next_rank };
+        if let Some(rank) = reached.filter(|rank| *rank > 0) {
+            withdraw_deleted(context, rank, self.options.find_ticket());
         }
         // Before its copy replaces the error, this edge finds out which origin has failed.
-        if is_inconclusive(status, response.headers()) && find_first_origin_key(context).is_some() {
-            let origins: UpstreamOrder<'a> =
-                self.order.iter().copied().filter(|upstream| !upstream.is_shield).collect();
-            return (!origins.is_empty()).then_some(origins);
+        if fallback.is_some()
+            && is_inconclusive(status, response.headers())
+            && find_earlier_key(context, FALLBACK_RANK).is_some()
+        {
+            self.order.retain(|upstream| !upstream.is_shield);
+            return !self.order.is_empty();
         }
-        next
+        next_rank.is_some()
+    }
+
+    /// Selects the source that follows this `status` of `upstream`, if any, and returns its rank.
+    fn advance_source(&mut self, upstream: &Arc<Upstream>, status: StatusCode) -> Option<usize> {
+        if upstream.is_shield {
+            return None; // it has tried them all
+        }
+        let later = self.candidates.get(1..).unwrap_or_default();
+        if let Some(next) = later.first().filter(|_| status == StatusCode::NOT_FOUND) {
+            self.candidates = later;
+            self.order.retain(|other| !other.is_shield);
+            // The origins before this one have just failed.
+            self.order.sort_by_key(|other| !Arc::ptr_eq(other, upstream));
+            return Some(next.rank);
+        }
+        let fallback =
+            select_fallback_origin(self.site, self.client, self.purpose, upstream, status)?;
+        self.candidates = &[];
+        self.order = UpstreamOrder::from_elem(fallback, 1);
+        Some(FALLBACK_RANK)
+    }
+
+    /// Records the source of an origin's final response, for withdrawals and purges.
+    fn mark_response(&self, is_fallback: bool, headers: &mut HeaderMap) {
+        let Self { site, client, .. } = *self;
+        let candidate = self.candidates.first();
+        let rank = if is_fallback { FALLBACK_RANK } else { candidate.map_or(0, |it| it.rank) };
+        write_rank(headers, rank);
+        let path = split_query(&client.target).0;
+        let tags = list_tags(site, client.matched, path, rank);
+        if !tags.is_empty()
+            && let Ok(tags) = HeaderValue::try_from(tags.join(" "))
+        {
+            headers.insert(SURROGATE_FILES, tags);
+        }
+        // Unlike `private`, no rule and no other header overrides this, at any edge.
+        if candidate.is_some_and(|it| it.path != path && self.may_be_personal(&it.path)) {
+            headers.insert(VARY, HeaderValue::from_static("*"));
+        }
+    }
+
+    /// Whether the rules for the candidate `path` forbid sharing its response under the request's key.
+    fn may_be_personal(&self, path: &str) -> bool {
+        let Self { site, client, .. } = *self;
+        if site.rules.is_empty() || site.rules.bypasses(client.matched) {
+            return false;
+        }
+        let Some(own) = client.to_uri() else { return true };
+        let own = Destination::resolve(&own);
+        let Some(other) = own.replace_target(&join_query(path, own.query())) else { return true };
+        let find_rules = |url: &Destination<'_>| {
+            match_rules(site, &client.method, url, &client.headers, &client.visitor)
+        };
+        site.rules.shares_less(find_rules(&Destination::resolve(&other)), find_rules(&own))
+    }
+}
+
+fn collect_tags(site: &Site, missing: &HeaderMap, tags: &mut Vec<(HeaderName, HeaderValue)>) {
+    let names = list_surrogate_headers(site, HeaderKinds::classify(missing));
+    for name in names.filter(|name| *name != SURROGATE_CONTROL && *name != SURROGATE_SOURCE) {
+        tags.extend(missing.get_all(&name).iter().map(|line| (name.clone(), line.clone())));
+    }
+}
+
+/// Adds the tags of the 404s, which an origin purges when it gets the file, as for a new release.
+fn add_tags(headers: &mut HeaderMap, tags: &[(HeaderName, HeaderValue)], is_update: bool) {
+    for (name, line) in tags {
+        // In an update, a new header would replace the cached tags.
+        let may_add = !is_update || headers.contains_key(name);
+        if may_add && !headers.get_all(name).iter().any(|known| known == line) {
+            headers.append(name.clone(), line.clone());
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use http::{HeaderValue, header};
 use meridian_control_wire::cursor::Cursor;
+use meridian_edge_access::target::{join_query, split_query};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::request_body::RequestBody;
@@ -35,7 +36,7 @@ impl<'a> Attempts<'a> {
             default_host: site.default_host.as_deref(),
             forwards_host: self.may_forward_host(),
         };
-        let mut target = self.find_target();
+        let mut target = self.find_target(upstream);
         if let Some(path) = OriginPath::for_origin(site, client, upstream) {
             target = path.map_target(&target)?.into();
         }
@@ -89,13 +90,17 @@ impl<'a> Attempts<'a> {
     }
 
     /// The client's target, without unkeyed query parameters if the response is shared: it must not
-    /// depend on anything outside the cache key.
-    pub(super) fn find_target(&self) -> Cow<'a, str> {
+    /// depend on anything outside the cache key. An origin gets the path of the current candidate.
+    pub(super) fn find_target(&self, upstream: &Upstream) -> Cow<'a, str> {
         let Self { site, client, .. } = *self;
         let key_query =
             self.purpose.is_shared().then(|| evaluate::query_policy(site, client.matched));
         let target = key_query.and_then(|query| strip_unkeyed(&client.target, query));
-        target.map_or(Cow::Borrowed(&client.target), Cow::Owned)
+        let target = target.map_or(Cow::Borrowed(client.target.as_str()), Cow::Owned);
+        match self.candidates.first().filter(|_| !upstream.is_shield) {
+            Some(candidate) => join_query(&candidate.path, split_query(&target).1).into(),
+            None => target,
+        }
     }
 
     /// The last purge that another edge must have applied: this edge's own, or that of the peer

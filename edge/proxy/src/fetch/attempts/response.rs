@@ -63,9 +63,13 @@ impl Attempts<'_> {
         if !upstream.is_shield && kinds.contains(HeaderKinds::PROXIED) {
             head.extensions.insert(UncertainAge);
         }
+        // As from the origin server, so that rules can tell a default TTL from an application's.
+        if upstream.directory.is_some() {
+            head.headers.insert(header::SERVER, HeaderValue::from_static("meridian-origin"));
+        }
         self.restore_etag(&mut head);
         if let Some(path) = OriginPath::for_origin(self.site, self.client, upstream) {
-            path.map_links(&self.find_target(), &mut head.headers);
+            path.map_links(&self.find_target(upstream), &mut head.headers);
         }
         offer_cookie(self.site, self.client, self.withheld, upstream, &mut head.extensions);
         if kinds.contains(HeaderKinds::CORS) {

@@ -78,6 +78,7 @@ impl Classifier<'_> {
             query,
             default_host,
             fallback_origin,
+            try_files,
             tag_headers,
             rule: _,          // in `classify_rules`
             preserve_host: _, // in `preserves_host`
@@ -150,6 +151,7 @@ impl Classifier<'_> {
         out.add("query", [hash_query(query)]);
         self.add_host(&mut out, default_host.as_ref());
         out.add("fallback_origin", self.hash_origin(fallback_origin.as_ref()));
+        out.add("try_files", try_files);
         out.add("tag_headers", sort_header_names(tag_headers));
         out.add("harmless_cookies", BTreeSet::from_iter(harmless_cookies));
         add_policy(&mut out, &build_policy(self.site));
@@ -262,6 +264,7 @@ impl Classifier<'_> {
             // Content.
             origin,
             fallback_origin,
+            try_files,
             rewrite,
             query,
             key_headers,
@@ -305,6 +308,7 @@ impl Classifier<'_> {
         let mut out = Encoder::default();
         out.add("origin", self.hash_origin(origin.as_ref()));
         out.add("fallback_origin", self.hash_origin(fallback_origin.as_ref()));
+        out.add("try_files", try_files);
         out.add("rewrite", rewrite);
         out.add("query", query.as_ref().map(hash_query));
         out.add("key_headers", key_headers);

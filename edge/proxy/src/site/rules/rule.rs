@@ -37,6 +37,7 @@ pub(super) struct CompiledRule {
     pub(super) bypass: Option<bool>,
     /// Index in the site's origins.
     pub(super) origin: Option<usize>,
+    try_files: Option<Vec<String>>,
     pub(super) query: Option<Query>,
     pub(super) key_headers: Box<[HeaderName]>,
     pub(super) key_cookies: Box<[Box<str>]>,
@@ -144,6 +145,7 @@ impl CompiledRule {
                 || config.respond.is_some(),
             bypass: config.bypass,
             origin: origin.and_then(|name| origins.iter().position(|candidate| *candidate == name)),
+            try_files: config.try_files.clone(),
             query: config.query.clone(),
             key_headers: parse_header_names(&config.key_headers).into_iter().chain(keyed).collect(),
             key_cookies: config.key_cookies.iter().map(|name| Box::from(name.as_str())).collect(),
@@ -205,12 +207,20 @@ impl CompiledRule {
     /// response.
     pub(super) fn affects_request(&self) -> bool {
         self.origin.is_some()
+            || self.try_files.is_some()
             || self.overrides.lift_restrictions
             || self.set_cookie.is_some()
-            || self.cookies.is_some()
             || !self.request_templates.is_empty()
             || self.image_types.is_some()
             || self.bypass.is_some()
+            || self.limits_sharing()
+    }
+
+    /// Whether a response may be personal if it is fetched and cached without this rule.
+    pub(super) fn limits_sharing(&self) -> bool {
+        self.bypass == Some(true)
+            || self.set_cookie == Some(SetCookie::Pass)
+            || self.cookies.is_some()
             || !self.request.is_empty()
             || !self.request_patterns.is_empty()
             || !self.key_headers.is_empty()
@@ -220,6 +230,7 @@ impl CompiledRule {
     /// Whether the rule changes what is cached, other than by bypassing the cache.
     fn affects_cached_response(&self) -> bool {
         self.origin.is_some()
+            || self.try_files.is_some()
             || self.overrides != RuleOverrides::default()
             || self.browser_lifetime.is_some()
             || self.set_cookie.is_some()
@@ -295,6 +306,7 @@ impl CompiledRule {
         [
             self.bypass.map(|bypass| if bypass { "bypass" } else { "no bypass" }.to_owned()),
             self.origin.map(|_| "its own origin".to_owned()),
+            self.try_files.as_ref().map(|paths| format!("try_files [{}]", paths.join(", "))),
             self.query.as_ref().map(|_| "its own query in the key".to_owned()),
             list("key by", header_names(&self.key_headers)),
             list("key by cookie", self.key_cookies.iter().map(ToString::to_string).collect()),

@@ -1,0 +1,129 @@
+//! `try_files`: the paths that a request may read at its origin, and the reverse for purges.
+//!
+//! The cache key has only the request's own path. If it had `/index.html` too, a POST to one page
+//! would invalidate all others. So a purge is mapped back to the paths that have its URL as a
+//! candidate, or to a tag if that candidate is fixed.
+
+use std::collections::BTreeSet;
+
+use http::{HeaderName, Method};
+use meridian_config::edge::Site as SiteConfig;
+use meridian_config::site_rule::try_files::PATH_VARIABLE;
+
+use crate::site::Site;
+use crate::site::rules::RuleSet;
+
+/// Has a tag for each fixed candidate that a response depends on.
+pub(crate) const SURROGATE_FILES: HeaderName = HeaderName::from_static("surrogate-files");
+
+pub(crate) struct Candidate {
+    /// Its index in `try_files`.
+    pub(crate) rank: usize,
+    pub(crate) path: String,
+}
+
+/// The setting for requests that match these rules. A rule with its own origin inherits none.
+fn find_templates(site: &Site, matched: RuleSet) -> &[String] {
+    let mut rules = matched.indices().filter_map(|index| site.config.rule.get(index));
+    match rules.rfind(|rule| rule.try_files.is_some() || rule.origin.is_some()) {
+        Some(rule) => rule.try_files.as_deref().unwrap_or_default(),
+        None => &site.config.try_files,
+    }
+}
+
+/// The paths to try for the normalised `path`. If there are none, the origin gets `path` itself.
+pub(crate) fn list_candidates(
+    site: &Site,
+    matched: RuleSet,
+    method: &Method,
+    path: &str,
+) -> Vec<Candidate> {
+    let mut candidates = Vec::<Candidate>::new();
+    if !matches!(*method, Method::GET | Method::HEAD) || !path.starts_with('/') {
+        return candidates;
+    }
+    let route = site.find_route(matched);
+    for (rank, template) in find_templates(site, matched).iter().enumerate() {
+        let Some(path) = expand_template(template, path) else { continue };
+        // A route can only rewrite the paths of its rule.
+        let is_reachable = route.is_none_or(|route| site.rules.matches_path(route.rule, &path));
+        if is_reachable && candidates.iter().all(|earlier| earlier.path != path) {
+            candidates.push(Candidate { rank, path });
+        }
+    }
+    candidates
+}
+
+/// `None`: the template has an extension, but `path` has no file name.
+fn expand_template(template: &str, path: &str) -> Option<String> {
+    let Some(mut suffix) = template.strip_prefix(PATH_VARIABLE) else {
+        return Some(template.to_owned());
+    };
+    if path.ends_with('/') && !suffix.is_empty() {
+        suffix = suffix.strip_prefix('/')?;
+    }
+    Some(format!("{path}{suffix}"))
+}
+
+fn list_templates(site: &SiteConfig) -> impl Iterator<Item = &str> {
+    let of_rules = site.rule.iter().flat_map(|rule| &rule.try_files).flatten();
+    site.try_files.iter().chain(of_rules).map(String::as_str)
+}
+
+fn is_fixed(template: &str) -> bool {
+    template.starts_with('/')
+}
+
+fn format_tag(path: &str) -> String {
+    format!("try_files:{path}")
+}
+
+/// The tag header that `site` needs in addition to its own.
+pub fn find_tag_header(site: &SiteConfig) -> Option<HeaderName> {
+    list_templates(site).any(is_fixed).then_some(SURROGATE_FILES)
+}
+
+/// The tags of the response for `path` that the source with this `rank` has made. Later candidates
+/// have no part in it, except for the index file of `path`.
+pub(crate) fn list_tags(site: &Site, matched: RuleSet, path: &str, rank: usize) -> Vec<String> {
+    let mut tags = Vec::new();
+    for (index, template) in find_templates(site, matched).iter().enumerate() {
+        if is_fixed(template)
+            && (index <= rank || template.strip_prefix(path) == Some("index.html"))
+        {
+            tags.push(format_tag(template));
+        }
+    }
+    tags
+}
+
+/// The tags of the fixed candidates that a purge covers.
+pub(super) fn list_purged_tags(
+    site: &SiteConfig,
+    covers: impl Fn(&str) -> bool,
+) -> BTreeSet<String> {
+    list_templates(site).filter(|path| is_fixed(path) && covers(path)).map(format_tag).collect()
+}
+
+fn list_suffixes(site: &SiteConfig) -> impl Iterator<Item = &str> {
+    list_templates(site).filter_map(|template| template.strip_prefix(PATH_VARIABLE))
+}
+
+/// The other paths from which a suffix leads to `path`.
+pub(super) fn list_purged_paths<'p>(site: &SiteConfig, path: &'p str) -> BTreeSet<&'p str> {
+    let mut paths = BTreeSet::new();
+    for suffix in list_suffixes(site).filter(|suffix| path.ends_with(suffix)) {
+        paths.extend(path.strip_suffix(suffix));
+        paths.extend(suffix.strip_prefix('/').and_then(|name| path.strip_suffix(name)));
+    }
+    paths.retain(|other| !other.is_empty() && *other != path);
+    paths
+}
+
+/// A shorter prefix, if `prefix` ends within a suffix: `/a` for `/a.ht`.
+pub(super) fn shorten_prefix<'p>(site: &SiteConfig, prefix: &'p str) -> Option<&'p str> {
+    let starts = list_suffixes(site)
+        .flat_map(|suffix| (1..=suffix.len()).filter_map(|end| suffix.get(..end)));
+    let shortest = starts.filter_map(|start| prefix.strip_suffix(start)).min()?;
+    Some(if shortest.is_empty() { "/" } else { shortest })
+}
