@@ -1,6 +1,7 @@
 //! One address that browsers stay on, while the edges behind it come and go; site files, their secrets and tests.
 
 mod advice;
+mod builds;
 pub(crate) mod changes;
 mod dropped_paths;
 mod files;

@@ -7,7 +7,7 @@
 //!   nodes
 //! - Running: [`child`] one child process · [`log`] its output · [`registry`] removes edges of
 //!   earlier runs · [`report`] messages for the operator · [`advice`] hints for the application ·
-//!   [`scrape_targets`] for Prometheus
+//!   [`build_hint`] and for a directory · [`scrape_targets`] for Prometheus
 //! - Changes at run time: [`admin_socket`] receives requests, and [`regions`] applies them ·
 //!   [`watched_site`] watches the site file, and [`site_file`] applies it · [`function`] the module
 //!   of `--function`
@@ -21,6 +21,7 @@
 mod addresses;
 pub(crate) mod admin_socket;
 mod advice;
+mod build_hint;
 mod child;
 mod dir;
 pub(crate) mod error;
@@ -448,6 +449,9 @@ impl Supervisor {
             let site = topology.layout.site;
             let advisor = Advisor::new(server, topology.options, site, topology.dir.path());
             tasks.spawn(advisor.print_advice());
+        }
+        if let Some(hint) = build_hint::suggest_try_files(topology.options) {
+            hint.lines().for_each(|line| report::print_event("up", line));
         }
         let (sender, mut saves) = mpsc::channel(1);
         if let Some(file) = &topology.options.site_file {

@@ -11,6 +11,7 @@ use meridian_config::loopback::is_address;
 use meridian_config::preset::Preset;
 
 use crate::client::Client;
+use crate::commands::up::build_hint::APP_PATTERNS;
 use crate::commands::up::options::Options;
 use crate::commands::up::report;
 use crate::commands::up::web_server::WebServer;
@@ -67,7 +68,7 @@ const APPLICATIONS: [Application; 6] = [
     },
     Application {
         name: "a single-page app",
-        patterns: &["<div id=\"root\"></div>", "<div id=\"app\"></div>", "<app-root>"],
+        patterns: APP_PATTERNS,
         preset: Some(Preset::Spa),
         address_setting: None,
     },
