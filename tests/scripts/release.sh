@@ -137,6 +137,7 @@ run_release_part() { # PART
             require_program
             step 'gRPC with silent streams' tests/interop/grpc/run --install --silence 120
             step 'real applications' tests/interop/applications/run --install
+            step 'real builds in Chromium' tests/interop/builds/run --install
             step 'SeaweedFS' tests/interop/seaweedfs/run --install
             ;;
         deployments)
