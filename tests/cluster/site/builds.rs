@@ -16,7 +16,7 @@ const SCRIPT: &str = "/assets/index-BxK3_q9Z.js";
 fn create_build(index: &str) -> (TempDir, String) {
     let home = tempfile::tempdir().unwrap();
     let dist = home.path().join("dist");
-    for path in [SCRIPT, "/assets/app-settings.json", "/en.html", "/404.html"] {
+    for path in [SCRIPT, "/assets/app-settings.json", "/en.html", "/en/a.html", "/404.html"] {
         let file = dist.join(&path[1..]);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, path).unwrap();

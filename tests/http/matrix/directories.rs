@@ -1,7 +1,7 @@
 //! The rows for a directory as the origin, for `try_files`, and for the `fallback_origin` behind it.
 
 use std::fs::{self, File};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::matrix::compare::format_report;
 use crate::matrix::exchange::{Exchange, HOST, Message, Row, make_body};
@@ -39,7 +39,7 @@ fn list_rows() -> Vec<Row> {
             .header("accept-ranges", "bytes")
             .header("cache-control", "max-age=60")
             .header("content-type", "image/png")
-            .header("last-modified", "Thu, 01 Jan 1970 00:00:00 GMT")
+            .header("last-modified", "Sun, 09 Sep 2001 01:46:40 GMT")
     };
     let get_file = || Message::new("GET /files/$ID/a.png");
     let part = file("206").header("content-range", "bytes 2-4/10").sized("234");
@@ -80,7 +80,10 @@ async fn a_directory_and_its_fallback_are_the_same_in_all_cells() {
     let path = directory.path().join("images/a.png");
     fs::create_dir(path.parent().unwrap()).unwrap();
     fs::write(&path, "0123456789").unwrap();
-    File::open(&path).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    File::open(&path)
+        .unwrap()
+        .set_modified(UNIX_EPOCH + Duration::from_secs(1_000_000_000))
+        .unwrap();
     let rules = RULES.replace("DIRECTORY", directory.path().to_str().unwrap());
     let differences = run_matrix(&[OriginProtocol::Http1], [&rules, &rules], list_rows()).await;
     assert!(differences.is_empty(), "{}", format_report(&differences));
