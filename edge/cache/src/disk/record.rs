@@ -37,9 +37,9 @@ use crate::store::header_lines::{HeaderLines, unpack_head};
 use crate::store::key::CacheKey;
 use crate::store::lower_tier::CopyState;
 
-/// The first byte of a record. Version 2 is version 1 followed by each variant's `last_resort` in milliseconds. It is
-/// written only for last-resort copies, so that an earlier release still reads all other records.
-const VERSION: u8 = 2;
+/// The first byte of a record. Version 2 is version 1 followed by each variant's `last_resort` in
+/// milliseconds. Version 3 has a [`LastResortRecord`] in place of each of those.
+const VERSION: u8 = 3;
 
 /// Content codings, indexed by their number in records. Append only.
 const CODINGS: [Coding; 3] = [Coding::Gzip, Coding::Br, Coding::Zstd];
@@ -80,6 +80,13 @@ struct VariantRecord<'a> {
     coded: Vec<(u8, u64)>,
 }
 
+/// Whether a variant is a last-resort copy, or becomes one if a rule asks for that later.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+struct LastResortRecord {
+    limit_millis: u64,
+    is_public: bool,
+}
+
 /// Deserializes bytes without copying. As a `Vec` they would be copied one by one.
 fn borrow_bytes<'de: 'a, 'a, D: Deserializer<'de>>(
     deserializer: D,
@@ -111,7 +118,11 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
         if record.is_none() {
             bodies.truncate(body_count); // otherwise they would be decoded as the next variant's bodies
         } else {
-            last_resort.push(millis(stored.head().last_resort.get()));
+            let head = stored.head();
+            last_resort.push(LastResortRecord {
+                limit_millis: millis(head.last_resort.get()),
+                is_public: head.is_public,
+            });
         }
         record
     });
@@ -119,12 +130,7 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
     if url.variants.is_empty() {
         return None;
     }
-    let meta = if last_resort.iter().all(|limit| *limit == 0) {
-        postcard::to_allocvec(&(1_u8, url))
-    } else {
-        postcard::to_allocvec(&(VERSION, url, last_resort))
-    };
-    Some((meta.ok()?, bodies))
+    Some((postcard::to_allocvec(&(VERSION, url, last_resort)).ok()?, bodies))
 }
 
 fn encode_variant(
@@ -189,20 +195,25 @@ pub(super) async fn decode(
     decoder: &RecordDecoder<'_>,
 ) -> Option<Vec<CacheObject>> {
     let (url, last_resort) = parse_meta(meta)?;
-    let mut last_resort = last_resort.into_iter().map(Duration::from_millis);
+    let mut last_resort = last_resort.into_iter();
     let mut bodies = bodies.into_iter();
     let mut variants = Vec::with_capacity(url.variants.len());
     for record in &url.variants {
-        variants
-            .push(decoder.decode_variant(record, last_resort.next(), url.boot, &mut bodies).await?);
+        let last_resort = last_resort.next().unwrap_or_default();
+        variants.push(decoder.decode_variant(record, last_resort, url.boot, &mut bodies).await?);
     }
     Some(variants)
 }
 
-fn parse_meta(meta: &[u8]) -> Option<(UrlRecord<'_>, Vec<u64>)> {
+fn parse_meta(meta: &[u8]) -> Option<(UrlRecord<'_>, Vec<LastResortRecord>)> {
     let (version, meta) = meta.split_first()?;
     match *version {
         1 => Some((postcard::from_bytes(meta).ok()?, Vec::new())),
+        2 => {
+            let (url, limits): (_, Vec<u64>) = postcard::from_bytes(meta).ok()?;
+            let convert = |limit_millis| LastResortRecord { limit_millis, is_public: false };
+            Some((url, limits.into_iter().map(convert).collect()))
+        }
         VERSION => postcard::from_bytes(meta).ok(),
         _ => None,
     }
@@ -241,7 +252,7 @@ impl RecordDecoder<'_> {
     async fn decode_variant(
         &self,
         record: &VariantRecord<'_>,
-        last_resort: Option<Duration>,
+        last_resort: LastResortRecord,
         boot: [u8; 16],
         bodies: &mut impl Iterator<Item = RecordBody>,
     ) -> Option<CacheObject> {
@@ -249,9 +260,8 @@ impl RecordDecoder<'_> {
         let elapsed = self.elapsed_since(record.arrived, boot);
         let mut head = self.decode_head(record, elapsed.unwrap_or_default())?;
         let tags = self.hash_tags(&head);
-        if let Some(limit) = last_resort {
-            head.last_resort = limit.into();
-        }
+        head.last_resort = Duration::from_millis(last_resort.limit_millis).into();
+        head.is_public = last_resort.is_public;
         let body = self.decode_body(&record.shape, bodies).await?;
         let mark = PurgeMark::new(self.stamp, tags);
         let encodings = record.has_forms.then(|| Encodings::new(self.key.clone(), body.clone()));
@@ -372,14 +382,23 @@ pub(super) mod tests {
         age=3600\r\netag: \"a\"\r\ndate: Fri, 15 Jan 2027 08:00:00 GMT\r\n\x19surrogate-key: \
         red blue\r\n\x80\xa0\xf1\xc2\xb14\xc0\x84=\x02\x80\x80\x80\x80\x04\x80\x80@\x00\x00";
 
+    /// A copy with `last_resort = "10h"`, as 0.4.0 wrote it.
+    const VERSION_2: &[u8] =
+        b"\x02\xf5\xbco\x1a\xf4_G\xdb\xbe\x1c3\xd8\xc6\xd7G/\x01\xc8\x01\x00\x00\x00\x01\xb6\xad\
+        \xde\xd9\x06\x01\xb9\xad\xde\xd9\x06\x89\xb9\x9a\x8a\xe3h\x00\x89\xf9\xb7\x04\x00\x00\
+        \x00\x00\x80\x80\xbc\x8a\xc9\xd2\x13\x80\x80\xbc\x8a\xc9\xd2\x13\x01\x01\x06rule-1\x8f\
+        \xc8\xfe\x8c\xc7\xe6\xad\xca\xc7\x01\x00\x00\xc4\x01server: SimpleHTTP/0.6 Python/3\
+        .11.7\r\ndate: Fri, 01 Jan 2027 12:06:17 GMT\r\ncontent-type: application/octet-str\
+        eam\r\ncontent-length: 8\r\nlast-modified: Fri, 01 Jan 2027 12:06:14 GMT\r\nvia: 1.\
+        0 fra-1\r\n\x00\x94\x8a\x93\x89\xad4\x89\x82\xf9\x14\x00\x00\x00\x01\x80\xa2\x95\x11";
+
     pub(in crate::disk) fn stored(epochs: &Arc<Epochs>, body: StoredBody, now: Now) -> CacheObject {
         let key = CacheKey::from(KEY);
         let (mut fields, mut surrogate) = (HeaderMap::new(), HeaderMap::new());
         fields.insert("cache-control", "max-age=3600".parse().unwrap());
         fields.insert("etag", "\"a\"".parse().unwrap());
         surrogate.insert("surrogate-key", "red blue".parse().unwrap());
-        let mut head = judge_page(&HeaderMap::new(), &fields, now);
-        head.is_public = false; // not in version 1
+        let head = judge_page(&HeaderMap::new(), &fields, now);
         let mark = PurgeMark::new(0, hash_labels(epochs, || key.resource(), &surrogate, &head));
         CacheObject::new(&key, &head, &surrogate, body, mark)
     }
@@ -438,7 +457,7 @@ pub(super) mod tests {
 
     /// If this fails, disks of earlier releases cannot be read: give the new format a new number.
     #[test]
-    fn version_1_stays() {
+    fn all_versions_stay_readable() {
         let (epochs, wall) = (
             Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1),
             UNIX_EPOCH + Duration::from_secs(1_800_000_000),
@@ -446,9 +465,19 @@ pub(super) mod tests {
         let now = Now { wall, ..SystemClock.now() };
         let all = each_shape(&epochs, now);
         let (text, bodies) = encode(&all, &moment(now, 10)).unwrap();
-        assert_eq!(text.escape_ascii().to_string(), VERSION_1.escape_ascii().to_string());
-        let back = futures_now(again(&(VERSION_1.to_vec(), bodies), &epochs, moment(now, 10)));
-        assert_eq!(back.unwrap().len(), all.len());
+        let version_3 = [&[3], &VERSION_1[1..], &[3, 0, 1, 0, 1, 0, 1]].concat();
+        assert_eq!(text.escape_ascii().to_string(), version_3.escape_ascii().to_string());
+        let read = |text: &[u8], bodies| {
+            futures_now(again(&(text.to_vec(), bodies), &epochs, moment(now, 10))).unwrap()
+        };
+
+        let back = read(VERSION_1, bodies);
+        assert_eq!(back.len(), all.len());
+        assert!(back.iter().all(|stored| !stored.head().may_be_last_resort()));
+
+        let back = read(VERSION_2, vec![vec!["recorded".into()]]);
+        assert_eq!(back[0].head().last_resort.get(), Duration::from_secs(36_000));
+        assert_eq!(back[0].body().chunks().concat(), b"recorded");
     }
 
     #[test]
@@ -498,26 +527,28 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_last_resort_copies_need_version_2() {
+    fn each_variant_keeps_whether_it_may_be_a_last_resort() {
         let (epochs, now) =
             (Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1), SystemClock.now());
         let plain = stored(&epochs, StoredBody::One("a".into()), now);
         let mut head = plain.head().clone();
         head.last_resort = Duration::from_secs(36_000).into();
+        head.is_public = false;
         let copy =
             CacheObject::from_parts(head, plain.body().clone(), PurgeMark::new(0, Tags::default()));
-        for (variants, version) in [(vec![plain.clone()], 1), (vec![plain, copy], 2)] {
+        for (variants, has_copy) in [(vec![plain.clone()], false), (vec![plain, copy], true)] {
             let written = encode(&variants, &moment(now, 0)).unwrap();
-            assert_eq!(written.0[0], version);
             let read = futures_now(again(&written, &epochs, moment(now, 0))).unwrap();
             let list = |all: &[CacheObject]| {
-                all.iter().map(|one| one.head().last_resort).collect::<Vec<_>>()
+                all.iter()
+                    .map(|one| (one.head().last_resort, one.head().is_public))
+                    .collect::<Vec<_>>()
             };
             assert_eq!(list(&read), list(&variants));
             // After a 304 an hour later, only a copy has to be written again.
             let (old, later) = (read.last().unwrap(), moment(now, 3_700).now);
             let renewed = old.with_added_age(Duration::ZERO).mark_refresh_of(old, later);
-            assert_eq!(renewed.copy_state() == CopyState::Missing, version == 2);
+            assert_eq!(renewed.copy_state() == CopyState::Missing, has_copy);
         }
     }
 
