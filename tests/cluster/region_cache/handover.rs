@@ -159,7 +159,8 @@ async fn a_hot_copy_outlives_its_owner_unless_it_was_withdrawn() {
     let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
     for edge in [third, holder] {
         assert_eq!(edge.get(kept).await.text(), "page");
-        assert!(edge.get(withdrawn).await.status.is_server_error());
+        let reply = edge.get(withdrawn).await;
+        assert_eq!(reply.status, 503, "{reply:?}");
     }
 }
 
@@ -185,6 +186,36 @@ async fn siblings_drop_a_page_that_was_deleted_before_a_fallback_origin() {
         let is_gone = async || (holder.get(path).await.text() != "page").then_some(());
         eventually(format!("the copy of {path} is gone"), WAIT_TIMEOUT, is_gone).await;
     }
+}
+
+#[tokio::test]
+async fn a_dead_owner_does_not_hide_the_open_breaker_of_the_origin() {
+    let region = Region::start().await;
+    let [owner, next, _] = region.rank("/page");
+    let url = format!("{}/v1/origins/origin-1/breaker", next.admin());
+    let token = format!("Bearer {}", region.cluster.token());
+    let headers = [("content-type", "application/json"), ("authorization", &token)];
+    let opened = Client::request(Method::PUT, &url, &headers, r#"{"state":"open"}"#.into()).await;
+    assert_eq!(opened.status, 200, "{opened:?}");
+    let alone = next.get(&region.list_paths(next).next().unwrap()).await;
+
+    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
+    region.cluster.kill(&owner.name);
+    let reply = next.get("/page").await;
+    assert_eq!((reply.status, reply.text()), (alone.status, alone.text()));
+}
+
+#[tokio::test]
+async fn a_dead_owner_uses_up_no_retry() {
+    let region = Region::start().await;
+    let [owner, next, _] = region.rank("/page");
+    let own = region.list_paths(next).next().unwrap();
+    region.origin.script_default(status(503));
+    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
+    region.cluster.kill(&owner.name);
+    let reply = next.get("/page").await;
+    assert_eq!(reply.status, next.get(&own).await.status);
+    assert_eq!(region.origin.count("/page"), region.origin.count(&own));
 }
 
 #[tokio::test]

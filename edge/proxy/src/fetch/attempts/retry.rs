@@ -43,7 +43,7 @@ impl<'a> Attempts<'a> {
         };
         // A streamed body that the origin may have taken cannot be sent again.
         let Some(body) = body else { return finish(outcome) };
-        let outcome = match outcome {
+        let mut outcome = match outcome {
             Ok(response) => Ok(response),
             Err(error) => match self.readmit_or_wait(failed, &error, deadline).await {
                 Ok(Some(next)) => return ControlFlow::Continue((next, body)),
@@ -51,7 +51,7 @@ impl<'a> Attempts<'a> {
                 Err(error) => return finish(Err(error)),
             },
         };
-        let Some((mut next, delay)) = self.plan_retry(failed, &outcome, deadline) else {
+        let Some((mut next, delay)) = self.plan_retry(failed, &mut outcome, deadline) else {
             return finish(outcome);
         };
         drop(outcome); // releases the permit and the connection during the pause
@@ -64,28 +64,43 @@ impl<'a> Attempts<'a> {
         ControlFlow::Continue((next, body))
     }
 
-    /// The next attempt, and the pause before it unless it is a failover.
+    /// The next attempt, and the pause before it unless it is a failover. If there is none, `outcome`
+    /// is what the client gets.
     fn plan_retry(
         &self,
         failed: Position<'a>,
-        outcome: &Outcome,
+        outcome: &mut Outcome,
         deadline: Deadline,
     ) -> Option<(Attempt<'a>, Option<Duration>)> {
-        let result = match outcome {
+        let result = match &*outcome {
             Ok(response) => AttemptResult::Response(response.status(), response.headers()),
             Err(error) => AttemptResult::Failed(error),
         };
         let now = self.core.now();
-        let admit = |count| self.admit_next(failed.index + 1, count, now.mono).ok();
         match choose_next_step(failed.upstream, &self.describe_retry(failed), result) {
             RetryDecision::Stop => None,
             RetryDecision::Failover => {
                 // Without a pause, so it must not wrap around to an upstream that has failed.
                 let untried = self.order.len().saturating_sub(failed.index + 1);
-                Some((admit(untried)?, None))
+                match self.admit_next(failed.index + 1, untried, now.mono) {
+                    Ok(next) => Some((next, None)),
+                    Err(refusal) => {
+                        if self.is_hidden_from_client(failed, outcome) {
+                            *outcome = Err(refusal);
+                        }
+                        None
+                    }
+                }
             }
             RetryDecision::Retry => {
-                let next = admit(self.order.len())?;
+                // An origin that responds is reachable. The edges before it have failed already, and
+                // would use up its retries.
+                let skips_edges = outcome.is_ok() && !failed.upstream.is_shield;
+                let following = self.order.iter().cycle().enumerate().skip(failed.index + 1);
+                let next = following
+                    .take(self.order.len())
+                    .filter(|(_, upstream)| !(skips_edges && upstream.is_shield))
+                    .find_map(|(index, _)| self.admit_next(index, 1, now.mono).ok())?;
                 let headers = outcome.as_ref().ok().map(Response::headers);
                 let delay = failed.upstream.guard.retry.delay(failed.retries, headers, now.wall)?;
                 if delay >= deadline.remaining(now.mono) {
@@ -98,6 +113,15 @@ impl<'a> Attempts<'a> {
                 Some((next, Some(delay)))
             }
         }
+    }
+
+    /// Whether only another edge has failed, without any effect. The client then gets the error for
+    /// the origin, as it would from a single edge.
+    fn is_hidden_from_client(&self, failed: Position<'_>, outcome: &Outcome) -> bool {
+        let Err(error) = outcome else { return false };
+        failed.upstream.is_shield
+            && self.order.last().is_some_and(|last| !last.is_shield)
+            && (self.client.method.is_safe() || error.nothing_was_sent())
     }
 
     fn describe_retry(&self, failed: Position<'_>) -> RetryContext {
