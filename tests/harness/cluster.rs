@@ -340,6 +340,19 @@ impl Cluster {
         self.up.wait().await;
         wait_for_exits(&self.seen).await;
         std::fs::remove_file(self.dir.join("cluster.json")).unwrap(); // so that only a new one counts
+        self.start_again(arguments).await;
+    }
+
+    /// Stops `up` gracefully, and keeps its directory.
+    pub async fn shut_down(&mut self) {
+        self.see();
+        self.up.signal(Signal::TERM);
+        self.up.wait().await;
+        wait_for_exits(&self.seen).await;
+    }
+
+    /// Starts the stopped `up` in the same directory.
+    pub async fn start_again(&mut self, arguments: &[&str]) {
         self.up =
             up(&[], self.home.path(), &self.dir, self.timeouts, &add_smallest_size(arguments));
         self.ready().await;

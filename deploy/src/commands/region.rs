@@ -3,6 +3,7 @@
 //! # Invariants
 //! - A new region is drained until all of its edges are ready. A removed one is drained before its
 //!   first edge stops.
+//! - In an origin outage, adding or removing a region moves no clients: pages do not follow them.
 
 use std::cmp::Ordering;
 use std::collections::HashSet;
@@ -17,12 +18,13 @@ use meridian_control_wire::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::{RegionAction, RegionArgs};
 use crate::commands::run::runtime;
 use crate::commands::seed::retry::with_retries;
 use crate::commands::up::admin_socket::{RegionChange, send_request};
+use crate::commands::up::outage::find_outage;
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
@@ -37,6 +39,9 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for front doors to learn of a drain, and for clients that they already redirected to send
 /// their requests.
 const DRAIN_DELAY: Duration = Duration::from_secs(1);
+
+/// Max time for finding out whether a drain needs a warning.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Max responses that a new region fetches from the nearest one.
 const MAX_WARM_URLS: usize = 5_000;
@@ -65,7 +70,11 @@ pub(crate) fn run_region(args: &RegionArgs) -> Result<(), CommandError> {
         return write_result(&view, format, format_region);
     };
     match action {
-        RegionAction::Drain => apply(Intent::Drained, "drained: it gets no new clients"),
+        RegionAction::Drain => {
+            apply(Intent::Drained, "drained: it gets no new clients")?;
+            runtime(1)?.block_on(warn_of_outage(&target, args));
+            Ok(())
+        }
         RegionAction::Undrain => {
             apply(Intent::Active, "active: it gets clients again, if it is healthy")
         }
@@ -168,9 +177,33 @@ async fn add_region(target: &Target, args: &RegionArgs) -> Result<ChangeResult, 
             return Err(error);
         }
     };
+    if let Some(origin) = find_unshielded_outage(target).await? {
+        return Err(CommandError::Failed(format!(
+            "{region} has started, but stays drained: {origin} is failing, and the new edges have no \
+         pages. To send it clients: meridian region {region} undrain",
+            region = args.region
+        )));
+    }
     let seeded = if args.warm { Some(warm_region(target, args, &existing).await?) } else { None };
     set_intent(target, args, Intent::Active).await?;
     Ok(ChangeResult { region: args.region.to_string(), edges, seeded })
+}
+
+/// The name of a failing origin, if each region has only its own pages.
+async fn find_unshielded_outage(target: &Target) -> Result<Option<String>, CommandError> {
+    let outage = find_outage(target).await?;
+    Ok(outage.filter(|outage| !outage.has_shield).map(|outage| outage.origin))
+}
+
+/// A drain is urgent and can be undone, so it is not refused, and waits for no hung edge.
+async fn warn_of_outage(target: &Target, args: &RegionArgs) {
+    if let Ok(Ok(Some(origin))) = timeout(WARNING_TIMEOUT, find_unshielded_outage(target)).await {
+        print_notice(&format!(
+            "warning: {origin} is failing, so pages that only {region} has are unavailable until: \
+             meridian region {region} undrain",
+            region = args.region
+        ));
+    }
 }
 
 /// Waits until the control plane lists the edges as healthy.
@@ -278,6 +311,15 @@ fn select_urls(lists: &[Vec<SeedUrl>], mut budget: u64) -> Vec<SeedUrl> {
 async fn remove_region(target: &Target, args: &RegionArgs) -> Result<ChangeResult, CommandError> {
     let dir = local_dir(target)?;
     target.edges_in(Some(args.region.as_str())).await?;
+    if let Some(origin) = find_unshielded_outage(target).await?
+        && fetch_region(target, args.region.as_str()).await?.state != RegionState::Drained
+    {
+        return Err(CommandError::Failed(format!(
+            "{region} was not removed: {origin} is failing, and pages that only {region} has would be \
+         lost. To remove it anyway, first run: meridian region {region} drain",
+            region = args.region
+        )));
+    }
     set_intent(target, args, Intent::Drained).await?;
     sleep(DRAIN_DELAY).await;
     let edges =

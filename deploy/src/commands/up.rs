@@ -4,13 +4,13 @@
 //! - Planning: [`options`] validated arguments · [`web_server`] an external origin · [`dir`] the
 //!   cluster directory · [`saved_options`] the options of the last run · [`ports`] port reservation
 //!   · [`addresses`] listener addresses · [`plan`] node configurations · [`links`] links between
-//!   nodes
+//!   nodes · [`disks`] the caches of the last run
 //! - Running: [`child`] one child process · [`log`] its output · [`registry`] removes edges of
 //!   earlier runs · [`report`] messages for the operator · [`advice`] hints for the application ·
 //!   [`build_hint`] and for a directory · [`scrape_targets`] for Prometheus
 //! - Changes at run time: [`admin_socket`] receives requests, and [`regions`] applies them ·
 //!   [`watched_site`] watches the site file, and [`site_file`] applies it · [`function`] the module
-//!   of `--function`
+//!   of `--function` · [`outage`] whether a change could lose pages
 //!
 //! # Invariants
 //! - `cluster.json` exists only while all nodes are ready.
@@ -24,12 +24,14 @@ mod advice;
 mod build_hint;
 mod child;
 mod dir;
+mod disks;
 pub(crate) mod error;
 mod function;
 mod links;
 pub(crate) mod local_site;
 mod log;
 mod options;
+pub(crate) mod outage;
 mod plan;
 mod ports;
 mod regions;
@@ -70,13 +72,13 @@ use crate::commands::up::admin_socket::{AdminSocket, ChangeRequest};
 use crate::commands::up::advice::Advisor;
 use crate::commands::up::child::{ChildSpec, Event, EventKind, supervise, wait_ready};
 use crate::commands::up::dir::ClusterDir;
+use crate::commands::up::disks::{CacheId, DiskPlan};
 use crate::commands::up::error::UpError;
 use crate::commands::up::function::LogDedup;
 use crate::commands::up::log::ERROR_PREFIX;
 use crate::commands::up::options::{Options, SiteSource};
 use crate::commands::up::plan::{Node, NodeKind, Plan};
 use crate::commands::up::ports::Ports;
-use crate::commands::up::saved_options::SavedOptions;
 use crate::commands::up::scrape_targets::format_targets;
 use crate::commands::up::topology::{PendingChange, Topology};
 use crate::error::{CommandError, error_chain};
@@ -121,11 +123,14 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
     }
     dir.create_dirs(options.start)?;
     dir.ensure_secrets()?;
-    resume_last_run(&options, &dir)?;
-    let cache_id = options.disk.map(|_size| disk_cache_id(&options, plan.layout.site.port()));
+    let cache_id = CacheId::from_options(&options, plan.layout.site.port());
     let edges = plan.nodes.iter().filter(|node| node.kind == NodeKind::Edge);
     let edges: Vec<_> = edges.map(|node| &node.name).collect();
-    dir.prune_disks(cache_id.as_deref(), &edges)?;
+    let disks = DiskPlan::new(&dir, cache_id, &edges)?;
+    let runtime = runtime(WORKERS)?;
+    runtime.block_on(disks.check_loss(&options, &dir))?;
+    resume_last_run(&options, &dir)?;
+    disks.apply(&dir)?;
     open_files::raise_limit(); // each connection over a link needs two file descriptors
     if args.supervised {
         on_stdin_closed(terminate_self);
@@ -136,7 +141,6 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
         dir.prepare_node(name, role, config)?;
     }
     warn_of_debug_build();
-    let runtime = runtime(WORKERS)?;
     let outcome = runtime.block_on(async {
         let signals = Signals::new(|| {
             report::print_event("up", "SIGHUP ignored: Ctrl-C or SIGTERM stops all nodes");
@@ -147,7 +151,7 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
         let ports = &mut ports;
         let net = links.as_ref();
         let topology = Topology { options: &options, dir: &dir, layout, ports, net };
-        let outcome = supervisor.run(topology, signals, started).await;
+        let outcome = supervisor.run(topology, &disks, signals, started).await;
         supervisor.kill_all().await;
         outcome
     });
@@ -168,26 +172,6 @@ fn ensure_local_ca() -> Option<PathBuf> {
             None
         }
     }
-}
-
-/// Identifies the settings that determine which responses edges cache, and for how long. Disk
-/// caches are kept while it is unchanged, so its format must not change. `port` is the site's port.
-fn disk_cache_id(options: &Options, port: u16) -> String {
-    let SavedOptions { site, profile, .. } = options.to_saved();
-    // A web server that gets this address as `Host` may embed it in its pages.
-    let address = match (options.preserve_host, options.listen) {
-        (false, _) => "None".to_owned(),
-        (true, None) => format!("Some(({port}, None))"),
-        (true, Some(ip)) => format!("Some(({port}, Some({ip})))"),
-    };
-    let rules =
-        options.site_file.as_ref().map(|file| site_file::format_rules_id(&file.loaded.site));
-    let preset = options.preset.map(|preset| format!(", {}", preset.name()));
-    format!(
-        "{site}, {profile}, {address}{}{}",
-        rules.unwrap_or_default(),
-        preset.unwrap_or_default()
-    )
 }
 
 /// Reports the differences from the last run in this directory. If the site has changed,
@@ -319,6 +303,7 @@ impl Supervisor {
     async fn run(
         &mut self,
         mut topology: Topology<'_>,
+        disks: &DiskPlan,
         mut signals: Signals,
         started: Instant,
     ) -> Result<(), CommandError> {
@@ -332,6 +317,9 @@ impl Supervisor {
             signal
         } else {
             self.prune_registry(dir).await;
+            if disks.has_new_rules {
+                site_file::expire_last_run(options, &self.cluster, dir).await;
+            }
             let listener = AdminSocket::bind(dir.path())?; // commands connect once cluster.json exists
             self.write_addresses(dir)?;
             dir.save_options(&options.to_saved())?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use meridian_control_node::sys;
+use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::upgrade::UpgradeReceipt;
 use serde::Serialize;
 use serde_json::json;
@@ -33,6 +34,12 @@ struct UpgradeResult {
 pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
     let runtime = runtime(1)?;
     let NodeTarget { name, client } = runtime.block_on(resolve_node(&args.node))?;
+    if runtime.block_on(would_lose_pages(&client)) {
+        return Err(CommandError::Failed(format!(
+            "{name} was not upgraded: its origin is failing, and it has no disk or other edge for its \
+         cached pages. Wait for the origin, or send the process SIGUSR2 to upgrade and lose them"
+        )));
+    }
     let waiting = client.clone().with_timeout(UPGRADE_TIMEOUT);
     let response = runtime.block_on(waiting.post("/v1/upgrade", &json!({})));
     let receipt: UpgradeReceipt = match response {
@@ -52,6 +59,22 @@ pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
         let outcome = if done.receipt.restarting { "restarted" } else { "taken over the sockets" };
         format!("{}: process {} has {outcome}", done.node, done.receipt.process)
     })
+}
+
+/// Whether the node is an edge whose memory has the only copies, while all origins in use fail.
+async fn would_lose_pages(client: &Client) -> bool {
+    let Ok(status) = client.get::<EdgeStatus>("/v1/status").await else { return false };
+    let used: Vec<_> = status.origins.iter().filter(|origin| origin.requests > 0).collect();
+    let is_outage = !used.is_empty()
+        && used.iter().all(|origin| !origin.shield && origin.failing_since.is_some());
+    if !is_outage || status.disk.is_some() || status.store.urls == 0 {
+        return false;
+    }
+    let Ok(metrics) = client.get_bytes("/metrics").await else { return false };
+    let has_siblings = String::from_utf8_lossy(&metrics).lines().any(|line| {
+        matches!(line.split_once(' '), Some(("edge_peers" | "edge_shields", count)) if !["0", "1"].contains(&count))
+    });
+    !has_siblings
 }
 
 /// Waits until a restarted replica has caught up, so that the next one may restart.

@@ -107,6 +107,75 @@ async fn a_restart_of_up_after_a_save_keeps_the_disks() {
     assert_eq!(cluster.edge("fra").get("/fresh").await.text(), "/fresh");
 }
 
+async fn wait_for_disks(cluster: &Cluster) {
+    for edge in cluster.file().edges {
+        eventually(format!("{} can use its disk", edge.name), WAIT_TIMEOUT, async || {
+            (metric(edge.admin(), r#"edge_disk_gate{state="current"}"#).await > 0.0).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn edits_while_up_is_stopped_act_like_saves() {
+    let origin = start_origin().await;
+    origin.script("/", ok("home"));
+    let url = origin.url();
+    let flags = [&SMALL[..], &["--preserve-host", "no"]].concat();
+    let mut cluster = Cluster::start(&[&[url.as_str()], &flags[..]].concat()).await;
+    let file = cluster.home().join("site.toml");
+    let restart = async |cluster: &mut Cluster, rules: &str| {
+        cluster.shut_down().await;
+        save(&file, &format!("origin = '{url}'\n{rules}"));
+        cluster.start_again(&[&[file.to_str().unwrap()], &flags[..]].concat()).await;
+        wait_for_disks(cluster).await;
+    };
+    wait_for_disks(&cluster).await;
+    assert_eq!(count_served(&cluster).await, 4);
+    restart(&mut cluster, "[[rule]]\nresponse_set = ['X-Edit: 1']\n").await;
+    assert_eq!(cluster.edge("fra").get("/fresh").await.header("x-edit"), Some("1"));
+
+    break_origin(&origin);
+    origin.script("/", status(503));
+    for (rules, served) in [(BOT, 2), (LAST_RESORT, 4), (ROUTE, 1)] {
+        restart(&mut cluster, rules).await;
+        assert_eq!(count_served(&cluster).await, served, "{rules}");
+    }
+}
+
+#[tokio::test]
+async fn steps_that_would_lose_pages_are_refused_in_an_outage() {
+    let origin = start_origin().await;
+    let url = origin.url();
+    let flags = [&url, "--preserve-host", "no", "--replicas", "1", "--console", "off"];
+    let arguments = [&flags[..], &["--regions", "fra,iad"]].concat();
+    let mut cluster = Cluster::start(&arguments).await;
+    wait_for_disks(&cluster).await;
+    assert_eq!(count_served(&cluster).await, 4);
+    drop(origin);
+
+    for (words, code, message) in [
+        (&["sin", "add", "--warm"][..], 1, "stays drained"),
+        (&["sin"], 0, "drained, 1 of 1"),
+        (&["sin", "remove"], 0, "removed sin"),
+        (&["fra", "remove"], 1, "was not removed"),
+        (&["fra"], 0, "active, 1 of 1"),
+    ] {
+        let ended = cluster.run(&[&["region"], words].concat()).await;
+        assert_eq!(ended.status.code(), Some(code), "{words:?}: {ended:?}");
+        assert!(ended.stdout.contains(message) || ended.stderr.contains(message), "{ended:?}");
+    }
+    cluster.shut_down().await;
+    for changed in [["--regions", "iad"], ["--disk", "off"], ["--profile", "rfc"]] {
+        let ended = cluster.run(&[&["up", "--port", "0"], &flags[..], &changed].concat()).await;
+        assert_eq!(ended.status.code(), Some(2), "{ended:?}");
+        assert!(ended.stderr.contains("fra-1/disk"), "{ended:?}");
+    }
+    cluster.start_again(&arguments).await;
+    wait_for_disks(&cluster).await;
+    assert_eq!(count_served(&cluster).await, 2);
+}
+
 #[tokio::test]
 async fn site_put_does_what_its_dry_run_says() {
     let origin = start_origin().await;
@@ -120,6 +189,8 @@ async fn site_put_does_what_its_dry_run_says() {
     let write = |rules: &str| save(&file, &format!("{head}{rules}{KEYED}{LAST_RESORT}"));
     write("");
     assert!(run(&[]).await.contains("dropped all cached responses"));
+    let refused = cluster.run(&["site", "rollback", "default", "--keep-cached"]).await.stderr;
+    assert!(refused.contains("no earlier revision") && !refused.contains("purge"), "{refused}");
     let mut before = count_served(&cluster).await;
     break_origin(&origin);
     let nothing = "no cached responses";

@@ -189,40 +189,17 @@ impl ClusterDir {
         self.data_dir(edge).join(DISK)
     }
 
-    /// Keeps the disk caches of `edges` if they belong to `cache_id`, and otherwise deletes them,
-    /// because another site would have the same cache keys. `None` means that edges run without
-    /// disks; the caches are deleted then too, or responses purged during this run would reappear
-    /// in a later one. The caches of other edges are deleted to free space.
-    pub(crate) fn prune_disks(
-        &self,
-        cache_id: Option<&str>,
-        edges: &[&NodeName],
-    ) -> Result<(), UpError> {
+    /// Where the nodes of earlier runs may have a disk cache.
+    pub(super) fn list_disk_dirs(&self) -> Result<Vec<PathBuf>, UpError> {
         let data = self.path.join(DATA);
-        let file = self.path.join(DATA).join(CACHE_ID_FILE);
-        let saved_id = fs::read_to_string(&file).ok();
-        let is_same = cache_id.is_some() && saved_id.as_deref() == cache_id;
-        for node in fs::read_dir(&data).map_err(UpError::file("list", &data))? {
-            let node = node.map_err(UpError::file("list", &data))?;
-            let disk = node.path().join(DISK);
-            if !is_same {
-                remove_dir(&disk)?;
-            } else if !edges.iter().any(|edge| node.file_name() == edge.as_str()) {
-                remove_dir(&disk).ok(); // may fail while an edge of a killed `up` exits; the next start retries
-            }
-        }
-        if is_same {
-            return Ok(());
-        }
-        // Without disks the file is empty, so the next run with disks starts with empty caches.
-        fs::write(&file, cache_id.unwrap_or_default()).map_err(UpError::file("write", file))
+        let nodes = fs::read_dir(&data).map_err(UpError::file("list", &data))?;
+        nodes
+            .map(|node| Ok(node.map_err(UpError::file("list", &data))?.path().join(DISK)))
+            .collect()
     }
 
-    /// Replaces a part of the id that [`Self::prune_disks`] has saved.
-    pub(crate) fn update_cache_id(&self, old: &str, new: &str) -> Result<(), UpError> {
-        let file = self.path.join(DATA).join(CACHE_ID_FILE);
-        let saved_id = fs::read_to_string(&file).map_err(UpError::file("read", &file))?;
-        fs::write(&file, saved_id.replace(old, new)).map_err(UpError::file("write", file))
+    pub(super) fn cache_id_file(&self) -> PathBuf {
+        self.path.join(DATA).join(CACHE_ID_FILE)
     }
 
     /// The directory of published releases.
@@ -344,7 +321,7 @@ fn remove_file(file: PathBuf) -> Result<(), UpError> {
 }
 
 /// Removes a directory recursively, if it exists.
-fn remove_dir(dir: &Path) -> Result<(), UpError> {
+pub(super) fn remove_dir(dir: &Path) -> Result<(), UpError> {
     match fs::remove_dir_all(dir) {
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Err(UpError::file("remove", dir)(error))
@@ -497,50 +474,6 @@ mod tests {
         assert!(kept.exists());
         dir.create_dirs(StartMode::Fresh).unwrap();
         assert!(!kept.exists());
-    }
-
-    #[test]
-    fn disks_are_kept_for_the_same_site_alone() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = ClusterDir::open(temp.path(), StartMode::Continue, &remembered(&[])).unwrap();
-        dir.create_dirs(StartMode::Continue).unwrap();
-        let edge = "fra-1".parse().unwrap();
-        let stored = dir.disk_dir(&edge).join("1.segment");
-        let other = dir.data_dir(&edge).join("sites.json");
-        // The sites of three runs in turn, and whether the last one finds what was stored.
-        let rows = [
-            ([Some("a"), Some("a"), Some("a")], true),
-            ([Some("a"), Some("b"), Some("b")], false),
-            ([Some("a"), Some("b"), Some("a")], false),
-            ([Some("a"), None, Some("a")], false),
-        ];
-        for (sites, is_kept) in rows {
-            for (at, site) in sites.into_iter().enumerate() {
-                dir.prune_disks(site, &[&edge]).unwrap();
-                if at == 0 {
-                    fs::create_dir_all(dir.disk_dir(&edge)).unwrap();
-                    fs::write(&stored, "a response").unwrap();
-                    fs::write(&other, "[]").unwrap();
-                }
-            }
-            assert_eq!((stored.exists(), other.exists()), (is_kept, true), "{sites:?}");
-        }
-    }
-
-    #[test]
-    fn disks_of_edges_that_are_not_used_any_more_go() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = ClusterDir::open(temp.path(), StartMode::Continue, &remembered(&[])).unwrap();
-        dir.create_dirs(StartMode::Continue).unwrap();
-        dir.prune_disks(Some("a"), &[]).unwrap();
-        let (used, unused) = ("fra-1".parse().unwrap(), "iad-1".parse().unwrap());
-        let other = dir.data_dir(&unused).join("sites.json");
-        for edge in [&used, &unused] {
-            fs::create_dir_all(dir.disk_dir(edge)).unwrap();
-        }
-        fs::write(&other, "[]").unwrap();
-        dir.prune_disks(Some("a"), &[&used]).unwrap();
-        assert!(dir.disk_dir(&used).exists() && !dir.disk_dir(&unused).exists() && other.exists());
     }
 
     #[test]

@@ -152,6 +152,12 @@ impl SiteSource {
                     `meridian site put`";
         Err(UpError::Site { site: file.display().to_string(), rule: rule.to_owned() })
     }
+
+    /// Whether it is a web server that fails now. This sends it a request.
+    pub(super) async fn is_failing(&self) -> bool {
+        let Self::Server(server) = self else { return false };
+        server.is_failing().await
+    }
 }
 
 impl Options {

@@ -12,20 +12,22 @@ use std::time::Duration;
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::edge::Site;
 use meridian_config::edge::site_file::SiteFile;
+use meridian_config::host_pattern::HostPattern;
 use meridian_config::violation::KeyPath;
-use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::site_change::DroppedPaths;
 use meridian_edge::fingerprint::{ALL_PATHS, Depth, EdgeOrigins, compare_sites};
 use serde_json::json;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::Cluster;
 use crate::commands::config::fetch_value;
 use crate::commands::site::preview::{describe_dropped, describe_prefixes};
 use crate::commands::site::purge_paths;
 use crate::commands::up::dir::ClusterDir;
+use crate::commands::up::disks::record_edit;
 use crate::commands::up::error::UpError;
+use crate::commands::up::options::Options;
+use crate::commands::up::outage::find_outage;
 use crate::commands::up::report;
 use crate::commands::up::topology::Topology;
 use crate::commands::up::watched_site::{WatchedSite, load_absolute};
@@ -51,13 +53,8 @@ pub(super) async fn apply_saved(cluster: &Cluster, topology: &mut Topology<'_>) 
         }
     };
     let Some(file) = &topology.layout.site_file else { return };
-    // The edges have dropped what the edit outdates, so the next start keeps their disks.
-    let [old_id, new_id] = [&old.site, &file.site].map(format_rules_id);
-    if let Err(error) = topology.dir.update_cache_id(&old_id, &new_id) {
-        report::print_event(
-            "up",
-            &format!("the next start empties the disks: {}", error_chain(&error)),
-        );
+    if let Err(error) = record_edit(topology.dir, &old.site, &file.site) {
+        report::print_event("up", &error_chain(&error));
     }
     let mut text = format!("{name} is applied; dropped {}", describe_dropped(&dropped));
     let mut edited = list_edited_prefixes(&old.site, &file.site);
@@ -65,21 +62,34 @@ pub(super) async fn apply_saved(cluster: &Cluster, topology: &mut Topology<'_>) 
         !dropped.iter().flat_map(|one| &one.prefixes).any(|gone| path.starts_with(gone))
     });
     if !edited.is_empty() {
-        let responses = describe_prefixes(&edited);
-        text += &match expire_paths(cluster, topology.dir, &file.site, &edited).await {
-            Ok(()) => format!("; expired {responses}, to show the edit"),
-            Err(error) => {
-                format!("; {responses} show the edit once they expire: {}", error_chain(&error))
-            }
-        };
+        let outcome = expire_paths(cluster, topology.dir, &file.site.hosts, &edited).await;
+        text = format!("{text}; {}", describe_expiry(&edited, outcome));
     }
     report::print_event("up", &text);
     print_warnings(path, file, cluster, topology.dir).await;
 }
 
-/// The part of the id of the disk caches that depends on the site file.
-pub(super) fn format_rules_id(site: &Site) -> String {
-    format!(", {:x}", xxh3_64(json!(site).to_string().as_bytes()))
+/// Shows an edit that was made while `up` was stopped.
+pub(super) async fn expire_last_run(options: &Options, cluster: &Cluster, dir: &ClusterDir) {
+    let all = [ALL_PATHS.to_owned()];
+    let outcome = if options.site.is_failing().await {
+        Err(CommandError::Failed("the origin is failing".to_owned()))
+    } else {
+        expire_paths(cluster, dir, &[], &all).await
+    };
+    let text =
+        format!("the site has changed since the last run; {}", describe_expiry(&all, outcome));
+    report::print_event("up", &text);
+}
+
+fn describe_expiry(prefixes: &[String], outcome: Result<(), CommandError>) -> String {
+    let responses = describe_prefixes(prefixes);
+    match outcome {
+        Ok(()) => format!("expired {responses}, to show the edit"),
+        Err(error) => {
+            format!("{responses} show the edit once they expire: {}", error_chain(&error))
+        }
+    }
 }
 
 /// Where hits would still show the TTLs and headers of `old`.
@@ -96,20 +106,14 @@ fn list_edited_prefixes(old: &Site, new: &Site) -> Vec<String> {
 async fn expire_paths(
     cluster: &Cluster,
     dir: &ClusterDir,
-    site: &Site,
+    hosts: &[HostPattern],
     prefixes: &[String],
 ) -> Result<(), CommandError> {
     let target = Target::from_cluster(cluster.clone(), dir.path().to_owned())?;
-    for edge in target.edges().await? {
-        let Ok(status) = target.edge_reader(&edge)?.get::<EdgeStatus>("/v1/status").await else {
-            continue;
-        };
-        let mut origins = status.origins.iter().filter(|origin| !origin.shield);
-        if let Some(origin) = origins.find(|origin| origin.failing_since.is_some()) {
-            return Err(CommandError::Failed(format!("{} is failing", origin.name)));
-        }
+    if let Some(outage) = find_outage(&target).await? {
+        return Err(CommandError::Failed(format!("{} is failing", outage.origin)));
     }
-    purge_paths(&target.control, site, prefixes, true).await
+    purge_paths(&target.control, hosts, prefixes, true).await
 }
 
 async fn replace_site(

@@ -1,11 +1,10 @@
-//! How long `up` waits for its nodes, and keeps their disks.
+//! How long `up` waits for its nodes.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use clap::Parser;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -13,14 +12,9 @@ use tokio_util::sync::CancellationToken;
 use super::child::{ChildSpec, Event, EventKind, ExitCause};
 use super::error::UpError;
 use super::function::LogDedup;
-use super::options::Options;
 use super::plan::{Node, NodeKind};
-use super::{NodeState, Supervisor, disk_cache_id};
-use crate::cli::{Cli, Command};
+use super::{NodeState, Supervisor};
 use crate::cluster::{Cluster, ConsoleEntry};
-
-/// A site that gets the host that clients ask for.
-const SERVER: &str = "http://127.0.0.1:5000";
 
 /// A cluster with one node that has only been started; events wait until the one before is read.
 fn starting() -> (Supervisor, mpsc::Sender<Event>) {
@@ -119,29 +113,4 @@ fn awaits_a_console_again_that_was_ready() {
         running.on_startup_event(Some(Event { index: 0, kind })).unwrap();
     }
     assert!(running.nodes[0].is_starting() && running.cluster.console.is_some());
-}
-
-#[test]
-fn disks_are_emptied_when_the_same_request_gets_something_else() {
-    let content = |words: &[&str]| {
-        let words = ["meridian", "up"].iter().chain(words);
-        let Command::Up(args) = Cli::try_parse_from(words).unwrap().command else { panic!() };
-        let options = Options::from_args(&args).unwrap();
-        let free = [49_001, 49_002].map(|port| disk_cache_id(&options, port));
-        let fixed = disk_cache_id(&options, options.port);
-        (fixed, free[0] == free[1])
-    };
-    let rows = [
-        (&[SERVER, "--edges", "2", "--regions", "fra"][..], true),
-        (&[SERVER, "--profile", "rfc"], false),
-        (&[SERVER, "--preserve-host", "no"], false),
-        (&[SERVER, "--listen", "0.0.0.0"], false),
-        (&[SERVER, "--port", "9000"], false),
-        (&[], false),
-    ];
-    for (words, is_same) in rows {
-        assert_eq!(content(words).0 == content(&[SERVER]).0, is_same, "{words:?}");
-    }
-    assert!(!content(&[SERVER, "--port", "0"]).1, "any free port may be another one each time");
-    assert_eq!(content(&["--port", "9000"]), content(&[]), "its pages do not name their address");
 }

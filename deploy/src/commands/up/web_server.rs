@@ -12,6 +12,7 @@ use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::roots;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -19,6 +20,9 @@ use crate::client::base_address::BaseAddress;
 
 /// Timeout of the reachability check.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Max time for the first bytes of the home page.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WebServer {
@@ -80,6 +84,30 @@ impl WebServer {
         Ok(())
     }
 
+    /// Whether the server accepts no connection in time.
+    pub(crate) async fn is_unreachable(&self) -> bool {
+        !matches!(
+            timeout(CONNECT_TIMEOUT, TcpStream::connect(self.address.as_str())).await,
+            Ok(Ok(_))
+        )
+    }
+
+    /// Whether `/` gets a server error, or no response in time. It is for the time before an edge has
+    /// tried. A failed handshake does not count: a site file may have TLS settings of its own.
+    pub(crate) async fn is_failing(&self) -> bool {
+        let address = self.address.as_str();
+        let probe = async {
+            let Ok(stream) = TcpStream::connect(address).await else { return true };
+            let Some(tls) = &self.tls else {
+                return !self.h2c && has_failing_home_page(stream, address).await;
+            };
+            let Ok(connector) = build_connector(tls, address) else { return false };
+            let Ok(stream) = connector.connect(stream).await else { return false };
+            has_failing_home_page(stream, address).await
+        };
+        timeout(PROBE_TIMEOUT, probe).await.unwrap_or(true)
+    }
+
     /// Returns a warning if the server is unreachable. That is not an error, because it may be
     /// started after `up`.
     pub(crate) async fn check_reachable(&self) -> Option<String> {
@@ -110,6 +138,17 @@ impl WebServer {
             }
         }
     }
+}
+
+async fn has_failing_home_page(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    host: &str,
+) -> bool {
+    let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+    let mut start = [0; "HTTP/1.1 5".len()];
+    stream.write_all(request.as_bytes()).await.is_err()
+        || stream.read_exact(&mut start).await.is_err()
+        || start.ends_with(b" 5")
 }
 
 /// A connector like that of the edges, but without a client certificate, which a server only checks

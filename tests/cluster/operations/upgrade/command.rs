@@ -47,3 +47,17 @@ async fn nodes_that_cannot_be_replaced_say_what_to_do() {
         assert!(said.stderr.contains(want), "{node}: {said:?}");
     }
 }
+
+#[tokio::test]
+async fn the_command_refuses_to_lose_the_only_copies_in_an_outage() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "max-age=0, stale-if-error=600"));
+    let service = Service::of(EdgeProcess::start(&origin, |_| {}).await);
+    service.edge.get("/").await;
+    drop(origin);
+    assert_eq!(service.edge.get("/").await.text(), "page");
+    let refused = Process::run(&["upgrade", service.edge.admin()]).await;
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    assert!(refused.stderr.contains("no disk or other edge"), "{refused:?}");
+    assert_eq!(service.edge.get("/").await.text(), "page");
+}
