@@ -114,12 +114,19 @@ mod tests {
 
     #[test]
     fn counts_files_and_memory() {
-        let (Some(_), Some(_)) = (read_resident_memory(), open_files()) else { return };
-        let held: Vec<File> = (0..100).map(|_| File::open("/dev/null").unwrap()).collect();
+        // In a process of its own, because other tests close files and free memory.
+        if !std::env::args().any(|argument| argument == "--exact") {
+            let name = "sys::process_metrics::tests::counts_files_and_memory";
+            let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
+            let output = alone.args(["--exact", name]).output().unwrap();
+            assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+            return;
+        }
+        let (Some(bytes), Some(files)) = (read_resident_memory(), open_files()) else { return };
+        let held: Vec<File> = (0..50).map(|_| File::open("/dev/null").unwrap()).collect();
         let more: Vec<u8> = (0..64 << 20).map(|at: u32| at.to_le_bytes()[0]).collect();
-        // Not the growth: other tests in this process close files and free memory.
-        assert!(open_files().unwrap() >= 100);
-        assert!(read_resident_memory().unwrap() >= 64 << 20);
-        assert_eq!((held.len(), more.len()), (100, 64 << 20));
+        assert_eq!(open_files().unwrap(), files + 50);
+        assert!(read_resident_memory().unwrap() >= bytes + (32 << 20), "{bytes} before");
+        assert_eq!((held.len(), more.len()), (50, 64 << 20));
     }
 }
