@@ -13,7 +13,6 @@ use std::path::Path;
 
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::{site_from_json, without_defaults};
-use meridian_config::host_pattern::HostPattern;
 use meridian_config::load::parse_site;
 use meridian_config::units::SiteName;
 use meridian_control_wire::purge::PurgeReceipt;
@@ -129,7 +128,7 @@ async fn write_site(
     .await?;
     let edges = confirmation.wait(&value, args.timeout.get()).await?;
     if purge {
-        purge_paths(&target.control, &site.hosts, &[ALL_PATHS.to_owned()], false).await?;
+        purge_paths(&target.control, site, &[ALL_PATHS.to_owned()], false).await?;
     } else if preview.dropped.is_empty()
         && before.is_some_and(|before| list_upstream_urls(&before) != list_upstream_urls(&value))
     {
@@ -154,13 +153,13 @@ async fn write_site(
 /// Purges these prefixes of `site`, and waits for the edges.
 pub(crate) async fn purge_paths(
     control: &Client,
-    hosts: &[HostPattern],
+    site: &Site,
     prefixes: &[String],
     soft: bool,
 ) -> Result<(), CommandError> {
     let selectors = prefixes.iter().map(|path| match path.as_str() {
-        ALL_PATHS => Selector::Host(pick_host(hosts)),
-        _ => Selector::Prefix { host: Some(pick_host(hosts)), path: path.clone() },
+        ALL_PATHS => Selector::Host(pick_host(&site.hosts)),
+        _ => Selector::Prefix { host: Some(pick_host(&site.hosts)), path: path.clone() },
     });
     let request = json!({"selectors": selectors.collect::<Vec<_>>(), "soft": soft});
     let receipt: PurgeReceipt =

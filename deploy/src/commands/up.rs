@@ -124,8 +124,7 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
     dir.create_dirs(options.start)?;
     dir.ensure_secrets()?;
     let cache_id = CacheId::from_options(&options, plan.layout.site.port());
-    let edges = plan.nodes.iter().filter(|node| node.kind == NodeKind::Edge);
-    let edges: Vec<_> = edges.map(|node| &node.name).collect();
+    let edges: Vec<_> = plan.nodes.iter().filter(|node| node.kind == NodeKind::Edge).collect();
     let disks = DiskPlan::new(&dir, cache_id, &edges)?;
     let runtime = runtime(WORKERS)?;
     runtime.block_on(disks.check_loss(&options, &dir))?;
@@ -317,8 +316,8 @@ impl Supervisor {
             signal
         } else {
             self.prune_registry(dir).await;
-            if disks.has_new_rules {
-                site_file::expire_last_run(options, &self.cluster, dir).await;
+            if let Some(edit) = &disks.edit {
+                site_file::show_stopped_edit(edit, options, &self.cluster, dir).await;
             }
             let listener = AdminSocket::bind(dir.path())?; // commands connect once cluster.json exists
             self.write_addresses(dir)?;

@@ -137,10 +137,26 @@ async fn edits_while_up_is_stopped_act_like_saves() {
 
     break_origin(&origin);
     origin.script("/", status(503));
-    for (rules, served) in [(BOT, 2), (LAST_RESORT, 4), (ROUTE, 1)] {
+    for (rules, served) in [(BOT, 2), (LAST_RESORT, 4)] {
         restart(&mut cluster, rules).await;
         assert_eq!(count_served(&cluster).await, served, "{rules}");
     }
+
+    cluster.shut_down().await;
+    let arguments = [&[file.to_str().unwrap()], &flags[..]].concat();
+    for (edit, loss) in [
+        ("preset = 'wordpress'", "all cached responses"),
+        (ROUTE, "the cached responses for /fresh*"),
+    ] {
+        save(&file, &format!("origin = '{url}'\n{edit}\n{LAST_RESORT}"));
+        let refused = cluster.run(&[&["up", "--port", "0"], &arguments[..]].concat()).await;
+        assert!(refused.stderr.contains(&format!("would drop {loss}")), "{refused:?}");
+    }
+    origin.script("/", ok("home"));
+    cluster.start_again(&arguments).await;
+    wait_for_disks(&cluster).await;
+    assert_eq!(count_served(&cluster).await, 3);
+    assert!(cluster.up().stderr().contains("dropped the cached responses for /fresh*"));
 }
 
 #[tokio::test]

@@ -8,21 +8,27 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use meridian_config::edge::Site;
-use meridian_config::units::NodeName;
+use meridian_config::edge::{Edge, Site};
+use meridian_config::load::{load, parse};
+use meridian_control_wire::site_change::DroppedPaths;
+use meridian_edge::fingerprint::{ALL_PATHS, Depth, EdgeOrigins, compare_sites};
 use serde_json::json;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::commands::site::preview::describe_dropped;
 use crate::commands::up::dir::{ClusterDir, remove_dir};
 use crate::commands::up::error::UpError;
 use crate::commands::up::options::Options;
+use crate::commands::up::plan::Node;
 use crate::commands::up::saved_options::SavedOptions;
 
-/// What the responses on the disks were cached for. Its file has one line for each field. Up to
-/// 0.4.0, both were in one line.
+/// What the responses on the disks were cached for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CacheId {
+    /// Saved as one line.
     source: String,
+    /// Up to 0.4.0, this followed in place of the line break. Those edges recorded too little about
+    /// their rules, so their disks need the same ones.
     rules: String,
 }
 
@@ -45,11 +51,8 @@ impl CacheId {
         })
     }
 
-    /// The rules in the `saved` file. `None`: its disks cannot be used.
-    fn find_saved_rules<'a>(&self, saved: &'a str) -> Option<&'a str> {
-        let rest = saved.strip_prefix(&self.source)?;
-        // Edges of earlier releases did not record enough about their rules.
-        rest.strip_prefix('\n').or((rest == self.rules).then_some(rest))
+    fn matches(&self, saved: &str) -> bool {
+        saved.strip_prefix(&self.source).is_some_and(|rest| rest == "\n" || rest == self.rules)
     }
 }
 
@@ -57,12 +60,36 @@ fn format_rules_id(site: &Site) -> String {
     format!(", {:x}", xxh3_64(json!(site).to_string().as_bytes()))
 }
 
-/// Records an edit that the running edges have applied.
-pub(super) fn record_edit(dir: &ClusterDir, old: &Site, new: &Site) -> Result<(), UpError> {
-    let file = dir.cache_id_file();
-    let saved = fs::read_to_string(&file).map_err(UpError::file("read", &file))?;
-    let text = saved.replace(&format_rules_id(old), &format_rules_id(new));
-    fs::write(&file, text).map_err(UpError::file("write", file))
+/// A change of the site since the last run.
+#[derive(Debug)]
+pub(super) struct SiteEdit {
+    pub(super) old: Site,
+    pub(super) new: Site,
+    /// What the edges drop when they start.
+    pub(super) dropped: Option<DroppedPaths>,
+}
+
+impl SiteEdit {
+    /// Compares the planned `edge` with its file from the last run.
+    fn find(dir: &ClusterDir, edge: &Node) -> Option<Self> {
+        let file = dir.node_file(&edge.name);
+        let old = load::<Edge>(&file).ok()?.site.pop()?;
+        let new = parse::<Edge>(&edge.config, &file).ok()?.site.pop()?;
+        if old == new {
+            return None;
+        }
+        let outdated = compare_sites(&old, &new, &EdgeOrigins::new(), Depth::Content);
+        let mut dropped = outdated.into_paths(old.name.as_str());
+        if old.name != new.name {
+            let site = old.name.to_string();
+            dropped = Some(DroppedPaths {
+                site,
+                prefixes: vec![ALL_PATHS.to_owned()],
+                keys: vec!["name".to_owned()],
+            });
+        }
+        Some(Self { old, new, dropped })
+    }
 }
 
 /// What a start does with the disks of the last run.
@@ -71,8 +98,8 @@ pub(super) struct DiskPlan {
     id: Option<CacheId>,
     is_same_source: bool,
     to_delete: Vec<PathBuf>,
-    /// Whether the disks that stay have responses from other rules.
-    pub(super) has_new_rules: bool,
+    /// `None` if no disk with responses stays.
+    pub(super) edit: Option<SiteEdit>,
 }
 
 impl DiskPlan {
@@ -81,17 +108,16 @@ impl DiskPlan {
     pub(super) fn new(
         dir: &ClusterDir,
         id: Option<CacheId>,
-        edges: &[&NodeName],
+        edges: &[&Node],
     ) -> Result<Self, UpError> {
         let saved = fs::read_to_string(dir.cache_id_file()).unwrap_or_default();
-        let saved_rules = id.as_ref().and_then(|id| id.find_saved_rules(&saved));
-        let is_same_source = saved_rules.is_some();
-        let is_kept =
-            |disk: &PathBuf| is_same_source && edges.iter().any(|edge| *disk == dir.disk_dir(edge));
-        let (kept, to_delete): (Vec<_>, _) = dir.list_disk_dirs()?.into_iter().partition(is_kept);
-        let has_new_rules = saved_rules != id.as_ref().map(|id| id.rules.as_str())
-            && kept.iter().any(|disk| has_responses(disk));
-        Ok(Self { id, is_same_source, to_delete, has_new_rules })
+        let is_same_source = id.as_ref().is_some_and(|id| id.matches(&saved));
+        let kept = if is_same_source { edges } else { &[] };
+        let mut to_delete = dir.list_disk_dirs()?;
+        to_delete.retain(|disk| kept.iter().all(|edge| *disk != dir.disk_dir(&edge.name)));
+        let filled = kept.iter().find(|edge| has_responses(&dir.disk_dir(&edge.name)));
+        let edit = filled.and_then(|edge| SiteEdit::find(dir, edge));
+        Ok(Self { id, is_same_source, to_delete, edit })
     }
 
     /// Refuses to delete responses that the origin cannot replace now.
@@ -104,13 +130,25 @@ impl DiskPlan {
         let lost = self.to_delete.iter().filter(|disk| has_responses(disk));
         let lost: Vec<_> = lost.map(|disk| format!("\n  {}", disk.display())).collect();
         let is_same_site = dir.last_options().is_some_and(|last| last.site == site);
-        if lost.is_empty() || !is_same_site || !options.site.is_failing().await {
+        let dropped = self.edit.as_ref().and_then(|edit| edit.dropped.as_ref());
+        let loses_responses = !lost.is_empty() || dropped.is_some();
+        if !loses_responses || !is_same_site || !options.site.is_failing().await {
             return Ok(());
+        }
+        if dropped.is_some() {
+            return Err(UpError::Option(format!(
+                "the origin {site} is failing, and this start would drop {}. To keep them, use the \
+                 site file and --preset of the last run. To drop them, wait for the origin, make the \
+                 edit while `up` runs, or use --fresh",
+                describe_dropped(dropped)
+            )));
         }
         let flags = if self.is_same_source {
             "--regions and --edges that include their edges"
+        } else if self.id.is_none() {
+            "--disk with a size (it is off by default with --capacity)"
         } else {
-            "the --disk, --profile, --port, --listen and --preserve-host of the last run"
+            "the --profile, --port, --listen and --preserve-host of the last run"
         };
         Err(UpError::Option(format!(
             "the origin {site} is failing, and this start would delete cached pages. To keep them, \
@@ -128,8 +166,7 @@ impl DiskPlan {
             }
         }
         // Without disks the file is empty, so the next run with disks starts with empty caches.
-        let text =
-            self.id.as_ref().map(|id| format!("{}\n{}", id.source, id.rules)).unwrap_or_default();
+        let text = self.id.as_ref().map(|id| format!("{}\n", id.source)).unwrap_or_default();
         let file = dir.cache_id_file();
         if fs::read_to_string(&file).is_ok_and(|saved| saved == text) {
             return Ok(());
@@ -150,6 +187,7 @@ mod tests {
     use super::*;
     use crate::cli::{Cli, Command};
     use crate::commands::up::options::StartMode;
+    use crate::commands::up::plan::NodeKind;
 
     fn parse_options(words: &str) -> Options {
         let words = ["meridian", "up"].into_iter().chain(words.split_whitespace());
@@ -184,9 +222,17 @@ mod tests {
                     .unwrap();
             dir.create_dirs(StartMode::Continue).unwrap();
             let start = |words: &str, edge: &str| {
-                let plan = DiskPlan::new(&dir, build_id(words), &[&edge.parse().unwrap()]).unwrap();
-                plan.apply(&dir).unwrap();
-                plan.has_new_rules
+                let address = "127.0.0.1:1".parse().unwrap();
+                let edge = Node {
+                    name: edge.parse().unwrap(),
+                    kind: NodeKind::Edge,
+                    place: None,
+                    listen: address,
+                    health: address,
+                    config: String::new(),
+                    drain_timeout: std::time::Duration::ZERO,
+                };
+                DiskPlan::new(&dir, build_id(words), &[&edge]).unwrap().apply(&dir).unwrap();
             };
             start(site, "fra-1");
             let disk = dir.disk_dir(&"fra-1".parse().unwrap());
@@ -194,8 +240,7 @@ mod tests {
             fs::create_dir_all(&disk).unwrap();
             fs::write(disk.join("1.segment"), "a response").unwrap();
             fs::write(&other, "[]").unwrap();
-            let has_new_rules = start(&format!("{site} {added}"), next_edge);
-            assert_eq!(has_new_rules, added.contains("preset"), "{added}");
+            start(&format!("{site} {added}"), next_edge);
             assert_eq!((disk.exists(), other.exists()), (is_kept, true), "{added}");
         }
     }
@@ -207,7 +252,7 @@ mod tests {
             [("--preset wordpress", true), ("--preset nextjs", false), ("", false)]
         {
             let id = build_id(&format!("http://127.0.0.1:3000 --port 8080 {preset}")).unwrap();
-            assert_eq!(id.find_saved_rules(saved).is_some(), is_kept, "{preset}");
+            assert_eq!(id.matches(saved), is_kept, "{preset}");
         }
     }
 }

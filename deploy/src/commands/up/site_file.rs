@@ -12,7 +12,6 @@ use std::time::Duration;
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::edge::Site;
 use meridian_config::edge::site_file::SiteFile;
-use meridian_config::host_pattern::HostPattern;
 use meridian_config::violation::KeyPath;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::site_change::DroppedPaths;
@@ -24,7 +23,7 @@ use crate::commands::config::fetch_value;
 use crate::commands::site::preview::{describe_dropped, describe_prefixes};
 use crate::commands::site::purge_paths;
 use crate::commands::up::dir::ClusterDir;
-use crate::commands::up::disks::record_edit;
+use crate::commands::up::disks::SiteEdit;
 use crate::commands::up::error::UpError;
 use crate::commands::up::options::Options;
 use crate::commands::up::outage::find_outage;
@@ -53,41 +52,51 @@ pub(super) async fn apply_saved(cluster: &Cluster, topology: &mut Topology<'_>) 
         }
     };
     let Some(file) = &topology.layout.site_file else { return };
-    if let Err(error) = record_edit(topology.dir, &old.site, &file.site) {
-        report::print_event("up", &error_chain(&error));
-    }
-    let mut text = format!("{name} is applied; dropped {}", describe_dropped(&dropped));
-    let mut edited = list_edited_prefixes(&old.site, &file.site);
-    edited.retain(|path| {
-        !dropped.iter().flat_map(|one| &one.prefixes).any(|gone| path.starts_with(gone))
-    });
-    if !edited.is_empty() {
-        let outcome = expire_paths(cluster, topology.dir, &file.site.hosts, &edited).await;
-        text = format!("{text}; {}", describe_expiry(&edited, outcome));
-    }
-    report::print_event("up", &text);
+    let expire =
+        async |paths: &[String]| expire_paths(cluster, topology.dir, &file.site, paths).await;
+    let effects = show_edit(&old.site, &file.site, &dropped, expire).await;
+    report::print_event("up", &format!("{name} is applied; {effects}"));
     print_warnings(path, file, cluster, topology.dir).await;
 }
 
 /// Shows an edit that was made while `up` was stopped.
-pub(super) async fn expire_last_run(options: &Options, cluster: &Cluster, dir: &ClusterDir) {
-    let all = [ALL_PATHS.to_owned()];
-    let outcome = if options.site.is_failing().await {
-        Err(CommandError::Failed("the origin is failing".to_owned()))
-    } else {
-        expire_paths(cluster, dir, &[], &all).await
+pub(super) async fn show_stopped_edit(
+    edit: &SiteEdit,
+    options: &Options,
+    cluster: &Cluster,
+    dir: &ClusterDir,
+) {
+    let expire = async |paths: &[String]| {
+        if options.site.is_failing().await {
+            return Err(CommandError::Failed("the origin is failing".to_owned()));
+        }
+        expire_paths(cluster, dir, &edit.new, paths).await
     };
-    let text =
-        format!("the site has changed since the last run; {}", describe_expiry(&all, outcome));
-    report::print_event("up", &text);
+    let dropped = edit.dropped.iter().cloned().collect();
+    let effects = show_edit(&edit.old, &edit.new, &dropped, expire).await;
+    report::print_event("up", &format!("the site has changed since the last run; {effects}"));
 }
 
-fn describe_expiry(prefixes: &[String], outcome: Result<(), CommandError>) -> String {
-    let responses = describe_prefixes(prefixes);
-    match outcome {
-        Ok(()) => format!("expired {responses}, to show the edit"),
+/// Expires what would hide the edit and was not `dropped`. Returns a description of both.
+async fn show_edit(
+    old: &Site,
+    new: &Site,
+    dropped: &BTreeSet<DroppedPaths>,
+    expire: impl AsyncFnOnce(&[String]) -> Result<(), CommandError>,
+) -> String {
+    let text = format!("dropped {}", describe_dropped(dropped));
+    let mut edited = list_edited_prefixes(old, new);
+    edited.retain(|path| {
+        !dropped.iter().flat_map(|one| &one.prefixes).any(|gone| path.starts_with(gone))
+    });
+    if edited.is_empty() {
+        return text;
+    }
+    let responses = describe_prefixes(&edited);
+    match expire(&edited).await {
+        Ok(()) => format!("{text}; expired {responses}, to show the edit"),
         Err(error) => {
-            format!("{responses} show the edit once they expire: {}", error_chain(&error))
+            format!("{text}; {responses} show the edit once they expire: {}", error_chain(&error))
         }
     }
 }
@@ -106,14 +115,14 @@ fn list_edited_prefixes(old: &Site, new: &Site) -> Vec<String> {
 async fn expire_paths(
     cluster: &Cluster,
     dir: &ClusterDir,
-    hosts: &[HostPattern],
+    site: &Site,
     prefixes: &[String],
 ) -> Result<(), CommandError> {
     let target = Target::from_cluster(cluster.clone(), dir.path().to_owned())?;
     if let Some(outage) = find_outage(&target).await? {
         return Err(CommandError::Failed(format!("{} is failing", outage.origin)));
     }
-    purge_paths(&target.control, hosts, prefixes, true).await
+    purge_paths(&target.control, site, prefixes, true).await
 }
 
 async fn replace_site(
