@@ -26,7 +26,7 @@ use crate::commands::run::runtime;
 use crate::commands::traffic::edges::{
     Deployment, describe_error, find_deployment, no_response_error, warn_of_edges,
 };
-use crate::commands::traffic::steps::format_steps;
+use crate::commands::traffic::steps::{Goal, format_steps};
 use crate::commands::traffic::text::{escape_text, write_escaped};
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
@@ -105,13 +105,9 @@ async fn describe_edit(report: &Report, args: &OutageArgs, target: Option<&Targe
     let Some(site) = rules.find_map(|it| it.site.as_ref()).filter(|_| !source.target.json) else {
         return String::new();
     };
-    let steps = format_steps(site, Some(target), &source.single, &source.target);
+    let steps = format_steps(Goal::Outage, site, Some(target), &source.single, &source.target);
     let Ok(steps) = timeout(CONTROL_TIMEOUT, steps).await else { return String::new() };
-    // A trial measures only the hit ratio, and a restart may lose the copies.
-    let is_useful =
-        |line: &&str| !line.contains("meridian site try") && !line.starts_with("Or restart");
-    let lines: Vec<_> = steps.lines().filter(is_useful).collect();
-    format!("\n\n{}", lines.join("\n"))
+    format!("\n\n{}", steps.trim_end())
 }
 
 async fn fetch_registry(target: &Target) -> Vec<EdgeView> {

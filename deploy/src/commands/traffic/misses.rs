@@ -15,7 +15,7 @@ use crate::cli::traffic::TrafficSource;
 use crate::commands::traffic::edges::{
     Deployment, Edge, fetch_report, find_deployment, run_calls, warn_of_edges,
 };
-use crate::commands::traffic::steps::format_steps;
+use crate::commands::traffic::steps::{Goal, format_steps};
 use crate::commands::traffic::text::{escape_text, format_unstable, write_escaped};
 use crate::discovery::Search;
 use crate::error::CommandError;
@@ -39,8 +39,10 @@ pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandErro
     let mut steps = String::new();
     let edits_site = report.causes.iter().filter_map(|row| row.remedy).any(Remedy::edits_site);
     if let Some(site) = report.site.as_ref().filter(|_| edits_site && !args.target.json) {
-        steps =
-            format!("\n{}", format_steps(site, target.as_ref(), &args.single, &args.target).await);
+        steps = format!(
+            "\n{}",
+            format_steps(Goal::HitRatio, site, target.as_ref(), &args.single, &args.target).await
+        );
     }
     write_escaped(&report, Format::from_flag(args.target.json), |report| {
         format_report(report) + &steps

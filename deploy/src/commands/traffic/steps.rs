@@ -7,8 +7,17 @@ use crate::commands::traffic::text::escape_text;
 use crate::commands::up::local_site::{find_source, find_watched_file};
 use crate::target::Target;
 
+/// What the advice is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Goal {
+    HitRatio,
+    /// A trial measures only the hit ratio, and a restart interrupts the site.
+    Outage,
+}
+
 /// How to edit `site` at `target`, or at a single edge. The commands repeat the user's options.
 pub(crate) async fn format_steps(
+    goal: Goal,
     site: &str,
     target: Option<&Target>,
     single: &SingleEdgeArgs,
@@ -16,8 +25,12 @@ pub(crate) async fn format_steps(
 ) -> String {
     let name = escape_text(site);
     let flags = format_flags(target, single, args);
-    let test =
-        |file: &str| format!("Test it on live traffic: meridian site try {name} {file}{flags}\n");
+    let test = |file: &str| match goal {
+        Goal::HitRatio => {
+            format!("Test it on live traffic: meridian site try {name} {file}{flags}\n")
+        }
+        Goal::Outage => String::new(),
+    };
     let Some(target) = target else {
         return format!("Edit a copy of the edge's site file.\n{}", test("COPY"));
     };
@@ -34,7 +47,10 @@ pub(crate) async fn format_steps(
          Apply it: meridian site put {name} site.toml{flags}\n",
         test("site.toml")
     );
-    if !is_stored && up.is_some_and(|up| find_source(site, up, &target.dir).is_some()) {
+    if goal == Goal::HitRatio
+        && !is_stored
+        && up.is_some_and(|up| find_source(site, up, &target.dir).is_some())
+    {
         text += &format!(
             "Or restart with it, so that each save applies: meridian up site.toml{flags}\n"
         );
