@@ -207,7 +207,7 @@ impl<'a> KeyPath<'a> {
         Violation { is_foreign_syntax: true, ..self.invalid(value, rule) }
     }
 
-    /// A violation by a secret that earlier releases accepted and misread.
+    /// A violation that earlier releases accepted, by a value that is secret or too long to quote.
     pub(crate) fn misread(&self, rule: impl Into<String>) -> Violation {
         Violation { is_foreign_syntax: true, ..self.error(rule) }
     }

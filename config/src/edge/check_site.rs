@@ -7,6 +7,7 @@ use crate::control_loss::{MAX_LAG, MIN_LAG};
 use crate::edge::compression::Coding;
 use crate::edge::{RangeFill, Site};
 use crate::site_rule::check::{check_rules, is_reserved};
+use crate::site_rule::condition::Condition;
 use crate::site_rule::foreign_syntax;
 use crate::site_rule::try_files::check_candidates;
 use crate::units::{ByteSize, HumanDuration, Language, Protocol};
@@ -135,8 +136,42 @@ impl Site {
         self.check_tag_headers(&at.key("tag_headers"), errors);
         self.client_certificates.iter().for_each(|table| table.check(at, errors));
         check_rules(&self.rule, &at.key("rule"), MAX_TTL, errors);
+        self.check_redirect_loops("redirects", at, errors);
         if let Some(function) = &self.function {
             function.check(&at.key("function"), errors);
+        }
+    }
+
+    /// Rejects a table that loops at the site's own hosts, and reports it under `key`. If other
+    /// conditions or a later rule may end the loop, it is only a warning.
+    pub(super) fn check_redirect_loops(
+        &self,
+        key: &str,
+        at: &KeyPath<'_>,
+        errors: &mut Vec<Violation>,
+    ) {
+        for (index, rule) in self.rule.iter().enumerate() {
+            let Some(table) = &rule.redirects else { continue };
+            let mut later = self.rule.iter().skip(index + 1);
+            if rule.unless.is_some()
+                || later.any(|rule| {
+                    rule.redirect.is_some()
+                        || rule.redirects.is_some()
+                        || rule.redirects_file.is_some()
+                })
+            {
+                continue;
+            }
+            let applies = |host: &str| {
+                // A name below a wildcard may belong to another site.
+                self.hosts.iter().any(|own| own.to_string() == host)
+                    && rule.when.conditions().all(|condition| match condition {
+                        Condition::Host(patterns) => patterns.iter().any(|one| one.matches(host)),
+                        _ => false,
+                    })
+            };
+            let here = at.key("rule").index(index).key(key);
+            errors.extend(table.find_loop(applies).map(|reason| here.misread(reason)));
         }
     }
 

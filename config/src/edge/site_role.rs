@@ -54,6 +54,7 @@ impl Role for Site {
         {
             errors.push(at.key("client_certificates").key("roots").error(reason));
         }
+        let has_redirects_file = self.rule.iter().any(|rule| rule.redirects_file.is_some());
         for (index, rule) in self.rule.iter_mut().enumerate() {
             if let Some(path) = rule.redirects_file.take() {
                 match RedirectTable::read_file(&path) {
@@ -73,6 +74,9 @@ impl Role for Site {
                 }
                 Err(reason) => errors.push(here.key("htpasswd_file").error(reason)),
             }
+        }
+        if has_redirects_file {
+            self.check_redirect_loops("redirects_file", at, errors);
         }
         self.s3.iter_mut().for_each(|s3| s3.inline_key(&at.key("s3"), errors));
         for (index, upstream) in self.upstream.iter_mut().enumerate() {

@@ -1,6 +1,7 @@
 //! `redirects` and `redirects_file` of a rule: a table of exact redirects in CSV.
 //!
 //! - `sheet`: the table as its author wrote it; `columns`: what its columns mean
+//! - `cloudflare`: the flags of Bulk Redirects
 //! - `loops`: duplicates and loops
 //! - `stored`: the form in which nodes exchange it; [`entry`]: one redirect
 //!
@@ -9,6 +10,7 @@
 //!   text. Otherwise it is rewritten for them.
 //! - A stored table that is now an error still loads, with the redirects that it always had.
 
+mod cloudflare;
 mod columns;
 pub mod entry;
 mod loops;
@@ -21,7 +23,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use crate::file::read_limited_file;
-use crate::site_rule::redirect_table::entry::Entry;
+use crate::site_rule::redirect_table::entry::{Entry, strip_port};
 use crate::site_rule::redirect_table::loops::{PossibleLoop, check_entries};
 use crate::site_rule::redirect_table::sheet::Sheet;
 use crate::site_rule::redirect_table::stored::{format_entries, read_entries};
@@ -81,12 +83,24 @@ impl RedirectTable {
         self.report.as_ref().as_ref().map(|report| report.summary.as_str()).map_err(String::as_str)
     }
 
+    /// Describes a loop through hosts for which `applies` is true.
+    pub(crate) fn find_loop(&self, applies: impl Fn(&str) -> bool) -> Option<String> {
+        let loops = &self.report.as_ref().as_ref().ok()?.possible_loops;
+        let found = loops.iter().find(|found| found.hosts.iter().all(|host| applies(host)))?;
+        Some(format!("line {} leads to a redirect loop at {}", found.line, found.format_hosts()))
+    }
+
     /// What may have been meant otherwise. `may_serve` tells whether a host may belong to the site.
     pub(crate) fn list_warnings(&self, may_serve: impl Fn(&str) -> bool) -> Vec<String> {
         let Ok(report) = self.report.as_ref() else { return Vec::new() };
-        let loops = report.possible_loops.iter().filter(|found| may_serve(&found.host));
-        let loops = loops.map(|PossibleLoop { line, host }| {
-            format!("line {line} leads to a redirect loop if this rule also applies to {host}")
+        let is_possible =
+            |found: &&PossibleLoop| found.hosts.iter().all(|host| may_serve(strip_port(host)));
+        let loops = report.possible_loops.iter().filter(is_possible).map(|found| {
+            let hosts = found.format_hosts();
+            format!(
+                "line {} leads to a redirect loop if this rule also applies to {hosts}",
+                found.line
+            )
         });
         report.warnings.iter().cloned().chain(loops).collect()
     }

@@ -43,7 +43,7 @@ impl RedirectTable {
     }
 
     /// The status and `Location` for a request, from the most specific row. The request's query is
-    /// appended, unless the row has one.
+    /// appended, unless the row has one. An empty query in the target only drops it.
     pub fn find_redirect(&self, url: &RequestUrl<'_>) -> Option<(StatusCode, HeaderValue)> {
         let sources = self.0.get(url.path)?;
         let host = url.host.rsplit_once(':').filter(|_| !url.host.ends_with(']'));
@@ -56,6 +56,7 @@ impl RedirectTable {
             .find_map(|(host, query)| Some((query, sources.get(&(host.into(), query.into()))?)))?;
         let (to, fragment) = to.split_at(to.find('#').unwrap_or(to.len()));
         let query = url.query.filter(|_| matched_query.is_empty() && !to.contains('?'));
+        let to = to.strip_suffix('?').filter(|path| !path.contains('?')).unwrap_or(to);
         let location = join_query(to, query) + fragment;
         let value = HeaderValue::from_str(&location).ok().filter(|_| !is_same_url(&location, url));
         Some((*status, value?))
@@ -74,7 +75,7 @@ mod tests {
         let rows = [
             ("a.example", "/a?x=1", Some("302 /any?x=1#top")),
             ("b.example", "/a?id=1", Some("301 /one")),
-            ("B.example:8080", "/a?x=1", Some("302 /of-b?")),
+            ("B.example:8080", "/a?x=1", Some("302 /of-b")),
             ("a.example", "/a/", None),
             ("c.example", "/c", None),
         ];

@@ -35,6 +35,21 @@ fn versioned(origin: &ScriptedOrigin, path: &str) -> Arc<AtomicUsize> {
 }
 
 #[tokio::test]
+async fn bulk_redirects_of_cloudflare_keep_or_drop_the_query() {
+    let origin = ScriptedOrigin::start().await;
+    let table = "old.example/a,https://shop.example/b,301,TRUE,FALSE,FALSE,FALSE\n\
+                 old.example/c,https://shop.example/d,,FALSE,FALSE,FALSE,FALSE";
+    let edge =
+        EdgeProcess::start(&origin, rules(&format!("[[rule]]\nredirects = {table:?}"))).await;
+    for (path, want) in [("/a", "https://shop.example/b?x=1"), ("/c", "https://shop.example/d")] {
+        let url = format!("{}{path}?x=1", edge.url());
+        let reply = Client::request(Method::GET, &url, &[("host", "old.example")], "".into()).await;
+        assert_eq!(reply.status, 301);
+        assert_eq!(reply.headers["location"], want);
+    }
+}
+
+#[tokio::test]
 async fn rules_redirect_clients() {
     let origin = ScriptedOrigin::start().await;
     let text = "[[rule]]\nname = 'shop'\nredirect = { to = 'https://shop.example/$1', status = 301 }\n\

@@ -2,6 +2,7 @@
 
 use crate::rows::{Row, Rows, name_column, normalize_name};
 use crate::site_rule::redirect::STATUSES;
+use crate::site_rule::redirect_table::cloudflare::Flags;
 use crate::site_rule::redirect_table::stored;
 
 /// Words that mark the column of sources, also in German, French, Spanish, Italian and Dutch.
@@ -35,6 +36,8 @@ pub(super) struct Columns {
     pub(super) status: Option<usize>,
     /// Whether the heading shows the direction. Otherwise the source is taken to be on the left.
     pub(super) is_named: bool,
+    /// Present in a list of Cloudflare's Bulk Redirects.
+    pub(super) flags: Option<Flags>,
     /// Switches rows on and off.
     state: Option<usize>,
     kinds: Vec<usize>,
@@ -129,8 +132,17 @@ pub(super) fn parse_status(cell: &str) -> Option<u16> {
 
 impl Columns {
     /// The columns of a table without a heading.
-    pub(super) fn in_order() -> Self {
-        Self { from: 0, to: 1, status: Some(2), is_named: false, state: None, kinds: Vec::new() }
+    pub(super) fn in_order(rows: Rows<'_>) -> Self {
+        let flags = rows.map_while(Result::ok).find_map(|row| Flags::from_row(&row));
+        Self {
+            from: 0,
+            to: 1,
+            status: Some(2),
+            is_named: false,
+            flags,
+            state: None,
+            kinds: Vec::new(),
+        }
     }
 
     /// Finds the columns that `heading` names, given the `rows` below it.
@@ -146,7 +158,7 @@ impl Columns {
         if columns.len() == 2 {
             columns.push(Column { index: 2, ..Column::default() }); // an optional status
         }
-        for row in rows {
+        for row in rows.clone() {
             for (column, value) in columns.iter_mut().zip(&row?.cells) {
                 if !value.is_empty() {
                     column.add_value(value);
@@ -155,7 +167,7 @@ impl Columns {
         }
         let invalid = |rule: String| format!("line {} {rule}", heading.line);
         let Some((from, to)) = find_direction(&columns).map_err(invalid)? else {
-            return Ok(Self::in_order());
+            return Ok(Self::in_order(rows));
         };
         columns.retain(|column| column.index != from && column.index != to);
         let is_state = |column: &&Column| {
@@ -167,13 +179,22 @@ impl Columns {
         let status = find_status(&columns).map_err(invalid)?;
         let kinds = columns.iter().filter(|column| is_listed(&column.name, KIND_NAMES));
         let kinds = kinds.map(|column| column.index).collect();
-        Ok(Self { from, to, status, is_named: true, state, kinds })
+        Ok(Self {
+            from,
+            to,
+            status,
+            is_named: true,
+            flags: Flags::from_heading(heading),
+            state,
+            kinds,
+        })
     }
 
     /// Whether the column at `index` has a meaning.
     pub(super) fn is_used(&self, index: usize) -> bool {
         [Some(self.from), Some(self.to), self.status, self.state].contains(&Some(index))
             || self.kinds.contains(&index)
+            || self.flags.is_some_and(|flags| flags.has_column(index))
     }
 
     /// Whether `row` is switched on. An error if it is, but is no plain redirect.

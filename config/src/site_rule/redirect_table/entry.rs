@@ -35,6 +35,20 @@ impl Entry {
         let status = status.ok_or("must have the status 301, 302, 303, 307 or 308")?;
         Ok(Self { from, to: format!("{scheme}{host}{path}"), status })
     }
+
+    /// Whether the target has a query, which takes the place of the request's.
+    pub(super) fn has_target_query(&self) -> bool {
+        self.to.split('#').next().is_some_and(|url| url.contains('?'))
+    }
+
+    /// Keeps the request's query from being appended to the target.
+    pub(super) fn drop_query(&mut self) {
+        // A source has no scheme, so a row from HTTP to HTTPS also matches requests for its target.
+        let is_own_target = self.to.split_once("://").is_some_and(|(_, url)| url == self.from);
+        if !self.has_target_query() && !is_own_target {
+            self.to.insert(self.to.find('#').unwrap_or(self.to.len()), '?');
+        }
+    }
 }
 
 pub(super) fn strip_port(host: &str) -> &str {

@@ -1,21 +1,28 @@
 //! Finds duplicates and loops, by following redirects as an edge and a browser would.
 
 use std::borrow::Cow;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use crate::site_rule::redirect_table::entry::{Entry, strip_port};
 
 /// Max length of a redirect chain before it is reported as a loop. Browsers have the same limit.
 const MAX_HOPS: usize = 20;
 
-/// Max hosts for which a possible loop is reported.
+/// Max sets of hosts for which a possible loop is reported.
 const MAX_POSSIBLE_LOOPS: usize = 16;
 
-/// A loop that exists if the table also applies to `host`.
+/// A loop that exists if the table also applies to all `hosts`.
 #[derive(Debug)]
 pub(super) struct PossibleLoop {
     pub(super) line: usize,
-    pub(super) host: String,
+    /// Each with its port, unless that is the default one.
+    pub(super) hosts: BTreeSet<String>,
+}
+
+impl PossibleLoop {
+    pub(super) fn format_hosts(&self) -> String {
+        Vec::from_iter(self.hosts.iter().map(String::as_str)).join(" and ")
+    }
 }
 
 /// A URL without its fragment. An empty scheme or host stands for that of the client's request.
@@ -71,12 +78,14 @@ pub(super) fn check_entries(
     let mut possible = Vec::<PossibleLoop>::new();
     for (index, entry) in entries.iter().enumerate() {
         let Some(chain) = sources.find_loop(Url::parse(&entry.from)) else { continue };
-        let Some(other) = chain.iter().find(|url| !hosts.contains(url.host)) else {
+        if chain.iter().all(|url| hosts.contains(url.host)) {
             return Err(format!("line {} leads to a redirect loop", line(index)));
-        };
-        let host = strip_port(other.host);
-        if possible.len() < MAX_POSSIBLE_LOOPS && possible.iter().all(|known| known.host != host) {
-            possible.push(PossibleLoop { line: line(index), host: host.to_owned() });
+        }
+        let visited = chain.iter().filter(|url| !url.host.is_empty());
+        let hosts = visited.map(|url| url.host.to_owned()).collect();
+        if possible.len() < MAX_POSSIBLE_LOOPS && possible.iter().all(|known| known.hosts != hosts)
+        {
+            possible.push(PossibleLoop { line: line(index), hosts });
         }
     }
     Ok(possible)

@@ -6,6 +6,7 @@
 
 use crate::rows::{Row, Rows, SEPARATORS, name_column, parse_table};
 use crate::site_rule::redirect::STATUSES;
+use crate::site_rule::redirect_table::cloudflare;
 use crate::site_rule::redirect_table::columns::{
     Columns, has_usual_names, is_heading, is_url, parse_status,
 };
@@ -35,6 +36,8 @@ pub(super) struct Sheet {
     has_short_rows: bool,
     /// The first line whose source has an accent as a separate character.
     accent_line: Option<usize>,
+    /// The first line that should pass the request's query on, but has one in its target.
+    query_line: Option<usize>,
 }
 
 impl Sheet {
@@ -45,13 +48,14 @@ impl Sheet {
         let mut sheet = Self {
             entries: Vec::new(),
             lines: Vec::new(),
-            columns: columns.transpose()?.unwrap_or_else(Columns::in_order),
+            columns: columns.transpose()?.unwrap_or_else(|| Columns::in_order(rows.clone())),
             heading,
             titles,
             disabled: 0,
             cut_line: None,
             has_short_rows: false,
             accent_line: None,
+            query_line: None,
         };
         for row in rows {
             let row = row?;
@@ -75,14 +79,26 @@ impl Sheet {
         let from = row.cell(self.columns.from);
         let to = row.cell(self.columns.to);
         let status = self.columns.status.map_or("", |column| row.cell(column));
-        let code = if status.is_empty() { Some(DEFAULT_STATUS) } else { parse_status(status) };
-        let scheme = if starts_with_host(from) { "http://" } else { "" };
-        let entry = Entry::new(&format!("{scheme}{from}"), to, code).map_err(|rule| {
+        let flags = self.columns.flags;
+        let default = flags.map_or(DEFAULT_STATUS, |_| cloudflare::DEFAULT_STATUS);
+        let code = if status.is_empty() { Some(default) } else { parse_status(status) };
+        // In other tables, `shop.example` without a slash may be a file name.
+        let has_host =
+            starts_with_host(from) || flags.is_some() && starts_with_host(&format!("{from}/"));
+        let scheme = if has_host { "http://" } else { "" };
+        let mut entry = Entry::new(&format!("{scheme}{from}"), to, code).map_err(|rule| {
             let may_be_cut = !status.is_empty() && code.is_none() && to.contains('?');
             if may_be_cut { format!("{rule}: {QUOTE_HINT}") } else { rule }
         })?;
         if let Some(rule) = find_mistake(from, to, status.is_empty()) {
             return Err(rule.to_owned());
+        }
+        if let Some(flags) = flags {
+            if !flags.keeps_query(row)? {
+                entry.drop_query();
+            } else if entry.has_target_query() {
+                self.query_line.get_or_insert(row.line);
+            }
         }
         if from.contains(|c| matches!(c, '\u{300}'..='\u{36f}')) {
             self.accent_line.get_or_insert(row.line);
@@ -96,7 +112,12 @@ impl Sheet {
     fn check_width(&mut self, row: &Row) -> Result<(), String> {
         let Some(heading) = self.heading.as_ref().filter(|_| self.columns.is_named) else {
             let rule = "has more than three columns: name them in a heading such as from,to,status";
-            return if row.width() > 3 { Err(format!("{rule}, or {QUOTE_HINT}")) } else { Ok(()) };
+            let max = self.columns.flags.map_or(3, |_| cloudflare::WIDTH);
+            return if row.width() > max {
+                Err(format!("{rule}, or {QUOTE_HINT}"))
+            } else {
+                Ok(())
+            };
         };
         let last = self.columns.from.max(self.columns.to);
         let next = row.cell(last + 1);
@@ -138,7 +159,10 @@ impl Sheet {
                  its source matches only links that are spelled that way"
             )
         });
-        unknown.into_iter().chain(cut).chain(accent).collect()
+        let query = self.query_line.map(|line| {
+            format!("line {line} sets preserve_query_string, but the query of its target is sent")
+        });
+        unknown.into_iter().chain(cut).chain(accent).chain(query).collect()
     }
 
     /// For example `1,204 redirects, from column A to column C, 1,200 of them 301 and 4 of them 302`.
@@ -155,6 +179,12 @@ impl Sheet {
             let from = name_column(self.columns.from);
             let to = name_column(self.columns.to);
             text += &format!(", from column {from} to column {to}, {}", shares.join(" and "));
+        }
+        if self.columns.flags.is_some() {
+            let dropping = self.entries.iter().filter(|entry| entry.has_target_query()).count();
+            let dropping = format_digits(dropping);
+            text +=
+                &format!("; Cloudflare's Bulk Redirects, {dropping} without the request's query");
         }
         let names = self.heading.iter().flat_map(|heading| heading.cells.iter().enumerate());
         let unused =
@@ -232,15 +262,19 @@ fn starts_with_host(source: &str) -> bool {
 /// The rule that a row breaks if its URLs are valid, but cannot be what its author meant.
 fn find_mistake(from: &str, to: &str, lacks_status: bool) -> Option<&'static str> {
     let is_parameter = |segment: &str| {
-        segment.len() > 1 && segment.starts_with(':') && to.split('/').any(|own| own == segment)
+        let name = segment.strip_prefix(':').unwrap_or_default();
+        name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+            && to.split('/').any(|own| own == segment)
     };
     let last_word = to.rsplit(|c| is_separator(c) || c == ' ').next().unwrap_or_default();
     if from.contains(['\r', '\n']) || to.contains(['\r', '\n']) {
         Some(QUOTE_RULE)
     } else if to.contains(" #") || to.contains("\t#") {
         Some("has a comment after its target: put it in a line of its own")
-    } else if from.contains('(') && to.contains("$1") || from.split('/').any(is_parameter) {
+    } else if from.contains('(') && to.contains("$1") {
         Some("has a pattern as its source, which must be exact: use redirect")
+    } else if from.split('/').any(is_parameter) {
+        Some("has a pattern such as :id: use redirect, or write a literal : as %3A in the target")
     } else if to.contains('\t') || lacks_status && (last_word.is_empty() || is_status(last_word)) {
         Some("has a target that ends like another column: use one separator, or add the status")
     } else {

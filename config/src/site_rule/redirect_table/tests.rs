@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::RedirectTable;
 use crate::edge::site_json::{site_from_json, stored_site_from_json};
+use crate::load::parse_site;
 use crate::renamed::to_stored_site;
 use crate::text::read_all_text;
 use crate::violation::KeyPath;
@@ -60,6 +61,9 @@ fn reads_tables_as_people_save_them() {
         (REDIRECTION, "/a /b 301"),
         ("/a,/a?v=2", "/a /a?v=2 302"),
         ("http://h/a,https://h/a", "h/a https://h/a 302"),
+        ("/::marker,/css/::marker", "/::marker /css/::marker 302"),
+        ("/:),/smileys/:)", "/:) /smileys/:) 302"),
+        ("/:hover,/css/%3Ahover", "/:hover /css/%3Ahover 302"),
         ("from,to", ""),
         ("", ""),
     ];
@@ -109,6 +113,68 @@ fn names_the_line_that_is_wrong() {
         let error = read(text).expect_err(text);
         assert!(error.contains(want), "{text}: {error}");
     }
+}
+
+#[test]
+fn reads_bulk_redirects_of_cloudflare() {
+    let heading = "source_url,target_url,status_code,preserve_query_string,include_subdomains,\
+                   subpath_matching,preserve_path_suffix\n";
+    let rows = [
+        ("/b,301,TRUE,FALSE,FALSE,FALSE", Ok("/b 301")),
+        ("/b,302,FALSE,FALSE,FALSE,TRUE", Ok("/b? 302")),
+        ("/b#top,,,,,", Ok("/b?#top 301")),
+        ("/b?c,308,false", Ok("/b?c 308")),
+        ("/b,,WAHR,FALSCH", Ok("/b 301")),
+        ("/b,,1\nx.example,http://y.example", Ok("/b 301; x.example/ http://y.example/? 301")),
+        ("/b,,1\nhttp://x/,https://x/", Ok("/b 301; x/ https://x/ 301")),
+        ("/b,301,TRUE,TRUE,FALSE,FALSE", Err("sets include_subdomains in column E")),
+        ("/b,301,,,TRUE,TRUE", Err("sets subpath_matching in column F")),
+        ("/b,,1\n/c,/d,,ture", Err("TRUE or FALSE as preserve_query_string in column D")),
+    ];
+    for above in ["", heading] {
+        for (rest, want) in rows {
+            let text = format!("{above}old.example/a,https://shop.example{rest}");
+            match want {
+                Ok(want) => {
+                    assert_eq!(read(&text), Ok(format!("old.example/a https://shop.example{want}")))
+                }
+                Err(want) => assert!(read(&text).unwrap_err().contains(want), "{text}"),
+            }
+        }
+    }
+    let reordered = "Subpath matching;Source;Target;Preserve query string\nFALSE;/a;/b;FALSE";
+    let want = "1 redirect, from column B to column C, all 301; Cloudflare's Bulk Redirects, \
+                1 without the request's query; heading in line 1";
+    assert_eq!(RedirectTable::parse_sheet(reordered).unwrap().summarize(), Ok(want));
+    // Without hosts, the column may as well mean "enabled".
+    assert!(read("/a,/b,301,FALSE").unwrap_err().contains("more than three columns"));
+}
+
+#[test]
+fn rejects_a_loop_at_a_host_of_the_site() {
+    let table = "/a,http://shop.example/b\n/b,http://shop.example/a";
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("r.csv"), table).unwrap();
+    let rows = [
+        ("shop.example", "", true),
+        ("shop.example", "when.host = ['*.example']", true),
+        ("shop.example", "when.host = ['old.example']", false),
+        ("shop.example", "unless.host = ['shop.example']", false),
+        ("shop.example", "[[rule]]\nredirects = '/b,/c'", false),
+        ("other.example", "", false),
+    ];
+    for key in ["redirects_file = 'r.csv'".to_owned(), format!("redirects = {table:?}")] {
+        for (host, more, is_loop) in rows {
+            let head = format!("hosts = ['old.example', '{host}']\norigin = 'http://o.example'");
+            let text = format!("{head}\n[[rule]]\n{key}\n{more}");
+            let error = parse_site(&text, &folder.path().join("site.toml")).err();
+            let want = "line 1 leads to a redirect loop at shop.example";
+            let found = error.map(|error| error.to_string().contains(want));
+            assert_eq!(found, is_loop.then_some(true), "{text}");
+        }
+    }
+    let stored = build_site("/a,https://h.example/b\n/b,/a");
+    assert!(site_from_json("s", &stored).is_err() && stored_site_from_json("s", &stored).is_ok());
 }
 
 #[test]
@@ -163,7 +229,9 @@ fn warns_of_what_may_have_been_meant_otherwise() {
         ("from,to,note\n/a,/map?at=1,2\n/c,/d", Some("line 2 has a query that is read as ending")),
         ("from,to,hits\n/a,/map?at=1,2\n/c,/d,3", None),
         ("/cafe\u{301},/b", Some("line 1 has an accent as a separate character")),
-        ("/a,https://h.example/b\n/b,/a", Some("loop if this rule also applies to h.example")),
+        ("/a,https://h.example:81/b\n/b,/a", Some("if this rule also applies to h.example:81")),
+        ("/a,https://h.example/b\n/b,https://other.example/a", None),
+        ("o.example/a,https://s.example/?b,301,TRUE", Some("the query of its target is sent")),
         ("/a,https://other.example/b\n/b,/a", None),
     ];
     for (text, want) in rows {
