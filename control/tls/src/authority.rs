@@ -13,6 +13,7 @@ use x509_parser::extensions::GeneralSubtree as Subtree;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::certificate::{parse_chain, parse_key};
+use crate::chain_order::find_order;
 use crate::error::TlsError;
 use crate::pem::{Block, find_certificates, find_key};
 
@@ -75,9 +76,12 @@ impl Authority {
     /// # Errors
     /// If the certificate or the key is malformed.
     pub fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
+        let blocks = find_certificates(certificate)?;
+        let pair = parse_key_pair(key)?;
+        let order = find_order(&parse_chain(certificate)?, &pair.subject_public_key_info())?;
         let certificate: String =
-            find_certificates(certificate)?.iter().map(Block::to_pem).collect();
-        let issuer = Issuer::from_ca_cert_pem(&certificate, parse_key_pair(key)?)?;
+            order.into_iter().filter_map(|at| blocks.get(at)).map(Block::to_pem).collect();
+        let issuer = Issuer::from_ca_cert_pem(&certificate, pair)?;
         Ok(Self { issuer, certificate, key: find_key(key)?.to_pem() })
     }
 

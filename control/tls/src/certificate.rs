@@ -1,7 +1,7 @@
 //! Loads a certificate chain with its private key.
 //!
 //! # Invariants
-//! - The key matches the certificate.
+//! - The key matches the first certificate, whatever their order in the file.
 //! - A key file that other users can read is rejected.
 
 use std::fs::{self, File};
@@ -19,6 +19,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, SignatureScheme};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
+use crate::chain_order::find_order;
 use crate::error::TlsError;
 use crate::pem::{Block, find_certificates, find_key};
 
@@ -90,12 +91,9 @@ impl Certificate {
     ) -> Result<Self, TlsError> {
         let key = any_supported_type(key)?;
         let key_type = key.choose_scheme(&KEY_TYPES).map(|signer| signer.scheme());
+        let order = find_order(&chain, key.public_key().as_deref().unwrap_or_default())?;
+        let chain: Vec<_> = order.into_iter().filter_map(|at| chain.get(at).cloned()).collect();
         let CertificateInfo { names, not_before, not_after } = parse_info(&chain)?;
-        // Otherwise only clients would notice an intermediate certificate that has lost a line.
-        for (number, der) in (1..).zip(&chain).skip(1) {
-            X509Certificate::from_der(der)
-                .map_err(|error| TlsError::Certificate { number, reason: error.to_string() })?;
-        }
         let certified = CertifiedKey::new(chain, key);
         match certified.keys_match() {
             Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {}
@@ -288,7 +286,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::authority::{Authority, Scope};
+    use crate::authority::{Authority, Scope, new_key};
     use crate::pem::tests::list_variants;
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
@@ -315,6 +313,32 @@ mod tests {
         for (name, file) in list_variants(&joined) {
             assert_eq!(Certificate::from_pem(&file, &file).unwrap().chain().len(), 2, "{name}");
         }
+    }
+
+    #[test]
+    fn sorts_a_chain_in_any_order() {
+        let root = Authority::new("root", Scope::Everything, NOW).unwrap();
+        let root_key = rcgen::KeyPair::from_pem(&root.key).unwrap();
+        let issuer = rcgen::Issuer::from_ca_cert_pem(&root.certificate, root_key).unwrap();
+        let key = new_key().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "intermediate");
+        let middle = params.signed_by(&key, &issuer).unwrap().pem();
+        let reversed = format!("{}{middle}", root.certificate);
+        let authority =
+            Authority::from_pem(reversed.as_bytes(), key.serialize_pem().as_bytes()).unwrap();
+        assert!(authority.is_intermediate());
+        let leaf = authority.issue(&["shop.example"], DAY, NOW).unwrap();
+        let parts = [leaf.chain.as_str(), &middle, &root.certificate];
+        let want = parse_chain(parts.concat().as_bytes()).unwrap();
+        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            let file = order.map(|index| parts[index]).concat();
+            let read = Certificate::from_pem(file.as_bytes(), leaf.key.as_bytes()).unwrap();
+            assert_eq!(read.chain(), want, "{order:?}");
+            assert_eq!(read.names, ["shop.example"]);
+        }
+        let with_ca_key = Certificate::from_pem(parts.concat().as_bytes(), root.key.as_bytes());
+        assert!(matches!(with_ca_key, Err(TlsError::KeyMismatch)));
     }
 
     #[test]

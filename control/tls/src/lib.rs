@@ -1,7 +1,7 @@
 //! TLS for clients, origins and nodes: certificates, session tickets, and rustls configurations.
 //!
 //! - [`certificate`]: a chain with its key. [`pem`]: the file format. [`cert_resolver`]: selection
-//!   by SNI
+//!   by SNI. `chain_order`: sorts a chain
 //! - [`certificate_files`]: certificate files, reloaded when they are renewed
 //! - [`tickets`]: session resumption on any core, edge and process. [`ticket_key_store`]: also
 //!   after a restart
@@ -27,6 +27,7 @@ pub mod authority;
 pub mod cert_resolver;
 pub mod certificate;
 pub mod certificate_files;
+mod chain_order;
 pub mod challenges;
 pub mod client_roots;
 pub mod client_tls;
