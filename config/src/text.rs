@@ -57,6 +57,9 @@ pub enum TextError {
     /// The file is a ZIP archive or a spreadsheet.
     #[error("is a spreadsheet or an archive: export it as text or CSV, in UTF-8")]
     Archive,
+    /// The file is no text in any encoding.
+    #[error("is a binary file, such as a database or an archive, but must be text")]
+    Binary,
     /// The file is not UTF-8 and declares no other encoding.
     #[error(
         "line {line}: character {column} is not UTF-8, but perhaps Windows-1252: save the file as UTF-8"
@@ -97,6 +100,9 @@ pub fn read_all_text<'a>(reader: impl Read + Send + 'a, limit: u64) -> Result<St
     if ARCHIVES.iter().any(|start| bytes.starts_with(start)) {
         return Err(TextError::Archive);
     }
+    if is_binary(&bytes) {
+        return Err(TextError::Binary);
+    }
     let text = match String::from_utf8(bytes) {
         Ok(text) => text,
         Err(error) => decode_spaces(error.as_bytes(), error.utf8_error().valid_up_to())?,
@@ -107,6 +113,14 @@ pub fn read_all_text<'a>(reader: impl Read + Send + 'a, limit: u64) -> Result<St
         return Err(TextError::MixedEncodings { line: before.split('\n').count() });
     }
     Ok(text)
+}
+
+/// Whether `bytes` are not UTF-8, and start with control characters that text does not have.
+fn is_binary(bytes: &[u8]) -> bool {
+    // Appended UTF-16 has such bytes too, for Cyrillic and other scripts.
+    let start = bytes.windows(2).take(1024).take_while(|pair| Encoding::for_bom(pair).is_none());
+    let controls = start.filter(|pair| matches!(pair, [1..=8 | 0x0e..=0x19, _] | [0, 0]));
+    controls.count() > 1 && str::from_utf8(bytes).is_err()
 }
 
 /// Decodes `bytes`, of which the first `valid` are UTF-8, if only no-break spaces are not ASCII.
@@ -336,7 +350,10 @@ mod tests {
     #[test]
     fn errors_name_the_cause() {
         let mixed = "line 2: mixes UTF-16 with another encoding: save the whole file as UTF-8";
-        let rows: [(&[u8], &str); 7] = [
+        let binary = "is a binary file, such as a database or an archive, but must be text";
+        let rows: [(&[u8], &str); 9] = [
+            (b"\0\0\x01\0\0\x02\xab\xcd\xefMaxMind.com", binary),
+            (b"\xfd7zXZ\0\0\x04\xe6", binary),
             (
                 b"/a\r\n/caf\xe9\r\n/b",
                 "line 2: character 5 is not UTF-8, but perhaps Windows-1252: save the file as UTF-8",

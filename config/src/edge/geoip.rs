@@ -17,9 +17,9 @@ pub struct GeoIp {
     /// Example: `"CF-IPCountry"`
     #[serde(alias = "field")]
     pub header: Option<String>,
-    /// A table of networks and their countries, with lines such as `192.0.2.0/24,DE` or
-    /// `192.0.2.0,192.0.2.255,DE`. The smallest matching network wins. The file is read again when
-    /// it changes.
+    /// A MaxMind database (`.mmdb`) of countries or cities, or a table with lines such as
+    /// `192.0.2.0/24,DE` or `192.0.2.0,192.0.2.255,DE`. The smallest matching network wins. The file
+    /// is read again when it changes.
     /// Example: `"countries.csv"`
     pub file: Option<PathBuf>,
 }

@@ -23,6 +23,10 @@ pub(crate) const MAX_FILE_SIZE: u64 = 1 << 30;
 /// The offset and the magic bytes of a tar archive.
 const TAR_MAGIC: (usize, &[u8]) = (257, b"ustar");
 
+/// Starts the metadata, which is at the end of a database.
+const METADATA_MARKER: &[u8] = b"\xab\xcd\xefMaxMind.com";
+const MAX_METADATA_SIZE: usize = 128 << 10;
+
 /// The paths of the country code in a record, for MaxMind's databases and for flat ones.
 const COUNTRY_PATHS: [&[PathElement<'_>]; 4] = [
     &[Key("country"), Key("iso_code")],
@@ -48,7 +52,7 @@ fn read_database_file(file: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// A database with the location of the city or country of each address.
-pub(crate) struct GeoDatabase(Reader<Vec<u8>>);
+pub struct GeoDatabase(Reader<Vec<u8>>);
 
 impl fmt::Debug for GeoDatabase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -61,17 +65,42 @@ impl GeoDatabase {
     pub(crate) fn read(file: &Path) -> Result<Self, NodeError> {
         let to_error = |why: String| NodeError::LocationFile { file: file.to_owned(), why };
         let bytes = read_database_file(file).map_err(to_error)?;
-        let reader = Reader::from_source(bytes).map_err(|error| to_error(error.to_string()))?;
+        let lack = "neither coordinates nor countries";
+        Self::parse(bytes, |record| record_location(record).is_some(), lack).map_err(to_error)
+    }
+
+    /// Reads `file` for [`Self::find_country`]. `None` if it has another format. Blocks.
+    ///
+    /// # Errors
+    /// If it is unreadable or damaged, or has no countries.
+    pub fn read_countries(file: &Path) -> Result<Option<Self>, String> {
+        let bytes = read_database_file(file)?;
+        let mut end = bytes.windows(METADATA_MARKER.len()).rev().take(MAX_METADATA_SIZE);
+        if !end.any(|window| window == METADATA_MARKER) {
+            return Ok(None);
+        }
+        Self::parse(bytes, |record| record_country(record).is_some(), "no countries").map(Some)
+    }
+
+    /// Rejects a database without a useful record, and says that it has `lack`.
+    fn parse(
+        bytes: Vec<u8>,
+        is_useful: fn(&LookupResult<'_, Vec<u8>>) -> bool,
+        lack: &str,
+    ) -> Result<Self, String> {
+        let reader = Reader::from_source(bytes).map_err(|error| error.to_string())?;
         let networks = reader.networks(WithinOptions::default());
-        let mut networks =
-            networks.map_err(|error| to_error(error.to_string()))?.map_while(Result::ok);
-        if !networks.any(|network| record_location(&network).is_some()) {
+        let mut networks = networks.map_err(|error| error.to_string())?.map_while(Result::ok);
+        if !networks.any(|network| is_useful(&network)) {
             let kind = &reader.metadata().database_type;
-            let rule =
-                "has neither coordinates nor countries: use a database of cities or countries";
-            return Err(to_error(format!("{rule}, not {kind}")));
+            return Err(format!("has {lack}: use a database of cities or countries, not {kind}"));
         }
         Ok(Self(reader))
+    }
+
+    /// The two-letter code of the country of `address`.
+    pub fn find_country(&self, address: IpAddr) -> Option<&str> {
+        record_country(&self.0.lookup(address.to_canonical()).ok()?)
     }
 
     /// The location of `address`.
@@ -85,11 +114,15 @@ fn record_location(found: &LookupResult<'_, Vec<u8>>) -> Option<Location> {
     let degrees = |name| found.decode_path::<f64>(&path!["location", name]).ok()?;
     let location =
         degrees("latitude").zip(degrees("longitude")).map(|(north, east)| Location(north, east));
-    location.filter(|location| location.is_valid()).or_else(|| {
-        COUNTRY_PATHS
-            .into_iter()
-            .find_map(|path| country_location(found.decode_path::<&str>(path).ok()??))
-    })
+    location
+        .filter(|location| location.is_valid())
+        .or_else(|| country_location(record_country(found)?))
+}
+
+fn record_country<'d>(found: &LookupResult<'d, Vec<u8>>) -> Option<&'d str> {
+    let mut codes =
+        COUNTRY_PATHS.into_iter().filter_map(|path| found.decode_path::<&str>(path).ok()?);
+    codes.find(|code| country_location(code).is_some())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 
 pub mod api_error;
 pub mod client_location;
-mod geo;
+pub mod geo;
 pub mod nearest_edge;
 mod prefix_table;
 pub mod settings;

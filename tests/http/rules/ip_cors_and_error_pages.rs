@@ -91,6 +91,37 @@ async fn the_table_of_countries_is_read_again_when_it_changes() {
 }
 
 #[tokio::test]
+async fn countries_come_from_a_maxmind_database() {
+    // One node, whose right half (128.0.0.0/1) has the only record.
+    let database: [&[u8]; 4] = [
+        b"\0\0\x01\0\0\x11",
+        &[0; 16],
+        b"\xe1\x47country\xe1\x48iso_code\x42FR",
+        b"\xab\xcd\xefMaxMind.com\xe9\x5bbinary_format_major_version\xa1\x02\
+          \x5bbinary_format_minor_version\xa0\x4bbuild_epoch\x01\x02\x01\x4ddatabase_type\x44Test\
+          \x4bdescription\xe0\x4aip_version\xa1\x04\x49languages\0\x04\x4anode_count\xc1\x01\
+          \x4brecord_size\xa1\x18",
+    ];
+    let origin = ScriptedOrigin::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("countries.mmdb");
+    std::fs::write(&file, database.concat()).unwrap();
+    let edge = EdgeProcess::start(&origin, |edge| {
+        behind_proxy(edge);
+        rules("[[rule]]\nname = 'all'\nnetworks.deny_countries = ['FR']")(edge);
+        edge.geoip.file = Some(file.clone());
+    })
+    .await;
+    origin.script("/", ok("page"));
+    for (address, want) in
+        [("192.0.2.1", 403), ("::ffff:192.0.2.1", 403), ("100.64.0.1", 200), ("fd00::1", 200)]
+    {
+        let reply = ask(&edge, Method::GET, "/", &[("x-forwarded-for", address)]).await;
+        assert_eq!(reply.status, want, "{address}");
+    }
+}
+
+#[tokio::test]
 async fn cors_admits_only_allowed_origins() {
     let origin = ScriptedOrigin::start().await;
     let text = "[[rule]]\nname = 'api'\nwhen = { path = ['/api/*'] }\n\

@@ -4,27 +4,54 @@
 //! The file is read again when it changes. If it is invalid then, the last good table stays.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use arc_swap::ArcSwap;
+use arc_swap::ArcSwapOption;
 use http::HeaderMap;
 use http::header::HeaderName;
 use meridian_config::edge::geoip::GeoIp as Config;
-use meridian_config::text::read_text_file;
+use meridian_config::text::{TextError, read_text_file};
+use meridian_control_steering::geo::GeoDatabase;
 use meridian_edge_access::countries::{Country, GeoIpTable};
 use meridian_edge_base::error::RunError;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
-/// Max size of the database file: ten times the largest public one.
+/// Max size of a table: ten times the largest public one.
 const MAX_FILE_SIZE: u64 = 256 << 20;
+
+/// The content of `geoip.file`.
+enum Countries {
+    Table(GeoIpTable),
+    Database(Box<GeoDatabase>),
+}
+
+impl Countries {
+    fn read(file: &Path) -> Result<Self, String> {
+        if let Some(database) = GeoDatabase::read_countries(file)? {
+            return Ok(Self::Database(database.into()));
+        }
+        let text = read_text_file(file, MAX_FILE_SIZE).map_err(|error| match error {
+            TextError::Binary => "is neither a CSV table nor a complete .mmdb database".to_owned(),
+            error => error.to_string(),
+        })?;
+        GeoIpTable::parse(&text).map(Self::Table)
+    }
+
+    fn lookup(&self, address: IpAddr) -> Option<Country> {
+        match self {
+            Self::Table(table) => table.lookup(address),
+            Self::Database(database) => Country::from_code(database.find_country(address)?),
+        }
+    }
+}
 
 #[derive(Default)]
 pub struct GeoIpResolver {
     header: Option<HeaderName>,
     file: Option<PathBuf>,
-    table: ArcSwap<GeoIpTable>,
+    countries: ArcSwapOption<Countries>,
     /// The modification time and size of the file at the last read.
     file_version: Mutex<Option<(SystemTime, u64)>>,
     /// Why the last reload of the file failed.
@@ -95,8 +122,7 @@ impl GeoIpResolver {
             return Ok(false);
         }
         *file_version = version; // a file with an error is reported once
-        let text = read_text_file(file, MAX_FILE_SIZE).map_err(|error| error.to_string())?;
-        self.table.store(GeoIpTable::parse(&text)?.into());
+        self.countries.store(Some(Countries::read(file)?.into()));
         Ok(true)
     }
 
@@ -111,6 +137,6 @@ impl GeoIpResolver {
         let reported =
             self.header.as_ref().filter(|_| is_trusted).and_then(|name| headers.get(name));
         let reported = reported.and_then(|code| Country::from_code(code.to_str().ok()?.trim()));
-        reported.or_else(|| self.table.load().lookup(address))
+        reported.or_else(|| self.countries.load().as_ref()?.lookup(address))
     }
 }
