@@ -105,3 +105,28 @@ async fn wordpress_keeps_pages_apart_from_their_json() {
     }
     assert_eq!(origin.count("/post/"), 3);
 }
+
+#[tokio::test]
+async fn nextjs_tells_sessions_from_analytics() {
+    let (origin, edge) = start("nextjs").await;
+    origin.script("/", ok("page").header(YEAR.0, YEAR.1));
+    get(&edge, "/", &[]).await;
+    let analytics = "_hjSession_1=a; _hjSessionUser_1=b;sbjs_session=c; _ga=session";
+    for cookie in analytics.split(';').chain([analytics]) {
+        let reply = get(&edge, "/", &[("cookie", cookie.trim())]).await;
+        assert!(reply.cache_status().contains("; hit"), "{cookie}: {reply:?}");
+    }
+    let names = "authjs.session-token appSession __session x_hjSession _HJSession sb-a-auth-token.0 \
+                 __prerender_bypass __next_preview_data __clerk_db_jwt";
+    let mut names: Vec<String> = names.split(' ').map(str::to_owned).collect();
+    // Names that only begin like those of analytics.
+    for start in ["", "_", "_h", "s", "sb", "sbj", "sbjs"] {
+        names.extend([format!("{start}session"), format!("{start}x_SESSION_id")]);
+    }
+    for name in names {
+        for cookie in [format!("{name}=1"), format!("{analytics}; {name}=1; {analytics}")] {
+            let reply = get(&edge, "/", &[("cookie", &cookie)]).await;
+            assert!(reply.cache_status().contains("fwd=bypass"), "{cookie}: {reply:?}");
+        }
+    }
+}
