@@ -10,6 +10,8 @@ use meridian_tests::raw_origin::{
 use meridian_tests::tls_relay::{CloseMode, TestAuthority, TlsRelay};
 use serde_json::{Value, json};
 
+use crate::demo_output::{assert_readable, find_bad_line};
+
 fn send_page(cache_control: &str, body: &str) -> RawScript {
     ok_response(&format!("Content-Type: text/html\r\nCache-Control: {cache_control}\r\n"), body)
 }
@@ -27,6 +29,10 @@ async fn run_demo(url: &str, options: &[&str]) -> (ProcessOutput, String) {
     let rate: &[&str] = if options.contains(&"--rate") { &[] } else { &["--rate", "1000"] };
     let command = ["demo", "outage", url, "--report", file.to_str().unwrap()];
     let ended = Process::run(&[&command, rate, options].concat()).await;
+    if ended.status.success() && !options.contains(&"--json") {
+        assert_eq!(find_bad_line(&ended.stderr), None);
+        assert_readable(&ended.stdout);
+    }
     (ended, fs::read_to_string(&file).unwrap_or_default())
 }
 
@@ -241,4 +247,12 @@ async fn rejects_options_that_would_be_ignored() {
         assert_eq!(Process::run(&arguments).await.status.code(), Some(2), "{arguments:?}");
     }
     assert_eq!(origin.requests(), []);
+}
+
+#[tokio::test]
+async fn long_urls_are_cut_only_in_the_terminal() {
+    let origin = RawOrigin::start(|_: &RawRequest| send_page("private", "")).await;
+    let path = "a".repeat(200);
+    let (ended, page) = run_demo(&format!("{}/{path}", format_url(&origin)), &[]).await;
+    assert!(ended.stdout.contains("aaa...") && page.contains(&path), "{ended:?}");
 }

@@ -11,6 +11,8 @@ use meridian_tests::process::{
 use meridian_tests::wait::eventually;
 use serde_json::{Value, json};
 
+use crate::demo_output::{assert_readable, find_bad_line};
+
 /// Time limit of a demo on a busy machine.
 const DEMO_PATIENCE: Duration = Duration::from_secs(300);
 
@@ -42,7 +44,14 @@ fn claims(document: &Value, word: &str) -> Vec<String> {
     found.map(|verdict| verdict["claim"].as_str().unwrap().to_owned()).collect()
 }
 
-/// Runs a demo with its own cluster, and expects that every claim holds.
+/// The value of the claim that begins with `start`.
+fn find_measured<'d>(document: &'d Value, start: &str) -> &'d str {
+    let mut verdicts = document["verdicts"].as_array().unwrap().iter();
+    let found = verdicts.find(|verdict| verdict["claim"].as_str().unwrap().starts_with(start));
+    found.expect(start)["measured"].as_str().unwrap()
+}
+
+/// Runs a demo with its own cluster, and expects that every claim holds and that its text is readable.
 async fn holds(name: &str) -> Value {
     let ended = play(&[name, "--seconds", "1", "--json"]).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
@@ -51,6 +60,7 @@ async fn holds(name: &str) -> Value {
     assert_eq!(claims(&document, "FAILED"), Vec::<String>::new(), "{document}");
     assert!(claims(&document, "ok").len() >= 3, "{document}");
     assert!(ended.stderr.contains('['), "it narrates beside the document: {ended:?}");
+    assert_readable(&ended.stderr);
     document
 }
 
@@ -85,7 +95,10 @@ async fn demo_herd() {
 
 #[tokio::test]
 async fn demo_lost_reply() {
-    holds("lost-reply").await;
+    let document = holds("lost-reply").await;
+    let orders = |phase| find_measured(&document, &format!("{phase}: new orders"));
+    assert!(orders("without a key").parse::<u32>().unwrap() > 100, "{document}");
+    assert_eq!([orders("with a key"), orders("at once")], ["100", "1"]);
 }
 
 #[tokio::test]
@@ -105,7 +118,9 @@ async fn demo_available_partition() {
 
 #[tokio::test]
 async fn demo_consistency_versus_availability() {
-    holds("partition").await;
+    let document = holds("partition").await;
+    let claims = ["ap: a read at C is stale", "cp: one value remains", "ap: a conflict remains"];
+    assert_eq!(claims.map(|claim| find_measured(&document, claim)), ["v1", "v2", "v2 and v3"]);
 }
 
 #[tokio::test]
@@ -128,7 +143,7 @@ async fn demo_replace() {
     let ended = play(&["replace", "--seconds", "1"]).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
     assert!(ended.stdout.contains("40 of 40 pages are served"), "{ended:?}");
-    assert!(ended.stdout.lines().all(|line| line.chars().count() <= 100), "{ended:?}");
+    assert_readable(&ended.stdout);
     assert!(ended.stdout.trim_end().ends_with("before it exits."), "{ended:?}");
 }
 
@@ -138,6 +153,7 @@ async fn fails(name: &str, claim: &str) {
     assert_eq!(ended.status.code(), Some(1), "{ended:?}");
     let failed = claims(&document(&ended), "FAILED");
     assert!(failed.iter().any(|failed| failed.starts_with(claim)), "{claim}: {failed:?}");
+    assert_eq!(find_bad_line(&ended.stderr), None);
 }
 
 #[tokio::test]
@@ -318,6 +334,7 @@ fn folder(demo: &Process) -> std::path::PathBuf {
 async fn lists_demos_and_rejects_unknown_ones() {
     let list = Process::run(&["demo"]).await;
     assert_eq!(list.status.code(), Some(0), "{list:?}");
+    assert_eq!(find_bad_line(&list.stdout), None);
     let offered = ["outage", "slow-origin", "flapping", "retry-storm", "herd", "lost-reply"];
     let control = ["stale-purge", "partition-cp", "partition-ap", "partition"];
     let changes = ["release", "cold-region", "restart", "replace"];

@@ -11,7 +11,7 @@ use meridian_config::units::HumanDuration;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Each demo starts a small cluster, describes its steps, prints one line per second, and ends with a
-verdict for each claim. Without a name, the command lists the demos.
+verdict for each claim and a lesson. Without a name, the command lists the demos.
 
 Exit status: 0 all claims passed, 1 a claim failed, 2 usage error. With a URL, 0 means that the
 report was written, whatever it shows.
@@ -91,7 +91,7 @@ pub(crate) enum DemoName {
     SlowOrigin,
     /// The origin fails and recovers every few seconds: the circuit breaker stays stable
     Flapping,
-    /// Every request fails: attempts per miss with and without retry budget and circuit breaker
+    /// Every request fails: attempts per miss with and without retry budget and breaker
     RetryStorm,
     /// Hundreds of clients request one uncached object: each edge fetches it once
     Herd,
@@ -99,15 +99,15 @@ pub(crate) enum DemoName {
     LostReply,
     /// Purges race with fetches and a disconnected edge: no purged response is served
     StalePurge,
-    /// The control replicas are partitioned: the minority rejects requests, the majority continues
+    /// The replicas are partitioned: the minority rejects requests, the majority continues
     PartitionCp,
     /// The regions are partitioned: every replica responds, and no change is lost
     PartitionAp,
-    /// One replica is disconnected: compares cp and ap
+    /// One replica is disconnected: cp refuses, and ap has stale reads and conflicts
     Partition,
     /// One file changes under load: no later request gets an old page
     Release,
-    /// A region is added under load: its first responses are hits, and no client sees an error
+    /// A region is added under load: it starts with hits, and no client sees an error
     ColdRegion,
     /// An edge is killed under load: its cache survives, except what was purged meanwhile
     Restart,

@@ -3,7 +3,7 @@
 //! Shared parts: [`cluster`] the cluster and its APIs · [`edge_stats`] counters of its edges ·
 //! [`load`] background traffic, sampled each second · [`clients`] clients that record each request
 //! · [`replica`] calls to single control replicas · [`wait`] polling · [`report`] narration and
-//! checks · [`html`] the report as a page. Each other module is one demo.
+//! checks · [`html`] the report as a page · [`width`] line lengths. Each other module is one demo.
 //!
 //! # Invariants
 //! - No verdict depends on the speed of the machine: demos wait for states and check counts.
@@ -33,6 +33,7 @@ mod retry_storm;
 mod slow_origin;
 mod stale_purge;
 mod wait;
+mod width;
 
 use clap::ValueEnum;
 
@@ -60,11 +61,15 @@ pub(crate) fn demo(args: &DemoArgs) -> Result<(), CommandError> {
     let format = Format::from_flag(args.json);
     let mut report = Report::new(name.as_str(), args.seconds.get(), format);
     report.about = describe(name);
+    report.lesson = select_lesson(name);
     report.broken = args.broken;
     runtime(WORKERS)?.block_on(run(name, args, &mut report))?;
     let passed = report.finish();
     if let Some(file) = &args.report {
         write_file(file, &html::render(&report))?;
+    }
+    if args.json {
+        report.print(&format_checks(&report))?;
     }
     write_result(&report, format, format_checks)?;
     if passed { Ok(()) } else { Err(CommandError::Failed("a claim failed".to_owned())) }
@@ -122,12 +127,60 @@ fn describe(name: DemoName) -> String {
     value.and_then(|value| value.get_help().map(ToString::to_string)).unwrap_or_default()
 }
 
+/// The closing sentence, which is also true with `--broken`.
+fn select_lesson(name: DemoName) -> &'static str {
+    match name {
+        DemoName::Outage => {
+            "Stale copies keep cached pages up, and a circuit breaker lets the other requests fail fast."
+        }
+        DemoName::SlowOrigin => {
+            "Limits on requests, queues and waits keep a slow origin from slowing down cached pages."
+        }
+        DemoName::Flapping => {
+            "A breaker that probes first and then ramps up does not flood an origin that has just recovered."
+        }
+        DemoName::RetryStorm => {
+            "Retries multiply the load on a failing origin, unless a budget and a breaker limit them."
+        }
+        DemoName::Herd => {
+            "If clients share one fetch, a crowd costs the origin one request per edge."
+        }
+        DemoName::LostReply => {
+            "A lost response looks like a lost request, so a retry is safe only with an idempotency key."
+        }
+        DemoName::StalePurge => {
+            "A purge must also cover fetches in flight, and is complete only when every edge has applied it."
+        }
+        DemoName::PartitionCp => {
+            "In cp mode, the replicas keep one history because only the majority accepts requests."
+        }
+        DemoName::PartitionAp => {
+            "In ap mode, every replica accepts writes, so the conflicts have to be resolved afterwards."
+        }
+        DemoName::Partition => {
+            "In a partition, cp pays with refused requests, and ap pays with stale reads and conflicts."
+        }
+        DemoName::Release => {
+            "With hashed asset names and one purge, a release replaces only what has changed."
+        }
+        DemoName::ColdRegion => {
+            "A new region starts with hits if it fills its cache before it gets clients."
+        }
+        DemoName::Restart => {
+            "A cache on disk survives a crash, but the edge must apply the purges that it has missed."
+        }
+        DemoName::Replace => {
+            "A cache outlives its edges only if each one hands it over to the others before it exits."
+        }
+    }
+}
+
 fn format_checks(report: &Report) -> String {
     let mut table = Table::default()
         .text_col("verdict")
         .text_col("claim")
         .num_col("measured")
-        .text_col("limit");
+        .text_col("expected");
     for check in &report.verdicts {
         table.add_row([
             check.verdict.text().to_owned(),
@@ -145,6 +198,5 @@ fn format_checks(report: &Report) -> String {
     let measured = report.verdicts.iter().any(|check| check.verdict == Verdict::Measured);
     let note =
         if measured { " Times depend on the machine: they are measured, not judged." } else { "" };
-    let lesson = report.lesson.map(|lesson| format!("{lesson}\n")).unwrap_or_default();
-    format!("\n{table}\n{summary}{note}\n{lesson}")
+    format!("\n{table}\n{summary}{note}\n\n{}", report.lesson)
 }

@@ -66,7 +66,7 @@ pub(crate) async fn run(
     let clients = start_clients(&cluster, &paths)?;
     clients.run_for(observe_time).await?;
 
-    report.begin_phase("coming", "Edges start in Sydney and fetch what Tokyo has cached.")?;
+    report.begin_phase("added", "Edges start in Sydney and fetch what Tokyo has cached.")?;
     let started = Instant::now();
     let mut add = vec!["region", NEW_REGION, "add", "--edges", edges];
     add.extend((!report.broken).then_some("--warm"));
@@ -79,7 +79,7 @@ pub(crate) async fn run(
     let (misses, mismatches) = check_first_requests(&cluster, &paths).await?;
     clients.run_for(observe_time).await?;
 
-    report.begin_phase("going", "The region is removed.")?;
+    report.begin_phase("removed", "The region is removed.")?;
     let removal_started = Instant::now();
     cluster.run_command(&["region", NEW_REGION, "remove"]).await?;
     clients.run_for(observe_time).await?;

@@ -220,7 +220,7 @@ fn check_flaps(report: &mut Report, schedule: Schedule, edges: u64, flaps: &Flap
         every_flap,
     );
     let claim = "flapping: breaker trips, worst outage";
-    report.check_amount(claim, *trips as f64, "times", at_most(MAX_TRIPS * edges));
+    report.check_count(claim, *trips as f64, at_most(MAX_TRIPS * edges));
     // Each round of probes has two transitions; in addition there are the trips and their ramps.
     let max = 2 * probe_rounds + 2 * MAX_TRIPS * edges * u64::from(schedule.flaps);
     report.check_count("flapping: breaker transitions", *transitions as f64, at_most(max));
@@ -228,11 +228,7 @@ fn check_flaps(report: &mut Report, schedule: Schedule, edges: u64, flaps: &Flap
     let share =
         100.0 * all.traffic.unique.errors as f64 / all.traffic.unique.requests.max(1) as f64;
     report.record_value("flapping: errors on other paths", share, "%");
-    report.record_value(
-        "down: requests that reached the origin, worst outage",
-        *max_rate_down,
-        "per second",
-    );
+    report.record_value("down: origin requests per second, worst outage", *max_rate_down, "");
     report.record_value("up: attempts in the busiest second, worst recovery", *max_rate_up, "");
 }
 

@@ -60,7 +60,8 @@ pub(crate) fn render(report: &Report) -> String {
     };
     let body = format!(
         "<p>{about}</p>\n<p class=\"{class}\">{summary}</p>\n{verdicts}<p class=\"soft\">{note}</p>\n\
-         {charts}{steps}",
+         <p>{lesson}</p>\n{charts}{steps}",
+        lesson = escape_html(report.lesson),
         about = escape_html(&report.about),
         class = if report.ok { "ok" } else { "failed" },
         verdicts = render_checks(&report.verdicts),
@@ -87,7 +88,7 @@ fn render_checks(checks: &[Check]) -> String {
     };
     format!(
         "<table class=\"verdicts\"><thead><tr><th class=\"words\">verdict</th>\
-         <th class=\"words\">claim</th><th>measured</th><th>limit</th></tr></thead><tbody>\n\
+         <th class=\"words\">claim</th><th>measured</th><th>expected</th></tr></thead><tbody>\n\
          {}</tbody></table>\n",
         checks.iter().map(row).collect::<String>()
     )

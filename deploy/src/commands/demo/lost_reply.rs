@@ -14,6 +14,7 @@ use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster, ra
 use crate::commands::demo::report::{Bound, Report};
 use crate::commands::demo::wait::{TIMEOUT, connect};
 use crate::error::CommandError;
+use crate::table::Table;
 
 /// Clients that place an order concurrently.
 const CLIENTS: usize = 100;
@@ -26,8 +27,6 @@ const ORDERS: &str = "/v1/orders";
 struct OrderStats {
     /// Responses that contain an order id.
     responses: Vec<Value>,
-    /// Retries by clients, not by edges.
-    retries: u32,
     /// Attempts at the origin.
     attempts: u64,
     /// New orders.
@@ -69,89 +68,99 @@ pub(crate) async fn run(
     )?;
 
     report.begin_phase(
-        "with a key",
-        &format!(
-            "{CLIENTS} clients send the same order through {edges} edges at once, with one \
-             Idempotency-Key. Edges and clients retry without a response."
-        ),
-    )?;
-    let keyed = place_orders(&cluster, Some(random_key())).await?;
-    print_orders(report, &keyed)?;
-
-    report.begin_phase(
         "without a key",
         &format!(
-            "The same without a key. Edges must not retry such orders, so the clients do, because \
-             they assume a failure: each of {CLIENTS} wants one order."
+            "{CLIENTS} clients place one order each, through {edges} edges. A client that gets no \
+             response sends its order again."
         ),
     )?;
-    let unkeyed = place_orders(&cluster, None).await?;
-    print_orders(report, &unkeyed)?;
+    let unkeyed = place_orders(&cluster, |client| (client, None)).await?;
+    report.begin_phase(
+        "with a key",
+        &format!(
+            "The same {CLIENTS} orders, each with its own Idempotency-Key. The origin answers a \
+             repeated key with its first response, so edges may retry too."
+        ),
+    )?;
+    let keyed = place_orders(&cluster, |client| (client, Some(random_key()))).await?;
+    report.begin_phase(
+        "at once",
+        &format!(
+            "As after a double click, one order with one key arrives {CLIENTS} times at once."
+        ),
+    )?;
+    let key = random_key();
+    let concurrent = place_orders(&cluster, |_| (0, Some(key.clone()))).await?;
     cluster.set_faults(&json!([])).await?;
 
+    let phases = [
+        ("without a key", CLIENTS, &unkeyed),
+        ("with a key", CLIENTS, &keyed),
+        ("at once", 1, &concurrent),
+    ];
+    report.print(&format_orders(&phases))?;
     let clients = CLIENTS as f64;
-    let one = Bound::Exactly(1.0);
-    report.check_count("with a key: new orders", keyed.orders as f64, one);
-    let responses = keyed.responses.len() as f64;
-    report.check_count("with a key: clients with a response", responses, Bound::Exactly(clients));
-    report.check_count(
-        "with a key: different orders in their responses",
-        keyed.distinct_orders() as f64,
-        one,
-    );
-    let lost = keyed.lost_responses() as f64;
-    report.check_count("with a key: lost responses", lost, Bound::AtLeast(1.0));
-    let more = Bound::AtLeast(clients + 1.0);
-    report.check_count(
-        "without a key: new orders, including duplicates",
-        unkeyed.orders as f64,
-        more,
-    );
+    let claim = "without a key: new orders, including duplicates";
+    report.check_count(claim, unkeyed.orders as f64, Bound::AtLeast(clients + 1.0));
+    for (phase, wanted, stats) in phases.into_iter().skip(1) {
+        let wanted = Bound::Exactly(wanted as f64);
+        for (claim, value, bound) in [
+            ("new orders", stats.orders as f64, wanted),
+            ("lost responses", stats.lost_responses() as f64, Bound::AtLeast(1.0)),
+            ("clients with a response", stats.responses.len() as f64, Bound::Exactly(clients)),
+            ("different orders in their responses", stats.distinct_orders() as f64, wanted),
+        ] {
+            report.check_count(&format!("{phase}: {claim}"), value, bound);
+        }
+    }
     Ok(())
 }
 
-fn print_orders(report: &Report, stats: &OrderStats) -> Result<(), CommandError> {
-    report.print(&format!(
-        "  {} responses; {} were lost, and clients retried {} times: {} new orders",
-        stats.responses.len(),
-        stats.lost_responses(),
-        stats.retries,
-        stats.orders,
-    ))
+/// `phases` has the name of each phase, the orders that its clients want, and its result.
+fn format_orders(phases: &[(&str, usize, &OrderStats)]) -> String {
+    let mut table = Table::default()
+        .text_col("phase")
+        .num_col("orders wanted")
+        .num_col("responses lost")
+        .num_col("orders created");
+    for (phase, wanted, stats) in phases {
+        let lost = stats.lost_responses().to_string();
+        table.add_row([(*phase).to_owned(), wanted.to_string(), lost, stats.orders.to_string()]);
+    }
+    format!("\n{table}")
 }
 
+/// `choose_order` gives each client the number and the idempotency key of its order.
 async fn place_orders(
     cluster: &DemoCluster,
-    key: Option<String>,
+    choose_order: impl Fn(usize) -> (usize, Option<String>),
 ) -> Result<OrderStats, CommandError> {
     let attempts_before = cluster.edge_stats().await.attempts;
     let orders_before = count_orders(cluster).await?;
     let mut clients = JoinSet::new();
-    for (_, edge) in (0..CLIENTS).zip(cluster.info.edges.iter().cycle()) {
+    for (index, edge) in (0..CLIENTS).zip(cluster.info.edges.iter().cycle()) {
         let client = connect(&edge.url, None)?;
-        let key = key.clone();
-        clients.spawn(async move { order_with_retries(&client, key.as_deref()).await });
+        let (number, key) = choose_order(index);
+        clients.spawn(async move { order_with_retries(&client, number, key.as_deref()).await });
     }
     let mut stats = OrderStats::default();
     while let Some(result) = clients.join_next().await {
         let result = result.map_err(|error| CommandError::Failed(error.to_string()))?;
-        let (response, retries) = result?;
-        stats.responses.extend(response);
-        stats.retries += retries;
+        stats.responses.extend(result?);
     }
     stats.attempts = cluster.edge_stats().await.attempts - attempts_before;
     stats.orders = count_orders(cluster).await? - orders_before;
     Ok(stats)
 }
 
-/// Sends an order until there is a response. Returns the response and the number of retries.
+/// Sends an order until there is a response. `None` if there never is one.
 async fn order_with_retries(
     client: &Client,
+    number: usize,
     key: Option<&str>,
-) -> Result<(Option<Value>, u32), ClientError> {
-    let order = json!({ "book": "RFC 9111", "count": 1 });
+) -> Result<Option<Value>, ClientError> {
+    let order = json!({ "customer": number, "book": "RFC 9111", "count": 1 });
     let deadline = Instant::now() + TIMEOUT * 2;
-    let mut retries = 0;
     while Instant::now() < deadline {
         let response = match key {
             Some(key) => {
@@ -161,15 +170,14 @@ async fn order_with_retries(
             None => client.post::<Value>(ORDERS, &order).await,
         };
         match response {
-            Ok(response) => return Ok((Some(response), retries)),
+            Ok(response) => return Ok(Some(response)),
             Err(error) if error.is_retryable() => {
                 sleep(MAX_RETRY_DELAY.mul_f64(rand::random())).await
             }
             Err(error) => return Err(error),
         }
-        retries += 1;
     }
-    Ok((None, retries))
+    Ok(None)
 }
 
 async fn count_orders(cluster: &DemoCluster) -> Result<u64, CommandError> {

@@ -138,15 +138,11 @@ impl Results {
         // TTL.
         let unique = (recovery.traffic.unique.requests + after.traffic.unique.requests) as f64;
         let cached = CACHED_PATHS as u64 * edges * (1 + elapsed.as_secs() / TTL.as_secs());
-        let max = Bound::AtMost(1.2 * unique + (cached + MAX_PROBES * edges) as f64);
+        let max = Bound::AtMost((1.2 * unique).floor() + (cached + MAX_PROBES * edges) as f64);
         let attempts = after.last_stats.attempts.saturating_sub(open.last_stats.attempts) as f64;
         report.check_count("recovery: attempts at the origin", attempts, max);
         let rate = peak_attempt_rate(recovery.samples.iter().chain(&after.samples));
-        report.record_value(
-            "recovery: attempts at the origin in the busiest second",
-            rate,
-            "per second",
-        );
+        report.record_value("recovery: attempts at the origin in the busiest second", rate, "");
         let errors = after.traffic.total().errors as f64;
         report.check_count("after: failed requests", errors, Bound::Exactly(0.0));
     }
@@ -154,7 +150,7 @@ impl Results {
     fn check_all_edges(&self, report: &mut Report, claim: &str, is_true_of_all: bool) {
         let edges = self.edges as f64;
         let count = if is_true_of_all { edges } else { 0.0 };
-        report.check_amount(claim, count, "edges", Bound::Exactly(edges));
+        report.check_count(claim, count, Bound::Exactly(edges));
     }
 }
 

@@ -25,6 +25,7 @@ use crate::commands::demo::own_site::cdn::Cdn;
 use crate::commands::demo::own_site::crawl::{Crawl, Fetcher, crawl_site};
 use crate::commands::demo::own_site::report::{Report, Row};
 use crate::commands::demo::own_site::target::Target;
+use crate::commands::demo::width::wrap_text;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_file, write_result};
 
@@ -42,12 +43,12 @@ pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> 
     }
     let target = Target::new(url, site_args)?;
     let mut cdn = Cdn::start(&target, None)?;
-    print_notice(&format!(
+    print_step(&format!(
         "[warm] Requesting up to {} pages of {} and their assets through a local edge, at most {} per second.",
         site_args.max_pages, target.server, site_args.rate
     ));
     let crawl = crawl_site(&cdn, &target, site_args).await?;
-    print_notice(&format!(
+    print_step(&format!(
         "[cut] Cutting the edge's link to the site. Requesting all {} URLs at once, and with a cache that is {after} older.",
         crawl.resources.len()
     ));
@@ -57,7 +58,7 @@ pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> 
     let last_resort = HumanDuration::secs((after.get().as_secs() / DAY + 1) * DAY);
     let mut notes = crawl.notes;
     if rows.iter().any(Row::is_lost) {
-        print_notice(&format!(
+        print_step(&format!(
             "[fix] Repeating this with last_resort = \"{last_resort}\" for the URLs that failed."
         ));
         let cdn = Cdn::start(&target, Some(last_resort))?;
@@ -65,11 +66,16 @@ pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> 
     }
     report::mark_lost_assets(&mut rows, &crawl.resources);
     let report = Report::new(target.start.as_str(), after, last_resort, rows, notes);
-    write_result(&report, Format::from_flag(args.json), render::format_text)?;
     let file = args.report.as_deref().unwrap_or(Path::new(DEFAULT_REPORT));
-    write_file(file, &render::format_page(&report))?;
-    print_notice(&format!("The report with every URL is in {}", file.display()));
-    Ok(())
+    let saved = write_file(file, &render::format_page(&report));
+    if saved.is_ok() {
+        print_step(&format!("The report with every URL is in {}", file.display()));
+    }
+    write_result(&report, Format::from_flag(args.json), render::format_text).and(saved)
+}
+
+fn print_step(text: &str) {
+    print_notice(&wrap_text(text));
 }
 
 async fn measure_outage(

@@ -1,31 +1,56 @@
-//! Disconnects one replica in two clusters with the same steps: one in `cp` mode, one in `ap` mode.
+//! Reads and writes one value on both sides of a partition, in a `cp` cluster and in an `ap` one.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use meridian_control_wire::register::Register;
+use serde_json::json;
 
+use crate::client::error::ClientError;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::replica::{
-    Replica, Timed, connect_replicas, describe_result, purge_tag, read_register, retry_timed,
-    retry_until_decided, write_register,
+    Replica, connect_replicas, describe_result, register_path, replace_value, retry_timed,
+    retry_until_decided, timed,
 };
-use crate::commands::demo::report::{Bound, Report, milliseconds};
+use crate::commands::demo::report::{Bound, Report};
 use crate::commands::demo::wait::{repeat_until, retry};
 use crate::error::CommandError;
 use crate::table::Table;
 
-/// The steps, in order.
-const STEPS: [&str; 6] = [
-    "disconnected: write",
-    "disconnected: purge",
-    "disconnected: read",
-    "the others: write, from the cut on",
-    "the others: purge",
-    "healed: purge of the disconnected replica, from then on",
-];
+const ACCEPTED: &str = "accepted";
+const REFUSED: &str = "refused";
 
-/// The result and duration of each step.
-type StepResults = Vec<(String, Duration)>;
+/// What the steps return in one cluster. Replica A is in the majority, and C is isolated.
+struct Results {
+    before: String,
+    /// From the cut until A has accepted v2.
+    write_delay: Duration,
+    majority_read: String,
+    isolated_read: String,
+    isolated_write: String,
+    isolated_reread: String,
+    healed: String,
+}
+
+impl Results {
+    /// The state of the network, the step, and its result.
+    fn list_rows(&self) -> [[&str; 3]; 7] {
+        [
+            ["whole", "read at A, B and C", &self.before],
+            ["C is cut off", "write v2 at A", ACCEPTED],
+            ["", "read at A", &self.majority_read],
+            ["", "read at C", &self.isolated_read],
+            ["", "write v3 at C", &self.isolated_write],
+            ["", "read at C", &self.isolated_reread],
+            ["healed", "read at A, B and C", &self.healed],
+        ]
+    }
+
+    fn count_refusals(&self) -> f64 {
+        let calls = [&self.isolated_read, &self.isolated_write, &self.isolated_reread];
+        calls.into_iter().filter(|result| *result == REFUSED).count() as f64
+    }
+}
 
 /// Runs the demo with its own clusters.
 pub(crate) async fn run(
@@ -36,118 +61,112 @@ pub(crate) async fn run(
         let text = "this demo compares two clusters of its own: omit --dir";
         return Err(CommandError::Usage(text.to_owned()));
     }
-    let mut columns = Vec::new();
-    for (consistency, text) in [
-        ("cp", "Three replicas use a common log. One of them is disconnected."),
-        ("ap", "The same steps, but each replica answers on its own."),
-    ] {
-        report.begin_phase(consistency, text)?;
-        columns.push(run_steps(if report.broken { "ap" } else { consistency }).await?);
-    }
-    let [cp, ap] = columns.as_slice() else { return Ok(()) };
-    let mut table = Table::default().text_col("").text_col("cp").text_col("ap");
-    let cell =
-        |(text, elapsed): &(String, Duration)| format!("{text}, {:.1} ms", milliseconds(*elapsed));
-    for ((step, cp), ap) in STEPS.iter().zip(cp).zip(ap) {
-        table.add_row([(*step).to_owned(), cell(cp), cell(ap)]);
+    report.begin_phase(
+        "cp",
+        "The replicas A, B and C have the value v1. C is cut off, and clients read and write on \
+         both sides. In cp mode, a replica responds only if it reaches a majority.",
+    )?;
+    let cp = run_steps(if report.broken { "ap" } else { "cp" }).await?;
+    report
+        .begin_phase("ap", "The same steps in ap mode, where each replica responds on its own.")?;
+    let ap = run_steps("ap").await?;
+
+    let mut table =
+        Table::default().text_col("network").text_col("step").text_col("cp").text_col("ap");
+    for ([network, step, cp], [.., ap]) in cp.list_rows().into_iter().zip(ap.list_rows()) {
+        table.add_row([network, step, cp, ap].map(str::to_owned));
     }
     report.print(&format!("\n{table}"))?;
-    let count = |column: &StepResults, text: &str, range: std::ops::Range<usize>| {
-        let steps = column.iter().skip(range.start).take(range.len());
-        steps.filter(|(result, _)| result == text).count() as f64
-    };
-    let three = Bound::Exactly(3.0);
-    report.check_count(
-        "cp: calls that the disconnected replica refuses",
-        count(cp, "503 no_quorum", 0..3),
-        three,
+
+    for (mode, results, refusals) in [("cp", &cp, 3.0), ("ap", &ap, 0.0)] {
+        let claim = format!("{mode}: calls that the disconnected replica refuses");
+        report.check_count(&claim, results.count_refusals(), Bound::Exactly(refusals));
+        report.check_text(&format!("{mode}: the majority continues"), &results.majority_read, "v2");
+    }
+    report.check_text(
+        "ap: a read at C is stale, as v2 was accepted before",
+        &ap.isolated_read,
+        "v1",
     );
-    report.check_count(
-        "ap: calls that the disconnected replica answers",
-        count(ap, "done", 0..3),
-        three,
+    report.check_text("cp: one value remains", &cp.healed, "v2");
+    report.check_text(
+        "ap: a conflict remains, for an operator to resolve",
+        &ap.healed,
+        "v2 and v3",
     );
-    let two = Bound::Exactly(2.0);
-    report.check_count("cp: calls that the others answer", count(cp, "done", 3..5), two);
-    report.check_count("ap: calls that the others answer", count(ap, "done", 3..5), two);
-    let one = Bound::Exactly(1.0);
-    report.check_count("cp: refused changes without effect", count(cp, "never", 5..6), one);
-    report.check_count("ap: accepted changes on every replica", count(ap, "everywhere", 5..6), one);
+    report.record_time("cp: from the cut until A accepts a write", Some(cp.write_delay));
+    report.record_time("ap: from the cut until A accepts a write", Some(ap.write_delay));
     Ok(())
 }
 
-async fn run_steps(consistency: &'static str) -> Result<StepResults, CommandError> {
+async fn run_steps(consistency: &'static str) -> Result<Results, CommandError> {
     let cluster = DemoCluster::start(&ClusterOptions::replicated("fra", consistency)).await?;
     let replicas = connect_replicas(&cluster)?;
-    let [isolated, others @ ..] = replicas.as_slice() else {
-        return Err(CommandError::Failed("a cluster has no replica".to_owned()));
+    let [isolated, majority, third] = replicas.as_slice() else {
+        return Err(CommandError::Failed("a cluster does not have three replicas".to_owned()));
     };
-    let Some(other) = others.first() else {
-        return Err(CommandError::Failed("a cluster has one replica".to_owned()));
+    let write = async |replica: &Replica, value: &str| replace_value(replica, &json!(value)).await;
+    let read_isolated = async || {
+        describe_call(retry_until_decided(async || timed(read_values(isolated)).await).await.result)
     };
-    retry_timed(Instant::now(), async || write_register(other, &json!("before")).await).await?;
+    retry(async || write(majority, "v1").await.result).await?;
+    let before = wait_for_agreement(&replicas).await?;
+
     let cut = Instant::now();
-    for other in others {
+    for other in [majority, third] {
         cluster.cut(&isolated.name, &other.name).await?;
     }
-    let tag = format!("demo-{:016x}", rand::random::<u64>());
-    let (mut column, connected) =
-        tokio::join!(call_isolated(isolated, &tag), call_connected(other, &tag, cut));
-    column.extend(connected?);
-    let healed = Instant::now();
+    let (_, write_delay) = retry_timed(cut, async || write(majority, "v2").await).await?;
+    let majority_read = retry(|| read_values(majority)).await?;
+    let isolated_read = read_isolated().await;
+    let written = retry_until_decided(async || write(isolated, "v3").await).await;
+    let isolated_write = describe_call(written.result.map(|_| ACCEPTED.to_owned()));
+    let isolated_reread = read_isolated().await;
+
     cluster.heal().await?;
-    retry_timed(healed, async || write_register(isolated, &json!("healed")).await).await?;
-    column.push((describe_replication(&replicas, &tag).await?, healed.elapsed()));
-    Ok(column)
-}
-
-/// Sends a write, a purge and a read to the disconnected replica.
-async fn call_isolated(isolated: &Replica, tag: &str) -> StepResults {
-    let value = json!("by the disconnected replica");
-    vec![
-        summarize(retry_until_decided(async || write_register(isolated, &value).await).await),
-        summarize(retry_until_decided(async || purge_tag(isolated, tag).await).await),
-        summarize(retry_until_decided(async || read_register(isolated).await).await),
-    ]
-}
-
-/// Sends a write and a purge to a connected replica. Their durations show how soon it is available
-/// after the partition.
-async fn call_connected(
-    other: &Replica,
-    tag: &str,
-    cut: Instant,
-) -> Result<StepResults, CommandError> {
-    let (_, written) =
-        retry_timed(cut, async || write_register(other, &json!("by the others")).await).await?;
-    let started = Instant::now();
-    let other_tag = format!("{tag}-others");
-    let (_, purged) = retry_timed(started, async || purge_tag(other, &other_tag).await).await?;
-    Ok(vec![("done".to_owned(), written), ("done".to_owned(), purged)])
-}
-
-fn summarize<T>(call: Timed<T>) -> (String, Duration) {
-    (describe_result(&call.result), call.elapsed)
-}
-
-/// Waits until all replicas have the purge of `tag` or none has, and describes the result.
-async fn describe_replication(replicas: &[Replica], tag: &str) -> Result<String, CommandError> {
-    let has_tag =
-        |purge: &Value| purge.pointer("/selectors/0/tag").and_then(Value::as_str) == Some(tag);
-    let count = async || {
-        let mut with_purge = 0;
-        for replica in replicas {
-            let history: Value = retry(async || replica.client.get("/v1/purges").await).await?;
-            let purges = history.get("purges").and_then(Value::as_array);
-            with_purge += usize::from(purges.is_some_and(|purges| purges.iter().any(has_tag)));
-        }
-        Ok::<_, CommandError>(with_purge)
-    };
-    let is_spreading = |with_purge: &usize| (1..replicas.len()).contains(with_purge);
-    let is_settled = |count: &Result<usize, _>| !count.as_ref().is_ok_and(is_spreading);
-    Ok(match repeat_until(count, is_settled).await? {
-        0 => "never".to_owned(),
-        some if some == replicas.len() => "everywhere".to_owned(),
-        some => format!("at {some} replicas"),
+    let healed = wait_for_agreement(&replicas).await?;
+    Ok(Results {
+        before,
+        write_delay,
+        majority_read,
+        isolated_read,
+        isolated_write,
+        isolated_reread,
+        healed,
     })
+}
+
+fn describe_call(result: Result<String, ClientError>) -> String {
+    match result {
+        Ok(text) => text,
+        Err(error) if error.is_no_quorum() => REFUSED.to_owned(),
+        failed => describe_result(&failed),
+    }
+}
+
+/// What a replica returns: `v1`, or `v2 and v3` for a conflict.
+async fn read_values(replica: &Replica) -> Result<String, ClientError> {
+    let values = match replica.client.get(&register_path()).await {
+        Ok(Register::Single(register)) => vec![register.value],
+        Ok(Register::Conflict(register)) => {
+            register.siblings.into_iter().filter_map(|sibling| sibling.value).collect()
+        }
+        Err(error) if error.is_not_found() => return Ok("nothing".to_owned()),
+        Err(error) => return Err(error),
+    };
+    let sorted: BTreeSet<&str> = values.iter().filter_map(|value| value.as_str()).collect();
+    Ok(Vec::from_iter(sorted).join(" and "))
+}
+
+/// Waits until all replicas return the same. If they never do, the result is like `v2 or v3`.
+async fn wait_for_agreement(replicas: &[Replica]) -> Result<String, ClientError> {
+    let read_all = async || {
+        let mut found = BTreeSet::new();
+        for replica in replicas {
+            found.insert(retry(|| read_values(replica)).await?);
+        }
+        Ok::<_, ClientError>(found)
+    };
+    let found = repeat_until(read_all, |found| !found.as_ref().is_ok_and(|all| all.len() > 1));
+    Ok(Vec::from_iter(found.await?).join(" or "))
 }

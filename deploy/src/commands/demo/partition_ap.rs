@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt};
 use meridian_control_wire::register::{Conflict, Conflicts, Register};
 use meridian_control_wire::selector::Selector;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
 use crate::commands::demo::replica::{
-    KEY, Replica, Timed, connect_replicas, describe_result, expect_all, purge_body, purge_tag,
-    read_register, register_path, retry_until_decided, timed,
+    KEY, Replica, connect_replicas, describe_result, expect_all, purge_body, purge_tag,
+    read_register, register_path, replace_value, retry_until_decided, timed,
 };
-use crate::commands::demo::report::{Bound, Report, milliseconds};
+use crate::commands::demo::report::{Bound, Report};
 use crate::commands::demo::wait::{TIMEOUT, repeat_until, retry, wait_until};
 use crate::error::CommandError;
 
@@ -42,7 +42,7 @@ pub(crate) async fn run(
         read_register(replica).await.result.is_ok_and(|value| value == before)
     });
     let elapsed = elapsed.await?;
-    report.record_time("whole: until every replica returns it", Some(elapsed));
+    report.record_time("whole: until every replica returns the value", Some(elapsed));
     let applied = cluster.purges_applied().await?;
 
     let names: Vec<&str> = regions.iter().copied().collect();
@@ -61,7 +61,10 @@ pub(crate) async fn run(
     }
     check_isolated_replicas(&replicas, &tag, report).await?;
 
-    report.begin_phase("healed", "All links work again.")?;
+    report.begin_phase(
+        "healed",
+        "All links work again. The purges add up, but the values conflict.",
+    )?;
     let started = Instant::now();
     cluster.heal().await?;
     // Expected purges: one per replica, one that all replicas got with the same idempotency key,
@@ -73,17 +76,6 @@ pub(crate) async fn run(
     let elapsed = wait_for_all(&replicas, started, has_all).await?;
     report.record_time("healed: until every replica has every purge", Some(elapsed));
     check_convergence(&cluster, &replicas, &tag, expected, &applied, report).await
-}
-
-/// Reads the register's ETag and writes with `If-Match`.
-async fn replace_value(replica: &Replica, value: &Value) -> Timed<Value> {
-    let call = async {
-        let found = replica.client.get_with_etag(&register_path()).await.ok();
-        let tag = found.and_then(|(_, tag)| tag);
-        let body = json!({ "value": value });
-        Ok(replica.client.put_if(&register_path(), &body, tag.as_deref()).await?.0)
-    };
-    timed(call).await
 }
 
 /// Returns the time from `started` until `condition` is true for every replica.
@@ -113,10 +105,9 @@ async fn check_isolated_writes(
         let put = retry_until_decided(async || replace_value(replica, &value).await).await;
         let purged = retry_until_decided(async || purge_tag(replica, tag).await).await;
         report.print(&format!(
-            "  {}: write {} in {:.1} ms, purge {}",
+            "  {}: write of {value} {}, purge {}",
             replica.name,
             describe_result(&put.result),
-            milliseconds(put.elapsed),
             describe_result(&purged.result),
         ))?;
         accepted += usize::from(put.result.is_ok() && purged.result.is_ok());
@@ -161,7 +152,8 @@ async fn check_isolated_replicas(
         let quorum_purge =
             describe_result(&client.post_at_level("/v1/purges", quorum.into(), "quorum").await);
         report.print(&format!(
-            "  {}: staleness {staleness}; quorum: read {}, purge {quorum_purge}",
+            "  {}: reads work, and report a staleness of {staleness}\n    \
+             if a client requires a quorum: read {}, purge {quorum_purge}",
             replica.name,
             describe_result(&read),
         ))?;
@@ -262,6 +254,6 @@ async fn check_convergence(
         read_register(replica).await.result.is_ok_and(|value| value == chosen)
     };
     let elapsed = wait_for_all(replicas, started, returns_chosen).await?;
-    report.record_time("resolved: until every replica returns it", Some(elapsed));
+    report.record_time("resolved: until every replica returns the chosen value", Some(elapsed));
     Ok(())
 }

@@ -107,7 +107,7 @@ async fn write_to_each(replicas: &[Replica], report: &Report) -> Result<f64, Com
             agreeing += usize::from(found == value);
         }
         report.print(&format!(
-            "  {} accepted a write in {:.1} ms, {agreeing} of {} return it",
+            "  {} accepted a write in {:.0} ms; {agreeing} of {} replicas return it",
             writer.name,
             milliseconds(elapsed),
             replicas.len()
@@ -164,11 +164,8 @@ async fn check_majority(
     key: &str,
     report: &mut Report,
 ) -> Result<(), CommandError> {
-    let (receipt, _) = retry_timed(Instant::now(), async || purge_tag(majority, key).await).await?;
-    report.print(&format!(
-        "  {}: accepts the purge that the minority refused, as {}",
-        majority.name, receipt.id
-    ))?;
+    retry_timed(Instant::now(), async || purge_tag(majority, key).await).await?;
+    report.print(&format!("  {}: accepts the purge that the minority refused", majority.name))?;
     let (value, _) = retry_timed(Instant::now(), async || read_register(majority).await).await?;
     report.check("majority: reads return its write", value == "by the majority");
     Ok(())
@@ -188,10 +185,14 @@ async fn check_healed(
     let elapsed = started.elapsed();
     let same = values.iter().filter(|value| **value == "by the majority").count();
     report.print(&format!(
-        "  {same} return the majority's write, {:.0} ms later",
+        "  {same} replicas return the majority's write, {:.0} ms later",
         milliseconds(elapsed)
     ))?;
-    report.check_count("healed: replicas that return it", same as f64, expect_all(replicas));
+    report.check_count(
+        "healed: replicas that return the majority's write",
+        same as f64,
+        expect_all(replicas),
+    );
     let mut histories = Vec::new();
     let mut replays = 0;
     for replica in replicas {

@@ -160,10 +160,11 @@ impl TestSite {
         let done = Instant::now();
         let changed = output.get("changed").cloned().unwrap_or_default();
         let elapsed = milliseconds(done - started);
-        report.print(&format!("  done in {elapsed:.0} ms; purged by one operation: {changed}"))?;
-        let exact = f64::from(u8::from(changed == json!(CHANGED)));
-        let claim = "changed: purged exactly the files with new content";
-        report.check_count(claim, exact, Bound::Exactly(1.0));
+        let paths = changed.as_array().into_iter().flatten().filter_map(|path| path.as_str());
+        let paths = Vec::from_iter(paths).join(" ");
+        report.print(&format!("  done in {elapsed:.0} ms, with one purge of {paths}"))?;
+        report
+            .check("changed: purged exactly the files with new content", changed == json!(CHANGED));
         let mut fetched = 0;
         for edge in &self.edges {
             let status = edge.cache_status(&format!("/{UNCHANGED_PAGE}")).await?;

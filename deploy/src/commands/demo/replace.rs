@@ -24,9 +24,6 @@ const BUSY_PAGES: usize = 10;
 const PURGED_PAGES: usize = 10;
 const CLIENTS: usize = 2;
 
-const LESSON: &str =
-    "A cache outlives its edges only if each one hands it over to the others before it exits.";
-
 pub(crate) async fn run(
     running: Option<&DemoCluster>,
     report: &mut Report,
@@ -79,7 +76,6 @@ pub(crate) async fn run(
     report.check_count("replace: failed requests", errors as f64, zero);
     report.check_amount("after: pages that are served", after as f64, &total, all);
     report.check_count("after: purged pages that are served", returned as f64, zero);
-    report.lesson = Some(LESSON);
     Ok(())
 }
 

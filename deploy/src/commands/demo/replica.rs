@@ -82,6 +82,17 @@ pub(crate) async fn write_register(replica: &Replica, value: &Value) -> Timed<Va
     timed(replica.client.put(&register_path(), &json!({ "value": value }))).await
 }
 
+/// Reads the register's ETag and writes with `If-Match`.
+pub(crate) async fn replace_value(replica: &Replica, value: &Value) -> Timed<Value> {
+    let call = async {
+        let found = replica.client.get_with_etag(&register_path()).await.ok();
+        let tag = found.and_then(|(_, tag)| tag);
+        let body = json!({ "value": value });
+        Ok(replica.client.put_if(&register_path(), &body, tag.as_deref()).await?.0)
+    };
+    timed(call).await
+}
+
 /// Reads the demo's register; `null` unless it has exactly one value.
 pub(crate) async fn read_register(replica: &Replica) -> Timed<Value> {
     let call = async {

@@ -9,14 +9,12 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::commands::demo::width::wrap_text;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_text};
 
 /// With phases of at least this many seconds, demos use more edges and more clients.
 const MIN_LONG_SECONDS: u32 = 8;
-
-/// Width of a line of text.
-const WIDTH: usize = 100;
 
 /// The results of a demo. Also serialized as its JSON output.
 #[derive(Debug, Serialize)]
@@ -40,7 +38,7 @@ pub(crate) struct Report {
     pub(crate) verdicts: Vec<Check>,
     /// The last sentence of the text output.
     #[serde(skip)]
-    pub(crate) lesson: Option<&'static str>,
+    pub(crate) lesson: &'static str,
     #[serde(skip)]
     format: Format,
     #[serde(skip)]
@@ -155,7 +153,7 @@ impl Bound {
 
 /// A number without unnecessary digits, and its unit.
 fn format_number(value: f64, unit: &str) -> String {
-    let rounded = (value * 100.0).round() / 100.0;
+    let rounded = if value < 100.0 { (value * 100.0).round() / 100.0 } else { value.round() };
     format!("{rounded} {unit}").trim_end().to_owned()
 }
 
@@ -171,7 +169,7 @@ impl Report {
             marks: Vec::new(),
             timeline: Vec::new(),
             verdicts: Vec::new(),
-            lesson: None,
+            lesson: "",
             format,
             started: Instant::now(),
         }
@@ -196,13 +194,16 @@ impl Report {
         let step =
             Step { at: self.elapsed_seconds(), phase: phase.to_owned(), text: text.to_owned() };
         self.marks.push(step);
-        self.print(&format!("\n{}", wrap_text(&format!("[{phase}] {text}"))))
+        self.print(&format!("\n[{phase}] {text}"))
     }
 
     /// Records and prints a sample, with the column headers at the start of a phase.
     pub(crate) fn add_sample(&mut self, sample: Sample) -> Result<(), CommandError> {
         let is_first = self.timeline.last().is_none_or(|last| last.phase != sample.phase);
         let line = format_sample(&sample);
+        if self.timeline.is_empty() {
+            self.print(SAMPLE_LEGEND)?;
+        }
         self.timeline.push(sample);
         if is_first {
             self.print(SAMPLE_HEADER)?;
@@ -222,7 +223,12 @@ impl Report {
     }
 
     pub(crate) fn check(&mut self, claim: &str, is_true: bool) {
-        self.check_count(claim, f64::from(u8::from(is_true)), Bound::Exactly(1.0));
+        self.check_text(claim, if is_true { "yes" } else { "no" }, "yes");
+    }
+
+    pub(crate) fn check_text(&mut self, claim: &str, found: &str, expected: &str) {
+        let verdict = if found == expected { Verdict::Ok } else { Verdict::Failed };
+        self.add_check(verdict, claim, found.to_owned(), expected.to_owned());
     }
 
     /// Records a value that depends on the machine, and so has no limit.
@@ -249,6 +255,7 @@ impl Report {
 
     /// Prints live output.
     pub(crate) fn print(&self, text: &str) -> Result<(), CommandError> {
+        let text = &wrap_text(text);
         match self.format {
             Format::Text => write_text(text),
             Format::Json => {
@@ -259,70 +266,29 @@ impl Report {
     }
 }
 
-/// Wraps text to the width of a terminal.
-fn wrap_text(text: &str) -> String {
-    let mut lines = String::with_capacity(text.len() + 8);
-    let mut length = 0;
-    for word in text.split(' ') {
-        let width = word.chars().count();
-        if length > 0 && length + 1 + width > WIDTH {
-            lines.push_str("\n  ");
-            length = 2;
-        } else if length > 0 {
-            lines.push(' ');
-            length += 1;
-        }
-        lines.push_str(word);
-        length += width;
-    }
-    lines
-}
-
 /// `time` in milliseconds, rounded to two decimals.
 pub(crate) fn milliseconds(time: Duration) -> f64 {
     (time.as_secs_f64() * 100_000.0).round() / 100.0
 }
 
-const SAMPLE_HEADER: &str = "    second phase        requests   hits  stale errors    p50 ms    p99 ms \
-                    attempts breaker    in flight queue conns";
+const SAMPLE_LEGEND: &str =
+    "  A row counts cache hits, stale responses, errors and origin requests since the row before.";
+
+/// The other values of a sample are in the JSON output.
+const SAMPLE_HEADER: &str = "    second    hits   stale  errors  to origin    p99 ms  breaker";
 
 fn format_sample(sample: &Sample) -> String {
-    let ms = |time: Option<f64>| time.map_or("-".to_owned(), |time| format!("{time:.2}"));
-    format!(
-        "{:>10.1} {:<13}{:>7}{:>7}{:>7}{:>7}{:>10}{:>10}{:>9} {:<11}{:>9}{:>6}{:>6}",
-        sample.at,
-        sample.phase,
-        sample.requests,
-        sample.hits,
-        sample.stale,
-        sample.errors,
-        ms(sample.p50_ms),
-        ms(sample.p99_ms),
-        sample.attempts,
-        sample.breaker,
-        sample.in_flight,
-        sample.queue,
-        sample.connections,
-    )
+    let Sample { at, hits, stale, errors, attempts, breaker, .. } = sample;
+    let p99 = sample.p99_ms.map_or("-".to_owned(), |time| format!("{time:.1}"));
+    format!("{at:>10.1}{hits:>8}{stale:>8}{errors:>8}{attempts:>11}{p99:>10}  {breaker}")
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use super::{Bound, Report, Verdict, WIDTH, wrap_text};
+    use super::{Bound, Report, Verdict};
     use crate::output::Format;
-
-    #[test]
-    fn wraps_text_without_losing_words() {
-        let text = "[gone] everything that is stored is marked stale ".repeat(9);
-        let lines = wrap_text(text.trim());
-        assert!(lines.lines().count() > 3 && lines.lines().all(|line| line.len() <= WIDTH));
-        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-        assert_eq!(words(&lines), words(&text));
-        assert_eq!(wrap_text("short"), "short");
-        assert_eq!(wrap_text(&"x".repeat(300)).lines().count(), 1, "a word is never cut");
-    }
 
     #[test]
     fn succeeds_if_claims_were_judged_and_none_failed() {

@@ -148,7 +148,7 @@ pub(crate) async fn run(
 
     cluster.set_faults(&slow).await?;
     report.begin_phase(
-        "slow, at once",
+        "spike",
         &format!("The same again, but all {clients} clients come at once."),
     )?;
     let spike = burst.run(&mut load, report, Duration::ZERO).await?;
@@ -241,18 +241,18 @@ const RESOURCES: [(&str, Metric); 7] = [
     ("requests waiting for the origin", |sample| sample.queue),
     ("tasks", |sample| sample.tasks),
     ("open files", |sample| sample.files),
-    ("memory, MiB", |sample| sample.memory_mib.unwrap_or_default()),
+    ("memory in MiB", |sample| sample.memory_mib.unwrap_or_default()),
 ];
 
 impl Results {
     /// Prints the resources before, during and after the bursts.
     fn print(&self, report: &Report) -> Result<(), CommandError> {
         let mut table = Table::default()
-            .text_col("maximum per second")
+            .text_col("peak")
             .num_col("before")
             .num_col("crowd")
             .num_col("slow")
-            .num_col("slow, at once")
+            .num_col("spike")
             .num_col("after");
         let [fast, spread, spike] =
             [&self.fast, &self.spread, &self.spike].map(|burst| &burst.phase);
@@ -264,10 +264,10 @@ impl Results {
         }
         let p99 = |phase: &Phase| {
             let p99 = phase.traffic.cached.latency(0.99);
-            p99.map_or("-".to_owned(), |time| format!("{:.2}", milliseconds(time)))
+            p99.map_or("-".to_owned(), |time| format!("{:.1}", milliseconds(time)))
         };
         let [before, fast, slow, spike, after] = phases.map(p99);
-        table.add_row(["p99 of cached paths, ms".to_owned(), before, fast, slow, spike, after]);
+        table.add_row(["p99 of cached paths in ms".to_owned(), before, fast, slow, spike, after]);
         report.print(&format!("\n{table}"))
     }
 
@@ -332,17 +332,17 @@ impl Results {
         report.check_count(
             "slow: client connections",
             client_connections,
-            Bound::AtMost(connections),
+            Bound::AtMost(connections.floor()),
         );
         let claim = "slow: requests in flight to the origin";
         report.check_count(claim, in_flight, at_most(self.limits.max_requests));
         let claim = "slow: requests waiting for the origin";
         report.check_count(claim, queue, at_most(self.limits.max_queue));
         let bound = connections * TASKS_PER_CONNECTION as f64 + BASE_TASKS as f64;
-        report.check_count("slow: tasks", tasks, Bound::AtMost(bound));
+        report.check_count("slow: tasks", tasks, Bound::AtMost(bound.floor()));
         let before = self.normal.max(|sample| sample.memory_mib.unwrap_or_default());
         let bound = before + self.clients as f64 * MEMORY_PER_CLIENT + BASE_MEMORY;
-        let claim = "slow: memory of the edges, limit 128 KiB per client plus 64 MiB";
+        let claim = "slow: memory of the edges";
         report.check_amount(claim, memory, "MiB", Bound::AtMost(bound));
     }
 }

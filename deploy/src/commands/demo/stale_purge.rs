@@ -130,7 +130,7 @@ async fn purge_during_fetches(
         was_in_time &= responded_at? > purged;
     }
     report.print(&format!(
-        "  purged at {} of {} edges in {:.1} ms, {}",
+        "  purged at {} of {} edges in {:.0} ms, {}",
         receipt.edges.acked,
         receipt.edges.total,
         milliseconds(purged - started),
@@ -170,7 +170,8 @@ async fn purge_with_isolated_edge(
     }
     let is_still_cached = isolated.serves_hit().await?;
     report.print(&format!(
-        "  missing: {missing:?}; {} {} its cached response",
+        "  the purge has not reached {}; {} {} its cached response",
+        if missing.is_empty() { "no edge".to_owned() } else { Vec::from_iter(missing).join(", ") },
         isolated.name,
         if is_still_cached { "serves" } else { "does not serve" }
     ))?;
@@ -189,9 +190,12 @@ async fn purge_with_isolated_edge(
         cluster.purge_view(&receipt.id).await.is_ok_and(|view| view.edges.acked == view.edges.total)
     };
     wait_until(is_everywhere).await;
-    report.record_time("healed: until it has applied the missed purge", Some(started.elapsed()));
+    report.record_time(
+        "healed: until the edge has applied the missed purge",
+        Some(started.elapsed()),
+    );
     let stale_hits = f64::from(u8::from(isolated.serves_hit().await?));
-    report.check_count("healed: it serves the purged response", stale_hits, zero);
+    report.check_count("healed: purged responses from that edge", stale_hits, zero);
     Ok(())
 }
 

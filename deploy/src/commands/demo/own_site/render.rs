@@ -14,6 +14,7 @@ use meridian_load::page::{
 };
 
 use crate::commands::demo::own_site::report::{Kind, Report, Row};
+use crate::commands::demo::width::{truncate_lines, wrap_text};
 use crate::table::Table;
 
 /// Max rows of a table in the terminal.
@@ -26,23 +27,48 @@ pub(super) fn format_text(report: &Report) -> String {
     let mut lost = list_urls(report, Row::is_lost);
     for row in &mut lost {
         row.pop(); // drops the Cache-Control column
+        row.drain(1..3); // and the statuses before and at the cut
         row.rotate_left(1); // URL last: a long one would push the other columns off the screen
     }
-    let tables = [count_served(report), lost, list_causes(report), list_degraded_pages(report)];
-    let mut parts: Vec<_> = tables.iter().filter_map(|cells| format_table(cells)).collect();
-    parts.push([report.notes.clone(), summarize_outcome(report)].concat().join("\n"));
-    parts.extend(suggest_rule(report));
-    format!("\n{}", parts.join("\n"))
+    let mut parts = vec![format_table(&count_served(report)), format_table(&lost)];
+    parts.extend(
+        [list_causes(report), list_degraded_pages(report)].map(|cells| format_records(&cells)),
+    );
+    parts.push(report.notes.iter().map(|note| wrap_text(note) + "\n").collect());
+    let mut summary = summarize_outcome(report);
+    let headline = summary.remove(0);
+    parts.extend(
+        suggest_rule(report).map(|rule| format!("{}\n{}\n", summary.concat(), rule.trim_end())),
+    );
+    parts.push(wrap_text(&headline));
+    parts.retain(|part| !part.is_empty());
+    truncate_lines(&format!("\n{}", parts.join("\n")))
 }
 
-fn format_table(cells: &[Vec<String>]) -> Option<String> {
-    let (header, rows) = cells.split_first().filter(|(_, rows)| !rows.is_empty())?;
+fn format_table(cells: &[Vec<String>]) -> String {
+    let Some((header, rows)) = cells.split_first().filter(|(_, rows)| !rows.is_empty()) else {
+        return String::new();
+    };
     let mut table = header.iter().fold(Table::default(), |table, title| table.text_col(title));
     rows.iter().take(MAX_ROWS).for_each(|row| table.add_row(row.clone()));
-    Some(match rows.len().saturating_sub(MAX_ROWS) {
-        0 => table.to_string(),
-        more => format!("{table}and {more} more\n"),
-    })
+    format!("{table}{}", count_omitted(rows))
+}
+
+/// Gives each cell its own line, for a table with several long columns.
+fn format_records(cells: &[Vec<String>]) -> String {
+    let Some((header, rows)) = cells.split_first() else { return String::new() };
+    let records = rows.iter().take(MAX_ROWS).map(|row| {
+        let lines = header.iter().zip(row).map(|(title, cell)| format!("{title}: {cell}"));
+        wrap_text(&Vec::from_iter(lines).join("\n  ")) + "\n"
+    });
+    records.chain([count_omitted(rows)]).collect()
+}
+
+fn count_omitted(rows: &[Vec<String>]) -> String {
+    match rows.len().saturating_sub(MAX_ROWS) {
+        0 => String::new(),
+        more => format!("and {more} more\n"),
+    }
 }
 
 pub(super) fn format_page(report: &Report) -> String {
@@ -210,6 +236,6 @@ fn list_degraded_pages(report: &Report) -> Cells {
     let degraded = report.urls.iter().filter(|row| !row.lost_assets.is_empty());
     build_cells(
         ["page", "loads without"],
-        degraded.map(|row| [row.url.clone(), row.lost_assets.join("  ")]),
+        degraded.map(|row| [row.url.clone(), row.lost_assets.join(" ")]),
     )
 }

@@ -1,0 +1,54 @@
+//! Fits the output of demos into a terminal.
+
+/// Max characters in a line.
+const WIDTH: usize = 100;
+
+/// Wraps the lines that are too long at spaces, and indents their rest.
+pub(super) fn wrap_text(text: &str) -> String {
+    text.split('\n').map(wrap_line).collect::<Vec<_>>().join("\n")
+}
+
+fn wrap_line(line: &str) -> String {
+    let mut lines = String::with_capacity(line.len() + 8);
+    let mut length = 0;
+    for (index, word) in line.split(' ').enumerate() {
+        let width = word.chars().count();
+        if length > 2 && length + 1 + width > WIDTH {
+            lines.push_str("\n  ");
+            length = 2;
+        } else if index > 0 {
+            lines.push(' ');
+            length += 1;
+        }
+        lines.push_str(word);
+        length += width;
+    }
+    lines
+}
+
+/// Cuts the lines that are too long, such as those that end in a URL.
+pub(super) fn truncate_lines(text: &str) -> String {
+    let truncate = |line: &str| {
+        if line.chars().count() <= WIDTH {
+            return line.to_owned();
+        }
+        line.chars().take(WIDTH - 3).chain("...".chars()).collect()
+    };
+    text.split('\n').map(truncate).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{WIDTH, wrap_text};
+
+    #[test]
+    fn wraps_text_without_losing_words() {
+        let text = "[gone] everything that is stored is marked stale ".repeat(9);
+        let lines = wrap_text(text.trim());
+        assert!(lines.lines().count() > 3 && lines.lines().all(|line| line.len() <= WIDTH));
+        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        assert_eq!(words(&lines), words(&text));
+        assert_eq!(wrap_text("short"), "short");
+        assert_eq!(wrap_text(&"x".repeat(300)).lines().count(), 1, "a word is never cut");
+    }
+}
