@@ -12,6 +12,7 @@ use crate::values::{is_missing, normalize_client, normalize_region, parse_intege
 
 /// The result of parsing a line.
 #[derive(Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "nearly every line is a row, and none is kept")]
 pub(crate) enum ParsedLine {
     /// A request.
     Row(Row),
