@@ -98,6 +98,8 @@ pub(super) struct DiskPlan {
     id: Option<CacheId>,
     is_same_source: bool,
     to_delete: Vec<PathBuf>,
+    keeps_responses: bool,
+    has_new_region: bool,
     /// `None` if no disk with responses stays.
     pub(super) edit: Option<SiteEdit>,
 }
@@ -117,7 +119,21 @@ impl DiskPlan {
         to_delete.retain(|disk| kept.iter().all(|edge| *disk != dir.disk_dir(&edge.name)));
         let filled = kept.iter().find(|edge| has_responses(&dir.disk_dir(&edge.name)));
         let edit = filled.and_then(|edge| SiteEdit::find(dir, edge));
-        Ok(Self { id, is_same_source, to_delete, edit })
+        let old_regions: Vec<_> = kept
+            .iter()
+            .filter(|edge| dir.disk_dir(&edge.name).exists())
+            .map(|edge| edge.place.map(|place| place.code))
+            .collect();
+        let has_new_region =
+            kept.iter().any(|edge| !old_regions.contains(&edge.place.map(|place| place.code)));
+        Ok(Self {
+            id,
+            is_same_source,
+            to_delete,
+            keeps_responses: filled.is_some(),
+            has_new_region,
+            edit,
+        })
     }
 
     /// Refuses to delete responses that the origin cannot replace now.
@@ -126,13 +142,16 @@ impl DiskPlan {
         options: &Options,
         dir: &ClusterDir,
     ) -> Result<(), UpError> {
-        let site = options.to_saved().site;
+        let SavedOptions { site, regions, .. } = options.to_saved();
         let lost = self.to_delete.iter().filter(|disk| has_responses(disk));
         let lost: Vec<_> = lost.map(|disk| format!("\n  {}", disk.display())).collect();
-        let is_same_site = dir.last_options().is_some_and(|last| last.site == site);
+        let Some(last) = dir.last_options().filter(|last| last.site == site) else { return Ok(()) };
+        // Clients on this machine go to the first region.
+        let has_other_home = last.regions.first() != regions.first();
+        let moves_clients = self.keeps_responses && (self.has_new_region || has_other_home);
         let dropped = self.edit.as_ref().and_then(|edit| edit.dropped.as_ref());
-        let loses_responses = !lost.is_empty() || dropped.is_some();
-        if !loses_responses || !is_same_site || !options.site.is_failing().await {
+        let loses_responses = !lost.is_empty() || dropped.is_some() || moves_clients;
+        if !loses_responses || !options.site.is_failing().await {
             return Ok(());
         }
         if dropped.is_some() {
@@ -141,6 +160,13 @@ impl DiskPlan {
                  site file and --preset of the last run. To drop them, wait for the origin, make the \
                  edit while `up` runs, or use --fresh",
                 describe_dropped(dropped)
+            )));
+        }
+        if lost.is_empty() {
+            return Err(UpError::Option(format!(
+                "the origin {site} is failing, and cached pages do not follow clients to another region. \
+                 Start with --regions {}; `meridian region` adds and drains regions afterwards",
+                last.regions.join(",")
             )));
         }
         let flags = if self.is_same_source {
