@@ -25,7 +25,7 @@ pub mod site_traffic;
 pub(crate) mod tails;
 pub mod targets;
 pub mod top_lists;
-pub(crate) mod tracking;
+pub mod tracking;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -87,6 +87,26 @@ pub(super) fn resolve_url<'s>(
     Some(ResolvedUrl { site, function, routing, matched, key, variants })
 }
 
+/// Whether the request would have another cache key without its cookies.
+pub(super) fn is_keyed_by_cookie(
+    edge: &Edge,
+    resolved: &ResolvedUrl<'_>,
+    probe: &ProbeRequest,
+) -> bool {
+    let site = resolved.site;
+    let destination = &Destination::resolve(&probe.target);
+    let build_key = |headers: &HeaderMap, matched| {
+        let mut key = String::new();
+        write_key(&mut key, site, &KeyInput::new(site, "http", destination, headers, matched));
+        key
+    };
+    let mut anonymous = probe.headers.clone();
+    anonymous.remove(http::header::COOKIE);
+    let visitor = find_visitor(edge, &anonymous);
+    let matched = evaluate::match_rules(site, &Method::GET, destination, &anonymous, &visitor);
+    build_key(&anonymous, matched) != build_key(&probe.headers, resolved.matched)
+}
+
 /// The client in `X-Forwarded-For`, if the request has that header.
 fn find_visitor(edge: &Edge, headers: &HeaderMap) -> Visitor {
     let address = find_client_address(headers, |_| false);

@@ -187,9 +187,47 @@ async fn steps_that_would_lose_pages_are_refused_in_an_outage() {
         assert_eq!(ended.status.code(), Some(2), "{ended:?}");
         assert!(ended.stderr.contains("fra-1/disk"), "{ended:?}");
     }
+    for regions in ["iad,fra", "fra,iad,syd"] {
+        let ended =
+            cluster.run(&[&["up", "--port", "0", "--regions", regions], &flags[..]].concat()).await;
+        assert!(ended.stderr.contains("Start with --regions fra,iad;"), "{ended:?}");
+    }
     cluster.start_again(&arguments).await;
     wait_for_disks(&cluster).await;
     assert_eq!(count_served(&cluster).await, 2);
+}
+
+#[tokio::test]
+async fn advice_that_would_fail_in_an_outage_is_withheld() {
+    let origin = start_origin().await;
+    origin.script_default(ok("page"));
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("site.toml");
+    save(
+        &file,
+        &format!("origin = '{}'\n{KEYED}{LAST_RESORT}when.path = ['/no-cache']", origin.url()),
+    );
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    for (cookie, helps) in [("Cookie: theme=1", true), ("Cookie: session=1", false)] {
+        let report = cluster.run_ok(&["outage", "--url", "/no-cache", "--header", cookie]).await;
+        assert_eq!(report.contains("meridian seed"), helps, "{report}");
+    }
+
+    count_served(&cluster).await;
+    for id in 0..3 {
+        cluster.edge("fra").get(&format!("/fresh?fbclid={id}")).await;
+    }
+    let report = cluster.run_ok(&["outage"]).await;
+    assert!(report.contains("new-queries"), "{report}");
+
+    for _ in 0..60 {
+        cluster.edge("fra").get("/page").await;
+    }
+    let report = cluster.run_ok(&["traffic", "misses"]).await;
+    assert!(report.contains("when you save it"), "{report}");
+    drop(origin);
+    let report = cluster.run_ok(&["traffic", "misses"]).await;
+    assert!(report.contains("DO NOT APPLY") && !report.contains("when you save it"), "{report}");
 }
 
 #[tokio::test]

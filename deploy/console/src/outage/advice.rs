@@ -55,6 +55,10 @@ pub(super) fn summarize_failure(
             "The edge has no connection to the control plane, and does not use its cache"
         }
         "variant" => "The URL is cached, but not for the headers or cookies of these requests",
+        "cookie-rule" => {
+            "A rule on cookies gives these requests their own cache key, which has no copy. Seeds and \
+             clients without cookies do not fill it"
+        }
         "method" => "Requests such as POST always need the origin",
         NEW_QUERIES => "These queries are cached but rarely repeat, and a new query would fail",
         AT_SHIELD => {
@@ -79,7 +83,8 @@ pub(super) fn summarize_failure(
         Some(Fix::Seed) if is_in_outage => "",
         Some(Fix::Seed) => " Request it once without cookies, or seed it.",
         Some(Fix::StripCookie) => {
-            " Strip the cookie only if the page is public and works without it."
+            " Strip the cookie only if the page is public and works without it. Clients with \
+             cookies do not get that copy."
         }
         None => "",
     };
@@ -120,6 +125,8 @@ fn cover_paths(paths: &BTreeSet<&str>) -> BTreeSet<String> {
         let dir = path.match_indices('/').nth(1).and_then(|(end, _)| path.get(..end));
         match dir {
             Some(dir) if paths.len() > MAX_NAMED => format!("{dir}/*"),
+            // Without the star, the rule would cause a warning.
+            Some(_) if path.ends_with('/') => format!("{path}*"),
             _ => (*path).to_owned(),
         }
     };

@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use crate::traffic::remedy::{Advice, Remedy};
 use crate::traffic::tracking::{is_tracking, is_tracking_cookie};
-use crate::traffic::wording::describe_input;
+use crate::traffic::wording::{describe_input, describe_inputs};
 
 /// Min pairs of equal responses for any advice.
 const MIN_PAIRS: u64 = 20;
@@ -287,7 +287,8 @@ impl<'t> Advisor<'t> {
         }
         let hint = format!(
             "{} of {all} responses were unchanged. The rule caches them for a minute, for requests \
-             without cookies. Do not use it if the client's address or a custom header identifies users.",
+             without cookies. Do not use it if the client's address or a custom header identifies users. \
+             Clients with cookies get their own cache key, so in an outage they lose the last_resort copy.",
             row.requests
         );
         Advice::Change { remedy, toml: Some(toml), hint }
@@ -307,7 +308,10 @@ impl<'t> Advisor<'t> {
         }
         let mut hint = match found.iter().filter_map(|one| one.pairs).min() {
             Some(pairs) => format!("{pairs} pairs of responses were equal, and none differed."),
-            None => "Only analytics scripts in the browser use this.".to_owned(),
+            None => format!(
+                "Only analytics scripts in the browser use {}.",
+                describe_inputs(&inputs.join(" "))
+            ),
         };
         let mut blocks = Vec::new();
         if inputs.iter().any(|input| input.starts_with(PARAMETER)) {

@@ -92,6 +92,8 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
     ));
     lines.push(describe_misses(forecast.misses));
     lines
+        .push("Cookies, Vary and private responses lower it; the plan cannot see them.".to_owned());
+    lines
 }
 
 fn describe_misses(misses: Misses) -> String {

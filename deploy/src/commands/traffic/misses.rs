@@ -10,6 +10,7 @@ use meridian_console::traffic::remedy::Remedy;
 use meridian_console::traffic::wording::summarize_cause;
 use meridian_console::traffic::{CauseRow, Report, compute_share};
 use meridian_control_wire::traffic::{Cause, Detail, UnstablePage};
+use tokio::time::timeout;
 
 use crate::cli::traffic::TrafficSource;
 use crate::commands::traffic::edges::{
@@ -17,13 +18,18 @@ use crate::commands::traffic::edges::{
 };
 use crate::commands::traffic::steps::{Goal, format_steps};
 use crate::commands::traffic::text::{escape_text, format_unstable, write_escaped};
+use crate::commands::up::outage::find_outage;
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
 use crate::output::Format;
+use crate::target::Target;
 
 /// Max sites, and max details and hints of one cause, in the text output.
 const MAX_ROWS: usize = 6;
+
+/// Max time for finding out whether an origin is failing.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandError> {
     let Deployment { edges, target } =
@@ -39,14 +45,28 @@ pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandErro
     let mut steps = String::new();
     let edits_site = report.causes.iter().filter_map(|row| row.remedy).any(Remedy::edits_site);
     if let Some(site) = report.site.as_ref().filter(|_| edits_site && !args.target.json) {
-        steps = format!(
-            "\n{}",
-            format_steps(Goal::HitRatio, site, target.as_ref(), &args.single, &args.target).await
-        );
+        steps = match describe_outage(target.as_ref()).await {
+            Some(warning) => warning,
+            None => {
+                format_steps(Goal::HitRatio, site, target.as_ref(), &args.single, &args.target)
+                    .await
+            }
+        };
+        steps.insert(0, '\n');
     }
     write_escaped(&report, Format::from_flag(args.target.json), |report| {
         format_report(report) + &steps
     })
+}
+
+/// Takes the place of the steps: most advice changes cache keys, which drops what is cached.
+async fn describe_outage(target: Option<&Target>) -> Option<String> {
+    let outage = timeout(OUTAGE_TIMEOUT, find_outage(target?)).await.ok()?.ok()??;
+    Some(format!(
+        "DO NOT APPLY THIS YET: {} is failing, and such changes can empty the cache.\n\
+         For what helps now: meridian outage\n",
+        escape_text(&outage.origin)
+    ))
 }
 
 /// Makes the edges check whether the pages that differed do so for identical requests, too. Where

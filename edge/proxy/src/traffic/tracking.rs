@@ -28,7 +28,7 @@ pub(crate) fn is_anonymous_visitor(headers: &HeaderMap) -> bool {
 }
 
 /// `parameter` is `name=value`.
-pub(crate) fn is_tracking_parameter(parameter: &str) -> bool {
+pub fn is_tracking_parameter(parameter: &str) -> bool {
     let mut patterns = PRESET.iter().flat_map(|site| &site.query.drop);
     find_parameter_name(parameter).is_some_and(|name| patterns.any(|one| glob_match(one, name)))
 }

@@ -10,6 +10,7 @@ use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::targets::{
     Handling, PathTargets, Target, format_parameter_names,
 };
+use meridian_edge_proxy::traffic::tracking::is_tracking_parameter;
 use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::parse_target;
@@ -39,6 +40,7 @@ pub(super) async fn judge_parts(
     let mut new_keys = HashSet::new();
     let mut new_requests = 0;
     let mut varying = HashSet::new();
+    let mut with_click_id = HashSet::new();
     for target in &recorded.targets {
         consume_budget().await; // yield, since health checks share this thread
         let (mut verdict, key) = path.judge_target(target).await;
@@ -52,6 +54,10 @@ pub(super) async fn judge_parts(
                 Handling::NotStored => target.query.is_empty(),
                 _ => false,
             };
+        // Known click ids need no count to show that they do not repeat.
+        if target.query.split('&').any(|one| is_tracking_parameter(one) && key.contains(one)) {
+            with_click_id.insert(&target.query);
+        }
         if target.handling == Handling::NewQuery && verdict.survives && new_keys.insert(key) {
             new_requests += target.requests;
         }
@@ -73,7 +79,9 @@ pub(super) async fn judge_parts(
     let are_queries_new = new_keys.len() >= MIN_NEW_QUERIES && 2 * new_requests > all_requests;
     for (part, target) in parts.iter_mut().zip(&recorded.targets) {
         let reason = match target.handling {
-            Handling::NewQuery if are_queries_new => NEW_QUERIES,
+            Handling::NewQuery if are_queries_new || with_click_id.contains(&target.query) => {
+                NEW_QUERIES
+            }
             // Each visitor has a variant, and the next visitor will have none.
             Handling::HitWithCookies if varying.contains(&target.query) => UNRECORDED,
             _ => continue,

@@ -26,7 +26,9 @@ use meridian_edge_semantics::last_resort::is_last_resort_status;
 use meridian_edge_semantics::time::Now;
 
 use crate::admin::outage::tiers::{add_tiers, find_failure_cause};
-use crate::admin::resolve::{ProbeRequest, ResolvedUrl, read_from_disk, resolve_url};
+use crate::admin::resolve::{
+    ProbeRequest, ResolvedUrl, is_keyed_by_cookie, read_from_disk, resolve_url,
+};
 
 pub(super) fn failure_verdict(reason: &str, fix: Option<Fix>) -> Verdict {
     Verdict { seconds_left: Some(0), reason: reason.to_owned(), fix, ..Verdict::default() }
@@ -76,6 +78,13 @@ pub(in crate::admin) fn judge_url(
         None if any_variant => judge_best_variant(edge, resolved, probe, now),
         None => judge_own_variant(edge, resolved, &probe.headers, now),
     };
+    // A seed has no cookies, so it would fill another key.
+    if verdict.fix == Some(Fix::Seed) && is_keyed_by_cookie(edge, resolved, probe) {
+        verdict.fix = None;
+        if !verdict.survives {
+            "cookie-rule".clone_into(&mut verdict.reason);
+        }
+    }
     let head = stored.as_ref().or(resolved.variants.last()).map(|stored| stored.head());
     verdict.is_html = head.and_then(|head| is_html_page(head.status, &head.headers.to_map()));
     verdict.is_page = verdict.survives && stored.is_some() && verdict.is_html == Some(true);
