@@ -6,7 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::report::{Latency, Report};
-use crate::table::{align_rows, format_bytes, format_duration, format_ratio, placeholder};
+use crate::sizes::format_bytes;
+use crate::table::{align_rows, format_duration, format_ratio, placeholder};
 
 /// The comparison of two reports.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

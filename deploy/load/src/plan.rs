@@ -30,8 +30,8 @@ use crate::region_cache::find_owner;
 use crate::region_shares::RegionShares;
 use crate::requests::{Arrival, Request, SampledTrace, TraceBuilder, limit_sample};
 use crate::simulated_cache::{SimulatedCache, Strategy};
+use crate::sizes::format_bytes;
 use crate::slices::Slicing;
-use crate::table::format_bytes;
 
 pub mod caching;
 mod forecast;

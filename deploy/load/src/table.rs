@@ -8,6 +8,7 @@ use crate::estimate::Estimate;
 use crate::plan::results::HitRatios;
 use crate::predict::{CauseCount, Prediction};
 use crate::report::{CountedBy, Latency, LatencyDistribution, Report, TrafficStats};
+use crate::sizes::format_bytes;
 
 /// The complete report, ending with a line break.
 pub fn render(report: &Report) -> String {
@@ -266,21 +267,6 @@ pub(crate) fn format_duration(seconds: f64) -> String {
         long if long < 1.0 => format!("{:.0}ms", long * 1e3),
         seconds => format!("{seconds:.2}s"),
     }
-}
-
-pub(crate) fn format_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut size = bytes as f64;
-    let mut units = UNITS.iter();
-    let mut unit = units.next().copied().unwrap_or_default();
-    for larger in units {
-        if size < 1024.0 {
-            break;
-        }
-        size /= 1024.0;
-        unit = larger;
-    }
-    if unit == "B" { format!("{bytes}B") } else { format!("{size:.1}{unit}") }
 }
 
 /// Aligns the first column to the left, and the others to the right.

@@ -10,7 +10,7 @@ use crate::plan::text::{
     list_ttl_rows, name_peer_table, name_ttl_table, shield_rows, shield_title, summarize_plan,
 };
 use crate::policies::Policy;
-use crate::table::format_bytes;
+use crate::sizes::format_bytes;
 
 /// The pseudo-policy name of the theoretical upper bound.
 const BOUND: &str = "bound";

@@ -7,7 +7,8 @@ use crate::plan::results::{
     DiskResult, Goal, HitRatios, Misses, Plan, Point, RegionCacheResult, RequiredMemory,
     ShieldResult, SimulationResult, TtlPoint, Unit,
 };
-use crate::table::{align_rows, format_bytes, format_ratio, placeholder, render_input};
+use crate::sizes::format_bytes;
+use crate::table::{align_rows, format_ratio, placeholder, render_input};
 
 /// Renders the plan for only the forecast's policy, ending with a line break.
 pub fn render_forecast(plan: &Plan) -> String {
