@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use crate::traffic::remedy::{Advice, Remedy};
 use crate::traffic::tracking::{is_tracking, is_tracking_cookie};
-use crate::traffic::wording::{describe_input, describe_inputs};
+use crate::traffic::wording::describe_input;
 
 /// Min pairs of equal responses for any advice.
 const MIN_PAIRS: u64 = 20;
@@ -308,10 +308,7 @@ impl<'t> Advisor<'t> {
         }
         let mut hint = match found.iter().filter_map(|one| one.pairs).min() {
             Some(pairs) => format!("{pairs} pairs of responses were equal, and none differed."),
-            None => format!(
-                "Only analytics scripts in the browser use {}.",
-                describe_inputs(&inputs.join(" "))
-            ),
+            None => "The advice removes what only analytics scripts in the browser use.".to_owned(),
         };
         let mut blocks = Vec::new();
         if inputs.iter().any(|input| input.starts_with(PARAMETER)) {
