@@ -11,7 +11,7 @@ use crate::path::key_to_path;
 use crate::table::{Table, split_line};
 use crate::time::parse_datetime;
 use crate::w3c::{self, W3cParser};
-use crate::{alb, clf, edge_log, haproxy, json};
+use crate::{alb, clf, edge_log, haproxy, json, local_log};
 
 /// The format of a file, with the parser state from its lines so far.
 pub(crate) enum Format {
@@ -21,6 +21,7 @@ pub(crate) enum Format {
     Extended(W3cParser),
     Json(ColumnNames),
     Node,
+    Local,
     Alb,
     Haproxy,
 }
@@ -33,7 +34,8 @@ impl Format {
             Self::Clf => clf::parse_line(line),
             Self::Extended(extended) => extended.parse_line(line),
             Self::Json(names) => json::parse_line(line, names),
-            Self::Alb | Self::Haproxy if line.trim().is_empty() => ParsedLine::Empty,
+            Self::Local | Self::Alb | Self::Haproxy if line.trim().is_empty() => ParsedLine::Empty,
+            Self::Local => self.classify_entry(local_log::parse_entry(line)),
             Self::Alb => self.classify_entry(alb::parse_entry(line)),
             Self::Haproxy => self.classify_entry(haproxy::parse_entry(line)),
             Self::Node => edge_log::parse_line(line),
@@ -52,6 +54,7 @@ impl Format {
             Self::Extended(_) => "a W3C log",
             Self::Json(_) => "JSON lines",
             Self::Node => "an edge's own log",
+            Self::Local => "an access log of `meridian up`",
             Self::Alb => "an AWS load balancer log",
             Self::Haproxy => "an HAProxy log",
         }
@@ -65,6 +68,7 @@ impl Format {
             Self::Extended(extended) => extended.names.clone(),
             Self::Json(names) => names.clone(),
             Self::Node => ColumnNames::from_list(edge_log::COLUMNS),
+            Self::Local => ColumnNames::from_list(local_log::COLUMNS),
             Self::Alb => ColumnNames::from_list(alb::COLUMNS),
             Self::Haproxy => ColumnNames::from_list(haproxy::COLUMNS),
         }
@@ -102,6 +106,8 @@ pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> 
             Format::Alb
         } else if clf::parse_entry(line).is_some() {
             Format::Clf
+        } else if local_log::parse_entry(line).is_some() {
+            Format::Local
         } else if edge_log::is_event(line) {
             Format::Node
         } else if let Some((mut table, _)) = parse_header(line, trace_column, &[Field::Key]) {

@@ -4,7 +4,7 @@
 //! Modules in reading order:
 //! - [`reader`] reads a file row by row; [`row`] one request; [`error`] why a file is unreadable
 //! - `detect` finds the format from the first lines
-//! - `table`, `clf`, `w3c`, `json`, `edge_log`, `alb`, `haproxy`: one format each
+//! - `table`, `clf`, `w3c`, `json`, `edge_log`, `local_log`, `alb`, `haproxy`: one format each
 //! - `fields` the names of columns and keys, and their values; `log_entry` which log entries are
 //!   used
 //! - [`part`] ranges, and the sizes of objects; [`summary`] what was read, and what was assumed
@@ -23,6 +23,7 @@ pub mod error;
 mod fields;
 mod haproxy;
 mod json;
+mod local_log;
 mod log_entry;
 pub mod part;
 pub mod path;

@@ -51,7 +51,7 @@ impl SkippedLines {
         if self.ignored > 0 {
             let count = self.ignored;
             notes.push(format!(
-                "{count} lines of the log are not answered GET requests and were skipped"
+                "{count} lines of the log were skipped: redirects, errors, and all but GET requests"
             ));
         }
         if let Some(first) = &self.first {

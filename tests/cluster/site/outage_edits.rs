@@ -5,6 +5,7 @@ use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::site::changes::{reload, write_sites};
@@ -228,6 +229,34 @@ async fn advice_that_would_fail_in_an_outage_is_withheld() {
     drop(origin);
     let report = cluster.run_ok(&["traffic", "misses"]).await;
     assert!(report.contains("DO NOT APPLY") && !report.contains("when you save it"), "{report}");
+}
+
+#[tokio::test]
+async fn reports_read_the_log_of_up_and_seed_no_error() {
+    let origin = start_origin().await;
+    origin.script("/missing", status(404));
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let edge = cluster.edge("fra");
+    Client::get_with(&format!("{}/missing", edge.url), &[("cookie", "theme=1")]).await;
+    let report = cluster.run_ok(&["outage", "--url", "/missing"]).await;
+    assert!(report.contains("error-status") && !report.contains("meridian seed"), "{report}");
+
+    for _ in 0..4 {
+        edge.get("/fresh").await;
+    }
+    let log = cluster.dir().join("log/access/fra-1.log");
+    eventually("the log has the requests", WAIT_TIMEOUT, async || {
+        (std::fs::read_to_string(&log).ok()?.matches("/fresh").count() == 4).then_some(())
+    })
+    .await;
+    let plan = Process::run(&["load", "plan", log.to_str().unwrap()]).await;
+    assert!(plan.stdout.contains("hit ratio of at most 75.00 %"), "{plan:?}");
+
+    save(&log.with_file_name("trace.csv"), "key\n/fresh\n/fresh?id=1\n");
+    let report = cluster
+        .run(&["outage", "--trace", log.with_file_name("trace.csv").to_str().unwrap()])
+        .await;
+    assert!(report.stderr.contains("1 of 2 requests have a query"), "{report:?}");
 }
 
 #[tokio::test]

@@ -70,7 +70,7 @@ pub(super) fn summarize_failure(
         }
         "rule-error" => "A rule answers with an error, such as a maintenance page",
         "partial" => "Only parts of the response are cached",
-        "error-status" => "The cached response is an error",
+        "error-status" => "The last response was an error",
         "function" => "A function handles these requests. Test them with meridian open --outage",
         "unknown-site" => "No site has this host",
         "invalid-url" => "The URL is invalid",

@@ -27,7 +27,9 @@ pub fn summarize_cause(row: &Detail) -> String {
         (Cause::Expired, "no-ttl" | "no-lifetime") => {
             "The response has no TTL, so each request revalidates it".to_owned()
         }
-        (Cause::Expired, _) => "The cached response had expired".to_owned(),
+        (Cause::Expired, _) => {
+            "The cached response had expired, and had changed or could not be compared".to_owned()
+        }
         (Cause::Evicted, _) => "The response had been evicted to make room".to_owned(),
         (Cause::Purged, _) => "The response had been purged".to_owned(),
         (Cause::Query, "") => "The path was cached with other query parameters".to_owned(),

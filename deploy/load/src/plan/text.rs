@@ -92,8 +92,10 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         },
     ));
     lines.push(describe_misses(forecast.misses));
-    lines
-        .push("Cookies, Vary and private responses lower it; the plan cannot see them.".to_owned());
+    lines.push(
+        "The plan cannot see cookies or the origin's headers, which can change this figure a lot."
+            .to_owned(),
+    );
     lines
 }
 

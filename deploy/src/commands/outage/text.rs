@@ -26,7 +26,8 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
     let mut checked = format!("Checked {urls} at {}", format_count(report.edges as u64, "edge"));
     let has_weights = args.sitemap.is_none() && args.urls.is_empty();
     if has_weights {
-        checked += &format!(", covering {} of all requests", format_share(Some(report.coverage)));
+        let all = if args.trace.is_some() { "the log's successful GETs" } else { "all requests" };
+        checked += &format!(", covering {} of {all}", format_share(Some(report.coverage)));
     }
     let mut lines = vec![format_headline(report, args)];
     let [pages, all] =

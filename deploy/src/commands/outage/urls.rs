@@ -81,6 +81,13 @@ fn read_trace(file: &Path) -> Result<UrlList, TraceError> {
         }
     }
     reader.skipped().notes().iter().for_each(|note| print_notice(&escape_text(note)));
+    let unrepeated = counts.iter().filter(|(url, count)| **count == 1 && url.contains('?')).count();
+    if unrepeated > 0 {
+        print_notice(&format!(
+            "warning: {unrepeated} of {requests} requests have a query that occurs only once. They \
+             count as served if they are cached, but new queries would fail"
+        ));
+    }
     let mut urls: Vec<WeightedUrl> = counts
         .into_iter()
         .map(|(url, requests)| WeightedUrl { url, requests, misses: 0 })

@@ -290,8 +290,8 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         RemovalCause::Purged => "purged",
     });
     let not_stored = edge.not_stored.last(&CacheKey::from(resolved.key.as_str()));
-    let can_be_copy =
-        not_stored.and_then(|not_stored| not_stored.status).is_some_and(is_last_resort_status);
+    let status = not_stored.and_then(|not_stored| not_stored.status);
+    let can_be_copy = status.is_some_and(is_last_resort_status);
     match not_stored.map(|not_stored| not_stored.reason.0) {
         Some("no-lifetime" | "no-validator") if !can_be_copy => failure_verdict("status", None),
         Some(reason @ ("no-lifetime" | "no-validator")) => {
@@ -299,6 +299,12 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
             // With the rule in place, the missing TTL no longer matters.
             let reason = if fix == Some(Fix::Seed) { "not-cached" } else { reason };
             failure_verdict(removal.unwrap_or(reason), fix)
+        }
+        // A seed would get the same error.
+        Some("cookie" | "identity-header" | "set-cookie")
+            if status.is_some_and(|status| status.is_client_error()) =>
+        {
+            failure_verdict("error-status", None)
         }
         Some(reason @ "set-cookie") => failure_verdict(reason, Some(Fix::StripCookie)),
         Some(reason @ ("cookie" | "identity-header" | "no-room" | "incomplete")) => {
