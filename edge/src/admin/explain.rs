@@ -77,6 +77,7 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
     }
     let (mut outage, _) = judge_url(edge, &resolved, probe, false);
     outage.url.clone_from(&probe.url);
+    outage.site = None; // scripts that search the JSON for the site must find it once
     let ResolvedUrl { site, function, routing, matched, key, variants } = resolved;
     let Routing { client_rules, redirected_to, rewritten_to, .. } = routing;
     let error_page = edge.store.variants(CacheKey::from(key.as_str()).subkey(ERROR_PAGE).as_str());
