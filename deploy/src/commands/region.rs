@@ -24,7 +24,7 @@ use crate::cli::{RegionAction, RegionArgs};
 use crate::commands::run::runtime;
 use crate::commands::seed::retry::with_retries;
 use crate::commands::up::admin_socket::{RegionChange, send_request};
-use crate::commands::up::outage::find_outage;
+use crate::commands::up::outage::confirm_outage;
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
@@ -41,7 +41,7 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 const DRAIN_DELAY: Duration = Duration::from_secs(1);
 
 /// Max time for finding out whether a drain needs a warning.
-const WARNING_TIMEOUT: Duration = Duration::from_secs(3);
+const WARNING_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Max responses that a new region fetches from the nearest one.
 const MAX_WARM_URLS: usize = 5_000;
@@ -191,11 +191,11 @@ async fn add_region(target: &Target, args: &RegionArgs) -> Result<ChangeResult, 
 
 /// The name of a failing origin, if each region has only its own pages.
 async fn find_unshielded_outage(target: &Target) -> Result<Option<String>, CommandError> {
-    let outage = find_outage(target).await?;
+    let outage = confirm_outage(target).await?;
     Ok(outage.filter(|outage| !outage.has_shield).map(|outage| outage.origin))
 }
 
-/// A drain is urgent and can be undone, so it is not refused, and waits for no hung edge.
+/// A drain is urgent and can be undone, so it is not refused, and this check comes after it.
 async fn warn_of_outage(target: &Target, args: &RegionArgs) {
     if let Ok(Ok(Some(origin))) = timeout(WARNING_TIMEOUT, find_unshielded_outage(target)).await {
         print_notice(&format!(

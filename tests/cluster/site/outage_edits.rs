@@ -216,7 +216,9 @@ async fn advice_that_would_fail_in_an_outage_is_withheld() {
 
     count_served(&cluster).await;
     for id in 0..3 {
-        cluster.edge("fra").get(&format!("/fresh?fbclid={id}")).await;
+        let path = format!("/fresh?fbclid={id}");
+        origin.script(&path, ok("page").header("cache-control", "max-age=3600"));
+        cluster.edge("fra").get(&path).await;
     }
     let report = cluster.run_ok(&["outage"]).await;
     assert!(report.contains("new-queries"), "{report}");

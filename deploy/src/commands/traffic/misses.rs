@@ -18,7 +18,7 @@ use crate::commands::traffic::edges::{
 };
 use crate::commands::traffic::steps::{Goal, format_steps};
 use crate::commands::traffic::text::{escape_text, format_unstable, write_escaped};
-use crate::commands::up::outage::find_outage;
+use crate::commands::up::outage::confirm_outage;
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
@@ -29,7 +29,7 @@ use crate::target::Target;
 const MAX_ROWS: usize = 6;
 
 /// Max time for finding out whether an origin is failing.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandError> {
     let Deployment { edges, target } =
@@ -61,7 +61,7 @@ pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandErro
 
 /// Takes the place of the steps: most advice changes cache keys, which drops what is cached.
 async fn describe_outage(target: Option<&Target>) -> Option<String> {
-    let outage = timeout(OUTAGE_TIMEOUT, find_outage(target?)).await.ok()?.ok()??;
+    let outage = timeout(OUTAGE_TIMEOUT, confirm_outage(target?)).await.ok()?.ok()??;
     Some(format!(
         "DO NOT APPLY THIS YET: {} is failing, and such changes can empty the cache.\n\
          For what helps now: meridian outage\n",

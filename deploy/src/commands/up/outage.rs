@@ -40,3 +40,17 @@ pub(crate) async fn find_outage(target: &Target) -> Result<Option<Outage>, Comma
     }
     Ok(None)
 }
+
+/// Like [`find_outage`], but tries the origin of `up` again: an edge learns of a recovery only from
+/// its next fetch.
+pub(crate) async fn confirm_outage(target: &Target) -> Result<Option<Outage>, CommandError> {
+    let Some(outage) = find_outage(target).await? else { return Ok(None) };
+    let mut origins = target.cluster.iter().flat_map(|cluster| &cluster.origins);
+    if let Some(origin) = origins.find(|origin| origin.name.as_str() == outage.origin)
+        && let Ok(server) = WebServer::parse(&origin.url)
+        && !server.is_failing().await
+    {
+        return Ok(None);
+    }
+    Ok(Some(outage))
+}

@@ -92,8 +92,8 @@ impl WebServer {
         )
     }
 
-    /// Whether `/` gets a server error, or no response in time. It is for the time before an edge has
-    /// tried. A failed handshake does not count: a site file may have TLS settings of its own.
+    /// Whether `/` gets a server error, or no response in time. A failed handshake does not count:
+    /// a site file may have TLS settings of its own.
     pub(crate) async fn is_failing(&self) -> bool {
         let address = self.address.as_str();
         let probe = async {
