@@ -5,7 +5,6 @@ use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
-use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::site::changes::{reload, write_sites};
@@ -15,10 +14,10 @@ const BOT: &str = "[[rule]]\nwhen.header = [{ name = 'User-Agent', matches = '*b
                    respond.status = 403\n";
 const MAINTENANCE: &str = "[[rule]]\nname = 'maintenance'\nunless.network = ['10.0.0.0/8']\n\
                            respond.status = 503\nresponse_set = ['Retry-After: 3600']\n";
-const LAST_RESORT: &str = "[[rule]]\nlast_resort = '2d'\n";
+pub(super) const LAST_RESORT: &str = "[[rule]]\nlast_resort = '2d'\n";
 const ROUTE: &str = "[[rule]]\nname = 'api'\nwhen.path = ['/fresh*']\nrequest_set = ['X-Key: 1']\n";
 /// In the cache key of every request.
-const KEYED: &str = "[[rule]]\nunless.cookie = ['session']\nbrowser_ttl = '1m'\n";
+pub(super) const KEYED: &str = "[[rule]]\nunless.cookie = ['session']\nbrowser_ttl = '1m'\n";
 
 const PAGES: [(&str, &str); 4] = [
     ("/fresh", "s-maxage=3600"),
@@ -27,7 +26,7 @@ const PAGES: [(&str, &str); 4] = [
     ("/no-cache", "no-cache"),
 ];
 
-async fn start_origin() -> ScriptedOrigin {
+pub(super) async fn start_origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
     for (path, directives) in PAGES {
         let page = ok(path).header("etag", "\"a\"").header("age", "5");
@@ -40,7 +39,7 @@ fn break_origin(origin: &ScriptedOrigin) {
     PAGES.iter().for_each(|(path, _)| origin.script(path, status(503)));
 }
 
-async fn count_served(cluster: &Cluster) -> usize {
+pub(super) async fn count_served(cluster: &Cluster) -> usize {
     let mut count = 0;
     for (path, _) in PAGES {
         count += usize::from(cluster.edge("fra").get(path).await.text() == path);
@@ -196,69 +195,6 @@ async fn steps_that_would_lose_pages_are_refused_in_an_outage() {
     cluster.start_again(&arguments).await;
     wait_for_disks(&cluster).await;
     assert_eq!(count_served(&cluster).await, 2);
-}
-
-#[tokio::test]
-async fn advice_that_would_fail_in_an_outage_is_withheld() {
-    let origin = start_origin().await;
-    origin.script_default(ok("page"));
-    let home = tempfile::tempdir().unwrap();
-    let file = home.path().join("site.toml");
-    save(
-        &file,
-        &format!("origin = '{}'\n{KEYED}{LAST_RESORT}when.path = ['/no-cache']", origin.url()),
-    );
-    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
-    for (cookie, helps) in [("Cookie: theme=1", true), ("Cookie: session=1", false)] {
-        let report = cluster.run_ok(&["outage", "--url", "/no-cache", "--header", cookie]).await;
-        assert_eq!(report.contains("meridian seed"), helps, "{report}");
-    }
-
-    count_served(&cluster).await;
-    for id in 0..3 {
-        let path = format!("/fresh?fbclid={id}");
-        origin.script(&path, ok("page").header("cache-control", "max-age=3600"));
-        cluster.edge("fra").get(&path).await;
-    }
-    let report = cluster.run_ok(&["outage"]).await;
-    assert!(report.contains("new-queries"), "{report}");
-
-    for _ in 0..60 {
-        cluster.edge("fra").get("/page").await;
-    }
-    let report = cluster.run_ok(&["traffic", "misses"]).await;
-    assert!(report.contains("when you save it"), "{report}");
-    drop(origin);
-    let report = cluster.run_ok(&["traffic", "misses"]).await;
-    assert!(report.contains("DO NOT APPLY") && !report.contains("when you save it"), "{report}");
-}
-
-#[tokio::test]
-async fn reports_read_the_log_of_up_and_seed_no_error() {
-    let origin = start_origin().await;
-    origin.script("/missing", status(404));
-    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
-    let edge = cluster.edge("fra");
-    Client::get_with(&format!("{}/missing", edge.url), &[("cookie", "theme=1")]).await;
-    let report = cluster.run_ok(&["outage", "--url", "/missing"]).await;
-    assert!(report.contains("error-status") && !report.contains("meridian seed"), "{report}");
-
-    for _ in 0..4 {
-        edge.get("/fresh").await;
-    }
-    let log = cluster.dir().join("log/access/fra-1.log");
-    eventually("the log has the requests", WAIT_TIMEOUT, async || {
-        (std::fs::read_to_string(&log).ok()?.matches("/fresh").count() == 4).then_some(())
-    })
-    .await;
-    let plan = Process::run(&["load", "plan", log.to_str().unwrap()]).await;
-    assert!(plan.stdout.contains("hit ratio of at most 75.00 %"), "{plan:?}");
-
-    save(&log.with_file_name("trace.csv"), "key\n/fresh\n/fresh?id=1\n");
-    let report = cluster
-        .run(&["outage", "--trace", log.with_file_name("trace.csv").to_str().unwrap()])
-        .await;
-    assert!(report.stderr.contains("1 of 2 requests have a query"), "{report:?}");
 }
 
 #[tokio::test]

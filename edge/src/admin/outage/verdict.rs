@@ -78,6 +78,13 @@ pub(in crate::admin) fn judge_url(
         None if any_variant => judge_best_variant(edge, resolved, probe, now),
         None => judge_own_variant(edge, resolved, &probe.headers, now),
     };
+    // The variants of visitors with cookies may hide why there is no anonymous one.
+    if verdict.fix == Some(Fix::Seed) && !verdict.survives && stored.is_some() {
+        let absence = explain_absence(edge, resolved);
+        if absence.fix == Some(Fix::StripCookie) {
+            verdict = absence;
+        }
+    }
     // A seed has no cookies, so it would fill another key.
     if verdict.fix == Some(Fix::Seed) && is_keyed_by_cookie(edge, resolved, probe) {
         verdict.fix = None;
@@ -306,7 +313,9 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         {
             failure_verdict("error-status", None)
         }
-        Some(reason @ "set-cookie") => failure_verdict(reason, Some(Fix::StripCookie)),
+        Some(reason @ "set-cookie") => {
+            failure_verdict(reason, can_be_copy.then_some(Fix::StripCookie))
+        }
         Some(reason @ ("cookie" | "identity-header" | "no-room" | "incomplete")) => {
             failure_verdict(reason, Some(Fix::Seed))
         }

@@ -1,0 +1,105 @@
+//! Reports give no advice that would fail or lose pages, and say what they cannot know.
+
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::process::Process;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+
+use crate::site::files::{SMALL, save, wait_for_output};
+use crate::site::outage_edits::{KEYED, LAST_RESORT, count_served, start_origin};
+
+#[tokio::test]
+async fn advice_that_would_fail_in_an_outage_is_withheld() {
+    let origin = start_origin().await;
+    origin.script_default(ok("page"));
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("site.toml");
+    save(
+        &file,
+        &format!("origin = '{}'\n{KEYED}{LAST_RESORT}when.path = ['/no-cache']", origin.url()),
+    );
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    for (cookie, helps) in [("Cookie: theme=1", true), ("Cookie: session=1", false)] {
+        let report = cluster.run_ok(&["outage", "--url", "/no-cache", "--header", cookie]).await;
+        assert_eq!(report.contains("meridian seed"), helps, "{report}");
+    }
+
+    count_served(&cluster).await;
+    for id in 0..3 {
+        let path = format!("/fresh?fbclid={id}");
+        origin.script(&path, ok("page").header("cache-control", "max-age=3600"));
+        cluster.edge("fra").get(&path).await;
+    }
+    let report = cluster.run_ok(&["outage"]).await;
+    assert!(report.contains("new-queries"), "{report}");
+
+    for _ in 0..60 {
+        cluster.edge("fra").get("/page").await;
+    }
+    let report = cluster.run_ok(&["traffic", "misses"]).await;
+    assert!(report.contains("when you save it"), "{report}");
+    drop(origin);
+    let report = cluster.run_ok(&["traffic", "misses"]).await;
+    assert!(report.contains("DO NOT APPLY") && !report.contains("when you save it"), "{report}");
+}
+
+#[tokio::test]
+async fn reports_read_the_log_of_up_and_seed_no_error() {
+    let origin = start_origin().await;
+    origin.script("/missing", status(404));
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let edge = cluster.edge("fra");
+    Client::get_with(&format!("{}/missing", edge.url), &[("cookie", "theme=1")]).await;
+    let report = cluster.run_ok(&["outage", "--url", "/missing"]).await;
+    assert!(report.contains("error-status") && !report.contains("meridian seed"), "{report}");
+
+    for _ in 0..4 {
+        edge.get("/fresh").await;
+    }
+    let log = cluster.dir().join("log/access/fra-1.log");
+    eventually("the log has the requests", WAIT_TIMEOUT, async || {
+        (std::fs::read_to_string(&log).ok()?.matches("/fresh").count() == 4).then_some(())
+    })
+    .await;
+    let plan = Process::run(&["load", "plan", log.to_str().unwrap()]).await;
+    assert!(plan.stdout.contains("hit ratio of at most 75.00 %"), "{plan:?}");
+
+    save(&log.with_file_name("trace.csv"), "key\n/fresh\n/fresh?id=1\n");
+    let report = cluster
+        .run(&["outage", "--trace", log.with_file_name("trace.csv").to_str().unwrap()])
+        .await;
+    assert!(report.stderr.contains("1 of 2 requests have a query"), "{report:?}");
+}
+
+#[tokio::test]
+async fn a_seed_that_got_a_cookie_is_not_advised_again() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/moved", status(308).header("location", "/").header("set-cookie", "id=1"));
+    origin.script_fn("/app.js", |request| {
+        let script = ok("js")
+            .header("cache-control", "no-cache")
+            .header("etag", "\"a\"")
+            .header("vary", "cookie");
+        if request.header("cookie").is_some() {
+            script
+        } else {
+            script.header("set-cookie", "id=1")
+        }
+    });
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("site.toml");
+    let head = format!("origin = '{}'\n", origin.url());
+    save(&file, &head);
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let edge = cluster.edge("fra");
+    Client::get_with(&format!("{}/app.js", edge.url), &[("cookie", "id=1")]).await;
+    save(&file, &format!("{head}{LAST_RESORT}"));
+    wait_for_output(cluster.up(), "is applied", 1).await;
+    for (path, can_be_copy) in [("/app.js", true), ("/moved", false)] {
+        edge.get(path).await;
+        let report = cluster.run_ok(&["outage", "--url", path]).await;
+        assert!(!report.contains("meridian seed"), "{report}");
+        assert_eq!(report.contains("set_cookie = \"strip\""), can_be_copy, "{report}");
+    }
+}
