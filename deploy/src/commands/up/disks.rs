@@ -272,6 +272,15 @@ mod tests {
     }
 
     #[test]
+    fn any_free_port_may_be_another_one_each_time() {
+        let options = parse_options("http://127.0.0.1:3000 --port 0");
+        assert_ne!(
+            CacheId::from_options(&options, 49_001),
+            CacheId::from_options(&options, 49_002)
+        );
+    }
+
+    #[test]
     fn disks_of_earlier_releases_need_the_same_rules() {
         let saved = "http://127.0.0.1:3000, cdn, Some((8080, None)), wordpress";
         for (preset, is_kept) in
