@@ -340,6 +340,8 @@ fn check_headers(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>)
                 "request_set" if name == "host" => {
                     Some("is a reserved header: use preserve_host or default_host of the site")
                 }
+                // Some origins do not compress for a proxy. `CDN-Loop` still detects loops.
+                "request_remove" if name == "via" => None,
                 _ if RESERVED_HEADERS.contains(&name.as_str()) || name.starts_with("meridian-") => {
                     Some("is a hop-by-hop or reserved header: rules cannot change it")
                 }

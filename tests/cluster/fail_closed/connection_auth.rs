@@ -105,9 +105,14 @@ async fn a_connection_that_may_carry_several_clients_gets_no_login() {
         edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
     })
     .await;
+    let rule = toml::from_str("name = 'hide'\nrequest_remove = ['Via', 'Forwarded']").unwrap();
+    let hiding =
+        EdgeProcess::in_front_of(&origin.address(), |edge| edge.site[0].rule.push(rule)).await;
     let rows = [
         (Client::http2(direct.url()).await, ("accept", "*/*")),
         (Client::http1(direct.url()).await, ("via", "1.1 proxy")),
+        (Client::http1(hiding.url()).await, ("via", "1.1 proxy")),
+        (Client::http1(hiding.url()).await, ("forwarded", "for=192.0.2.7")),
         (Client::http1(direct.url()).await, ("x-forwarded-for", "192.0.2.7")),
         (Client::http1(proxied.url()).await, ("meridian-dedicated", "yes")),
     ];

@@ -108,7 +108,8 @@ pub fn remove_connection_options(headers: &mut HeaderMap, keep: impl Fn(&HeaderN
 fn is_for_edge(name: &HeaderName) -> bool {
     matches!(
         *name,
-        header::CACHE_CONTROL
+        header::VIA
+            | header::CACHE_CONTROL
             | header::CONNECTION
             | header::CONTENT_LENGTH
             | header::EXPECT
