@@ -15,6 +15,7 @@ mod secrets;
 mod static_files;
 mod test_command;
 mod traffic;
+mod uncompressed;
 mod withheld_advice;
 
 use std::cell::Cell;

@@ -29,6 +29,9 @@ pub const SERVER_ERROR: &str = "server-error";
 /// Detail of [`Cause::Failed`]: the client got a stale response instead.
 pub const SERVED_STALE: &str = "served-stale";
 
+/// Min length of a text response that its origin should compress.
+pub const LARGE_TEXT: u64 = 8 << 10;
+
 /// Why a request was not a hit. Each such request has exactly one.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
@@ -145,6 +148,10 @@ pub struct EdgeTraffic {
     /// of those requests. Empty without a site.
     #[serde(default)]
     pub cookies: BTreeMap<String, u64>,
+    /// Large text responses that origins have sent uncompressed since their last compressed one,
+    /// although the client accepted gzip. 0 without a site.
+    #[serde(default)]
+    pub uncompressed: u64,
     /// The site's `query` setting as JSON, `{}` if it has none; `null` if rules or routes set
     /// several, or without a site.
     pub query: Option<serde_json::Value>,

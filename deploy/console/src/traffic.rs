@@ -63,6 +63,8 @@ pub struct Report {
     pub causes: Vec<CauseRow>,
     /// Pages that differ between identical requests, so that comparing their responses proves nothing.
     pub unstable: Vec<UnstablePage>,
+    /// Large text responses that origins have sent uncompressed since their last compressed one.
+    pub uncompressed: u64,
     /// The top lists, each with its largest row first.
     pub top: BTreeMap<TopList, Vec<TopRow>>,
     /// Minutes with requests, oldest first.
@@ -128,6 +130,7 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
         hit_ratio: compute_share(all.totals.hits, all.totals.requests),
         causes,
         unstable: all.unstable,
+        uncompressed: all.uncompressed,
         top: all.top,
         minutes: all.minutes,
     }

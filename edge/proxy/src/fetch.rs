@@ -33,6 +33,7 @@ mod source_rank;
 mod span;
 pub(crate) mod storing;
 pub(crate) mod task;
+mod uncompressed;
 mod upstream_order;
 pub(crate) mod waiting_request;
 

@@ -8,6 +8,7 @@ mod unstable;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use http::{Method, Response, StatusCode};
 use meridian_config::shared::Scope;
@@ -219,6 +220,7 @@ fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
     add_counts(&mut report, sites, now, minutes, is_since_change);
     if let Some(site) = site {
         site.traffic.findings.lock().copy_evidence_to(&mut report);
+        report.uncompressed = site.traffic.uncompressed.load(Ordering::Relaxed);
         let is_uniform = site.config.rule.iter().all(|rule| rule.query.is_none());
         report.query = serde_json::to_value(&site.query).ok().filter(|_| is_uniform);
     }

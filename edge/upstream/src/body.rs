@@ -63,6 +63,8 @@ pub struct Transfer {
     copy: Option<Box<BodyCopy>>,
     /// The site's count of bytes from origins.
     site_bytes: Option<Arc<AtomicU64>>,
+    /// A counter to increment after this many more bytes.
+    length_mark: Option<(Arc<AtomicU64>, u64)>,
 }
 
 impl UpstreamBody {
@@ -95,6 +97,7 @@ impl UpstreamBody {
             tap: None,
             copy: None,
             site_bytes: None,
+            length_mark: None,
         });
         if has_length {
             transfer.apply_non_stream_limits(upstream);
@@ -160,6 +163,15 @@ impl UpstreamBody {
         }
     }
 
+    /// Increments `counter` once the body has reached `length` bytes.
+    pub fn count_at_length(&mut self, length: u64, counter: &Arc<AtomicU64>) {
+        if self.size_hint().lower() >= length {
+            counter.fetch_add(1, Ordering::Relaxed);
+        } else if let Self::Arriving(transfer) = self {
+            transfer.length_mark = Some((Arc::clone(counter), length));
+        }
+    }
+
     /// Reports the progress to `call`, now or at the end.
     pub fn report_to(&mut self, call: UpstreamCall, now: Instant) {
         if let Self::Arriving(transfer) = self
@@ -220,6 +232,19 @@ impl Transfer {
         watch.poll_remainder(context).map_err(|_not_resumed| BodyError::Incomplete)
     }
 
+    fn count_for_site(&mut self, bytes: u64) {
+        if let Some(counter) = &self.site_bytes {
+            counter.fetch_add(bytes, Ordering::Relaxed);
+        }
+        if let Some((counter, missing)) = &mut self.length_mark {
+            *missing = missing.saturating_sub(bytes);
+            if *missing == 0 {
+                counter.fetch_add(1, Ordering::Relaxed);
+                self.length_mark = None;
+            }
+        }
+    }
+
     /// Finishes a complete body, and releases its connection for reuse.
     fn finish(&mut self) {
         if let Some(lease) = self.lease.take_if(|lease| lease.is_end_stream()) {
@@ -271,9 +296,6 @@ impl HttpBody for UpstreamBody {
                 }
                 let bytes = frame.data_ref().map_or(0, Bytes::len);
                 lease.count_bytes(bytes as u64);
-                if let Some(counter) = &this.site_bytes {
-                    counter.fetch_add(bytes as u64, Ordering::Relaxed);
-                }
                 this.idle_timer = None;
                 if let Some(data) = frame.data_ref() {
                     this.tap.iter_mut().for_each(|tap| tap.add_data(data));
@@ -291,6 +313,7 @@ impl HttpBody for UpstreamBody {
                 } else {
                     lease.mark_waiting_for_client();
                 }
+                this.count_for_site(bytes as u64);
                 Poll::Ready(Some(Ok(frame)))
             }
             Poll::Ready(Some(Err(_))) => {

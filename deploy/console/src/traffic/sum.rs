@@ -16,6 +16,7 @@ pub(super) fn add_edges(edges: &[EdgeTraffic]) -> EdgeTraffic {
         differing: edges.iter().flat_map(|edge| edge.differing.iter().cloned()).collect(),
         unstable: edges.iter().flat_map(|edge| edge.unstable.iter().cloned()).collect(),
         differing_is_full: edges.iter().any(|edge| edge.differing_is_full),
+        uncompressed: edges.iter().map(|edge| edge.uncompressed).sum(),
         query: find_common_query(edges),
         memory_gain: average_memory_gain(edges),
         top: TopList::ALL.into_iter().map(|list| (list, add_top_rows(edges, list))).collect(),

@@ -4,6 +4,11 @@ use meridian_control_wire::traffic::{
     COOKIE, Cause, Detail, HEADER, OTHER_NAME, PARAMETER, SERVED_STALE, SET_COOKIE, UNCHANGED,
 };
 
+/// What to do about an origin that sends large text uncompressed.
+pub const COMPRESSION_REMEDY: &str =
+    "  Edges compress only what they may cache, so turn on compression at the origin.
+  nginx needs `gzip_proxied any` in addition to `gzip on`. See `meridian help caching`.";
+
 /// One sentence about the requests of `row`.
 pub fn summarize_cause(row: &Detail) -> String {
     let detail = row.detail.as_str();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use meridian_config::timestamp;
 use meridian_config::units::SiteName;
 use meridian_console::traffic::remedy::Remedy;
-use meridian_console::traffic::wording::summarize_cause;
+use meridian_console::traffic::wording::{COMPRESSION_REMEDY, summarize_cause};
 use meridian_console::traffic::{CauseRow, Report, compute_share};
 use meridian_control_wire::traffic::{Cause, Detail, UnstablePage};
 use tokio::time::timeout;
@@ -108,6 +108,10 @@ fn format_report(report: &Report) -> String {
     }
     if let Some(UnstablePage { path, difference, .. }) = report.unstable.first() {
         text += &format!("\n{}\n", format_unstable(path, difference));
+    }
+    if report.uncompressed > 0 {
+        let responses = format_count(report.uncompressed, "large text response");
+        text += &format!("\nThe origin sent {responses} uncompressed.\n{COMPRESSION_REMEDY}\n");
     }
     text + &format_advice(report)
 }

@@ -5,10 +5,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CACHE_CONTROL, LOCATION, SET_COOKIE, USER_AGENT};
+use http::header::{
+    ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, LOCATION, SET_COOKIE, USER_AGENT, VIA,
+};
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use meridian_config::loopback::is_address;
 use meridian_config::preset::Preset;
+use meridian_console::traffic::wording::COMPRESSION_REMEDY;
+use meridian_control_wire::traffic::LARGE_TEXT;
 
 use crate::client::Client;
 use crate::commands::up::build_hint::APP_PATTERNS;
@@ -120,6 +124,7 @@ pub(super) struct Advisor {
     host: Option<String>,
     has_preset: bool,
     has_site_file: bool,
+    removes_via: bool,
     /// The `--dir` argument for suggested commands.
     dir_flag: String,
 }
@@ -133,6 +138,8 @@ impl Advisor {
             Some(file) if file.explicit_keys.contains("preserve_host") => file.site.preserve_host,
             _ => options.preserve_host,
         };
+        let rules = file.into_iter().flat_map(|file| &file.site.rule);
+        let mut removed = rules.flat_map(|rule| &rule.request_remove);
         Self {
             server: server.clone(),
             host: default_host
@@ -142,6 +149,7 @@ impl Advisor {
             has_preset: options.preset.is_some()
                 || file.is_some_and(|file| file.explicit_keys.contains("preset")),
             has_site_file: file.is_some(),
+            removes_via: removed.any(|name| name.eq_ignore_ascii_case("via")),
             dir_flag: report::dir_flag(dir),
         }
     }
@@ -152,13 +160,15 @@ impl Advisor {
             .iter()
             .find(|known| known.patterns.iter().any(|pattern| page.text.contains(pattern)));
         let warning = self.find_exit(&page).map(|exit| self.format_warning(&exit, application));
-        for text in warning.into_iter().chain(self.suggest_caching(&page, application)) {
+        let caching = self.suggest_caching(&page, application);
+        for text in [warning, caching, self.suggest_compression(&page).await].into_iter().flatten()
+        {
             text.lines().for_each(|line| report::print_event("up", line));
         }
     }
 
-    /// Requests `/`, and follows the redirects that keep visitors in the CDN.
-    async fn fetch_home(&self) -> Option<Page> {
+    /// A client for the web server, and the headers of its requests.
+    fn prepare_probe(&self) -> Option<(Client, HeaderMap)> {
         let roots = self.server.tls.as_ref().and_then(|tls| tls.roots_file());
         let mut client = Client::for_site(&self.server.to_string(), roots).ok()?;
         if let Some(host) = &self.host {
@@ -169,6 +179,34 @@ impl Advisor {
             .into_iter()
             .map(|(name, value)| (name, HeaderValue::from_static(value)))
             .collect();
+        Some((client, extra))
+    }
+
+    /// Requests a large `page` again, as an edge does for a browser.
+    async fn suggest_compression(&self, page: &Page) -> Option<String> {
+        if (page.text.len() as u64) < LARGE_TEXT || !page.text.contains("content-type: text/") {
+            return None;
+        }
+        let (client, mut extra) = self.prepare_probe()?;
+        extra.insert(ACCEPT_ENCODING, HeaderValue::from_static("br, zstd, gzip"));
+        if !self.removes_via {
+            extra.insert(VIA, HeaderValue::from_static("1.1 meridian"));
+        }
+        let target = &page.target;
+        let (status, headers, body) =
+            client.exchange(Method::GET, target, &extra, Bytes::new()).await.ok()?;
+        if !status.is_success() || headers.contains_key(CONTENT_ENCODING) {
+            return None;
+        }
+        let size = body.len() / 1_000;
+        Some(format!(
+            "hint: the origin sends {target} uncompressed ({size} kB).\n{COMPRESSION_REMEDY}"
+        ))
+    }
+
+    /// Requests `/`, and follows the redirects that keep visitors in the CDN.
+    async fn fetch_home(&self) -> Option<Page> {
+        let (client, extra) = self.prepare_probe()?;
         let mut target = "/".to_owned();
         let mut last = None;
         for _ in 0..MAX_REQUESTS {
@@ -297,6 +335,7 @@ mod tests {
             host: None,
             has_preset: false,
             has_site_file: false,
+            removes_via: false,
             dir_flag: String::new(),
         };
         let rows = [

@@ -17,6 +17,8 @@ pub struct SiteTraffic {
     pub history: Mutex<TrafficHistory>,
     /// Body bytes from origins. Sites may share an origin, so its own count is not enough.
     pub origin_bytes: Arc<AtomicU64>,
+    /// Large, uncompressed text responses from origins since their last compressed one.
+    pub uncompressed: Arc<AtomicU64>,
     pub last_change: Mutex<SiteChange>,
     /// Part of the hashes of recent paths, so that no fetch is compared with one under other rules.
     pub(crate) path_salt: AtomicU64,
@@ -40,6 +42,7 @@ impl SiteTraffic {
     pub(crate) fn record_change(&self, counters: &[Arc<SiteCounters>], now: u64) {
         self.path_salt.store(rand::random(), Ordering::Relaxed);
         self.findings.lock().clear_misses();
+        self.uncompressed.store(0, Ordering::Relaxed);
         let counts = TrafficCounts::read(counters, &self.origin_bytes).pack();
         *self.last_change.lock() = SiteChange { at: now, counts };
     }

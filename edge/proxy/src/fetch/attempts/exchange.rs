@@ -27,6 +27,7 @@ use crate::fetch::attempts::{Attempt, Attempts};
 use crate::fetch::origin_path::reject_for_bucket;
 use crate::fetch::send_options::Urgency;
 use crate::fetch::span;
+use crate::fetch::uncompressed::record_encoding;
 
 /// When a response head arrived, and its latency if that is attributable to the upstream.
 struct Arrival {
@@ -177,6 +178,7 @@ impl Attempts<'_> {
             }
         } else if let Some(bytes) = self.core.meters.edge.select(&self.site.traffic.origin_bytes) {
             response.body_mut().count_bytes_in(bytes);
+            record_encoding(self.site, self.client, upstream, response);
         }
         if let Some(call) = call.report_response(response.status(), latency, now) {
             response.body_mut().report_to(call, now);
