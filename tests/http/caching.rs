@@ -5,11 +5,12 @@
 mod cacheability;
 mod collapsing;
 mod compressed_etags;
-mod compression;
+pub(crate) mod compression;
 mod disk;
 mod etags_and_conditions;
 mod freshness;
 mod function_cache;
+mod gzip_streams;
 mod header_updates;
 mod invalidation;
 mod large_bodies;

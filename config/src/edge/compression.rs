@@ -17,8 +17,8 @@ pub struct Compressor {
     /// priority of `nice 10`.
     /// Range: 1 to 256.
     pub workers: NonZeroU16,
-    /// Maximum number of bodies waiting for compression. When the queue is full, further ones are
-    /// served uncompressed.
+    /// Maximum number of bodies waiting for compression. When the queue is full, the next request
+    /// for a body tries again.
     /// Range: 1 to 1000000.
     pub queue: NonZeroU32,
 }
@@ -32,8 +32,8 @@ impl Default for Compressor {
     }
 }
 
-/// Compression of cached responses. It runs in the background, once per requested encoding, and
-/// clients get the original until it is done. These are never compressed: responses with
+/// Compression of cached responses. It runs in the background, once per requested encoding. Until
+/// then, responses are compressed with gzip as they are sent. These are never compressed: responses with
 /// `Cache-Control: no-transform`, with their own `Content-Encoding` or with a status other than
 /// 200, and `text/event-stream`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]

@@ -6,11 +6,11 @@
 pub(crate) mod control_lag_policy;
 mod error_page;
 pub mod from_store;
+pub(crate) mod gzip;
 pub(crate) mod negotiate;
 mod problem_body;
 pub(crate) mod range_outcome;
 pub(crate) mod shield_headers;
-pub(crate) mod uncached_gzip;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -178,12 +178,20 @@ pub(crate) fn from_stored(
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
     let selected = negotiate::select_cached(core, site, recipient, request, stored);
+    let needs_gzip = matches!(recipient, Recipient::Client)
+        && selected.as_ref().is_some_and(|selected| {
+            negotiate::needs_gzip_stream(site, request, stored, selected.body)
+        });
     let selected = selected.map(|selected| Representation {
         head: selected.head,
         body: BodySource::Stored(selected.body),
         allows_ranges: selected.allows_ranges,
     });
-    serve_representation(recipient, request, selected, age, status)
+    let mut response = serve_representation(recipient, request, selected, age, status);
+    if needs_gzip {
+        gzip::compress_cacheable(core, site, &mut response);
+    }
+    response
 }
 
 /// Shares a response that is still arriving.
@@ -208,6 +216,7 @@ pub(crate) fn from_arriving(
 pub(crate) fn from_complete(
     client: &ClientRequest,
     stored: &CacheObject,
+    needs_header_map: bool,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
@@ -215,6 +224,7 @@ pub(crate) fn from_complete(
     let head = stored.head();
     let selected = negotiate::select_arriving(&request, head, stored.encodings().is_some());
     if let (Some(_), StoredBody::One(bytes)) = (&selected, stored.body())
+        && !needs_header_map
         && let Some(lines) =
             write_head(client, head, &head.headers, bytes.len().min(MAX_COPY), age, status)
     {
@@ -492,6 +502,7 @@ fn range_not_satisfiable(length: u64, age: Duration, status: &CacheStatus<'_>) -
 
 /// Forwards an upstream response to its only client.
 pub(crate) fn from_upstream(
+    core: &Core,
     site: &Site,
     client: &ClientRequest,
     response: Response<UpstreamBody>,
@@ -500,7 +511,7 @@ pub(crate) fn from_upstream(
     let mut response = response.map(Body::upstream);
     // Not for a child edge, which may cache the response and compresses for its own client.
     if site.config.compression.uncacheable && client.child.is_none() && !client.is_signed() {
-        uncached_gzip::compress(site, &client.method, &client.headers, &mut response);
+        gzip::compress_uncached(core, site, &client.method, &client.headers, &mut response);
     }
     add_cache_status(response.headers_mut(), status);
     response

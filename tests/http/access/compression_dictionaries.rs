@@ -17,6 +17,7 @@ use crate::access::fixtures::{
     ANNA, NETWORKS, OFFICE, PASSWORDS, SIGNED, cacheable, function, get, rule, sign, site,
     start_shielded,
 };
+use crate::caching::compression::decoded;
 
 const BUNDLES: &str = "[[rule]]\nwhen = { path = ['/*-*.js'] }\ndelta = '/$1-*.js'\n";
 const BROWSER: (&str, &str) = ("accept-encoding", "gzip, br, zstd, dcb, dcz");
@@ -261,7 +262,7 @@ async fn deltas_are_freshened_and_purged_with_their_response() {
 
     origin.script(NEW, cacheable(make_bundle("fixed")).header("content-type", "text/javascript"));
     purge(&edge, NEW, false).await;
-    assert_eq!(upgrade(&edge, OLD, NEW, &[]).await.text(), make_bundle("fixed"));
+    assert_eq!(decoded(&upgrade(&edge, OLD, NEW, &[]).await), make_bundle("fixed"));
     assert_eq!(find_status(&edge, OLD, NEW, &[]).await, "unknown_dictionary");
     assert_eq!(origin.count(OLD), 1);
 }

@@ -31,17 +31,18 @@ async fn accepting(edge: &EdgeProcess, path: &str, accept: &str) -> Reply {
     edge.get_with(path, &[("accept-encoding", accept)]).await
 }
 
-/// The answer to a client with this `accept`, as soon as it has `coding`.
+/// The answer to a client with this `accept`, as soon as it is the cached copy in `coding`.
 pub(crate) async fn coded(edge: &EdgeProcess, path: &str, accept: &str, coding: &str) -> Reply {
     eventually(format!("{path} is there in {coding}"), WAIT_TIMEOUT, async || {
         let reply = accepting(edge, path, accept).await;
-        (reply.header("content-encoding") == Some(coding)).then_some(reply)
+        let is_copy = reply.header("content-length").is_some();
+        (is_copy && reply.header("content-encoding") == Some(coding)).then_some(reply)
     })
     .await
 }
 
 /// A coded form is served before it is counted.
-async fn assert_compressions(edge: &EdgeProcess, want: f64) {
+pub(crate) async fn assert_compressions(edge: &EdgeProcess, want: f64) {
     let count = eventually("the compressions are counted", WAIT_TIMEOUT, async || {
         Some(edge.metric("edge_compressions_total").await).filter(|count| *count >= want)
     })
@@ -49,7 +50,7 @@ async fn assert_compressions(edge: &EdgeProcess, want: f64) {
     assert!(count < want + 0.5, "{count} compressions, not {want}");
 }
 
-fn decoded(reply: &Reply) -> String {
+pub(crate) fn decoded(reply: &Reply) -> String {
     let (mut text, body) = (String::new(), &reply.body[..]);
     match reply.header("content-encoding") {
         Some("gzip") => flate2::read::GzDecoder::new(body).read_to_string(&mut text),
@@ -74,7 +75,7 @@ async fn clients_get_their_preferred_coding_from_one_fetch() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", page().header("content-md5", "x").header("digest", "sha-256=x"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
-    let first = accepting(&edge, "/a", "gzip, deflate, br, zstd").await;
+    let first = accepting(&edge, "/a", "deflate, br, zstd").await;
     assert_eq!(first.header("content-encoding"), None, "nobody waits for a coding");
     assert_eq!(decoded(&first), text());
     assert_eq!(vary(&first), ["Accept-Encoding"]);
@@ -213,13 +214,13 @@ async fn incompressible_bodies_are_tried_once() {
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     for (tries, accept) in [(1.0, "gzip"), (2.0, "br")] {
         eventually(format!("{accept} was tried"), WAIT_TIMEOUT, async || {
-            let reply = accepting(&edge, "/noise", accept).await;
-            assert_eq!((reply.header("content-encoding"), &reply.body[..]), (None, &noise[..]));
+            accepting(&edge, "/noise", accept).await;
             (edge.metric("edge_compression_useless_total").await >= tries).then_some(())
         })
         .await;
         for _ in 0..3 {
-            accepting(&edge, "/noise", accept).await;
+            let reply = accepting(&edge, "/noise", accept).await;
+            assert_eq!((reply.header("content-encoding"), &reply.body[..]), (None, &noise[..]));
         }
     }
     assert!((edge.metric("edge_compression_useless_total").await - 2.0).abs() < 0.5, "each once");

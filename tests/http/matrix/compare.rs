@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
+use std::io::read_to_string;
+
+use flate2::read::GzDecoder;
 
 use crate::access::compression_dictionaries::{decode_delta, make_bundle};
 use crate::matrix::client::{Protocol, Received};
@@ -104,6 +107,13 @@ fn describe_response(exchange: &Exchange, received: &Received) -> Vec<String> {
         // Its bytes, and so its tag and length, depend on the version of zstd.
         let decoded = decode_delta(&response.body, make_bundle("app-1.js").as_bytes());
         response = response.without("etag").without("content-length").streamed(decoded);
+    }
+    if head.find_header("content-encoding") == Some("gzip")
+        && head.find_header("content-length").is_none()
+    {
+        // The bytes of a stream depend on how the original arrives.
+        let decoded = read_to_string(GzDecoder::new(&response.body[..]));
+        response = response.streamed(decoded.unwrap_or_default());
     }
     let is_trailers_only = head.find_header("grpc-status").is_some();
     if is_trailers_only && head.find_header("content-length") == Some("0") {

@@ -470,6 +470,9 @@ fn list_cached() -> Vec<Row> {
     let accepting = || get().header("accept-encoding", "gzip");
     let gzip = cached("200").header("content-encoding", "gzip").header("vary", "Accept-Encoding");
     let gzip = gzip.sized(compress_text());
+    let html = || cached("200").without("etag").header("content-type", "text/html");
+    let stream = html().header("content-encoding", "gzip").header("vary", "Accept-Encoding");
+    let miss = Exchange::forward(accepting(), html().sized("text ".repeat(5_000)));
     // A body that arrives with its head is cached in one step; any other is shared while it arrives.
     let of_size = |size| {
         let response = cached("200").sized(make_body(size));
@@ -487,6 +490,7 @@ fn list_cached() -> Vec<Row> {
         ),
         Row::new("range on a miss", [range_miss]),
         Row::new("Vary", variants),
+        Row::new("gzip of a miss", [miss.client_gets(stream.streamed("text ".repeat(5_000)))]),
         Row::new(
             "gzip",
             [Exchange::forward(accepting(), gzip.clone()), Exchange::hit(accepting(), gzip)],

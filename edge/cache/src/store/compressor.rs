@@ -1,8 +1,8 @@
 //! Compresses stored bodies in a few background threads, from a bounded queue.
 //!
 //! # Invariants
-//! - No request waits for compression: until the encoded body exists, the client gets the unencoded
-//!   one.
+//! - No request waits for compression: until the encoded body exists, the client gets the original,
+//!   or a gzip stream of it.
 //! - The queue does not keep bodies alive: a response that was evicted meanwhile is not compressed.
 //! - A job that ends without a result can be scheduled again, unless compression would not save
 //!   enough.
@@ -42,11 +42,24 @@ pub struct Compressor {
     length: AtomicUsize,
     max_queue: usize,
     closed: AtomicBool,
-    /// Memory of the running jobs, and its limit.
-    memory_used: AtomicU64,
+    /// Memory of the running jobs and the streams, and its limit.
+    memory_used: Arc<AtomicU64>,
     memory_limit: AtomicU64,
     tracker: Arc<MemoryTracker>,
     pub counters: Counters,
+}
+
+/// The memory of one encoder. It is released on drop.
+#[derive(Debug)]
+pub struct EncoderMemory {
+    used: Arc<AtomicU64>,
+    bytes: u64,
+}
+
+impl Drop for EncoderMemory {
+    fn drop(&mut self) {
+        self.used.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -118,7 +131,7 @@ impl Compressor {
             length: AtomicUsize::new(0),
             max_queue: usize::try_from(config.queue.get()).unwrap_or(usize::MAX),
             closed: AtomicBool::new(false),
-            memory_used: AtomicU64::new(0),
+            memory_used: Arc::default(),
             memory_limit: AtomicU64::new(u64::MAX),
             tracker,
             counters: Counters::default(),
@@ -155,7 +168,23 @@ impl Compressor {
         }
     }
 
-    /// Memory of the running jobs, estimated.
+    /// Reserves memory to compress a body while it is sent. Slow clients can hold it for long, so
+    /// half of the limit stays free for jobs.
+    pub fn reserve_stream(&self, bytes: u64) -> Option<EncoderMemory> {
+        self.reserve_memory(bytes, self.memory_limit.load(Ordering::Relaxed) / 2)
+    }
+
+    fn reserve_memory(&self, bytes: u64, limit: u64) -> Option<EncoderMemory> {
+        let used = self.memory_used.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let memory = EncoderMemory { used: Arc::clone(&self.memory_used), bytes };
+        if used > limit {
+            self.counters.shed.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
+        Some(memory)
+    }
+
+    /// Memory of the running jobs and the streams, estimated.
     pub fn memory_used(&self) -> u64 {
         self.memory_used.load(Ordering::Relaxed)
     }
@@ -209,13 +238,10 @@ impl Compressor {
     }
 
     fn run_within_memory(&self, needed: u64, work: impl FnOnce()) {
-        let memory_used = self.memory_used.fetch_add(needed, Ordering::Relaxed) + needed;
-        if memory_used <= self.memory_limit.load(Ordering::Relaxed) {
+        let limit = self.memory_limit.load(Ordering::Relaxed);
+        if let Some(_memory) = self.reserve_memory(needed, limit) {
             work();
-        } else {
-            self.counters.shed.fetch_add(1, Ordering::Relaxed);
         }
-        self.memory_used.fetch_sub(needed, Ordering::Relaxed);
     }
 
     fn compress(&self, mut job: CodingJob, bodies: &Arc<EncodedBodies<StoredBody>>, store: &Store) {
@@ -238,7 +264,10 @@ impl Compressor {
                     count(compressed, 1);
                 }
             }
-            Ok(Err(EncodeError::NoSaving)) => count(&self.counters.no_saving, 1),
+            Ok(Err(EncodeError::NoSaving)) => {
+                bodies.mark_incompressible();
+                count(&self.counters.no_saving, 1);
+            }
             Ok(Err(EncodeError::Cancelled)) => {}
             failed => self.record_failure(job.coding.token(), failed.ok().and_then(Result::err)),
         }

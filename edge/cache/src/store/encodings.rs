@@ -7,7 +7,7 @@
 //! - Each encoding is produced at most once. One that did not save enough is not tried again.
 //! - An encoding is either complete or absent.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use meridian_edge_semantics::coding::Coding;
@@ -39,6 +39,7 @@ pub struct EncodedBodies<B> {
     encoded: [OnceLock<Box<EncodedBody<B>>>; Coding::ALL.len()],
     /// One bit for each coding whose job was claimed, whether or not it has finished.
     claimed: AtomicU8,
+    is_incompressible: AtomicBool,
     /// Allocated when a client names a dictionary.
     deltas: OnceLock<Box<Deltas<EncodedBody<B>>>>,
 }
@@ -58,6 +59,7 @@ impl<B> Encodings<B> {
             identity,
             encoded: Default::default(),
             claimed: AtomicU8::new(0),
+            is_incompressible: AtomicBool::new(false),
             deltas: OnceLock::new(),
         };
         Self { heads: Default::default(), bodies: Arc::new(bodies) }
@@ -125,6 +127,15 @@ impl<B> EncodedBodies<B> {
         Coding::ALL
             .into_iter()
             .any(|coding| claimed & (1 << coding.index()) != 0 && self.get(coding).is_none())
+    }
+
+    /// Whether a job has found that compression does not save enough.
+    pub fn is_incompressible(&self) -> bool {
+        self.is_incompressible.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn mark_incompressible(&self) {
+        self.is_incompressible.store(true, Ordering::Relaxed);
     }
 
     /// Claims the work for `coding`: `true` for the first caller.

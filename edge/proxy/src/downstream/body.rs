@@ -168,7 +168,11 @@ impl Body {
 
     /// Sets the source of the remaining bytes in case the segments' own source fails.
     pub(crate) fn set_fallback(&mut self, fallback: FallbackSource) {
-        if let Kind::Segmented { rest, .. } = &mut self.kind {
+        let original = match &mut self.kind {
+            Kind::Compressed(both) => &mut both.0,
+            kind => kind,
+        };
+        if let Kind::Segmented { rest, .. } = original {
             rest.set_fallback(fallback);
         }
     }
@@ -293,7 +297,8 @@ impl HttpBody for Body {
             Kind::Upstream(body) => body.is_end_stream(),
             Kind::Function(stream) => stream.remaining() == Some(0),
             Kind::Range(range_body) => range_body.remaining == 0,
-            Kind::Compressed(_) | Kind::Failed(_) => false,
+            Kind::Compressed(both) => both.1.is_end_stream(),
+            Kind::Failed(_) => false,
         }
     }
 
@@ -350,7 +355,7 @@ impl Kind {
             Self::Range(range_body) => range_body.poll_frame(context),
             Self::Compressed(both) => {
                 let (original, stream) = &mut **both;
-                stream.poll_frame(|| original.poll_frame(context))
+                stream.poll_frame(context, |context| original.poll_frame(context))
             }
             Self::Failed(error) => Poll::Ready(Some(Err(*error))),
         }

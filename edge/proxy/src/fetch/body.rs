@@ -70,8 +70,15 @@ impl Fetch {
         if self.leader.flight.is_transient() {
             return CacheObject::clone(&entry);
         }
-        // Before the commit, so that the disk write waits for the compressed copy.
-        negotiate::precompress(core, site, &client.headers, Some(&entry));
+        // Most URLs are not requested again, so a gzip stream is enough for now. But a disk record
+        // is written only once, and waits for a compressed copy that was queued before the commit.
+        // A delta is only sent if it is smaller than that copy.
+        if core.edge.disk.is_some()
+            || entry.is_dictionary()
+            || !negotiate::accepts_gzip_stream(site, &self.context.view())
+        {
+            negotiate::precompress(core, site, &client.headers, Some(&entry));
+        }
         core.record_for_estimate(self.key.as_str(), || entry.weight());
         core.edge.store.commit(self.leader.flight.ticket(), entry, &client.headers)
     }

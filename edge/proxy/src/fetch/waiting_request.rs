@@ -29,7 +29,7 @@ use crate::fetch::{self, last_resort};
 use crate::functions::cache_sources::STALE;
 use crate::respond::control_lag_policy::ControlLagPolicy;
 use crate::respond::from_store::repeat_lookup;
-use crate::respond::{self, shield_headers};
+use crate::respond::{self, gzip, negotiate, shield_headers};
 use crate::site::fallback::Fallback;
 use crate::state::request_context::RequestContext;
 use crate::traffic::findings::MissDetail;
@@ -339,6 +339,9 @@ impl Waiter<'_> {
                 respond::from_arriving(client.recipient(), &request, arriving, reader, age, &status)
             }
         };
+        if arriving.has_encodings && self.may_gzip(arriving.head.ttl(now)) {
+            gzip::compress_cacheable(&self.context.core, &self.context.site, &mut response);
+        }
         if let Some(child) = &client.child {
             let ArrivingResponse { head, surrogate, .. } = arriving;
             let core = &self.context.core;
@@ -366,12 +369,27 @@ impl Waiter<'_> {
             stored: !flight.is_transient(),
             ..self.cache_status()
         };
-        let mut response = respond::from_complete(client, stored, age, &status);
+        let needs_gzip = stored.encodings().is_some() && self.may_gzip(head.ttl_at(age));
+        let mut response = respond::from_complete(client, stored, needs_gzip, age, &status);
+        if needs_gzip {
+            gzip::compress_cacheable(core, &self.context.site, &mut response);
+        }
         if let Some(child) = &client.child {
             let surrogate = stored.surrogate();
             shield_headers::add_for_fetched(core, child, flight, head, &surrogate, &mut response);
         }
         Some(self.finish_response(response))
+    }
+
+    /// Whether this client gets a gzip stream of a compressible miss.
+    fn may_gzip(&self, ttl: i64) -> bool {
+        let RequestContext { site, client, .. } = self.context;
+        if client.child.is_some() || !negotiate::accepts_gzip_stream(site, &self.context.view()) {
+            return false; // another edge caches the original, and compresses for its own client
+        }
+        // Without a TTL, a page for a user is made for each request, like a private one (BREACH).
+        let is_for_user = client.headers.contains_key(header::COOKIE) || client.has_credentials();
+        ttl > 0 || !is_for_user || site.config.compression.uncacheable
     }
 
     /// Whether the fetch started after every matching purge that was applied before this request
@@ -438,9 +456,9 @@ impl Waiter<'_> {
         let code = Some(response.status());
         let detail = reason.or(self.lag_policy.detail());
         let status = CacheStatus { fwd_status: code, detail, ..self.cache_status() };
-        let RequestContext { site, client, .. } = self.context;
+        let RequestContext { core, site, client, .. } = self.context;
         let response = fetch::prepare_uncached(site, client, response);
-        Some(self.finish_response(respond::from_upstream(site, client, response, &status)))
+        Some(self.finish_response(respond::from_upstream(core, site, client, response, &status)))
     }
 
     /// The cached response that may replace `failure`, if it has all that the request needs.

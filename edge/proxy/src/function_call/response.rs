@@ -25,7 +25,7 @@ use meridian_edge_upstream::shield_protocol::{is_internal, remove_internal};
 use crate::downstream::body::Body;
 use crate::function_call::bodies::TakenBody;
 use crate::function_call::invocation::Invocation;
-use crate::respond::{self, uncached_gzip};
+use crate::respond::{self, gzip};
 use crate::site::identity::identify;
 
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
@@ -55,7 +55,13 @@ pub(super) async fn build_response(
     }
     let mut response = apply_conditions(&visit.method, &visit.headers.conditions, response);
     if may_compress {
-        uncached_gzip::compress(&visit.site, &visit.method, &visit.headers.visible, &mut response);
+        gzip::compress_uncached(
+            &visit.core,
+            &visit.site,
+            &visit.method,
+            &visit.headers.visible,
+            &mut response,
+        );
     }
     if visit.method == Method::HEAD && !response.body().is_end_stream() {
         *response.body_mut() = Body::empty(); // HTTP/2 would send the body even for HEAD

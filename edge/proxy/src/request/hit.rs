@@ -148,6 +148,7 @@ fn find_verbatim_hit<'a>(core: &'a Core, lookup: &'a CacheLookup<'_>) -> Option<
         !lookup.header_edits.is_append_only(has) || (lookup.has_alt_svc && has(&header::ALT_SVC));
     let is_rewritten = || state.client_targets.is_some();
     if replaces_header
+        || negotiate::needs_gzip_stream(site, &lookup.view(), stored, selected.body)
         || !stored.has_content_length()
         || !head.headers.can_write_head(head, &status, is_rewritten)
     {

@@ -63,7 +63,7 @@ pub(super) async fn forward_request(
                 Box::pin(side_effects::serve_and_store(core, client, post, reply, status)).await
             } else {
                 let response = fetch::prepare_uncached(site, client, reply.response);
-                respond::from_upstream(site, client, response, &status)
+                respond::from_upstream(core, site, client, response, &status)
             }
         }
         // A body without a length exceeds its limit only while it is read.

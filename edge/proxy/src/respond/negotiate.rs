@@ -7,6 +7,7 @@
 //! response with several representations, since they share the date.
 
 use std::borrow::Cow;
+use std::ptr;
 
 use http::{HeaderMap, Method, StatusCode, header};
 use meridian_edge_cache::store::CacheObject;
@@ -99,6 +100,33 @@ pub(crate) fn select_arriving<'a, F: HeaderFormat>(
         }
         None => None,
     }
+}
+
+/// Whether `request` gets a gzip stream of a compressible response, until a compressed copy exists.
+pub(crate) fn accepts_gzip_stream(site: &Site, request: &RequestView<'_>) -> bool {
+    let Some(settings) = &site.compression else { return false };
+    let accepted = AcceptEncoding::from_headers(request.headers);
+    if !accepted.accepts(Coding::Gzip) || !accepted.accepts_identity() {
+        return false;
+    }
+    if *request.method != Method::GET || request.headers.contains_key(header::RANGE) {
+        return false;
+    }
+    let gzip = allowed_codings(settings, request.headers).filter(|coding| *coding == Coding::Gzip);
+    matches!(choose_encoding(accepted, gzip), EncodingChoice::Coded(_))
+}
+
+/// Whether the `selected` body of `stored` is compressed while it is sent to a client.
+#[inline]
+pub(crate) fn needs_gzip_stream(
+    site: &Site,
+    request: &RequestView<'_>,
+    stored: &CacheObject,
+    selected: &StoredBody,
+) -> bool {
+    stored.encodings().is_some_and(|encodings| !encodings.bodies().is_incompressible())
+        && ptr::eq(selected, stored.body())
+        && accepts_gzip_stream(site, request)
 }
 
 /// Whether the edge may create encodings of a response of `site` once it is stored. If so, the
