@@ -1,7 +1,7 @@
 //! The edge as a client of the control plane: it registers, sends heartbeats, and follows changes.
 //!
 //! - [`registration`] and [`heartbeat`] talk to the control replicas · [`token_file`] the
-//!   registration token
+//!   registration token · [`unregister`] leaves at a stop
 //! - [`purge_stream`] receives purges and site changes, in order · [`site_updates`] applies site
 //!   changes · [`site_builder`] compiles sites for requests · [`stored_sites`] persists them
 //! - [`function_updates`] loads function code · [`stored_code`] persists it
@@ -30,3 +30,4 @@ pub(crate) mod site_updates;
 mod stored_code;
 mod stored_sites;
 pub(crate) mod token_file;
+mod unregister;

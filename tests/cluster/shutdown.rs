@@ -4,7 +4,8 @@ use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::init_cluster::InitCluster;
+use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::{Process, Signal, send_signal};
 use meridian_tests::site::Site;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -69,6 +70,35 @@ async fn shutdown_finishes_requests_in_flight() {
     let (reply, ended) = tokio::join!(asking, stopping);
     assert_eq!(reply.unwrap().text(), "slow and whole");
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+}
+
+#[tokio::test]
+async fn an_edge_confirms_purges_while_it_finishes_requests() {
+    let origin = ScriptedOrigin::start().await;
+    let gate = Gate::closed();
+    origin.script_default(ok("page").wait_for(&gate));
+    let mut cluster = InitCluster::start().await;
+    let edge = cluster.node_mut("fra-1");
+    edge.stop(Signal::TERM).await;
+    edge.edit_config("accept.drain_timeout = '5m'");
+    edge.start().await;
+    cluster.put_site(&origin.url(), "").await;
+    let edge = cluster.node("fra-1");
+    let purging = async {
+        eventually("the origin has the request", WAIT_TIMEOUT, async || {
+            (origin.count("/") == 1).then_some(())
+        })
+        .await;
+        edge.process().signal(Signal::TERM);
+        eventually("the edge accepts no clients", WAIT_TIMEOUT, async || {
+            Client::http1(&edge.url).await.err()
+        })
+        .await;
+        cluster.run_json(&["purge", "--all", "--wait", "effective", "--timeout", "30s"]).await;
+        gate.open();
+    };
+    let (reply, ()) = tokio::join!(edge.get("/"), purging);
+    assert_eq!(reply.text(), "page");
 }
 
 #[tokio::test]

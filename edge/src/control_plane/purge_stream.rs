@@ -194,6 +194,14 @@ impl ChangeStream {
     async fn follow_replicas(&self, mut access: ControlAccess<'_>) -> Infallible {
         let backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
         let mut ring = ReplicaRing::new(access.replicas.len(), backoff, &mut rand::rng());
+        // A silent replica that delayed the registration must not use up `control.ready_after`.
+        if let Ok(identity) = access.identity.wait_for(Option::is_some).await
+            && let Some(identity) = identity.as_ref()
+            && let Some(index) =
+                access.replicas.iter().position(|replica| replica.name == identity.replica)
+        {
+            ring.start_at(index);
+        }
         let mut has_warned = false;
         loop {
             let current =

@@ -25,12 +25,12 @@ use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys::handover::{self, AnnounceGuard, Step};
 use meridian_control_node::sys::{self};
 use meridian_control_wire::operation::Pong;
-use meridian_control_wire::{DiskHistory, LeaveRequest, Ping, Registration, RegistrationResponse};
+use meridian_control_wire::{DiskHistory, Ping, Registration, RegistrationResponse};
 use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
@@ -47,12 +47,10 @@ use crate::control_plane::replica_rotation::ReplicaRing;
 use crate::control_plane::seeder::Seeder;
 use crate::control_plane::site_updates::RouteDeclaration;
 use crate::control_plane::token_file::{Token, TokenFile};
+use crate::control_plane::unregister::unregister_edge;
 
 /// Backoff before trying the next replica.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
-
-/// How long a stopping edge tries to unregister.
-const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs all communication with the control plane.
 pub(crate) struct Registrar {
@@ -112,8 +110,8 @@ impl Registrar {
         })
     }
 
-    /// Registers, sends heartbeats and pings, and follows changes until `stop`. Unregisters once
-    /// `serving` is empty.
+    /// Registers, and sends heartbeats and pings until `stop`. Follows changes until `serving` is empty,
+    /// because purges wait for the edge that long, and then unregisters.
     ///
     /// If another process replaces this one, it registers under the same name, and this one does not unregister.
     pub(crate) async fn run(self, stop: CancellationToken, serving: TaskTracker) {
@@ -121,17 +119,26 @@ impl Registrar {
             return;
         }
         let announcing = AnnounceGuard::acquire();
-        stop.run_until_cancelled(self.follow_replicas()).await;
+        let mut following = Box::pin(self.follow_replicas(&stop));
+        stop.run_until_cancelled(&mut following).await;
         if handover::is_replaced() {
             return self.edge.lag.mark_replaced(); // must happen before the new process registers
         }
         drop(announcing);
-        serving.wait().await;
-        self.unregister().await;
+        let drain_end = sys::now() + self.edge.settings().accept.drain_timeout.get();
+        tokio::select! {
+            biased;
+            () = serving.wait() => {}
+            never = following => match never {},
+        }
+        let Some(identity) = self.identity.borrow().clone() else { return };
+        let unused_drain = drain_end.saturating_duration_since(sys::now());
+        let disk = self.edge.journal.history();
+        unregister_edge(&self.replicas.load(), &identity, disk, unused_drain).await;
     }
 
     /// Runs all exchanges with the replicas, and reconnects when their list changes. Cancel-safe.
-    async fn follow_replicas(&self) -> Infallible {
+    async fn follow_replicas(&self, stop: &CancellationToken) -> Infallible {
         let mut changes = self.replicas.addresses.subscribe();
         let mut heartbeats = Heartbeats {
             edge: Arc::clone(&self.edge),
@@ -160,56 +167,27 @@ impl Registrar {
                 identity: self.identity.subscribe(),
                 identity_rejected: &self.identity_rejected,
             };
+            // A stopping edge must not look healthy, or it would get new clients.
+            let reporting = async {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => {}
+                    never = self.run_pings(&heartbeats, &mut state) => match never {},
+                    never = heartbeats.send_to_all() => match never {},
+                    never = self.seeder.run(access()) => match never {},
+                }
+                std::future::pending::<Infallible>().await
+            };
             tokio::select! {
                 _ = changes.changed() => {}
-                never = self.run_pings(&heartbeats, &mut state) => match never {},
-                never = heartbeats.send_to_all() => match never {},
+                never = reporting => match never {},
                 never = self.stream.follow(access()) => match never {},
-                never = self.seeder.run(access()) => match never {},
             }
             self.edge.counters.stream_open.store(0, Ordering::Relaxed);
             heartbeats.replicas = self.replicas.load();
             heartbeats.contacts.lock().clear();
             state.ring = ReplicaRing::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
         }
-    }
-
-    /// Unregisters this edge, which serves no client any more, so that purges do not wait for it.
-    async fn unregister(&self) {
-        let Some(identity) = self.identity.borrow().clone() else { return };
-        let attempts = async {
-            for replica in self.replicas.load().iter() {
-                match self.unregister_at(replica, &identity).await {
-                    Ok(()) => {
-                        return info!(
-                            replica = replica.name,
-                            "unregistered from the control plane"
-                        );
-                    }
-                    Err(error) => debug!(replica = replica.name, %error, "unregistering failed"),
-                }
-            }
-        };
-        // Without a response, the registration expires (`health.edge_expiry`).
-        drop(timeout(UNREGISTER_TIMEOUT, attempts).await);
-    }
-
-    async fn unregister_at(
-        &self,
-        replica: &Replica,
-        identity: &Identity,
-    ) -> Result<(), ReplicaError> {
-        let path = format!("/v1/edges/{}", identity.id);
-        let request = self.edge.journal.history().map(|disk| LeaveRequest { disk: Some(disk) });
-        let request = request.and_then(|request| serde_json::to_vec(&request).ok());
-        let body = request.unwrap_or_default().into();
-        let (status, body) =
-            ReplicaConnection::open(replica).await?.delete(&path, &identity.secret, body).await?;
-        if status.is_success() || status == StatusCode::FORBIDDEN || status == StatusCode::NOT_FOUND
-        {
-            return Ok(()); // or another edge has taken the name
-        }
-        Err(ReplicaError::Rejected { status, body: body_excerpt(&body) })
     }
 
     /// Pings one replica after the other, forever. Cancel-safe.
@@ -310,6 +288,7 @@ impl Registrar {
             id: registered.id.to_string(),
             secret,
             heartbeat_interval: interval,
+            replica: replica.name.clone(),
         });
         if let Some(recorded) = registered.disk {
             self.check_disk_history(&recorded, state);

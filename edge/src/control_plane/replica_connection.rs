@@ -27,6 +27,7 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// A control replica: its name, its address from `[peers]`, and the certificate that this edge
 /// presents to it.
+#[derive(Clone)]
 pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) address: String,
@@ -101,6 +102,8 @@ pub(crate) struct Identity {
     pub(crate) secret: HeaderValue,
     /// The max heartbeat interval that the replicas accept.
     pub(crate) heartbeat_interval: Duration,
+    /// The name of the replica that accepted the registration.
+    pub(crate) replica: String,
 }
 
 /// The value of `Authorization` for `secret`.

@@ -31,6 +31,11 @@ impl ReplicaRing {
         Self { index, len, backoff, failures: 0 }
     }
 
+    /// Starts at a replica that is known to respond, instead of a random one.
+    pub(crate) fn start_at(&mut self, index: usize) {
+        self.index = index;
+    }
+
     /// Index of the current replica.
     pub(crate) fn index(&self) -> usize {
         self.index

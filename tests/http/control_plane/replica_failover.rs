@@ -69,6 +69,24 @@ async fn changes_the_replica_with_identity_and_cursor() {
 }
 
 #[tokio::test]
+async fn follows_the_replica_that_accepted_its_registration() {
+    let origin = ScriptedOrigin::start().await;
+    let home = tempfile::tempdir().unwrap();
+    let mut replicas = vec![Replica::start().await];
+    for _ in 1..5 {
+        let other = replicas[0].beside().await;
+        other.refuse("/v1/edges", Some((503, "no_quorum")));
+        replicas.push(other);
+    }
+    let all = Vec::from_iter(&replicas);
+    let _edge = EdgeProcess::start(&origin, |edge| follow(edge, home.path(), &all)).await;
+    let followed = eventually("it opens a stream", WAIT_TIMEOUT, async || {
+        replicas.iter().position(|replica| !replica.opened().is_empty())
+    });
+    assert_eq!(followed.await, 0);
+}
+
+#[tokio::test]
 async fn heartbeats_and_stream_fail_independently() {
     let Rotating { replicas, edge, _origin, _home } = rotating(2).await;
     let [first, second] = &replicas[..] else { panic!("two were asked for") };
