@@ -10,7 +10,8 @@
 
 use std::env;
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +40,7 @@ use crate::client::error::ClientError;
 pub(crate) mod base_address;
 pub(crate) mod command_trace;
 pub(crate) mod error;
+mod probe;
 pub(crate) mod retry;
 
 /// Timeout of a call, including connecting; longer than the nodes' own timeouts.
@@ -68,12 +70,17 @@ pub(crate) fn load_cluster_ca() -> Result<Option<ClusterCa>, String> {
 /// Makes repeated requests take effect only once.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
+/// The value of `Client::responding` before a probe.
+const NOT_PROBED: usize = usize::MAX;
+
 /// A client for one listener, or for the first of several that responds.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     base: BaseAddress,
     /// Listeners to try next, in this order.
     fallbacks: Vec<BaseAddress>,
+    /// The position of the listener that is tried first; 0 is `base`. Shared by clones.
+    responding: Arc<AtomicUsize>,
     token: Option<String>,
     /// Tokens that are sent in turn, each only after a 401, so that nodes which need none never see
     /// them.
@@ -127,6 +134,7 @@ impl Client {
         Ok(Self {
             base: parse_base(url)?,
             fallbacks: Vec::new(),
+            responding: Arc::new(AtomicUsize::new(NOT_PROBED)),
             token,
             challenge_tokens: Vec::new(),
             role: NodeRole::Control,
@@ -410,12 +418,15 @@ impl Client {
     /// request may have taken effect. If all fail, the error is that of a running replica, and a
     /// missing quorum if one has reported that.
     async fn fetch(&self, call: Call<'_>) -> Result<Response<Bytes>, ClientError> {
-        let mut result = self.fetch_from_base(&call).await;
-        for fallback in &self.fallbacks {
+        let listeners = self.order_listeners().await?;
+        let mut result = listeners.first().unwrap_or(self).fetch_from_base(&call).await;
+        if result.as_ref().is_err_and(ClientError::is_retryable) {
+            self.responding.store(NOT_PROBED, Ordering::Relaxed);
+        }
+        for client in listeners.iter().skip(1) {
             if !result.as_ref().is_err_and(|error| error.allows_failover(&call.method)) {
                 break;
             }
-            let client = Self { base: fallback.clone(), ..self.clone() };
             let lacks_quorum = result.as_ref().is_err_and(ClientError::is_no_quorum);
             match client.fetch_from_base(&call).await {
                 Err(ClientError::Unreachable { .. }) => {}
@@ -424,6 +435,25 @@ impl Client {
             }
         }
         result
+    }
+
+    /// A client for each listener, starting with one that responds.
+    async fn order_listeners(&self) -> Result<Vec<Self>, ClientError> {
+        let mut listeners = vec![self.clone()];
+        if self.fallbacks.is_empty() {
+            return Ok(listeners);
+        }
+        for base in &self.fallbacks {
+            listeners.push(Self { base: base.clone(), ..self.clone() });
+        }
+        let mut first = self.responding.load(Ordering::Relaxed);
+        if first >= listeners.len() {
+            let replicas = listeners.iter().map(Self::build_client).collect::<Result<_, _>>()?;
+            first = probe::find_responding(replicas, self.timeout).await.unwrap_or(0);
+            self.responding.store(first, Ordering::Relaxed);
+        }
+        listeners.rotate_left(first);
+        Ok(listeners)
     }
 
     async fn fetch_from_base(&self, call: &Call<'_>) -> Result<Response<Bytes>, ClientError> {
