@@ -1,5 +1,6 @@
 //! Control replicas in each consistency mode: crashes, partitions, stalls and invalid input.
 
+mod absent_replica;
 mod ap_replicas;
 mod api_input;
 mod cp_replicas;

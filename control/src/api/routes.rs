@@ -539,12 +539,16 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         endpoint: Endpoint::get("/readyz", "Succeeds while the replica can store changes")
+            .parameters(&[Parameter::query(
+                "quorum",
+                "`true`: it must also be an up-to-date voter that the leader reaches",
+            )])
             .returns_content("text/plain"),
         resource: "readyz",
         data: RouteData::Purges,
         served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(ready(status::readyz(call.context))),
+        handler: |call| Box::pin(status::readyz(call)),
     },
     Route {
         endpoint: Endpoint::change(

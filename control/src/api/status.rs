@@ -8,6 +8,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_control_node::response::{ApiResponse, json, text};
 use meridian_control_node::sys::{self, millis};
 use meridian_control_replication::quorum_status::{PeerView, ReplicationView};
+use meridian_control_replication::store::ReadLevel;
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::problem::ErrorCode;
@@ -17,6 +18,8 @@ use meridian_control_wire::replica_status::{
 use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
 
+use crate::api::input::query_param;
+use crate::api::route::Call;
 use crate::certificates::status::list_certificates;
 use crate::context::Context;
 
@@ -139,13 +142,47 @@ pub(super) fn get_metrics(context: &Context, headers: &HeaderMap) -> ApiResponse
 }
 
 /// `GET /readyz`: whether the last change could be stored.
-pub(super) fn readyz(context: &Context) -> Result<ApiResponse, ApiError> {
+pub(super) async fn readyz(call: Call<'_>) -> Result<ApiResponse, ApiError> {
+    let Call { context, request, .. } = call;
     if meridian_control_node::upgrade::is_restarting() {
         return Err(ApiError::new(ErrorCode::NotReady, "this replica is restarting"));
     }
-    if context.stores.is_healthy() {
-        return Ok(text(StatusCode::OK, "ready\n"));
+    if !context.stores.is_healthy() {
+        let detail = "the last change could not be stored: check the disk of `data`";
+        return Err(ApiError::new(ErrorCode::NotReady, detail));
     }
-    let detail = "the last change could not be stored: check the disk of `data`";
-    Err(ApiError::new(ErrorCode::NotReady, detail))
+    let quorum = query_param(request.uri().query(), "quorum").transpose()?;
+    match quorum.as_deref() {
+        None | Some("false") => {}
+        Some("true") => check_quorum(context).await?,
+        Some(_) => {
+            return Err(ApiError::new(ErrorCode::BadRequest, "quorum must be true or false"));
+        }
+    }
+    Ok(text(StatusCode::OK, "ready\n"))
+}
+
+/// Fails unless this replica is part of a majority, so that a rollout may stop the next one.
+async fn check_quorum(context: &Context) -> Result<(), ApiError> {
+    let not_ready = |detail: &'static str| Err(ApiError::new(ErrorCode::NotReady, detail));
+    if let Some(view) = context.raft.as_ref().map(|raft| raft.view()) {
+        // A read only shows that it reaches the leader, which may still use its former address.
+        if !view.peers.iter().any(|peer| peer.role == "leader" && peer.reachable == Some(true)) {
+            return not_ready("no leader reaches this replica");
+        }
+        // After it lost its disk, it is listed twice until the new one has replaced the old.
+        let entries = view.peers.iter().filter(|peer| peer.name == context.config.name).count();
+        if view.role == "learner" || entries != 1 {
+            return not_ready("this replica does not vote yet");
+        }
+    }
+    // The classes in `cp` mode share one log.
+    let classes = [DataClass::Purges, DataClass::Config, DataClass::Health];
+    let class = classes.into_iter().find(|class| context.ap_store(*class).is_none());
+    if let Some(class) = class
+        && context.store(class).barrier(ReadLevel::Linearizable).await.is_err()
+    {
+        return not_ready("no majority confirms that this replica is up to date");
+    }
+    Ok(())
 }
