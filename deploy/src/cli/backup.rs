@@ -20,7 +20,7 @@ Examples:
   meridian backup control.json
   meridian restore control.json")]
 pub(crate) struct BackupArgs {
-    /// The file to write
+    /// The file to write, or - for standard output
     pub(crate) file: PathBuf,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
@@ -40,7 +40,7 @@ Examples:
   meridian restore control.json
   meridian restore control.json --replace    discard all changes since the backup")]
 pub(crate) struct RestoreArgs {
-    /// A file written by `meridian backup`
+    /// A file written by `meridian backup`, or - for standard input
     pub(crate) file: PathBuf,
     /// Overwrite or delete values that differ from the backup, instead of failing
     #[arg(long)]

@@ -16,7 +16,7 @@ use crate::client::error::ClientError;
 use crate::commands::backup::format::{Backup, file_error};
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};
-use crate::output::{Format, print_notice, write_result};
+use crate::output::{Format, print_notice, write_result, write_text};
 use crate::target::Target;
 
 /// Writes a backup of the control plane to a file.
@@ -25,6 +25,9 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CommandError> {
     let runtime = runtime(1)?;
     let mut backup = runtime.block_on(Backup::from_control(&control))?;
     backup.cluster = runtime.block_on(fetch_cluster(&control))?;
+    if args.file.as_os_str() == "-" {
+        return write_text(&backup.format());
+    }
     let values = backup.registers().len();
     let certificates =
         backup.certificates.keys().filter(|key| key.starts_with(CERT_PREFIX)).count();

@@ -1,8 +1,10 @@
 //! `meridian backup` and `meridian restore`, with purges that are newer than the copy.
 
 use std::fs;
+use std::process::Command;
 
 use http::Method;
+use meridian_tests::binary::meridian_binary;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
@@ -219,4 +221,19 @@ async fn a_running_control_plane_restores_a_backup_and_keeps_its_purges() {
     assert_eq!(gone.status, 404);
     assert!(!cached(&cluster, "/style.css").await.contains("; hit"));
     assert_eq!(Control::for_cluster(&cluster).history().await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_backup_passes_through_standard_streams() {
+    let cluster = Cluster::start(&[]).await;
+    put(&cluster, "notes/a", json!(1)).await;
+    let file = cluster.home().join("piped.json");
+    fs::write(&file, done(&cluster, &["backup", "-"]).await).unwrap();
+    put(&cluster, "notes/a", json!(2)).await;
+    let mut restore = Command::new(meridian_binary());
+    restore.args(["restore", "-", "--replace", "--dir"]).arg(cluster.dir());
+    restore.current_dir(cluster.home()).stdin(fs::File::open(file).unwrap());
+    let ended = restore.output().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+    assert_eq!(values(&cluster, "notes/a").await, [json!([1])]);
 }

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::slice;
 use std::time::SystemTime;
+use std::{io, slice};
 
 use http::StatusCode;
 use meridian_config::site_rule::empty_lists::shorten_long_forms;
 use meridian_config::site_secrets::is_encrypted;
-use meridian_config::text::read_text_file;
+use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::Region;
 use meridian_config::violation::redact_error;
 use meridian_control_tls::encryption::is_encrypted_empty;
@@ -121,8 +121,12 @@ impl Backup {
     }
 
     pub(crate) fn read(file: &Path) -> Result<Self, CommandError> {
-        let text = read_text_file(file, MAX_FILE_SIZE)
-            .map_err(|reason| file_error(file, &reason.to_string()))?;
+        let text = if file.as_os_str() == "-" {
+            read_all_text(io::stdin(), MAX_FILE_SIZE)
+        } else {
+            read_text_file(file, MAX_FILE_SIZE)
+        };
+        let text = text.map_err(|reason| file_error(file, &reason.to_string()))?;
         Ok(Self::parse(&text).map_err(|reason| file_error(file, &reason))?.upgrade_sites())
     }
 
