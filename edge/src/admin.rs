@@ -23,7 +23,7 @@ pub(crate) mod metrics;
 mod outage;
 mod purges;
 mod query_policies;
-mod reload;
+pub(crate) mod reload;
 mod resolve;
 mod response_metrics;
 pub(crate) mod routes;

@@ -20,6 +20,7 @@ pub fn openapi() -> serde_json::Value {
     admin::routes::build_openapi()
 }
 
+pub use crate::admin::reload::hash_config_files;
 pub use crate::run::preflight::check_files;
 #[cfg(feature = "simulation")]
 pub use crate::run::run;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use meridian_config::units::HumanDuration;
 
 /// `meridian reload`.
 #[derive(Debug, Args)]
@@ -23,6 +24,12 @@ pub(crate) struct ReloadArgs {
     /// Directory of the local CDN or of a node [default: .meridian or meridian-control]
     #[arg(long, env = "MERIDIAN_DIR")]
     pub(crate) dir: Option<PathBuf>,
+    /// Reload every edge of this replica's cluster, once it has the .toml files of FILE's directory
+    #[arg(long, value_name = "URL", requires = "node")]
+    pub(crate) control: Option<String>,
+    /// How long --control waits for the files to reach the edges
+    #[arg(long, value_name = "DURATION", default_value = "4m", requires = "control")]
+    pub(crate) timeout: HumanDuration,
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,

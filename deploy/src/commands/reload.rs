@@ -1,5 +1,7 @@
 //! `meridian reload`: makes a running node reload its configuration file.
 
+mod edges;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,9 +13,11 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::reload::ReloadArgs;
+use crate::cli::target::TargetArgs;
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::cluster::{self, Cluster};
+use crate::commands::reload::edges::reload_edges;
 use crate::commands::run::runtime;
 use crate::commands::site::preview::describe_dropped;
 use crate::discovery::{self, Search};
@@ -42,6 +46,15 @@ struct ReloadResult {
 
 pub(crate) fn run_reload(args: &ReloadArgs) -> Result<(), CommandError> {
     let reloaded = runtime(1)?.block_on(async {
+        if let (Some(file), Some(url)) = (&args.node, &args.control) {
+            let cluster =
+                TargetArgs { dir: args.dir.clone(), control: Some(url.clone()), json: false };
+            let target = Target::find(&cluster)?;
+            let receipts = reload_edges(&target, Path::new(file), args.timeout.get()).await?;
+            return Ok(Vec::from_iter(
+                receipts.into_iter().map(|(node, receipt)| ReloadResult { node, receipt }),
+            ));
+        }
         let nodes = match &args.node {
             Some(node) => vec![resolve_node(node).await?],
             None => list_nodes(discovery::find_dir(args.dir.as_deref(), Search::Here)?).await?,

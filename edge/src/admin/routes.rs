@@ -263,6 +263,10 @@ pub(super) const ROUTES: &[Route] = &[
             OPERATE,
             "Applies the changed configuration file, and names the keys that need a restart",
         )
+        .parameters(&[Parameter::query(
+            "files",
+            "A hash from `meridian reload --control`: 412 while the edge has other files",
+        )])
         .returns::<ReloadReceipt>(),
         handler: Handler::Async(|admin, change| Box::pin(admin.reload(change))),
     },

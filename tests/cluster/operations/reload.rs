@@ -13,6 +13,7 @@ use meridian_config::site_rule::SiteRule;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
+use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
@@ -220,4 +221,34 @@ async fn a_service_manager_hears_of_reloads() {
     let reloading = heard().await;
     assert!(reloading.starts_with("RELOADING=1\nMONOTONIC_USEC="), "{reloading}");
     assert_eq!(heard().await.trim(), "READY=1");
+}
+
+#[tokio::test]
+async fn edges_of_a_cluster_reload_only_with_the_same_files() {
+    let cluster = InitCluster::start().await;
+    let edge = cluster.node("fra-1");
+    let replica = cluster.node("control-1");
+    let tokens = ["read-token", "admin-token"].map(|name| replica.read_secret(name));
+    let authority = replica.dir.join("secrets/ca.pem");
+    let variables = [
+        ("MERIDIAN_READ_TOKEN", tokens[0].as_str()),
+        ("MERIDIAN_ADMIN_TOKEN", tokens[1].as_str()),
+        ("STATUS", "404"), // the edge has other variables
+        ("MERIDIAN_AUTHORITY", authority.to_str().unwrap()),
+    ];
+    edge.edit_config("include = ['site-*.toml']");
+    let file = cluster.home().join("edge.toml");
+    fs::copy(edge.config(), &file).unwrap();
+    let site = "name = 'shop'\nhosts = ['shop.example']\norigin = 'http://127.0.0.1:1'\n\
+                [[rule]]\nrespond.status = ${STATUS:-410}";
+    fs::write(cluster.home().join("site-shop.toml"), site).unwrap();
+    let command = ["reload", file.to_str().unwrap(), "--control", &replica.admin, "--timeout=1ms"];
+
+    let early = Process::run_with(&variables, &command).await;
+    assert_eq!(early.status.code(), Some(1), "{early:?}");
+    assert!(early.stderr.contains("has other configuration files"), "{early:?}");
+    fs::write(edge.dir.join("site-shop.toml"), site).unwrap();
+    let ended = Process::run_with(&variables, &command[..4]).await;
+    assert!(ended.status.success(), "{ended:?}");
+    assert_eq!(edge.get("/").await.status, 410);
 }
