@@ -37,7 +37,7 @@ origin:
 sites: {}
 
 # Clients of unknown location go to the first region. Each region may have:
-#   replicas       the number of edges. Default: edge.replicas
+#   replicas       the number of edges, also 0 or auto. Default: edge.replicas
 #   nodeSelector   default: {topology.kubernetes.io/region: NAME}; {} allows any node
 #   storageClass   default: edge.storageClass
 #   service        {type, annotations}: a Service for this region alone, for GeoDNS or a global load balancer
@@ -60,6 +60,7 @@ tls:
 # the default, which prefers different zones and nodes. An entry needs only `topologyKey`: the defaults are maxSkew 1,
 # ScheduleAnyway and a selector for the role's pods.
 edge:
+  # In each region. auto leaves the number to an autoscaler or `kubectl scale`.
   replicas: 2
   # Keep the memory limit 512Mi above it, for bodies in flight and compression.
   memoryCache: 256MiB
@@ -88,6 +89,7 @@ edge:
 front:
   # proxy: browsers stay on one address. redirect: a 307 to the `url` of the nearest region.
   mode: proxy
+  # Or auto.
   replicas: 2
   service: {type: LoadBalancer, annotations: {}}
   resources:

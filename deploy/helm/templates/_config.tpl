@@ -196,6 +196,8 @@ proxy_protocol = "off"
 
 [limits]
 lame_duck = "2s"
+# No other pod can take over a download.
+drain_timeout = "5m"
 
 {{ include "meridian.identity" "front" }}
 

@@ -15,7 +15,7 @@
     "edge" "edge-token admin-token read-token node-secret ca.pem edge.pem edge.key"
     "front" "admin-token read-token node-secret ca.pem front.pem front.key"
     "origin" "token ca.pem origin.pem origin.key"
-    "console" "token admin-token console-key") .role }}
+    "console" "token admin-token console-key ca.pem") .role }}
 {{- $config := include "meridian.console.config" .root }}
 {{- if ne .role "console" }}
 {{- $config = include "meridian.config" . }}
@@ -33,7 +33,7 @@ metadata:
 spec:
   {{- include "meridian.podSettings" . | nindent 2 }}
   {{- /* Above the sum of preStop, an edge's handover_timeout, and drain_timeout. */}}
-  terminationGracePeriodSeconds: {{ get (dict "edge" 70 "front" 50) .role | default 15 }}
+  terminationGracePeriodSeconds: {{ get (dict "edge" 70 "front" 330) .role | default 15 }}
   {{- include "meridian.placement" . | nindent 2 }}
   containers:
     - {{- include "meridian.containerSettings" . | nindent 6 }}
@@ -44,6 +44,7 @@ spec:
         - {name: MERIDIAN_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote $all.secret }}, key: token}}}
         - {name: MERIDIAN_ADMIN_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote $all.secret }}, key: admin-token}}}
         - {name: MERIDIAN_READ_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote $all.secret }}, key: read-token}}}
+        - {name: MERIDIAN_AUTHORITY, value: /run/secrets/ca.pem}
         {{- range .values.env }}
         - {{ toJson . }}
         {{- end }}
@@ -163,7 +164,9 @@ ports:
   {{- end }}
   {{- end }}
 livenessProbe: {httpGet: {path: /healthz, port: {{ $admin }}}, periodSeconds: 10, failureThreshold: 6}
-readinessProbe: {httpGet: {path: /readyz, port: {{ $admin }}}, periodSeconds: 2}
+{{- /* A rollout stops the next replica when this one is ready, so it must be part of the majority by then. */}}
+{{- $ready := eq .role "control" | ternary "/readyz?quorum=true" "/readyz" }}
+readinessProbe: {httpGet: {path: {{ quote $ready }}, port: {{ $admin }}}, periodSeconds: 2, timeoutSeconds: 2}
 {{- end }}
 
 {{/* Takes a region. A front door in proxy mode selects an edge by URL, so it needs the address of each pod. */}}

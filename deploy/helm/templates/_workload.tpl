@@ -1,5 +1,13 @@
 {{/* Objects that several roles have. Each takes name, and the arguments of "meridian.pod". */}}
 
+{{/* With `auto`, Helm does not own the field, so it neither resets it nor conflicts with an autoscaler. */}}
+{{- define "meridian.replicas" }}
+{{- $replicas := .region | default dict | dig "replicas" (.values.replicas | default 1) }}
+{{- if ne (toString $replicas) "auto" }}
+  replicas: {{ $replicas }}
+{{- end }}
+{{- end }}
+
 {{- define "meridian.deployment" }}
 ---
 apiVersion: apps/v1
@@ -8,7 +16,7 @@ metadata:
   name: {{ .name }}
   labels: {{ include "meridian.labels" . }}
 spec:
-  replicas: {{ (.region).replicas | default .values.replicas | default 1 }}
+  {{- include "meridian.replicas" . }}
   strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
   # The load balancer finds a new pod before an old one stops.
   minReadySeconds: 20

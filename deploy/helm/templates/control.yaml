@@ -4,8 +4,8 @@
   ordinals: {start: 1}
   # The replicas create the cluster together, so none may wait for another.
   podManagementPolicy: Parallel
-  # Each one catches up before the next one stops.
-  minReadySeconds: 10
+  # The DNS caches of all other pods have the new address before the next one stops.
+  minReadySeconds: 30
 {{- include "meridian.disruptionBudget" $control }}
 ---
 apiVersion: v1

@@ -3,7 +3,7 @@
 {{- if $.Values.edge.storage }}
 {{- /* A disk cache belongs to the name of its edge, so the pods need stable names. */}}
 {{- include "meridian.statefulSet" $edge }}
-  replicas: {{ .replicas | default $.Values.edge.replicas | default 1 }}
+  {{- include "meridian.replicas" $edge }}
   ordinals: {start: 1}
   podManagementPolicy: Parallel
   minReadySeconds: 20

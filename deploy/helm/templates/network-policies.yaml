@@ -57,7 +57,7 @@ spec:
 {{- include "meridian.policy" (dict "role" "control" "prometheus" $prometheus) }}
     - from: {{ include "meridian.rolePeers" "control" }}
       ports: [{port: 8080}, {port: 7080}]
-    - from: {{ include "meridian.rolePeers" "edge front console" }}
+    - from: {{ include "meridian.rolePeers" "edge front console reload" }}
       ports: [{port: 8080}]
   egress:
     - to: {{ include "meridian.rolePeers" "control" }}
@@ -78,7 +78,7 @@ spec:
       {{- if not (or .url (hasKey . "service")) }}
       from: {{ include "meridian.rolePeers" (ternary "front console edge" "front console" $hasPeers) }}
       {{- end }}
-    - from: {{ include "meridian.rolePeers" "control console" }}
+    - from: {{ include "meridian.rolePeers" "control console reload" }}
       ports: [{port: 9080}]
   egress:
     - to: {{ include "meridian.rolePeers" (ternary "control origin edge" "control origin" $hasPeers) }}
@@ -93,6 +93,11 @@ spec:
     - from: {{ include "meridian.rolePeers" "edge" }}
       ports: [{port: 8080}]
 {{- end }}
+
+{{- include "meridian.policy" (dict "role" "reload") }} []
+  egress:
+    - to: {{ include "meridian.rolePeers" "control edge" }}
+      ports: [{port: 8080}, {port: 9080}]
 
 {{- if .Values.console.enabled }}
 {{- include "meridian.policy" (dict "role" "console") }} [] # `kubectl port-forward` needs no rule

@@ -48,7 +48,7 @@
 
 {{- range $role := list "edge" "front" "control" "origin" "console" }}
 {{- range (get $.Values $role).env }}
-{{- if regexMatch `^(NAME|MERIDIAN_(CONFIG|TOKEN|ADMIN_TOKEN|READ_TOKEN))$` .name | or (and (eq $role "edge") (has .name (list "POD_IP" "REGION" "URL"))) }}
+{{- if regexMatch `^(NAME|MERIDIAN_(CONFIG|TOKEN|ADMIN_TOKEN|READ_TOKEN))$` .name | or (and (eq $role "edge") (has .name (list "POD_IP" "REGION" "URL"))) (and (eq $role "console") (eq .name "MERIDIAN_AUTHORITY")) }}
 {{- fail (printf "%s.env: remove %s; the chart sets it" $role .name) }}
 {{- end }}
 {{- end }}

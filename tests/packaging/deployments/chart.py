@@ -23,6 +23,7 @@ REJECTED = [
     (APPLICATION | {"sites": {"blog": 'certificate = "acme"'}}, "tls.secrets"),
     (APPLICATION | {"edge": {"config": "[cache"}}, "edge.config: toml"),
     (APPLICATION | {"edge": {"config": 'disk.capacity = "1TiB"'}}, "edge.diskCacheGiB"),
+    (APPLICATION | {"edge": {"replicas": "many"}}, "replicas"),
     (APPLICATION | {"edge": {"storage": "12Gi"}}, "at least 13Gi"),
     (APPLICATION | {"edge": {"storageClass": "fast"}}, "needs edge.storage"),
     (APPLICATION | {"edge": {"env": [{"name": "REGION", "value": "iad"}]}}, "remove REGION"),
@@ -33,7 +34,7 @@ REJECTED = [
 ALLOWED = """control>control:7080 control>edge-fra:9080 edge-fra>control:8080 front>control:8080 front>edge-fra:8080
     console>control:8080 console>edge-fra:9080 edge-fra>shop/:8000 edge-fra>other/:443 edge-fra>kube-system/:53
     monitoring/>edge-fra:9080 monitoring/>front:9080 monitoring/>control:8080 other/>front:8443 other/>edge-syd:8443
-    meridian/>other/:80 edge-fra>edge-fra:8080"""
+    meridian/>other/:80 edge-fra>edge-fra:8080 reload>control:8080 reload>edge-fra:9080"""
 DENIED = """edge-fra>control:7080 edge-fra>other/:8000 edge-fra>edge-syd:9080 front>shop/:8000 monitoring/>control:7080
     other/>control:8080 other/>edge-fra:8080 other/>edge-syd:9080 other/>front:9080 meridian/>console:8080"""
 
@@ -56,6 +57,8 @@ def is_allowed(objects, flow):
     source, target, port = re.split("[>:]", flow)
 
     def find_labels(pod):
+        if pod == "reload":  # rendered only in an upgrade
+            return find_labels("console") | {"app.kubernetes.io/component": pod}
         return {} if pod.endswith("/") else find_pod(objects, pod)["metadata"]["labels"]
 
     def selects(peer, pod):
@@ -85,7 +88,7 @@ def check_merge(objects):
     assert edge["shield"] == shield, edge
     assert edge["tls"] == {"listen": "0.0.0.0:8443", "public_port": 443, "min_version": "1.3"}, edge
     assert [token["name"] for token in edge["token"]] == ["auditor", "operator", "reader"], edge
-    assert tomllib.loads(files["front.toml"])["limits"] == {"lame_duck": "${LAME_DUCK}"}
+    assert tomllib.loads(files["front.toml"])["limits"] == {"lame_duck": "${LAME_DUCK}", "drain_timeout": "5m"}
     assert tomllib.loads(files["control.toml"])["health"]["edge_expiry"] == "10m"
 
 
@@ -104,6 +107,15 @@ def check_disks(application, extended):
     for kind, wanted in [("requests", "1Gi"), ("limits", None)]:
         objects = render(APPLICATION | {"edge": {"resources": {kind: {"ephemeral-storage": "1Gi"}}}})
         assert find_requests(objects, "edge-fra").get("ephemeral-storage") == wanted, kind
+
+
+def check_replicas():
+    regions = [{"name": "fra"}, {"name": "iad", "replicas": 0}]
+    for kind, storage in [("Deployment", ""), ("StatefulSet", "13Gi")]:
+        edge = {"replicas": "auto", "storage": storage}
+        objects = render(APPLICATION | {"regions": regions, "edge": edge, "front": {"replicas": "auto"}})
+        assert "replicas" not in objects[kind, "edge-fra"]["spec"] | objects["Deployment", "front"]["spec"]
+        assert objects[kind, "edge-iad"]["spec"]["replicas"] == 0
 
 
 def check_pod_settings():
@@ -147,7 +159,7 @@ def check_optional_objects(application, extended):
     assert extended["PrometheusRule", "meridian"]["spec"] == alerts
     for kind in ["ServiceMonitor", "PrometheusRule"]:
         assert extended[kind, "meridian"]["metadata"]["labels"] == {"release": "prometheus"}
-    # The API server overwrites these labels of a pod. `api_server` shows the effect, but only before a release.
+    # The API server overwrites these labels of a pod. The step from-0.3.0 of ../kubernetes shows the effect.
     for name in ["edge-fra", "front", "control", "console"]:
         assert "topology.kubernetes.io" not in str(find_pod(application, name)["metadata"]["labels"]), name
 
@@ -169,6 +181,7 @@ print(f"the chart passes helm lint and meridian check, and rejects {len(REJECTED
 
 check_merge(extended)
 check_disks(application, extended)
+check_replicas()
 check_pod_settings()
 check_optional_objects(application, extended)
 print("the chart merges `config`, and renders volumes, pod settings, the Ingress and the alerts")
