@@ -91,6 +91,13 @@ services:
     <<: *edge
     environment: {<<: *edge-environment, NAME: nrt-1, REGION: nrt}
     volumes: [*config, "nrt-1:/data"]
+  # Only for ../restart: it serves a region, with that region's cache, while the edge is replaced.
+  standby:
+    <<: *edge
+    profiles: [standby]
+    environment: {<<: *edge-environment, NAME: standby, REGION: "${STANDBY_REGION:-iad}", HANDOVER_TIMEOUT: 2m}
+    stop_grace_period: 135s # its volume is deleted, so all of the cache must move back
+    volumes: [*config, /data]
 
   # Keeps the ports open while a front door restarts.
   front:

@@ -48,7 +48,7 @@ def open_project(*options):
         print(attempt(*compose, "logs", "--no-color", "--tail", "10").stdout)
         raise
     finally:
-        run(*compose, "down", "--volumes", "--timeout", "0")
+        run(*compose, "--profile", "standby", "down", "--volumes", "--timeout", "0")
 
 
 def fetch(url, *options):
