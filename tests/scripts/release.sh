@@ -2,15 +2,25 @@
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
 release_parts=(tests tls acme etcd interop profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 from-68695bb8
-    applications deployments seed-{2..6} simulation-{1..4} platforms)
+    applications deployments kubernetes kubernetes-upgrades kubernetes-options seed-{2..6} simulation-{1..4} platforms)
+
+build_release() { # COMMIT
+    local source=$target/released/$1
+    mkdir -p "$source"
+    git archive "$1" | tar -x -C "$source"
+    (cd "$source" && cargo build --release --locked -p meridian --target-dir target)
+}
+
+upgrade_chart() {
+    build_release 68695bb8
+    tests/packaging/kubernetes/run --install --old-binary "$target/released/68695bb8/target/release/meridian" from-0.4.0
+}
 
 # Upgrades a running cluster of a released commit, under load.
 upgrade_release() { # COMMIT
     local source=$target/released/$1 mode modes=(cp ap)
     [[ $1 != 68695bb8 ]] || modes+=(tiers) # earlier releases have no region cache
-    mkdir -p "$source"
-    git archive "$1" | tar -x -C "$source"
-    (cd "$source" && cargo build --release --locked -p meridian --target-dir target)
+    build_release "$1"
     cargo build --locked --release -p meridian
     for mode in "${modes[@]}"; do
         tests/packaging/upgrade/released "$source/target/release/meridian" "$target/release/meridian" "$mode"
@@ -145,7 +155,17 @@ run_release_part() { # PART
             step 'package' tests/packaging/package/run --install --binary "$target/debug/meridian"
             step 'containers with a rolling restart' tests/packaging/containers/run --install --binary "$target/debug/meridian"
             step 'Helm chart' tests/packaging/deployments/run --install chart
-            step 'Kubernetes and Compose' tests/packaging/deployments/run --install api_server pods app
+            step 'Compose' tests/packaging/deployments/run --install app
+            step 'Compose with the origin down' tests/packaging/deployments/run --install outage
+            ;;
+        kubernetes)
+            step 'Kubernetes' tests/packaging/kubernetes/run --install install sites image image-without-dns-cache \
+                origin-down empty-region lost-replica backup slow-downloads
+            ;;
+        kubernetes-upgrades) step 'Kubernetes from 0.4.0' upgrade_chart ;;
+        kubernetes-options)
+            step 'Kubernetes options and migrations' tests/packaging/kubernetes/run --install volumes options \
+                from-0.3.0 from-manifests
             ;;
         seed-*)
             require_tests

@@ -59,14 +59,12 @@ def render(values):
     return {(one["kind"], one["metadata"]["name"]): one for one in objects}
 
 
-def resolve_environment(container, name, address, secrets):
+def resolve_environment(container, name, address):
     fields, environment = {"metadata.name": name, "status.podIP": address}, {}
     for variable in container["env"]:
         match variable:
             case {"valueFrom": {"fieldRef": field}}:
                 value = fields[field["fieldPath"]]
-            case {"valueFrom": {"secretKeyRef": source}}:
-                value = secrets[source["name"]][source["key"]]
             case {"value": value}:
                 for earlier, replacement in environment.items():
                     value = value.replace(f"$({earlier})", replacement)
@@ -80,4 +78,4 @@ def run_check(container, files):
         for name, text in files.items():
             Path(folder, name).write_text(text)
         arguments = [word.replace("/etc/meridian", folder) for word in container["args"]]
-        return attempt(MERIDIAN, *arguments, env=resolve_environment(container, "check", "192.0.2.1", {}))
+        return attempt(MERIDIAN, *arguments, env=resolve_environment(container, "check", "192.0.2.1"))

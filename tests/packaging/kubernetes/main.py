@@ -1,0 +1,51 @@
+"""Starts the cluster, and runs the steps that are named as arguments."""
+
+import sys
+import time
+import traceback
+
+import migrations
+import operations
+import options
+import release
+from cluster import start_cluster
+from commands import attempt
+
+from origin import start_origin
+
+# `run` reads the names from here.
+STEPS = {
+    "install": operations.check_install,
+    "sites": operations.check_sites,
+    "image": lambda: operations.check_image_upgrade(has_dns_cache=True),
+    "image-without-dns-cache": lambda: operations.check_image_upgrade(has_dns_cache=False),
+    "origin-down": operations.check_outage,
+    "empty-region": operations.check_empty_region,
+    "lost-replica": operations.check_lost_replica,
+    "backup": operations.check_backup,
+    "slow-downloads": operations.check_slow_downloads,
+    "volumes": migrations.check_volumes,
+    "options": options.check_options,
+    "from-0.4.0": operations.check_old_release,
+    "from-0.3.0": migrations.check_old_selector,
+    "from-manifests": migrations.check_manifests,
+}
+
+start_cluster()
+start_origin()
+release.prepare_folder()
+release.keep_pod_logs()
+failed = []
+for name in sys.argv[1:]:
+    print(f"== {name}")
+    start = time.monotonic()
+    try:
+        STEPS[name]()
+    except Exception:
+        failed.append(name)
+        traceback.print_exc()
+        print(attempt("kubectl", "get", "pods", "--output=wide").stdout)
+        print(attempt(*release.CONSOLE, "status", release.CONTROL).stdout)
+        attempt("helm", "uninstall", "meridian")  # the next step must not reuse it
+    print(f"{name} {'FAILED' if name in failed else 'passed'} after {time.monotonic() - start:.0f} s")
+sys.exit(f"FAILED: {' '.join(failed)}" if failed else 0)

@@ -1,0 +1,133 @@
+"""The Helm release, and the commands of the manual."""
+
+import json
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import yaml
+from cluster import HOME, list_objects, wait_for_command, write_file
+from commands import attempt, create_certificate, run
+from support import TIME_SCALE, wait_until
+
+MANUAL = Path("deploy/manual/start/kubernetes.md").read_text()
+CHART = Path("deploy/helm").resolve()
+EDGES = "--selector=app.kubernetes.io/component=edge"
+REGIONS = ["fra", "iad"]
+UPGRADE = ["helm", "upgrade", "--install", "meridian", f"--timeout={10 * TIME_SCALE}m", "--values=-"]
+CONSOLE = ["kubectl", "exec", "deploy/console", "--", "/meridian"]
+CONTROL = "--control=http://control:8080"
+# The manual's values, for one small node.
+SMALL = {role: {"resources": {"requests": {"cpu": "50m"}}} for role in ["edge", "front", "control", "origin"]}
+VALUES = yaml.safe_load(re.search(r"(?s)```yaml\n(.*?)```", MANUAL)[1]) | {
+    "regions": [{"name": name, "nodeSelector": {}} for name in REGIONS],
+}
+
+
+def merge_values(base, changes):
+    tables = [key for key in changes if isinstance(base.get(key), dict)]
+    return base | changes | {key: merge_values(base[key], changes[key]) for key in tables}
+
+
+def format_values(values):
+    return json.dumps(merge_values(SMALL, values))
+
+
+def prepare_folder():
+    """The manual's commands run in HOME, so that a developer's deploy/.meridian stays as it is."""
+    (HOME / "deploy").mkdir()
+    shutil.copy("deploy/prepare", HOME / "deploy")
+    (HOME / "deploy/helm").symlink_to(CHART)
+    for file in create_certificate(HOME, "shop.example"):
+        file.rename(HOME / f"shop{file.suffix}")
+
+
+def read_secret(name):
+    return (HOME / "deploy/.meridian" / name).read_text()
+
+
+def find_commands(heading, block=0):
+    return re.findall(r"(?s)```sh\n(.*?)```", MANUAL.split(f"# {heading}\n")[1])[block]
+
+
+def run_shell(commands):
+    return run("bash", "-euo", "pipefail", "-c", commands, cwd=HOME)
+
+
+def run_manual(heading, values, block=0):
+    write_file("values.yaml", format_values(values))
+    return run_shell(find_commands(heading, block))
+
+
+def create_namespace():
+    """Removes any release, and follows the manual up to its Helm command, which it returns."""
+    if attempt("kubectl", "get", "namespace", "meridian").returncode == 0:
+        run("kubectl", "delete", "deployments,statefulsets,replicasets,jobs", "--all")
+        run("kubectl", "delete", "pods", "--all", "--grace-period=1")
+        run("kubectl", "delete", "namespace", "meridian")
+    *lines, helm = find_commands("Install on Kubernetes with Helm").splitlines()
+    run_shell("\n".join(line for line in lines if "docker push" not in line))  # the node has the image
+    return helm
+
+
+def extract_chart(commit):
+    run("git", "archive", f"--output={HOME}/chart.tar", commit, "deploy/helm", "deploy/monitoring")
+    shutil.unpack_archive(HOME / "chart.tar", HOME / commit)
+    return HOME / commit / "deploy/helm"
+
+
+def upgrade(values, chart=CHART):
+    run(*UPGRADE, chart, "--wait", input=format_values(values))
+
+
+def install(values, chart=CHART):
+    create_namespace()
+    upgrade(values, chart)
+    wait_for_pods()
+
+
+def require_release():
+    """Returns the values of a healthy release. That of an earlier step is reused if only its image differs."""
+    running = json.loads(attempt("helm", "get", "values", "meridian", "--output=json").stdout or "{}")
+    values = VALUES | {"image": running.get("image", VALUES["image"])}
+    if running != merge_values(SMALL, values):
+        install(values)
+    wait_for_health()
+    return values
+
+
+def wait_for_pods():
+    """Until all rollouts have ended, and the old pods are gone. No container may have been killed."""
+    def is_settled():
+        objects = list_objects("deployments,statefulsets,pods", "--selector=app.kubernetes.io/component!=check")
+        pods = [one for one in objects if one["kind"] == "Pod"]
+        workloads = [one for one in objects if one["kind"] != "Pod"]
+        for pod in pods:
+            for container in pod["status"].get("containerStatuses", []):
+                assert container["restartCount"] == 0, (pod["metadata"]["name"], container["lastState"])
+        return len(pods) == sum(one["spec"]["replicas"] for one in workloads) and all(map(is_rolled_out, workloads))
+
+    wait_until("the pods", is_settled, seconds=600, pause=3)
+
+
+def is_rolled_out(workload):
+    status = workload["status"]
+    counts = {status.get(key, 0) for key in ["replicas", "updatedReplicas", "readyReplicas"]}
+    is_seen = status.get("observedGeneration") == workload["metadata"]["generation"]
+    return is_seen and counts == {workload["spec"]["replicas"]}
+
+
+def wait_for_health():
+    wait_for_pods()
+    wait_for_command(*CONSOLE, "status", "--check", CONTROL)
+
+
+def find_address(service):
+    return run("kubectl", "get", "service", service, "--output=jsonpath={.spec.clusterIP}")
+
+
+def keep_pod_logs():
+    """The kubelet deletes the log of a pod with the pod."""
+    script = "while sleep 5; do cp --recursive --link --no-clobber /var/log/pods/. /var/log/all-pods; done"
+    subprocess.Popen(["sh", "-c", script], stderr=subprocess.DEVNULL)
