@@ -499,7 +499,10 @@ fn deserialize_optional_path<'de, D: Deserializer<'de>>(
 pub struct Limits {
     /// Maximum number of open connections. Further ones wait in the listen backlog.
     /// Range: 1 to 1000000.
-    pub max_connections: NonZeroU32,
+    /// Default: 4096, or at a front door one per 128KiB of its memory if that is more.
+    /// Example: `4096`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_connections: Option<NonZeroU32>,
     /// Maximum size of the request line and all request headers together.
     /// Range: 8KiB to 1MiB.
     #[serde(alias = "head_size")]
@@ -539,7 +542,7 @@ impl Default for Limits {
     fn default() -> Self {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            max_connections: count(4_096),
+            max_connections: None,
             max_header_size: ByteSize::kib(32),
             max_headers: NonZeroU16::new(128).unwrap_or(NonZeroU16::MIN), // proxies add a few
             max_streams: count(128), // RFC 9113 §6.5.2 advises no less than 100

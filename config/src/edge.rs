@@ -308,7 +308,7 @@ impl Default for Cache {
             max_parts: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // the start and index of a video, and some seeks
             memory_files: 16_384, // 1GiB of bodies at the min size of 64KiB
             finish_abandoned: ByteSize::mib(16), // a few seconds on a typical link
-            // A quarter of the default `max_requests` of an origin.
+            // A quarter of the lowest default `max_requests` of an origin.
             max_background: NonZeroU32::new(64).unwrap_or(NonZeroU32::MIN),
             uncacheable_for: HumanDuration::secs(30), // a page that becomes cacheable is soon collapsed
             last_resort: Ratio::new(0.1),

@@ -8,11 +8,13 @@ use std::time::Duration;
 use std::{io, thread};
 
 use arc_swap::ArcSwap;
-use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::shield::default_max_cursors;
+use meridian_config::edge::{Accept, Edge as EdgeConfig};
 use meridian_config::loopback::LoopbackGuard;
+use meridian_control_node::capacity::set_memory_limit;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::open_files::clamp_to_limit;
+use meridian_control_node::reached_limits::ReachedLimits;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys::{self, ReservedListener, handover};
 use meridian_control_node::tasks::Tasks;
@@ -21,6 +23,7 @@ use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_base::message::via::{CdnLoop, Via};
 use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
+use meridian_edge_base::sys::default_limits::{derive_max_connections, derive_max_tunnels};
 use meridian_edge_base::sys::memory_file::MemoryFiles;
 use meridian_edge_base::sys::{net, open_files};
 use meridian_edge_cache::disk;
@@ -157,6 +160,8 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
         let udp = udp.map(|tls| bind_udp(tls.listen)).transpose()?;
         core_sockets.push(CoreSockets { plain, tls, udp, misrouted: Arc::clone(&misrouted) });
     }
+    let memory = MemoryMonitor::new(config);
+    set_memory_limit(memory.limit());
     let predecessor = takeover::request_disk(config);
     let lag = Arc::new(ControlLag::new(clock.mono()));
     let registry = Arc::new(SiteRegistry::open(config, cores, &lag));
@@ -196,7 +201,7 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
         reloader,
         sweep_interval,
         admin_connections: open_files::clamp_admin_connections(to_usize(config.admin_connections)),
-        memory: MemoryMonitor::new(config),
+        memory,
         compressors,
         predecessor,
     })
@@ -254,6 +259,9 @@ pub(crate) fn build_edge(
     let memory = MemoryTracker::new(config.cache.in_flight.get());
     let site_host = config.site_url.as_deref().and_then(|url| url.split('/').nth(2));
     let traffic = config.traffic.clone().unwrap_or_default();
+    let connections = find_max_connections(accept, cores);
+    let tunnels =
+        accept.max_tunnels.map_or_else(|| derive_max_tunnels(connections), NonZeroU32::get);
     Ok(Arc::new(Edge {
         peers: PeerTable::new(config, &certificate, cores, &clock),
         handover: HandoverState::new(shield),
@@ -292,12 +300,13 @@ pub(crate) fn build_edge(
         memory_files: MemoryFiles::new(config.cache.memory_files),
         body_memory: BodyMemory::new(config.accept.body_memory.get()),
         background: Arc::new(Semaphore::new(to_usize(config.cache.max_background))),
-        tunnels: Tunnels::new(accept.max_tunnels.get(), accept.tunnel_idle_timeout.get()),
+        tunnels: Tunnels::new(tunnels, accept.tunnel_idle_timeout.get()),
         compressor: Compressor::new(&config.compression, Arc::clone(&memory)),
         memory,
         settings: Arc::new(ArcSwap::from_pointee(settings)),
         counters: EdgeCounters::default(),
         limit_log: LimitLog::default(),
+        reached_limits: ReachedLimits::default(),
         staleness: Mutex::new(Staleness::new(Arc::clone(&lag))),
         lag,
         started_at: clock.mono(),
@@ -467,12 +476,18 @@ async fn stop_after_handover(
     Ok(())
 }
 
+fn find_max_connections(accept: &Accept, cores: usize) -> usize {
+    accept.max_connections.map_or_else(|| derive_max_connections(cores), to_usize)
+}
+
 /// The client connection slots: `accept.max_connections`, capped by the open file limit.
 fn client_slots(edge: &Edge, cores: usize, memory_limit: u64) -> Arc<ConnectionSlots> {
-    let wanted = to_usize(edge.settings().accept.max_connections);
+    let wanted = find_max_connections(&edge.settings().accept, cores);
     let max = clamp_to_limit("accept.max_connections", wanted, open_files::for_clients(cores));
     // Each listener holds a permit while it waits for a client: with fewer, some would never accept one.
     let listeners = cores * if edge.tls.is_some() { 2 } else { 1 };
+    // A default ends with the resources, so idle connections must then make room.
+    let wanted = edge.settings().accept.max_connections.map_or(usize::MAX, to_usize);
     ConnectionSlots::new(max.clamp(listeners, Semaphore::MAX_PERMITS), wanted, memory_limit)
 }
 

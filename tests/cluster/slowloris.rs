@@ -77,7 +77,7 @@ async fn slow_clients_delay_no_others_and_are_cut() {
     // No timeout fires at the first edge, so other clients are served while the slow ones are there.
     for (timeout, is_cut) in [(HumanDuration::secs(300), false), (timer(3_000), true)] {
         let mut edge = EdgeProcess::start(&origin, |edge| {
-            edge.accept.max_connections = most.try_into().unwrap();
+            edge.accept.max_connections = Some(most.try_into().unwrap());
             edge.accept.header_timeout = timeout;
             edge.accept.idle_timeout = timeout;
             edge.accept.min_rate = ByteSize::bytes(256);

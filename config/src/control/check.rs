@@ -269,7 +269,9 @@ impl Limits {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let one = NonZeroU32::MIN;
         let key = |name: &str| at.key(name);
-        check_range(&key("max_connections"), self.max_connections, one, count(1_000_000), errors);
+        if let Some(limit) = self.max_connections {
+            check_range(&key("max_connections"), limit, one, count(1_000_000), errors);
+        }
         let min = ByteSize::kib(8);
         let max = ByteSize::mib(1); // same as for an edge
         check_range(&key("max_header_size"), self.max_header_size, min, max, errors);

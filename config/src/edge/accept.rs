@@ -16,7 +16,10 @@ pub struct Accept {
     /// backlog. Each core takes at least one, or two with `[tls]`. The edge lowers this to a little over
     /// half of its open file limit (`ulimit -Hn`), and then closes idle connections to make room.
     /// Range: 1 to 1000000.
-    pub max_connections: NonZeroU32,
+    /// Default: one per 64KiB of `memory.limit`, but at least 16384.
+    /// Example: `20000`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_connections: Option<NonZeroU32>,
     /// Number of requests after which the edge closes a connection gracefully.
     pub max_requests: NonZeroU32,
     /// Maximum number of concurrent streams on one HTTP/2 connection.
@@ -85,7 +88,10 @@ pub struct Accept {
     /// Maximum number of upgraded connections, such as WebSockets (see `site.upgrade`). Further
     /// upgrades get a 503. Open ones do not use a slot of `origin.max_requests`.
     /// Range: 1 to 1000000.
-    pub max_tunnels: NonZeroU32,
+    /// Default: half of `max_connections`, within memory and open files: 1024 to 16384.
+    /// Example: `2000`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_tunnels: Option<NonZeroU32>,
     /// Timeout for an upgraded connection with no traffic in either direction.
     /// Range: 10ms to 1d.
     pub tunnel_idle_timeout: HumanDuration,
@@ -101,7 +107,7 @@ impl Default for Accept {
     fn default() -> Self {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            max_connections: count(16_384), // 160 MB at 10 kB per idle connection
+            max_connections: None,
             max_requests: count(1_000_000), // reconnects cost little, and clients still rebalance eventually
             max_streams: count(128),        // RFC 9113 §6.5.2 advises no less than 100
             max_header_size: ByteSize::kib(32), // twice what large cookies need
@@ -118,9 +124,9 @@ impl Default for Accept {
             drain_timeout: HumanDuration::secs(10), // below the 30 s that orchestrators allow
             trusted_proxies: NetworkSet::default(), // any client can forge the headers
             proxy_protocol: ProxyProtocol::Optional,
-            max_tunnels: count(1_024), // each needs two connections
+            max_tunnels: None,
             tunnel_idle_timeout: HumanDuration::secs(120), // twice the interval of browsers' pings
-            trace: false,              // it reveals headers that proxies have added
+            trace: false, // it reveals headers that proxies have added
         }
     }
 }

@@ -378,13 +378,9 @@ impl Accept {
         let min_count = NonZeroU32::MIN;
         check_proxy_protocol(at, self.proxy_protocol, &self.trusted_proxies, errors);
         // Beyond a million, ports and kernel tables run out before memory.
-        check_range(
-            &key("max_connections"),
-            self.max_connections,
-            min_count,
-            count(1_000_000),
-            errors,
-        );
+        if let Some(limit) = self.max_connections {
+            check_range(&key("max_connections"), limit, min_count, count(1_000_000), errors);
+        }
         // RFC 9113 §5.1.1 limits stream ids to 31 bits anyway.
         check_range(&key("max_streams"), self.max_streams, min_count, count(65_536), errors);
         // Common servers accept at least 8KiB; a megabyte of headers is an attack.
@@ -418,7 +414,9 @@ impl Accept {
         check_timeout(&key("rate_grace"), self.rate_grace, HumanDuration::secs(3_600), errors);
         let max = ByteSize::gib(1_024);
         check_range(&key("body_memory"), self.body_memory, ByteSize::bytes(0), max, errors);
-        check_range(&key("max_tunnels"), self.max_tunnels, min_count, count(1_000_000), errors);
+        if let Some(limit) = self.max_tunnels {
+            check_range(&key("max_tunnels"), limit, min_count, count(1_000_000), errors);
+        }
         let day = HumanDuration::secs(86_400);
         check_timeout(&key("tunnel_idle_timeout"), self.tunnel_idle_timeout, day, errors);
         let max = HumanDuration::secs(3_600); // an upgrade that drains for longer has failed
@@ -525,7 +523,9 @@ impl Upstream {
             errors.push(at.key("deadline_header").invalid(name, rule));
         }
         let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // the number of ports for one address
-        check_range(&at.key("max_requests"), self.max_requests, NonZeroU32::MIN, max, errors);
+        if let Some(limit) = self.max_requests {
+            check_range(&at.key("max_requests"), limit, NonZeroU32::MIN, max, errors);
+        }
         if let Some(slow) = self.max_slow_requests {
             check_range(&at.key("max_slow_requests"), slow, NonZeroU32::MIN, max, errors);
         }
@@ -536,7 +536,9 @@ impl Upstream {
         check_range(&at.key("max_headers"), self.max_headers, NonZeroU16::MIN, max_headers, errors);
         check_range(&at.key("max_idle"), self.max_idle, NonZeroU32::MIN, max, errors);
         let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same limit as for connections
-        check_range(&at.key("max_queue"), self.max_queue, NonZeroU32::MIN, max, errors);
+        if let Some(limit) = self.max_queue {
+            check_range(&at.key("max_queue"), limit, NonZeroU32::MIN, max, errors);
+        }
     }
 
     /// Checks `total_timeout` against the timeouts that it includes. Its default adapts to

@@ -47,10 +47,16 @@ pub struct Functions {
     /// Maximum number of requests of a site that wait for its function on each worker thread.
     /// Further ones are rejected.
     /// Range: 1 to 65536.
-    pub max_waiting: NonZeroU32,
+    /// Default: one per 128KiB of `memory`, but at least 256.
+    /// Example: `256`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_waiting: Option<NonZeroU32>,
     /// Maximum number of responses that one instance streams at a time. Further ones are rejected.
     /// Range: 1 to 65536.
-    pub max_streams: NonZeroU32,
+    /// Default: one per 128KiB of `memory`, but at least 1024.
+    /// Example: `1024`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_streams: Option<NonZeroU32>,
     /// Timeout between two chunks of a response that a function streams.
     /// Range: 10ms to 1d.
     pub stream_timeout: HumanDuration,
@@ -79,8 +85,8 @@ impl Default for Functions {
             cache_share: Ratio::new(0.1), // 25 of the largest bodies in the default cache
             log_lines: NonZeroU32::new(100).unwrap_or(NonZeroU32::MIN),
             start: HumanDuration::secs(5), // several times what the largest code needs
-            max_waiting: NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN),
-            max_streams: NonZeroU32::new(1_024).unwrap_or(NonZeroU32::MIN),
+            max_waiting: None,
+            max_streams: None,
             stream_timeout: HumanDuration::secs(300),
             max_running: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // 2 GiB if all reach their memory limit
             idle_timeout: HumanDuration::secs(60),
@@ -116,8 +122,12 @@ impl Functions {
         check_range(&at.key("log_lines"), self.log_lines, NonZeroU32::MIN, max, errors);
         check_timeout(&at.key("start"), self.start, HumanDuration::secs(60), errors);
         let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX);
-        check_range(&at.key("max_waiting"), self.max_waiting, NonZeroU32::MIN, max, errors);
-        check_range(&at.key("max_streams"), self.max_streams, NonZeroU32::MIN, max, errors);
+        if let Some(limit) = self.max_waiting {
+            check_range(&at.key("max_waiting"), limit, NonZeroU32::MIN, max, errors);
+        }
+        if let Some(limit) = self.max_streams {
+            check_range(&at.key("max_streams"), limit, NonZeroU32::MIN, max, errors);
+        }
         let day = HumanDuration::secs(86_400);
         check_timeout(&at.key("stream_timeout"), self.stream_timeout, day, errors);
         let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each is a process

@@ -85,8 +85,10 @@ pub struct Upstream {
     /// Maximum number of concurrent requests from this edge. Streams, and requests that wait
     /// for a client that reads a large body slowly, release their slot: see `max_slow_requests`.
     /// Range: 1 to 65536.
-    #[serde(default = "default_max_requests")]
-    pub max_requests: NonZeroU32,
+    /// Default: one per 512KiB of `memory.limit` and per 8 open files: 256 to 8192.
+    /// Example: `256`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_requests: Option<NonZeroU32>,
     /// Maximum number of streams and slow downloads in addition to `max_requests`. Further ones keep
     /// their slot. Both together are lowered to a quarter of the open file limit.
     /// Range: 1 to 65536.
@@ -96,8 +98,10 @@ pub struct Upstream {
     pub max_slow_requests: Option<NonZeroU32>,
     /// Maximum number of requests waiting for a slot. Further ones are shed.
     /// Range: 1 to 1000000.
-    #[serde(default = "default_max_queue")]
-    pub max_queue: NonZeroU32,
+    /// Default: `max_requests`, but at least 1024.
+    /// Example: `1024`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_queue: Option<NonZeroU32>,
     /// Maximum number of idle keep-alive connections per core.
     /// Range: 1 to 65536.
     #[serde(default = "default_max_idle")]
@@ -178,9 +182,6 @@ const FIRST_BYTE_TIMEOUT: HumanDuration = HumanDuration::secs(60);
 /// Time for the queue, the connection and a retry, in addition to the first byte.
 const TOTAL_MARGIN: Duration = Duration::from_secs(5);
 
-/// Default of `max_slow_requests`.
-const SLOW_REQUESTS: u32 = 4_096;
-
 impl Upstream {
     /// The server at `url`, with default settings.
     pub fn from_url(url: OriginUrl) -> Self {
@@ -243,15 +244,6 @@ impl Upstream {
         }
     }
 
-    /// `max_slow_requests` or its default. If `max_requests` is below its default, the origin is
-    /// assumed to accept few connections, so the same limit applies.
-    pub fn slow_requests(&self) -> u32 {
-        let max = self.max_requests;
-        let default =
-            if max < default_max_requests() { max.get() } else { max.get().max(SLOW_REQUESTS) };
-        self.max_slow_requests.map_or(default, NonZeroU32::get)
-    }
-
     /// `[origin.tls]`, if it is enabled.
     pub fn enabled_tls(&self) -> Option<&OriginTls> {
         self.tls.as_ref().filter(|tls| tls.enabled)
@@ -308,12 +300,6 @@ fn default_min_rate() -> ByteSize {
 }
 fn default_rate_grace() -> HumanDuration {
     HumanDuration::secs(30) // tolerates a slow start
-}
-fn default_max_requests() -> NonZeroU32 {
-    NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN)
-}
-fn default_max_queue() -> NonZeroU32 {
-    NonZeroU32::new(1024).unwrap_or(NonZeroU32::MIN)
 }
 fn default_max_idle() -> NonZeroU32 {
     NonZeroU32::new(64).unwrap_or(NonZeroU32::MIN)

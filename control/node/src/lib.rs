@@ -7,11 +7,13 @@
 //! - [`query`], [`response`], [`problem`] parameters, responses and errors of APIs
 //! - [`metrics`], [`metrics_format`] `/metrics`; [`trace_context`] the trace of a request
 //! - [`tasks`] background tasks; [`boxed`] boxed futures; [`backoff`] delays between retries
+//! - [`capacity`] what the memory has room for; [`reached_limits`] limits that refuse requests
 //! - [`replica_names`] replicas by name in log lines
 //! - [`error`] why a replica or front door cannot start
 
 pub mod backoff;
 pub mod boxed;
+pub mod capacity;
 pub mod error;
 pub mod identity;
 pub mod metrics;
@@ -19,6 +21,7 @@ pub mod metrics_format;
 pub mod open_files;
 pub mod problem;
 pub mod query;
+pub mod reached_limits;
 pub mod reload;
 pub mod replica_names;
 pub mod response;

@@ -30,9 +30,9 @@ pub use tokio::net::TcpStream;
 #[cfg(feature = "simulation")]
 pub use turmoil::net::TcpStream;
 
-/// Length of the accept backlog.
+/// Length of the accept backlog, which the kernel lowers to `somaxconn`.
 #[cfg(not(feature = "simulation"))]
-const BACKLOG: i32 = 1_024;
+const BACKLOG: i32 = 32_767;
 
 /// Monotonic time on tokio's clock, which tests can pause.
 #[expect(clippy::disallowed_methods, reason = "the only caller")]

@@ -91,7 +91,7 @@ async fn limits_the_fields_over_http2() {
 async fn idle_clients_do_not_block_others() {
     let (replica, edges) = cluster(&[("fra-1", "fra")]).await;
     let door = Door::start(&[("control-1", replica.address)], |config| {
-        config.limits.max_connections = count(4);
+        config.limits.max_connections = Some(count(4));
         config.limits.header_timeout = HumanDuration::secs(3_600); // none closes on its own
     })
     .await;

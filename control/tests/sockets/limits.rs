@@ -114,7 +114,8 @@ async fn limits_the_time_for_a_body() {
 
 #[tokio::test]
 async fn connections_beyond_the_limit_wait_for_an_idle_one() {
-    let replica = Replica::start_with(|config| config.limits.max_connections = count(1)).await;
+    let replica =
+        Replica::start_with(|config| config.limits.max_connections = Some(count(1))).await;
     let mut busy = TcpStream::connect(replica.address).await.unwrap();
     let head = format!(
         "POST /v1/edges HTTP/1.1\r\nHost: [::1]\r\nAuthorization: Bearer {EDGE}\r\n\

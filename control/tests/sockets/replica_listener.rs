@@ -37,7 +37,7 @@ async fn a_replica_with_a_full_api_still_follows() {
             let address = cable.address.to_string().parse().unwrap();
             config.raft.peers.insert(name(*to).parse().unwrap(), address);
         }
-        config.limits.max_connections = NonZeroU32::new(PLACES).unwrap();
+        config.limits.max_connections = Some(NonZeroU32::new(PLACES).unwrap());
         config.limits.header_timeout = HumanDuration::secs(300);
     })
     .await;

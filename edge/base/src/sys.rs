@@ -2,10 +2,11 @@
 //!
 //! - [`clock`] · [`net`] sockets and threads, real or simulated · [`latch`] wakes one task
 //! - [`memory_file`] bodies that the kernel sends without copying · [`process_metrics`]
-//! - [`open_files`] shares of the open file limit
+//! - [`open_files`] shares of the open file limit · [`default_limits`] defaults that follow the resources
 //! - [`idle_sockets`] idle sockets without a task
 
 pub mod clock;
+pub mod default_limits;
 #[cfg(not(feature = "simulation"))]
 pub mod idle_sockets;
 #[cfg(feature = "simulation")]

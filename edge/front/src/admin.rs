@@ -165,6 +165,9 @@ fn build_status(front: &FrontState, site: Option<&Proxy>) -> FrontStatus {
     for edge in site.map(Proxy::list_hung_edges).unwrap_or_default() {
         problems.add("edge_unreachable", edge.as_str(), "it does not answer probes");
     }
+    for (key, message) in site.map(Proxy::list_reached_limits).unwrap_or_default() {
+        problems.add("limit_reached", key, message);
+    }
     for (code, message) in front.reloads.get().into_iter().flat_map(|reloads| reloads.problems()) {
         problems.add(code, "", message);
     }

@@ -14,6 +14,7 @@ use meridian_config::control::steering::Dns;
 use meridian_control_node::error::NodeError;
 use meridian_control_node::sys::datagrams::DatagramSocket;
 use meridian_control_node::sys::{TcpListener, TcpStream};
+use meridian_edge_http::start::find_max_connections;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -124,8 +125,8 @@ impl DnsHandler {
     }
 
     async fn serve_tcp(self: Arc<Self>, listener: &TcpListener) {
-        let max = self.front.config.limits.max_connections.get();
-        let permits = Arc::new(Semaphore::new(usize::try_from(max).unwrap_or(usize::MAX >> 3)));
+        let max = find_max_connections(&self.front.config.limits);
+        let permits = Arc::new(Semaphore::new(max));
         let mut tasks = JoinSet::new();
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             match listener.accept().await {

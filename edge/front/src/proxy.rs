@@ -42,7 +42,9 @@ use meridian_config::units::NodeName;
 use meridian_control_client::liveness::resume::Remainder;
 use meridian_control_client::traces::span::Span;
 use meridian_control_client::traces::{mark_unsampled, tracer};
+use meridian_control_node::reached_limits::ReachedLimits;
 use meridian_control_node::response::{self, without_body};
+use meridian_control_node::sys;
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::plugin_purge::{METHODS, is_purge_link};
 use meridian_control_wire::problem::ErrorCode;
@@ -53,7 +55,7 @@ use meridian_edge_http::header_pool::recycle_map;
 use meridian_edge_http::listener::connection::Connection;
 use meridian_edge_http::listener::limits::Limits;
 use meridian_edge_http::listener::service::HttpService;
-use meridian_edge_http::start::listener_limits;
+use meridian_edge_http::start::{find_max_connections, listener_limits};
 use meridian_edge_http::trailers::{remove_announcement, unpack};
 use tokio::io::copy_bidirectional;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -78,6 +80,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a client that stops reading a response, the same as at an edge.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Each request needs a local port, and Linux has 28,232 for one edge.
+const MAX_DEFAULT_REQUESTS: usize = 24_576;
+
 /// The service of the proxy listener.
 #[derive(Debug, Clone)]
 pub(crate) struct Proxy(Arc<ProxyInner>);
@@ -89,6 +94,7 @@ struct ProxyInner {
     forwarder: Forwarder,
     /// Limits the number of concurrently proxied requests.
     permits: Arc<Semaphore>,
+    reached_limits: ReachedLimits,
     /// Purges, which continue if their sender disconnects. Each holds a permit.
     purges: TaskTracker,
 }
@@ -97,18 +103,31 @@ impl Proxy {
     /// Creates the proxy service. `secret` authenticates the nodes of this CDN to each other.
     pub(crate) fn new(front: &Arc<FrontState>, secret: Option<&str>) -> Self {
         let config = &front.config;
-        let max = usize::try_from(config.limits.max_connections.get()).unwrap_or(usize::MAX);
+        let mut max = find_max_connections(&config.limits);
+        if config.limits.max_connections.is_none() {
+            max = max.min(MAX_DEFAULT_REQUESTS);
+        }
         Self(Arc::new(ProxyInner {
             front: Arc::clone(front),
             failover: Failover::new(front),
             forwarder: Forwarder::new(config.name.as_str(), secret, front.https_port()),
             permits: Arc::new(Semaphore::new(max.min(Semaphore::MAX_PERMITS))),
+            reached_limits: ReachedLimits::default(),
             purges: TaskTracker::new(),
         }))
     }
 
     pub(crate) fn list_hung_edges(&self) -> Vec<NodeName> {
         self.0.failover.edges.list_hung()
+    }
+
+    /// See [`ReachedLimits::list_recent`].
+    pub(crate) fn list_reached_limits(&self) -> Vec<(&'static str, String)> {
+        // HTTP/1 clients are not refused then, but wait in the backlog.
+        if self.0.permits.available_permits() == 0 {
+            self.0.reached_limits.record("limits.max_connections", sys::now());
+        }
+        self.0.reached_limits.list_recent(sys::now())
     }
 
     /// Closes idle connections to edges until `stop`, then waits for the purges in progress.
@@ -218,6 +237,7 @@ impl ProxyInner {
         connection: &Arc<Connection>,
     ) -> Result<Response<ProxyBody>, ApiError> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_none| {
+            self.reached_limits.record("limits.max_connections", sys::now());
             ApiError::new(
                 ErrorCode::Overloaded,
                 "too many proxied requests: limits.max_connections is reached",

@@ -146,6 +146,12 @@ pub enum FunctionError {
 }
 
 impl FunctionError {
+    /// The configuration key that has shed the call. Each such message ends with it, in parentheses.
+    pub fn find_reached_limit(&self) -> Option<&'static str> {
+        let Self::Shed(why) = self else { return None };
+        why.rsplit_once('(')?.1.strip_suffix(')')
+    }
+
     /// The kind of failure, in one word.
     pub const fn label(&self) -> &'static str {
         match self {

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use meridian_config::control as config;
+use meridian_control_node::capacity::count_fitting;
 use meridian_control_node::error::NodeError;
 use meridian_control_node::open_files;
 use meridian_control_node::sys::{self, TcpListener};
@@ -62,10 +63,18 @@ pub async fn listen(
     Ok((listener, bound))
 }
 
+/// `limits.max_connections`, or its default. That may still exceed a low open file limit.
+pub fn find_max_connections(config: &config::Limits) -> usize {
+    match config.max_connections {
+        Some(configured) => usize::try_from(configured.get()).unwrap_or(usize::MAX),
+        None => count_fitting(128 << 10).min(open_files::limit() / 5).max(4_096),
+    }
+}
+
 /// The connection limits of a listener.
 pub fn listener_limits(config: &config::Limits) -> Limits {
     let timeout = config.header_timeout.get();
-    let configured = usize::try_from(config.max_connections.get()).unwrap_or(usize::MAX);
+    let configured = find_max_connections(config);
     Limits {
         // Use at most a fifth of the open file limit: a front door has several listeners, and a
         // connection to an edge for each client.

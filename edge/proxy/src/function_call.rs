@@ -219,6 +219,9 @@ async fn call_function(
 /// error.
 async fn handle_failure(visit: &Invocation, failure: &FunctionError) -> Response<Body> {
     let Invocation { core, site, .. } = visit;
+    if let Some(key) = failure.find_reached_limit() {
+        core.edge.report_limit(key, site, "the function of this site is overloaded");
+    }
     let may_pass = site.function.as_deref().is_some_and(SiteFunction::passes_on_error);
     if may_pass
         && (visit.method.is_safe() || !visit.has_fetched())

@@ -21,6 +21,7 @@ use http::{HeaderMap, Response, StatusCode, Uri};
 use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_control_client::liveness::{HUNG_EDGE, Liveness};
 use meridian_control_node::identity::Identity;
+use meridian_control_node::reached_limits::ReachedLimits;
 use meridian_control_node::sys;
 use meridian_control_tls::shared_secrets::{SharedSecrets, TlsUpdate};
 use meridian_control_wire::edge_admin::EdgePurgeReceipt;
@@ -144,6 +145,7 @@ pub struct Edge {
     pub compressor: Compressor,
     pub counters: EdgeCounters,
     pub limit_log: LimitLog,
+    pub reached_limits: ReachedLimits,
     pub staleness: Mutex<Staleness>,
     /// The control lag derived from `staleness`, in a form for the hit path.
     pub lag: Arc<ControlLag>,
@@ -170,6 +172,12 @@ impl Edge {
     pub fn log_limit(&self, key: &'static str, site: Option<&Site>, detail: &str) {
         let site = site.map(|site| site.name.as_str());
         self.limit_log.report(key, site, detail, self.clock.mono());
+    }
+
+    /// Like [`Self::log_limit`], for a limit on concurrent work, which is also a problem of the edge.
+    pub(crate) fn report_limit(&self, key: &'static str, site: &Site, detail: &str) {
+        self.reached_limits.record(key, self.clock.mono());
+        self.log_limit(key, Some(site), detail);
     }
 
     /// The age of the edge's purge state.

@@ -18,6 +18,7 @@ use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_node::identity::Identity;
 use meridian_control_wire::peers::{MAX_PEERS, Peer, PeerList};
 use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_base::sys::default_limits::derive_max_requests;
 use meridian_edge_base::sys::open_files;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -217,13 +218,13 @@ fn build_config(edge: &Peer) -> UpstreamConfig {
     let hour = HumanDuration::secs(3_600);
     let count = |count| NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN);
     // Within the open file limit, which would otherwise warn of a key that nobody has set.
-    let max_requests =
-        count(u32::try_from(open_files::for_origins() / 2).unwrap_or(u32::MAX).min(4_096));
+    let files = u32::try_from(open_files::for_origins() / 2).unwrap_or(u32::MAX);
+    let max_requests = count(derive_max_requests().max(4_096).min(files));
     UpstreamConfig {
         first_byte_timeout: Some(FirstByte::Fixed(hour)),
         between_bytes_timeout: hour,
         min_rate: ByteSize::bytes(0),
-        max_requests,
+        max_requests: Some(max_requests),
         max_slow_requests: Some(max_requests),
         max_idle: count(256),
         max_header_size: ByteSize::kib(256),

@@ -21,6 +21,7 @@ mod breaker_set;
 mod breakers_laws;
 mod budget;
 pub mod bulkhead;
+pub(crate) mod bulkhead_limits;
 pub mod deadline;
 pub(crate) mod failure_scope;
 mod gradient;

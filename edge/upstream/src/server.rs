@@ -20,6 +20,7 @@ use meridian_edge_base::message::host::without_port;
 use meridian_edge_base::message::min_rate::MinRate;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_base::sys::default_limits::MIN_REQUESTS;
 use meridian_edge_http::http1::limits::HeadLimits;
 use meridian_edge_http::http1::pool::Pools;
 use tracing::{info, warn};
@@ -30,7 +31,8 @@ use crate::http2::pool::Http2Pool;
 use crate::networks::AllowedNetworks;
 use crate::origin_tls::OriginTls;
 use crate::pinned::PinnedConnections;
-use crate::resilience::bulkhead::{Bulkhead, BulkheadLimits};
+use crate::resilience::bulkhead::Bulkhead;
+use crate::resilience::bulkhead_limits::BulkheadLimits;
 use crate::resilience::deadline::Deadline;
 use crate::resilience::guard::UpstreamGuard;
 use crate::resilience::restart::RestartTracker;
@@ -385,7 +387,10 @@ impl Upstream {
             health_check: config.health.clone(),
             deadline_header: deadline_header.or(is_shield.then_some(TIMEOUT_HEADER)),
             pools: Pools::new(cores, config.max_idle.get(), config.idle_timeout.get()),
-            pinned: PinnedConnections::new(config.max_requests.get(), config.idle_timeout.get()),
+            pinned: PinnedConnections::new(
+                config.max_requests.map_or(MIN_REQUESTS, u32::from),
+                config.idle_timeout.get(),
+            ),
             http2: build_http2_pool(config, cores),
             retry_buffer: config.retry_buffer.get(),
             always_reuse: config.always_reuse,

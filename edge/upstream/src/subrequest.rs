@@ -39,9 +39,11 @@ pub async fn send_subrequest(
     let clock = &*upstream.clock;
     let timed_out = |_| format!("no complete response within {limit:?}");
     let deadline = Deadline::after(clock.mono(), limit);
-    let permit =
-        timeout(limit, upstream.bulkhead.acquire(RequestKind::Client)).await.map_err(timed_out)?;
-    let permit = permit.map_err(|full| format!("the limit {} is reached", full.limit))?;
+    let Ok(Ok(permit)) = timeout(limit, upstream.bulkhead.acquire(RequestKind::Client)).await
+    else {
+        upstream.bulkhead.record_refusal(RequestKind::Client, clock.mono());
+        return Err("its max_requests is reached".to_owned());
+    };
     upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
     let started_at = clock.mono();
     let mut timer = CallTimer { started_at, deadline, slow_at: None, call: &mut call, clock };

@@ -165,7 +165,7 @@ async fn a_login_outlasts_a_crowd_of_newer_connections() {
 async fn the_oldest_pinned_connection_makes_room() {
     let origin = start_origin().await;
     let edge = EdgeProcess::in_front_of(&origin.address(), |edge| {
-        edge.origin[0].max_requests = 4.try_into().unwrap();
+        edge.origin[0].max_requests = Some(4.try_into().unwrap());
     })
     .await;
     let mut clients = Vec::new();

@@ -63,7 +63,7 @@ async fn at_the_hard_limit_idle_connections_make_room() {
 async fn the_status_reports_that_all_connections_are_in_use() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.accept.max_connections = 4.try_into().unwrap();
+        edge.accept.max_connections = Some(4.try_into().unwrap());
         edge.accept.idle_timeout = HumanDuration::secs(3_600);
         edge.accept.header_timeout = HumanDuration::secs(300);
     })

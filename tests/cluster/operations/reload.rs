@@ -87,7 +87,7 @@ async fn reloads_under_load_lose_no_request() {
         let before = asked.load(Ordering::Relaxed);
         write(&edge, |config| {
             config.site[0].rule = vec![says(&format!("X-Round: {round}"))];
-            config.origin[0].max_queue = (1_000 + round).try_into().unwrap(); // so it gets new connections
+            config.origin[0].max_queue = Some((1_000 + round).try_into().unwrap()); // so it gets new connections
             config.accept.max_header_size = ByteSize::kib(16 + u64::from(round));
         });
         let reply = reload(&edge).await;

@@ -41,7 +41,7 @@ async fn a_hanging_origin_does_not_affect_stored_paths() {
         let kept = ok("kept").header("cache-control", "max-age=0").header("etag", "\"1\"");
         origin.script(&path, kept);
     }
-    let settings = "total_timeout = \"15s\"\n";
+    let settings = "total_timeout = \"15s\"\nmax_requests = 256\n";
     let cluster =
         Cluster::with_origin_settings(settings, &[&origin.url(), "--regions", "fra"]).await;
     let edge = cluster.edge("fra");

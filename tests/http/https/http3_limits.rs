@@ -86,7 +86,8 @@ async fn the_limits_of_heads_are_those_of_http2() {
 async fn connections_beyond_the_limit_are_refused() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let edge = edge(&origin, |edge| edge.accept.max_connections = 4.try_into().unwrap()).await;
+    let edge =
+        edge(&origin, |edge| edge.accept.max_connections = Some(4.try_into().unwrap())).await;
     let mut open = Vec::new();
     let refused = loop {
         match Http3::connect(edge.https(), "localhost").await {

@@ -95,7 +95,7 @@ async fn halves(places: u32, timeout: HumanDuration) -> (EdgeProcess, u64, JoinS
     raise_open_files();
     let origin = ScriptedOrigin::start().await;
     let mut edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
-        edge.accept.max_connections = places.try_into().unwrap();
+        edge.accept.max_connections = Some(places.try_into().unwrap());
         edge.tls.as_mut().unwrap().handshake_timeout = timeout;
     })
     .await;
@@ -282,7 +282,7 @@ async fn the_lowest_limit_leaves_a_place_at_each_port() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
-        edge.accept.max_connections = 1.try_into().unwrap();
+        edge.accept.max_connections = Some(1.try_into().unwrap());
     })
     .await;
     for server in [edge.url(), edge.https()] {

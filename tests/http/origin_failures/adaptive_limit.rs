@@ -66,7 +66,7 @@ async fn start(is_adaptive: bool) -> (ScriptedOrigin, EdgeProcess, Arc<Busy>) {
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.site[0].resilience = Some(false);
         let origin = &mut edge.origin[0];
-        origin.max_requests = CROWD.try_into().unwrap();
+        origin.max_requests = Some(CROWD.try_into().unwrap());
         origin.queue_timeout = timer(5_000).max(HumanDuration::secs(30)); // longer than a slow wave
         origin.always_reuse = true; // handshakes would count as latency
         origin.adaptive_limit = is_adaptive;

@@ -331,7 +331,7 @@ async fn requests_without_a_free_slot_get_stale_responses_or_503() {
     origin.script("/hangs", ok("late").wait_for(&gate));
     origin.script("/kept", ok("kept").header("cache-control", "max-age=0").header("etag", "\"1\""));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.origin[0].max_requests = 1.try_into().unwrap();
+        edge.origin[0].max_requests = Some(1.try_into().unwrap());
         edge.origin[0].queue_timeout = HumanDuration::millis(50);
     })
     .await;
@@ -365,8 +365,8 @@ async fn background_refreshes_leave_slots_for_clients() {
     }
     origin.script("/client", ok("for a client"));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.origin[0].max_requests = 2.try_into().unwrap();
-        edge.origin[0].max_queue = 1.try_into().unwrap();
+        edge.origin[0].max_requests = Some(2.try_into().unwrap());
+        edge.origin[0].max_queue = Some(1.try_into().unwrap());
         edge.origin[0].queue_timeout = HumanDuration::millis(10);
         edge.origin[0].client_reserve = Ratio::new(0.5);
     })

@@ -133,7 +133,7 @@ async fn requests_wait_for_a_restart_up_to_max_queue() {
     for link in Link::ALL {
         let (mut origin, edge) = start_edge(link, |edge| {
             enable_wait(edge);
-            edge.origin[0].max_queue = 21.try_into().unwrap();
+            edge.origin[0].max_queue = Some(21.try_into().unwrap());
             edge.origin[0].breaker.consecutive_failures = 1;
         })
         .await;

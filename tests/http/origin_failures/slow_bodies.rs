@@ -27,7 +27,7 @@ fn drip() -> Script {
 async fn edge(origin: &ScriptedOrigin, has_rate: bool) -> EdgeProcess {
     EdgeProcess::start(origin, |edge| {
         let origin = &mut edge.origin[0];
-        origin.max_requests = 1.try_into().unwrap();
+        origin.max_requests = Some(1.try_into().unwrap());
         origin.min_rate = ByteSize::bytes(if has_rate { 100 } else { 0 });
         origin.rate_grace = timer(500);
         edge.accept.min_rate = ByteSize::bytes(0);

@@ -96,7 +96,7 @@ async fn waiting_requests_replace_abandoned_fetches() {
     }
     origin.script("/other", ok("other"));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.origin[0].max_requests = 1.try_into().unwrap();
+        edge.origin[0].max_requests = Some(1.try_into().unwrap());
         edge.origin[0].queue_timeout = HumanDuration::secs(30);
     })
     .await;
@@ -185,7 +185,7 @@ async fn requests_end_when_their_clients_leave() {
     let gate = Gate::closed();
     origin.script("/a", ok("late").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.origin[0].max_requests = 2.try_into().unwrap();
+        edge.origin[0].max_requests = Some(2.try_into().unwrap());
         edge.origin[0].queue_timeout = HumanDuration::secs(60);
     })
     .await;

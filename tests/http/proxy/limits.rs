@@ -147,7 +147,7 @@ async fn connections_beyond_the_limit_wait() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.accept.max_connections = 2.try_into().unwrap();
+        edge.accept.max_connections = Some(2.try_into().unwrap());
     })
     .await;
     let mut first = Client::http1(edge.url()).await.unwrap();
@@ -174,8 +174,8 @@ async fn requests_beyond_the_origins_queue_are_rejected() {
         origin.script(path, ok("a").wait_for(&gate));
     }
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.origin[0].max_requests = 1.try_into().unwrap();
-        edge.origin[0].max_queue = 1.try_into().unwrap();
+        edge.origin[0].max_requests = Some(1.try_into().unwrap());
+        edge.origin[0].max_queue = Some(1.try_into().unwrap());
         edge.origin[0].queue_timeout = HumanDuration::secs(60);
     })
     .await;

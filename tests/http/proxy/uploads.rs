@@ -28,8 +28,8 @@ async fn origin() -> ScriptedOrigin {
 /// An edge with four slots at its origin and a short queue timeout.
 async fn edge(origin: &ScriptedOrigin, change: impl FnOnce(&mut Edge)) -> EdgeProcess {
     EdgeProcess::start(origin, |edge| {
-        edge.origin[0].max_requests = 4.try_into().unwrap();
-        edge.origin[0].max_queue = 4.try_into().unwrap();
+        edge.origin[0].max_requests = Some(4.try_into().unwrap());
+        edge.origin[0].max_queue = Some(4.try_into().unwrap());
         edge.origin[0].queue_timeout = HumanDuration::millis(50);
         change(edge);
     })

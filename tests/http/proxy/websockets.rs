@@ -140,7 +140,7 @@ async fn allowed_protocols_pass_in_both_directions() {
 async fn other_upgrades_are_ignored() {
     let answer = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 4\r\n\r\nhttp";
     let (origin, mut received, _serving) = echoing(answer).await;
-    let edge = edge(origin, |edge| edge.accept.max_tunnels = 1.try_into().unwrap()).await;
+    let edge = edge(origin, |edge| edge.accept.max_tunnels = Some(1.try_into().unwrap())).await;
     let rows = [
         (ASK.replace(": WebSocket", ": h2c"), false),
         (ASK.replace("Connection: Upgrade\r\n", ""), false),
@@ -183,7 +183,7 @@ async fn unrequested_upgrades_are_origin_errors() {
 async fn limits_number_and_idle_time_of_tunnels() {
     let (origin, _heard, _serving) = echoing(SWITCHED).await;
     let mut edge = edge(origin, |edge| {
-        edge.accept.max_tunnels = 1.try_into().unwrap();
+        edge.accept.max_tunnels = Some(1.try_into().unwrap());
         edge.accept.tunnel_idle_timeout = timer(1_000);
     })
     .await;
@@ -205,7 +205,7 @@ async fn limits_number_and_idle_time_of_tunnels() {
 #[tokio::test]
 async fn open_tunnels_leave_the_slots_of_the_origin_free() {
     let (origin, _heard, _serving) = echoing(SWITCHED).await;
-    let edge = edge(origin, |edge| edge.origin[0].max_requests = 1.try_into().unwrap()).await;
+    let edge = edge(origin, |edge| edge.origin[0].max_requests = Some(1.try_into().unwrap())).await;
     let mut tunnels = Vec::new();
     for _ in 0..3 {
         let (mut stream, head) = open(&edge).await;

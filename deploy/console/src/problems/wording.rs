@@ -111,6 +111,12 @@ const WORDINGS: &[Wording] = &[
         "New visitors have to wait.",
     ),
     critical(
+        "limit_reached",
+        About::Reporter,
+        "A limit is reached at {}",
+        "Requests beyond it may fail.",
+    ),
+    critical(
         "control_refused",
         About::Cut,
         "The control plane rejects {}",

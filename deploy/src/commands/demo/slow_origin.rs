@@ -28,12 +28,13 @@ struct Limits {
     max_queue: u64,
 }
 
-/// The default limits.
+/// The default limits, on a machine with plenty of memory and open files.
 const DEFAULTS: Limits =
-    Limits { deadline: Duration::from_secs(65), max_requests: 256, max_queue: 1_024 };
+    Limits { deadline: Duration::from_secs(65), max_requests: 8_192, max_queue: 8_192 };
 
 /// The limits for a long demo: a shorter deadline, so that it takes a minute instead of five.
-const LARGE: Limits = Limits { deadline: Duration::from_secs(5), ..DEFAULTS };
+const LARGE: Limits =
+    Limits { deadline: Duration::from_secs(5), max_requests: 256, max_queue: 1_024 };
 
 /// The limits for a short demo: low enough that its small burst also reaches them.
 const SMALL: Limits = Limits { max_requests: 64, max_queue: 64, ..LARGE };

@@ -156,6 +156,7 @@ impl Rejection {
     fn queue_full(&self) -> AccessDecision {
         let status = StatusCode::SERVICE_UNAVAILABLE;
         let detail = "too many passwords are being checked: try again later";
+        self.core.edge.report_limit("password_checks.queue", &self.site, detail);
         let response = respond::problem(&self.method, status, "password_checks_full", detail);
         self.respond(Outcome::Limited, response)
     }

@@ -23,11 +23,15 @@ pub struct EdgeFunctions {
     pub(crate) cache_share: f64,
 }
 
+/// What the default limits allow for a request in the memory of its instance.
+const MEMORY_PER_CALL: usize = 128 << 10;
+
 fn to_usize(number: NonZeroU32) -> usize {
     usize::try_from(number.get()).unwrap_or(usize::MAX)
 }
 
 fn build_limits(config: &Config) -> Limits {
+    let fitting = config.memory.to_usize() / MEMORY_PER_CALL;
     Limits {
         turn: config.turn.get(),
         cpu: config.cpu.get(),
@@ -38,8 +42,8 @@ fn build_limits(config: &Config) -> Limits {
         max_body: config.body.to_usize(),
         max_fetches: usize::try_from(MAX_FETCHES).unwrap_or(usize::MAX),
         max_log_lines: to_usize(config.log_lines),
-        max_waiting: to_usize(config.max_waiting),
-        max_streams: to_usize(config.max_streams),
+        max_waiting: config.max_waiting.map_or(fitting.max(256), to_usize),
+        max_streams: config.max_streams.map_or(fitting.max(1_024), to_usize),
         stream_idle: config.stream_timeout.get(),
         max_running: usize::from(config.max_running.get()),
         idle_timeout: config.idle_timeout.get(),

@@ -67,7 +67,7 @@ pub(super) fn open_tunnel(
     let Some(permit) = core.edge.tunnels.try_acquire() else {
         let status = StatusCode::SERVICE_UNAVAILABLE;
         let detail = "limit of accept.max_tunnels reached";
-        core.edge.log_limit("accept.max_tunnels", Some(site), detail);
+        core.edge.report_limit("accept.max_tunnels", site, detail);
         let response = respond::problem(request.method(), status, "too_many_tunnels", detail);
         return session.reject(response);
     };

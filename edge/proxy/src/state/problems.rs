@@ -45,6 +45,7 @@ pub fn list(edge: &Edge) -> Vec<NodeProblem> {
     }
     check_sites(edge, &mut history, now, &mut problems);
     check_upstreams(edge, &mut history, now, &mut problems);
+    check_limits(edge, now, &mut problems);
     check_bypasses(edge, now, &mut problems);
     check_handover(edge, now, &mut problems);
     check_memory(edge, &mut problems);
@@ -231,6 +232,21 @@ fn check_upstreams(
         let message =
             format_args!("requests to this member of the region at {} fail", peer.address);
         problems.add("peer_unhealthy", &peer.name, message);
+    }
+}
+
+fn check_limits(edge: &Edge, now: Instant, problems: &mut Problems) {
+    for (key, message) in edge.reached_limits.list_recent(now) {
+        problems.add("limit_reached", key, message);
+    }
+    for upstream in edge.list_upstreams().iter().chain(&edge.peers.load().others) {
+        for (key, message) in upstream.bulkhead.reached_limits.list_recent(now) {
+            let name = &upstream.name;
+            let (requests, queue) = upstream.bulkhead.limits();
+            let message =
+                format_args!("{message}: {name} has up to {requests} slots and a queue of {queue}");
+            problems.add("limit_reached", key, message);
+        }
     }
 }
 

@@ -10,17 +10,18 @@
 //! - At most `max_requests` are in flight, plus `max_slow_requests` in the slow pool.
 //! - At most `max_requests` minus the reserve are background work.
 //! - At most the upload share are uploads, but one is always allowed.
+//! - Origins with the default limit share one pool for their requests beyond [`MIN_REQUESTS`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use meridian_config::edge::Upstream as Config;
-use meridian_control_node::open_files::clamp_to_limit;
-use meridian_edge_base::sys::open_files;
+use meridian_control_node::reached_limits::ReachedLimits;
+use meridian_edge_base::sys::default_limits::MIN_REQUESTS;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
+use crate::resilience::bulkhead_limits::BulkheadLimits;
 use crate::resilience::permit::{BulkheadPermit, PermitHandle};
 
 /// A client is slow once its body has waited this long for it in total.
@@ -41,6 +42,9 @@ pub struct Bulkhead {
     uploads: Arc<Semaphore>,
     /// Permits for requests with slow clients.
     slow_pool: Arc<Semaphore>,
+    /// See [`BulkheadLimits::common_pool`].
+    common_pool: Option<Arc<Semaphore>>,
+    pub reached_limits: ReachedLimits,
     /// The permits of responses whose bodies have waited for their clients.
     bodies: Mutex<Vec<PermitHandle>>,
     /// Permits withheld by the adaptive limit.
@@ -58,17 +62,6 @@ pub struct Bulkhead {
     upload_queue: u32,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct BulkheadLimits {
-    pub(crate) max_requests: u32,
-    pub(crate) max_slow: u32,
-    pub(crate) max_queue: u32,
-    /// The share of permits that background work leaves to clients.
-    pub(crate) reserve: f64,
-    /// The share of permits and queue for uploads.
-    pub(crate) uploads: f64,
-}
-
 /// The type of a waiting client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
@@ -84,28 +77,10 @@ pub struct BulkheadFull {
     pub limit: u32,
 }
 
-impl BulkheadLimits {
-    /// The limits of `config`, lowered to fit the open file limit.
-    pub(crate) fn from_config(config: &Config) -> Self {
-        let fit = |key, wanted: u32, files: usize| {
-            u32::try_from(clamp_to_limit(key, wanted as usize, files)).unwrap_or(wanted)
-        };
-        let files = open_files::for_origins();
-        let max_requests = fit("origin.max_requests", config.max_requests.get(), files / 2);
-        let files = files.saturating_sub(max_requests as usize);
-        Self {
-            max_requests,
-            max_slow: fit("origin.max_slow_requests", config.slow_requests(), files),
-            max_queue: config.max_queue.get(),
-            reserve: config.client_reserve.get(),
-            uploads: config.upload_share.get(),
-        }
-    }
-}
-
 impl Bulkhead {
     pub(crate) fn new(limits: BulkheadLimits) -> Arc<Self> {
-        let BulkheadLimits { max_requests, max_slow, max_queue, reserve, uploads } = limits;
+        let BulkheadLimits { max_requests, max_slow, max_queue, reserve, uploads, common_pool } =
+            limits;
         let reserve = share_of(max_requests, reserve);
         let semaphore = |permits: u32| Arc::new(Semaphore::new(permits as usize));
         Arc::new(Self {
@@ -113,6 +88,8 @@ impl Bulkhead {
             background: semaphore(max_requests.saturating_sub(reserve)),
             uploads: semaphore(share_of(max_requests, uploads).max(1)),
             slow_pool: semaphore(max_slow),
+            common_pool,
+            reached_limits: ReachedLimits::default(),
             bodies: Mutex::default(),
             withheld: Mutex::default(),
             max_requests,
@@ -129,6 +106,49 @@ impl Bulkhead {
     /// The error if no permit is free.
     pub fn full_error(&self) -> BulkheadFull {
         BulkheadFull { limit: self.max_requests }
+    }
+
+    /// Records which limit has refused a client's request.
+    pub fn record_refusal(&self, kind: RequestKind, now: Instant) {
+        let has_permits = self.permits.available_permits() > 0;
+        let key = if has_permits
+            && kind == RequestKind::Upload
+            && self.uploads.available_permits() == 0
+        {
+            "origin.upload_share"
+        } else if self.withheld() > 0 {
+            "origin.adaptive_limit"
+        } else {
+            "origin.max_requests"
+        };
+        self.reached_limits.record(key, now);
+        if self.waiting() >= self.max_queue {
+            self.reached_limits.record("origin.max_queue", now);
+        }
+        if self.slow_pool.available_permits() == 0 {
+            self.reached_limits.record("origin.max_slow_requests", now);
+        }
+    }
+
+    /// The common pool, if the request that has just taken a permit needs it.
+    fn find_common_pool(&self) -> Option<&Arc<Semaphore>> {
+        self.common_pool.as_ref().filter(|_| self.is_crowded())
+    }
+
+    fn is_crowded(&self) -> bool {
+        let taken = (self.max_requests as usize).saturating_sub(self.permits.available_permits());
+        taken > MIN_REQUESTS as usize && self.in_flight() > MIN_REQUESTS // the first takes no lock
+    }
+
+    /// Adds a permit of the common pool, if needed. Waiting for one would hold `permit`, and keep
+    /// the origin from the requests that it is guaranteed.
+    fn complete_permit(
+        &self,
+        permit: OwnedSemaphorePermit,
+        kind_permit: Option<OwnedSemaphorePermit>,
+    ) -> Result<BulkheadPermit, TryAcquireError> {
+        let common = self.find_common_pool().map(|pool| Arc::clone(pool).try_acquire_owned());
+        Ok(BulkheadPermit::new(permit, kind_permit, common.transpose()?))
     }
 
     /// Takes a permit, waiting in the queue if necessary.
@@ -153,7 +173,7 @@ impl Bulkhead {
             }
         };
         let permit = wait(&self.permits).await.map_err(|_closed| self.full_error())?;
-        Ok(BulkheadPermit::new(permit, kind_permit))
+        self.complete_permit(permit, kind_permit).map_err(|_none| self.full_error())
     }
 
     /// Takes a permit, if one is free.
@@ -163,7 +183,7 @@ impl Bulkhead {
             RequestKind::Upload => Some(Arc::clone(&self.uploads).try_acquire_owned()?),
         };
         let permit = Arc::clone(&self.permits).try_acquire_owned()?;
-        Ok(BulkheadPermit::new(permit, kind_permit))
+        self.complete_permit(permit, kind_permit)
     }
 
     /// Takes a permit for background work, only if one is free.
@@ -175,7 +195,7 @@ impl Bulkhead {
         }
         let permit =
             Arc::clone(&self.permits).try_acquire_owned().map_err(|_none| self.full_error())?;
-        Ok(BulkheadPermit::new(permit, Some(background)))
+        self.complete_permit(permit, Some(background)).map_err(|_none| self.full_error())
     }
 
     /// Reports that a body waits for its client.
@@ -190,9 +210,10 @@ impl Bulkhead {
         self.move_to_slow_pool(SLOW_AFTER, now);
     }
 
-    /// Like `offload_slow`, with a lower threshold, if requests wait for permits.
+    /// Like `offload_slow`, with a lower threshold, if requests wait for permits, or if so many are
+    /// in flight that their buffers matter.
     pub fn offload_slow_if_queued(&self, now: Instant) {
-        if self.waiting() > 0 {
+        if self.waiting() > 0 || self.is_crowded() {
             self.move_to_slow_pool(SLOW_AFTER_WITH_QUEUE, now);
         }
     }
@@ -287,6 +308,7 @@ mod tests {
             max_queue,
             reserve,
             uploads: 0.5,
+            common_pool: None,
         })
     }
 
@@ -300,6 +322,7 @@ mod tests {
                 max_queue: 4,
                 reserve: 0.0,
                 uploads,
+                common_pool: None,
             };
             let bulkhead = Bulkhead::new(size);
             let mut held = Vec::new();

@@ -25,6 +25,7 @@ use crate::resilience::breaker::{
 };
 use crate::resilience::breaker_set::{BreakerSet, CallPermit};
 use crate::resilience::budget::{self, RetryBudget};
+use crate::resilience::bulkhead_limits::find_max_requests;
 use crate::resilience::failure_scope::CallKey;
 use crate::resilience::gradient::GradientLimiter;
 use crate::resilience::health::{self, HealthSignal, HealthTracker};
@@ -147,7 +148,7 @@ impl UpstreamGuard {
                 min_samples: f64::from(adaptive.min_samples.get()),
             }),
         };
-        let max = config.max_requests.get();
+        let max = find_max_requests(config);
         let mut breakers = BreakerSet::new(breaker_settings(breaker), now);
         if let Some(forced) = previous.map(|previous| previous.breakers.lock().forced()) {
             breakers.force(forced, now);

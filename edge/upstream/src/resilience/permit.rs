@@ -20,8 +20,8 @@ pub struct BulkheadPermit {
     shared: Option<Arc<Mutex<State>>>,
 }
 
-/// The general permit, and the upload or background permit, if any.
-type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+/// The general permit, the upload or background permit, and that of the common pool.
+type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>, Option<OwnedSemaphorePermit>);
 
 /// The bulkhead's reference to a permit, which it may exchange.
 #[derive(Debug)]
@@ -47,8 +47,9 @@ impl BulkheadPermit {
     pub(crate) fn new(
         permit: OwnedSemaphorePermit,
         kind_permit: Option<OwnedSemaphorePermit>,
+        common_permit: Option<OwnedSemaphorePermit>,
     ) -> Self {
-        Self { exclusive: Some((permit, kind_permit)), shared: None }
+        Self { exclusive: Some((permit, kind_permit, common_permit)), shared: None }
     }
 
     /// Reports available data: until more is requested, the edge waits for the client. The first
@@ -87,7 +88,8 @@ impl PermitHandle {
         if state.idle_time(now) < slow_after {
             return false;
         }
-        let replaced = slow_pool().map(|permit| mem::replace(&mut state.permits, (permit, None)));
+        let replaced =
+            slow_pool().map(|permit| mem::replace(&mut state.permits, (permit, None, None)));
         replaced.is_some()
     }
 }

@@ -15,6 +15,8 @@ use meridian_edge_base::error::FetchError;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::resilience::bulkhead_limits::find_max_queue;
+
 /// Probes end this long after the last failed request, so that an unused origin costs nothing.
 const PROBE_PERIOD: Duration = Duration::from_secs(300);
 
@@ -56,13 +58,14 @@ pub fn is_refusal(error: &FetchError) -> bool {
 impl RestartTracker {
     pub(crate) fn new(config: &Config) -> Self {
         let Config { retry, breaker, .. } = config;
+        let max_queue = find_max_queue(config);
         let max_wait = retry.wait_for_restart.filter(|_| retry.enabled != Some(false));
         Self {
             max_wait: max_wait.map_or(Duration::ZERO, HumanDuration::get),
             min_uptime: breaker.window.get(),
             recovery: breaker.cool_down_max.get() + breaker.ramp_up.get(),
-            queue: Semaphore::new(config.max_queue.get() as usize),
-            max_queue: config.max_queue.get(),
+            queue: Semaphore::new(max_queue as usize),
+            max_queue,
             state: Mutex::default(),
         }
     }

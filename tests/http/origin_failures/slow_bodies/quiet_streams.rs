@@ -121,7 +121,7 @@ async fn an_event_stream_ends_with_its_last_client_and_leaves_its_place_to_other
     origin.script("/shared", stream.header("cache-control", "max-age=600"));
     origin.script("/page", ok("page"));
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.origin[0].max_requests = 2.try_into().unwrap();
+        edge.origin[0].max_requests = Some(2.try_into().unwrap());
         edge.origin[0].between_bytes_timeout = timer(1_000);
     })
     .await;

@@ -155,7 +155,10 @@ impl Attempts<'_> {
         }
         let acquiring = upstream.bulkhead.acquire(rank);
         let acquired = Box::pin(deadline.timeout(now, upstream.limits.queue, acquiring)).await;
-        let permit = acquired.unwrap_or_else(|_limit| Err(upstream.bulkhead.full_error()))?;
+        let Ok(Ok(permit)) = acquired else {
+            upstream.bulkhead.record_refusal(rank, self.core.mono());
+            return Err(upstream.bulkhead.full_error());
+        };
         Ok((permit, self.core.mono()))
     }
 

@@ -97,6 +97,7 @@ impl<'a> Attempts<'a> {
         let awaited = self.order.iter().find(|upstream| self.may_wait_for(upstream, deadline, now));
         let Some(origin) = awaited else { return Ok(None) };
         let Some(_place) = origin.restart.join_queue() else {
+            origin.bulkhead.reached_limits.record("origin.max_queue", now);
             let limit = origin.bulkhead.full_error().limit;
             let error = FetchError::ConnectionLimitReached { upstream: origin.name.clone(), limit };
             self.core.meters.edge.record(|| origin.counters.count_error(&error));
