@@ -495,6 +495,10 @@ impl Upstream {
         check_timeout(&at.key("idle_timeout"), self.idle_timeout, hour, errors);
         let max = ByteSize::mib(16); // buffered for every request in flight
         check_range(&at.key("retry_buffer"), self.retry_buffer, ByteSize::bytes(0), max, errors);
+        if self.always_reuse && self.enabled_tls().is_some_and(|tls| tls.spare_connection) {
+            errors
+                .push(at.key("always_reuse").error("cannot be combined with tls.spare_connection"));
+        }
         self.adaptive.check(&at.key("adaptive"), errors);
         self.retry.check(&at.key("retry"), errors);
         self.breaker.check(&at.key("breaker"), errors);

@@ -58,6 +58,11 @@ pub struct OriginTls {
     /// Offers HTTP/2, so that one connection carries many requests. An origin without it selects
     /// HTTP/1.1.
     pub http2: bool,
+    /// After a POST over HTTP/1.1, each core keeps an unused connection ready for a minute, so that
+    /// the next one needs no handshake. Only for servers such as nginx and Node.js: in gunicorn or
+    /// Cheroot, each would occupy a thread.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub spare_connection: bool,
     /// The scheme that is reported to the origin for all clients, in `X-Forwarded-Proto`,
     /// `Forwarded` and `Origin`. Use it for an application that insists on HTTPS behind an edge
     /// that serves cleartext.
@@ -75,6 +80,7 @@ impl Default for OriginTls {
             roots_pem: None,
             identity: None,
             http2: false,
+            spare_connection: false,
             client_scheme: None,
         }
     }

@@ -315,7 +315,7 @@ pub async fn send_request(
                 now = upstream.clock.mono();
                 conn.mark_answered(now);
                 if is_pooled && needs_safe {
-                    request_spares(upstream, core, &conn, response.headers(), now, tasks);
+                    request_spares(upstream, core, &conn, now, tasks);
                 }
                 let upstream = Arc::clone(upstream);
                 let reusable = parse_keep_alive(response.headers());

@@ -91,6 +91,8 @@ pub struct Upstream {
     pub retry_buffer: u64,
     /// Whether requests that cannot be repeated use idle connections, too.
     pub(crate) always_reuse: bool,
+    /// Whether a connection without a request is known to cost the server no thread.
+    pub(crate) allows_spares: bool,
     pub counters: Arc<UpstreamCounters>,
     pub(crate) clock: SharedClock,
     /// Whether the last exchange failed, so that only changes are logged.
@@ -394,6 +396,8 @@ impl Upstream {
             http2: build_http2_pool(config, cores),
             retry_buffer: config.retry_buffer.get(),
             always_reuse: config.always_reuse,
+            allows_spares: is_shield
+                || config.enabled_tls().is_some_and(|tls| tls.spare_connection),
             counters: existing.map(|existing| Arc::clone(&existing.counters)).unwrap_or_default(),
             clock: Arc::clone(clock),
             failing: AtomicBool::new(false),

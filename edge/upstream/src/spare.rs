@@ -4,13 +4,15 @@
 //! # Invariants
 //! - Each core has at most one task per upstream, which ends [`SPARE_PERIOD`] after the last request
 //!   that could not be repeated.
+//! - Only to other edges, or with `tls.spare_connection`. Many servers give a new connection one of
+//!   their few threads until its first request. An edge cannot see that before the spares of all
+//!   edges have taken the last one.
 //! - Only over TLS. A plaintext connection opens even if the server is busy, so nothing would show
 //!   that a spare blocks a single-threaded one.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, header};
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
@@ -31,22 +33,15 @@ pub(crate) fn request_spares(
     upstream: &Arc<Upstream>,
     core: usize,
     conn: &Http1Connection,
-    response: &HeaderMap,
     now: Instant,
     tasks: &TaskTracker,
 ) {
     if conn.is_tls()
-        && !is_blocked_by_spares(response)
+        && upstream.allows_spares
         && upstream.pools.request_spares(core, now + SPARE_PERIOD)
     {
         drop(tasks.spawn(open_spares(Arc::downgrade(upstream), core)));
     }
-}
-
-/// gunicorn keeps used connections at no cost, but one of its few threads waits for the first
-/// request of a new one. The spares of several edges would take them all.
-fn is_blocked_by_spares(response: &HeaderMap) -> bool {
-    response.get(header::SERVER).is_some_and(|server| server.as_bytes().starts_with(b"gunicorn"))
 }
 
 /// Also ends if a reload removes the upstream.

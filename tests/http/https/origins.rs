@@ -96,18 +96,19 @@ async fn new_connections_resume_the_session() {
 }
 
 #[tokio::test]
-async fn a_post_makes_the_edge_open_a_spare_connection() {
+async fn a_post_makes_the_edge_open_a_spare_connection_where_allowed() {
     let authority = TestAuthority::new();
     let mut sites = Vec::new();
     // The last gets a spare. The others start earlier, so they would have theirs by then.
-    for (method, server) in
-        [(Method::GET, "nginx"), (Method::POST, "gunicorn"), (Method::POST, "nginx")]
+    for (method, spare_connection) in
+        [(Method::GET, true), (Method::POST, false), (Method::POST, true)]
     {
         let origin = ScriptedOrigin::start().await;
-        origin.script("/order", ok("taken").header("server", server));
+        origin.script("/order", ok("taken"));
         let tls = authority.server(NAME);
         let relay = TlsRelay::in_front_of(&origin.address(), tls, CloseMode::Clean).await;
-        let edge = EdgeProcess::start(&origin, reach(&relay, authority.origin_tls())).await;
+        let tls = OriginTls { spare_connection, ..authority.origin_tls() };
+        let edge = EdgeProcess::start(&origin, reach(&relay, tls)).await;
         let reply = Client::request(method, &format!("{}/order", edge.url()), &[], "".into()).await;
         assert_eq!(reply.text(), "taken");
         sites.push((edge, relay, origin));

@@ -195,6 +195,7 @@ s3: toml::from_str("endpoint = 'http://e'\nbucket = 'b'\nprefix = 'p'\nindex = '
             name: Some("o".parse().unwrap()),
             identity: Some("i".into()),
             roots_pem: Some("p".to_owned()),
+            spare_connection: false,
             client_scheme: Some(Scheme::Https),
             ..OriginTls::default()
         }),
