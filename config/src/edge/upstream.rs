@@ -125,9 +125,10 @@ pub struct Upstream {
     /// Range: 1 to 1024.
     #[serde(default = "default_max_headers", alias = "head_fields")]
     pub max_headers: NonZeroU16,
-    /// Request bodies with a known length up to this size are buffered before they are sent, if
+    /// Request bodies up to this size are buffered before they are sent, if
     /// `accept.body_memory` has room. A slow client then does not occupy the origin, and idempotent
-    /// requests (PUT, DELETE, or any with an `Idempotency-Key`) can be retried.
+    /// requests (PUT, DELETE, or any with an `Idempotency-Key`) can be retried. A body without a
+    /// length gets one, unless it is a stream.
     /// Range: 0B to 16MiB.
     #[serde(default = "default_retry_buffer")]
     pub retry_buffer: ByteSize,

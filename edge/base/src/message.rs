@@ -5,7 +5,7 @@
 //! - [`header_edits`] headers that the edge changes in a response · [`withheld_headers`] client
 //!   headers that no origin gets
 //! - [`proxy_headers`] port, path prefix and client address from a trusted proxy
-//! - [`request_body`], [`request_body_memory`], [`min_rate`] request bodies
+//! - [`request_body`], [`request_body_memory`], [`unsized_body`], [`min_rate`] request bodies
 //! - [`digest`] hashes that compare responses
 //! - [`header_value_cache`] formatted header values · [`header_kinds`] which headers a message has
 
@@ -24,5 +24,6 @@ pub mod request_body;
 pub mod request_body_memory;
 pub mod signed;
 pub mod unkeyed_input;
+pub mod unsized_body;
 pub mod via;
 pub mod withheld_headers;

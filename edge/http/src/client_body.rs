@@ -54,6 +54,14 @@ impl ClientBody {
         Self::Streamed(Full::new(bytes).map_err(|never| match never {}).boxed())
     }
 
+    /// Puts back the `start` that was read from a body of unknown length.
+    pub fn unread(&mut self, start: Bytes) {
+        if !start.is_empty() {
+            let peeked = Peeked { first: Some(Ok(start)), rest: take(self) };
+            *self = Self::Streamed(BoxBody::new(peeked));
+        }
+    }
+
     /// The body of a request over HTTP/2 or HTTP/3. As with hyper, a client that expects
     /// `100 Continue` gets it when the body is first read, so a request that is rejected for its
     /// headers is not uploaded (RFC 9110 §10.1.1).

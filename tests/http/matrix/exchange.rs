@@ -10,6 +10,10 @@ pub(super) type Headers = Vec<(String, String)>;
 /// The host of all requests, and the name in all certificates.
 pub(super) const HOST: &str = "127.0.0.1";
 
+pub(super) const FORM: &str = "application/x-www-form-urlencoded";
+/// The default of `retry_buffer`.
+pub(super) const RETRY_BUFFER: usize = 64 << 10;
+
 /// A request or a response. Without `Content-Length`, its body is streamed.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Message {

@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::matrix::exchange::{Exchange, Message, Row, make_body};
+use crate::matrix::exchange::{Exchange, FORM, Message, RETRY_BUFFER, Row, make_body};
 
 const ROWS: usize = 6;
 
@@ -73,12 +73,16 @@ fn generate_exchange(rng: &mut StdRng) -> Exchange {
         request = request.header("te", "trailers");
     }
     if method.starts_with('P') {
-        request = add_body(rng, request, true);
+        request = add_body(rng, request.header("content-type", FORM), true);
     }
     let status = pick_one(rng, &["200", "201", "202", "404", "422"]);
     let response = add_headers(rng, Message::new(status).header("cache-control", "no-store"));
     let response = add_body(rng, response, accepts_trailers);
     let (path, query) = (escape_text(&path).replace('`', "%60"), escape_text(&query));
-    let forwarded = Message { start: format!("{method} /$ID/{path}?q={query}"), ..request.clone() };
+    let mut forwarded =
+        Message { start: format!("{method} /$ID/{path}?q={query}"), ..request.clone() };
+    if request.trailers.is_empty() && (1..=RETRY_BUFFER).contains(&request.body.len()) {
+        forwarded = forwarded.without("content-length").sized(request.body.clone());
+    }
     Exchange::forward(request, response).origin_gets(forwarded)
 }

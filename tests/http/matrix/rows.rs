@@ -7,7 +7,9 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use crate::access::compression_dictionaries::{make_bundle, name_dictionary};
-use crate::matrix::exchange::{Exchange, HOST, Message, Row, Timing, make_body};
+use crate::matrix::exchange::{
+    Exchange, FORM, HOST, Message, RETRY_BUFFER, Row, Timing, make_body,
+};
 
 pub(super) fn list_rows() -> Vec<Row> {
     let groups = [
@@ -16,6 +18,7 @@ pub(super) fn list_rows() -> Vec<Row> {
         list_applications(),
         list_headers(),
         list_bodies(),
+        list_unsized_bodies(),
         list_late_ends(),
         list_streams(),
         list_cached(),
@@ -294,6 +297,27 @@ fn list_bodies() -> Vec<Row> {
             "Expect, accepted",
             [Exchange { interim: Some(Message::new("100")), ..expecting }],
         ),
+    ]
+}
+
+/// Forms, because the edge waits for the end of other types only briefly.
+fn list_unsized_bodies() -> Vec<Row> {
+    let form = |start: &str| Message::new(start).header("content-type", FORM);
+    let buffer = |start, size| {
+        Exchange::forward(form(start).streamed(make_body(size)).late(), ok())
+            .origin_gets(form(start).sized(make_body(size)))
+    };
+    let sizes = [0, 1, RETRY_BUFFER].map(|size| buffer("POST /$ID/x", size));
+    let without_body = Exchange::forward(post(), ok()).origin_gets(post().sized(""));
+    let larger = form("POST /$ID/x").streamed(make_body(RETRY_BUFFER + 1));
+    let by_function = buffer("PUT /f/$ID/x", 9).client_gets(ok().header("x-function", "1"));
+    let too_large = form("POST /small/$ID/x").streamed(make_body(1_025));
+    vec![
+        Row::new("no length, no body", [without_body]),
+        Row::new("no length, within the buffer", sizes),
+        Row::new("no length, beyond the buffer", [Exchange::forward(larger, ok())]),
+        Row::new("no length, through a function", [by_function]),
+        Row::new("no length, beyond body_size", [Exchange::refuse(too_large, "413")]),
     ]
 }
 

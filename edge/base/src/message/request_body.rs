@@ -100,11 +100,11 @@ impl RequestBody {
     }
 
     /// The framing header: `Content-Length` if the length is known, else chunked, for any method.
-    /// An empty body has `Content-Length` only if the client sent one (`had_length`).
+    /// A request without a body has `Content-Length` only if the client sent one (`had_length`).
     #[inline]
     pub fn framing_header(&self, had_length: bool) -> Option<(HeaderName, HeaderValue)> {
         match self.size_hint().exact() {
-            Some(0) if !had_length => None,
+            Some(0) if !had_length && !matches!(self, Self::Buffered(..)) => None,
             Some(length) => Some((header::CONTENT_LENGTH, HeaderValue::from(length))),
             None => Some((header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))),
         }

@@ -1,7 +1,7 @@
 //! Memory for complete request bodies (`accept.body_memory`).
 //!
 //! The announced length is reserved before the first byte arrives, so that slow clients occupy
-//! their share, too.
+//! their share, too. A body without a length reserves memory as it arrives.
 //!
 //! # Invariants
 //! - Reserved memory never exceeds the limit.

@@ -28,6 +28,7 @@ use http::Response;
 use meridian_edge_access::target::split_query;
 use meridian_edge_base::error::{BodyError, FetchError};
 use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_base::message::unsized_body::{Buffering, buffer_unsized, choose_wait};
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::time::Now;
@@ -130,7 +131,7 @@ async fn try_upstreams(
 ) -> Result<UpstreamResponse, FetchError> {
     let RequestContext { core, site, client, withheld } = context;
     let had_body = body.is_streaming();
-    let mut body = buffer_body(core, site, body).await?;
+    let mut body = buffer_body(context, body).await.map_err(map_body_error)?;
     let is_timed = !body.is_streaming();
     let settings = core.edge.settings.load_full();
     let peers = core.edge.peers.load_full();
@@ -164,12 +165,30 @@ async fn try_upstreams(
 
 /// Buffers the body if allowed, so that no breaker or permit waits for a slow client.
 async fn buffer_body(
-    core: &Core,
-    site: &Site,
-    body: RequestBody,
-) -> Result<RequestBody, FetchError> {
+    context: &RequestContext,
+    mut body: RequestBody,
+) -> Result<RequestBody, BodyError> {
+    let RequestContext { core, site, client, .. } = context;
     let max = site.origins.iter().map(|upstream| upstream.retry_buffer).max().unwrap_or(0);
-    body.buffer(max, &core.edge.body_memory).await.map_err(|error| match error {
+    let memory = &core.edge.body_memory;
+    if body.open_ended_rate().is_none() {
+        return body.buffer(max, memory).await;
+    }
+    // The client's edge has waited already.
+    if max > 0
+        && client.child.is_none()
+        && let Some(wait) = choose_wait(&client.headers)
+    {
+        let outcome = Box::pin(buffer_unsized(&mut body, max, wait, memory)).await?;
+        if outcome == Buffering::OutOfMemory {
+            core.edge.report_limit("accept.body_memory", site, "body forwarded without a length");
+        }
+    }
+    Ok(body)
+}
+
+const fn map_body_error(error: BodyError) -> FetchError {
+    match error {
         BodyError::TooLarge(limit) => FetchError::RequestTooLarge { limit },
         BodyError::Incomplete
         | BodyError::Stalled(_)
@@ -179,7 +198,7 @@ async fn buffer_body(
         | BodyError::Abandoned => {
             FetchError::HttpRequestError { reason: "its body was incomplete" }
         }
-    })
+    }
 }
 
 impl<'a> Attempts<'a> {

@@ -154,7 +154,10 @@ pub(crate) fn build_request_head<'a>(
     headers.extend(client.public_url.to_headers(!is_shared && scheme == client.scheme));
     add_hop_headers(&mut headers, client, upstream, purpose)?;
     apply_max_forwards(&mut headers, client);
-    headers.extend(body.framing_header(has_header(&client.headers, &header::CONTENT_LENGTH)));
+    // RFC 9110 §8.6. Over HTTP/2, only timing distinguishes an empty body from none.
+    let needs_length = matches!(client.method, Method::POST | Method::PUT | Method::PATCH)
+        || has_header(&client.headers, &header::CONTENT_LENGTH);
+    headers.extend(body.framing_header(needs_length));
     Ok(OriginRequest::new(client.method.clone(), target, headers, body))
 }
 
