@@ -16,6 +16,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
 use crate::ambiguous_request::find_ambiguity;
+use crate::early_response::{BodyWatch, WatchedBody};
 use crate::interim::Interims;
 
 /// Max wait for the end of a request, or the first byte of its body: long enough for a
@@ -34,7 +35,7 @@ pub enum ClientBody {
     #[default]
     None,
     /// Over HTTP/1, read by hyper.
-    Http1(Incoming),
+    Http1(Box<WatchedBody>),
     /// Over HTTP/2 or HTTP/3, or in memory.
     Streamed(BoxBody<Bytes, ClientGone>),
 }
@@ -43,7 +44,18 @@ impl ClientBody {
     /// The body of a request over HTTP/1.
     #[inline]
     pub fn from_http1(body: Incoming) -> Self {
-        if body.is_end_stream() { Self::None } else { Self::Http1(body) }
+        if body.is_end_stream() {
+            Self::None
+        } else {
+            Self::Http1(Box::new(WatchedBody::new(body)))
+        }
+    }
+
+    /// Set if hyper reads this body.
+    #[inline]
+    pub fn watch(&self) -> Option<BodyWatch> {
+        let Self::Http1(body) = self else { return None };
+        Some(body.watch())
     }
 
     /// A body in memory.

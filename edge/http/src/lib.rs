@@ -8,7 +8,7 @@
 //! - [`client_body`] request bodies; [`interim`] 1xx responses; [`head`] final response heads; [`trailers`]
 //! - [`forwarded`] the client behind trusted proxies; [`connection_auth`] NTLM and Negotiate
 //! - [`loopback`] protects local listeners from requests of web pages
-//! - [`linger`] closes a connection without losing its last response
+//! - [`linger`] closes a connection without losing its last response; [`early_response`] announces that
 //!
 //! Proxying:
 //! - [`http1`] the HTTP/1.1 client, with its connection pool
@@ -18,6 +18,7 @@ pub mod ambiguous_request;
 pub mod batch;
 pub mod client_body;
 pub mod connection_auth;
+pub mod early_response;
 pub mod forwarded;
 pub mod head;
 pub mod header_pool;

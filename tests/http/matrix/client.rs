@@ -200,10 +200,13 @@ impl Client {
             None => open_connection(self.protocol, &self.url).await?,
         };
         connection.send_request(&exchange.request, exchange.timing, received).await?;
-        // After an error, the server may close the connection, or the upload may be incomplete.
-        let is_success =
-            received.response.as_ref().is_some_and(|head| head.start.starts_with(['2', '3']));
-        if is_success && !matches!(self.protocol, Protocol::First | Protocol::FirstTls) {
+        let is_reusable = received.response.as_ref().is_some_and(|head| {
+            if self.protocol.is_http1() {
+                return head.find_header("connection") != Some("close");
+            }
+            head.start.starts_with(['2', '3']) // after an error, the upload may be incomplete
+        });
+        if is_reusable && !matches!(self.protocol, Protocol::First | Protocol::FirstTls) {
             self.idle = Some(connection);
         }
         Ok(())

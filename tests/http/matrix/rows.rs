@@ -531,7 +531,14 @@ fn list_refusals() -> Vec<Row> {
     let denied = uncached("401").header("www-authenticate", "Bearer").sized("log in");
     let by_origin = Exchange::forward(upload.clone(), denied).origin_gets(upload.streamed(""));
     let many = (0..200).fold(get(), |request, n| request.header(&format!("x-{n}"), "1"));
+    // The next request uses the same connection, unless the refusal says that it closes.
+    let late = |request: Message| {
+        [Exchange::refuse(request.late(), "401"), Exchange::forward(post().sized("next"), ok())]
+    };
+    let guarded = || Message::new("POST /sso/$ID/x");
     vec![
+        Row::new("late body, refused", late(guarded().sized(make_body(200_000)))),
+        Row::new("late chunks, refused", late(guarded().streamed("a"))),
         Row::new("upload too large", [Exchange::refuse(post().sized(too_large), "413")]),
         Row::new("Expect, refused", [Exchange::refuse(expecting, "413")]),
         Row::new("upload without password", [Exchange::refuse(private, "401")]),

@@ -145,7 +145,12 @@ impl<S: HttpService> ConnectionServer<S> {
             let has_interims = S::IS_PUBLIC && request.version() == Version::HTTP_11;
             let interims = has_interims.then(|| connection.interims.open());
             let request = request.map(ClientBody::from_http1);
-            let future = in_flight::dispatch(&self.service, request, connection, interims.as_ref());
+            let watch = request.body().watch();
+            let mut future =
+                in_flight::dispatch(&self.service, request, connection, interims.as_ref());
+            if let Some(watch) = watch {
+                future = Box::pin(watch.announce_close(future));
+            }
             let shared = Arc::clone(self);
             let connection = Arc::clone(connection);
             async move {

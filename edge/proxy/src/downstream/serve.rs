@@ -25,13 +25,14 @@ use meridian_edge_http::http2::Http2State;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::trailers::{PackedTrailersBody, wants_packed};
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio_util::either::Either;
 use tracing::debug;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::{Connection, TimeoutKind};
 use crate::downstream::http1_response::{poll_response, send_response};
 use crate::downstream::http1_socket::{
-    FastPathHandler, FastPathResult, Http1Socket, NextStep, try_close_notify,
+    FastPathHandler, FastPathResult, Http1Socket, NextStep, PendingResponse, try_close_notify,
 };
 use crate::downstream::http2;
 use crate::downstream::tls_stream::DownstreamTls;
@@ -292,13 +293,18 @@ pub(super) struct ConnectionService<H> {
 impl<H: Handler> Service<Request<Incoming>> for ConnectionService<H> {
     type Response = Response<PackedTrailersBody<Body>>;
     type Error = Infallible;
-    type Future = InfallibleFuture<H::Future>;
+    type Future = InfallibleFuture<Either<H::Future, PendingResponse>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         self.connection.set_body_framing(BodyFraming::from_body(request.body()));
         let packs_trailers = wants_packed(request.headers());
         let request = request.map(ClientBody::from_http1);
+        let watch = request.body().watch();
         let future = self.handler.call(request, &self.connection, self.peer, None);
+        let future: Either<_, PendingResponse> = match watch {
+            None => Either::Left(future),
+            Some(watch) => Either::Right(Box::pin(watch.announce_close(future))),
+        };
         InfallibleFuture { future, connection: Arc::clone(&self.connection), packs_trailers }
     }
 }
