@@ -135,7 +135,9 @@ async def start_sites(stack, options, origins):
     for site, origin in enumerate(origins):
         lines += ["[[origin]]", f'name = "origin-{site}"', f"always_reuse = {str(options.always_reuse).lower()}"]
         if origin.is_tls:
-            lines += [f'tls = {{ roots = "own.pem", http2 = {str(origin.kind == "node-h2").lower()} }}']
+            has_spare = origin.kind.startswith("node") and not options.always_reuse
+            lines += ['tls.roots = "own.pem"', f'tls.http2 = {str(origin.kind == "node-h2").lower()}',
+                      f"tls.spare_connection = {str(has_spare).lower()}"]
         lines += ["[[site]]", f'name = "site-{site}"', f'hosts = ["site-{site}.test"]', f'origins = ["origin-{site}"]']
     (folder / "edge.toml").write_text("\n".join(lines))
     start_process(stack, [options.program.resolve(), "edge", "--config", "edge.toml"], folder, port)

@@ -11,6 +11,7 @@
 mod buckets;
 mod client;
 mod compare;
+mod crowds;
 mod directories;
 mod exchange;
 mod generated;

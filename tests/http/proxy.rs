@@ -4,7 +4,7 @@ mod early_hints;
 mod fast_path;
 mod forwarding;
 mod idle_connections;
-mod limit_messages;
+pub(crate) mod limit_messages;
 mod limits;
 mod message_syntax;
 mod min_rate;

@@ -3,7 +3,7 @@
 //! - [`guard`] combines all of this for one origin
 //! - [`breaker_set`]: a [`breaker`] for all requests, and one for each failing scope that
 //!   [`failure_scope`] finds
-//! - [`bulkhead`] with its [`permit`]s, and [`gradient`]: concurrency limits
+//! - [`bulkhead`] with its [`permit`]s and [`bulkhead_limits`], and [`gradient`]: concurrency limits
 //! - [`retry`], [`budget`], [`backoff`] retries · [`load_balancing`] the order of origins
 //! - [`deadline`], [`slow_call`], [`latency`], [`silence`], [`body_rate`] response timeouts
 //! - [`health`], [`window`] evaluate recent calls and checks · [`last_failure`] for operators

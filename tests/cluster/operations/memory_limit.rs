@@ -199,7 +199,7 @@ async fn new_connections_wait_while_nothing_can_be_freed() {
     assert_eq!(clients[CLIENTS - 1].get_path("/page").await.text(), "page");
 }
 
-/// More slow downloads than twice `origin.max_requests`, next to a client with misses.
+/// More slow downloads than `origin.max_requests`, next to a client with misses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hundreds_of_slow_downloads_leave_the_origin_to_other_clients() {
     raise_open_files();

@@ -213,8 +213,10 @@ impl Nodes {
         // A trial must not change any exchange. Only one edge has it, so both ways are compared.
         let proposed = json!({ "default": true, "origins": ["origin-1"], "default_ttl": "1h" });
         start_trial(child.admin(), "default", &proposed).await;
-        let fronts =
-            [FrontDoor::start(&shield, &secret).await, FrontDoor::start(&child, &secret).await];
+        let fronts = [
+            FrontDoor::start(&shield, &secret, "").await,
+            FrontDoor::start(&child, &secret, "").await,
+        ];
         let edges = [shield, child];
         Self { fronts, edges, peers, _replica: replica, _auth: auth, _closed: closed, _home: home }
     }
@@ -296,8 +298,9 @@ fn join_region(
 
 /// A front door with one edge. Its control plane is scripted, so the edge stays healthy during stalls.
 #[derive(Debug)]
-struct FrontDoor {
-    site: String,
+pub(super) struct FrontDoor {
+    pub(super) site: String,
+    pub(super) admin: String,
     https: String,
     _process: Process,
     _control: ScriptedOrigin,
@@ -306,7 +309,8 @@ struct FrontDoor {
 }
 
 impl FrontDoor {
-    async fn start(edge: &EdgeProcess, secret: &Path) -> Self {
+    /// `limits` are further keys of `[limits]`.
+    pub(super) async fn start(edge: &EdgeProcess, secret: &Path, limits: &str) -> Self {
         let edges = json!({ "edges": [{
             "id": "fra-1", "name": "fra-1", "region": "fra", "city": "Frankfurt",
             "location": [50.03, 8.57], "url": edge.url(), "admin": edge.admin(),
@@ -328,7 +332,7 @@ impl FrontDoor {
              [peers]\ncontrol-1 = '{replica}'\n\
              [tls]\nlisten = '{https}'\nhttp3 = true\nhandshake_timeout = '5m'\n\
              [[certificate]]\nchain = {chain:?}\nkey = {key:?}\n\
-             [limits]\nheader_timeout = '5m'\ncall_timeout = '5m'\ndrain_timeout = '100ms'\n"
+             [limits]\nheader_timeout = '5m'\ncall_timeout = '5m'\ndrain_timeout = '100ms'\n{limits}"
         );
         let file = home.path().join("front.toml");
         std::fs::write(&file, config).unwrap();
@@ -341,6 +345,15 @@ impl FrontDoor {
         })
         .await;
         let (site, https) = (format!("http://{site}"), format!("https://{https}"));
-        Self { site, https, _process: process, _control: control, _ports: ports, _home: home }
+        let admin = format!("http://{admin}");
+        Self {
+            site,
+            admin,
+            https,
+            _process: process,
+            _control: control,
+            _ports: ports,
+            _home: home,
+        }
     }
 }

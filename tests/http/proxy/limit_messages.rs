@@ -20,10 +20,19 @@ pub(crate) async fn wait_for_key(edge: &mut EdgeProcess, key: &str) {
     .await;
 }
 
+/// The keys that the status of the node at `admin` reports as reached.
+pub(crate) async fn list_reached_limits(admin: &str) -> Vec<String> {
+    let status = Client::get(&format!("{admin}/v1/status")).await.json();
+    let problems = status["problems"].as_array().into_iter().flatten();
+    let reached = problems.filter(|problem| problem["code"] == "limit_reached");
+    reached.map(|problem| problem["subject"].as_str().unwrap().to_owned()).collect()
+}
+
 async fn assert_names_key(edge: &mut EdgeProcess, request: &str, status: u16, key: &str) {
     let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
     assert!(raw::status(&text) == status && text.contains(key), "{key}: {text}");
     wait_for_key(edge, key).await;
+    assert!(list_reached_limits(edge.admin()).await.is_empty(), "one client is no problem");
 }
 
 async fn start_origin() -> ScriptedOrigin {

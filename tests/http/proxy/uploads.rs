@@ -7,12 +7,15 @@ use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::{ByteSize, HumanDuration, Ratio};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::raw;
 use meridian_tests::raw_h2::{H2Outcome, RawH2};
 use meridian_tests::variant::keep_origins_direct;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
+
+use crate::proxy::limit_messages::list_reached_limits;
 
 const SHED: &str = "upstream_connection_limit_reached";
 const WRITE_TIMEOUTS: &str =
@@ -92,6 +95,7 @@ async fn slow_uploads_delay_only_other_uploads() {
     let shed = answer(slow(&edge, large, 10).await, 0).await;
     assert!(shed.starts_with("HTTP/1.1 503") && shed.contains(SHED), "{shed}");
     assert!(shed.contains("retry-after: 1"), "{shed}");
+    assert_eq!(list_reached_limits(edge.admin()).await, ["origin.upload_share"]);
     for _ in 0..20 {
         assert_eq!(edge.get("/read").await.text(), "read");
     }
@@ -112,6 +116,24 @@ async fn uploads_are_streamed_without_free_memory() {
         let written = answer(client, 990).await;
         assert!(written.ends_with("written"), "{written}");
     }
+}
+
+#[tokio::test]
+async fn chunks_get_a_length_while_there_is_memory() {
+    let origin = origin().await;
+    let edge = edge(&origin, |edge| edge.accept.body_memory = ByteSize::bytes(8)).await;
+    for (count, length) in [(2, Some("8")), (3, None)] {
+        let chunks = "4\r\npart\r\n".repeat(count);
+        let request = format!(
+            "POST /write HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}0\r\n\r\n"
+        );
+        raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
+        let seen = origin.requests("/write").pop().unwrap();
+        assert_eq!(seen.header("content-length"), length);
+        assert_eq!(seen.body, "part".repeat(count));
+        reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
+    }
+    assert_eq!(list_reached_limits(edge.admin()).await, ["accept.body_memory"]);
 }
 
 /// Negative control for the tests above.

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request};
 use meridian_config::edge::Edge;
-use meridian_config::units::HumanDuration;
+use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
-use meridian_tests::process::Signal;
+use meridian_tests::process::{Signal, raise_open_files};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::proxy::limit_messages::wait_for_key;
+use crate::proxy::limit_messages::{list_reached_limits, wait_for_key};
 use crate::reports::access_log;
 use crate::rules::rules;
 
@@ -198,8 +198,23 @@ async fn limits_number_and_idle_time_of_tunnels() {
     })
     .await;
     drop(third);
+    assert_eq!(list_reached_limits(edge.admin()).await, ["accept.max_tunnels"]);
     wait_for_key(&mut edge, "accept.max_tunnels").await;
     wait_for_key(&mut edge, "accept.tunnel_idle_timeout").await;
+}
+
+#[tokio::test]
+async fn the_default_limit_of_tunnels_follows_the_memory() {
+    raise_open_files();
+    let (origin, mut heads, _serving) = echoing(SWITCHED).await;
+    let edge = edge(origin, |edge| edge.memory.limit = Some(ByteSize::mib(512))).await;
+    let mut tunnels = Vec::new();
+    for _ in 0..1_100 {
+        let (stream, head) = open(&edge).await;
+        assert!(head.starts_with("HTTP/1.1 101 "), "{}: {head}", tunnels.len());
+        heads.recv().await.unwrap();
+        tunnels.push(stream);
+    }
 }
 
 #[tokio::test]

@@ -91,7 +91,7 @@ pub(crate) fn full_edge() -> Edge {
             "contact = 'a@b'\nroots = 'r'\nexternal_account = { key_id = 'k', hmac_key_file = 'h' }",
         )
         .ok(),
-        accept: Accept { proxy_protocol: ProxyProtocol::Off, ..Accept::default() },
+        accept: Accept { proxy_protocol: ProxyProtocol::Off, max_connections: Some(some(9)), max_tunnels: Some(some(3)), ..Accept::default() },
         geoip: GeoIp { header: Some("a".to_owned()), file: Some("f".into()) },
         cache: Cache::default(),
         disk: Some(Disk {
@@ -103,7 +103,7 @@ pub(crate) fn full_edge() -> Edge {
         purge: Purge::default(),
         password_checks: PasswordChecks::default(),
         seeding: Seeding::default(),
-        functions: Functions::default(),
+        functions: Functions { max_waiting: Some(some(2)), max_streams: Some(some(3)), ..Functions::default() },
         control: Some(ControlPlane {
             replicas: vec!["c".parse().unwrap()],
             token_file: "t".into(),
@@ -167,7 +167,7 @@ pub(crate) fn full_upstream() -> Upstream {
         max_slow_requests: Some(some(15)),
         max_queue: Some(some(6)),
         max_idle: some(7),
-        always_reuse: true,
+        always_reuse: false,
         idle_timeout: HumanDuration::secs(8),
         max_header_size: ByteSize::kib(10),
         max_headers: NonZeroU16::new(11).unwrap(),
@@ -195,7 +195,7 @@ s3: toml::from_str("endpoint = 'http://e'\nbucket = 'b'\nprefix = 'p'\nindex = '
             name: Some("o".parse().unwrap()),
             identity: Some("i".into()),
             roots_pem: Some("p".to_owned()),
-            spare_connection: false,
+            spare_connection: true,
             client_scheme: Some(Scheme::Https),
             ..OriginTls::default()
         }),
