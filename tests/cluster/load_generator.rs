@@ -470,3 +470,66 @@ async fn escape_characters_in_files_do_not_reach_the_terminal() {
         );
     }
 }
+
+/// Plans with `log`, and compares the result with these shares of requests and bytes at the origin.
+async fn compare_plan(log: &str, rules: &str, at_origin: [f64; 2]) {
+    let home = tempfile::tempdir().unwrap();
+    let site = write_input(&home, "site.toml", &format!("origin = 'http://127.0.0.1:1'\n{rules}"));
+    let file = write_input(&home, "log.csv", log);
+    let ended = Process::run(&["load", "plan", &file, "--site", &site, "--json"]).await;
+    let ratios = serde_json::from_str::<Plan>(&ended.stdout).unwrap().forecast.ratios;
+    for (planned, real) in [ratios.hit_ratio, ratios.byte_hit_ratio.unwrap()].iter().zip(at_origin)
+    {
+        assert!((planned + real - 1.0).abs() < 0.001, "{ratios:?}, {at_origin:?} for {log}");
+    }
+}
+
+#[tokio::test]
+async fn a_plan_caches_without_a_ttl_only_what_the_log_shows() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/plain", ok("page"));
+    origin.script("/fresh", ok("page").header("cache-control", "max-age=3600"));
+    origin.script_fn("/tagged", |seen| {
+        let page = if seen.header("if-none-match").is_some() { status(304) } else { ok("page") };
+        page.header("etag", "\"1\"")
+    });
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let paths = ["/plain", "/fresh", "/tagged"];
+    let mut log = "time,url,bytes,outcome\n".to_owned();
+    for (time, path) in paths.repeat(4).into_iter().enumerate() {
+        let reply = edge.get(path).await;
+        let status = reply.cache_status();
+        let outcome = status.split("; ").nth(1).unwrap().trim_start_matches("fwd=");
+        writeln!(log, "{time},{path},4,{outcome}").unwrap();
+    }
+    let fetches = Vec::from_iter(paths.iter().flat_map(|path| origin.requests(path)));
+    let bodies = fetches.iter().filter(|seen| seen.header("if-none-match").is_none()).count();
+    compare_plan(&log, "", [fetches.len(), bodies].map(|count| count as f64 / 12.0)).await;
+    compare_plan(&log.replace("outcome", "other"), "", [1.0; 2]).await;
+}
+
+#[tokio::test]
+async fn a_plan_fetches_seeks_into_a_cold_file_like_an_edge() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/film", |seen| {
+        let part = seen.header("range").map(|range| {
+            let range = format!("{}/9000", range.replace('=', " "));
+            status(206).body("x".repeat(1_000)).header("content-range", &range)
+        });
+        let response = part.unwrap_or_else(|| ok("x".repeat(9_000)));
+        response.header("etag", "\"1\"").header("cache-control", "max-age=3600")
+    });
+    let edge =
+        EdgeProcess::start(&origin, |edge| edge.site[0].range_skip = "1KiB".parse().unwrap()).await;
+    let mut log = "url,status,content_range\n".to_owned();
+    let starts = [5_000, 6_000, 5_500, 8_000, 3_000, 8_000, 0, 2_000, 4_000, 7_000];
+    for start in starts.repeat(2) {
+        let range = format!("bytes={start}-{}", start + 999);
+        let reply = Client::get_with(&format!("{}/film", edge.url()), &[("range", &range)]).await;
+        writeln!(log, "/film,206,{}", reply.header("content-range").unwrap()).unwrap();
+    }
+    let fetches = origin.requests("/film");
+    let kilobytes: f64 = fetches.iter().map(|seen| seen.header("range").map_or(9.0, |_| 1.0)).sum();
+    let rules = "default_ttl = '1h'\nrange_skip = '1KiB'";
+    compare_plan(&log, rules, [fetches.len() as f64 / 20.0, kilobytes / 20.0]).await;
+}

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - As at an edge, an expired object stays cached and is revalidated. So TTLs never change what a
-//!   policy evicts.
+//!   policy evicts, except that an object without any caching header is not cached.
 //! - Objects change only when they are invalidated: a revalidation is a request to the origin, but
 //!   transfers no body.
 
@@ -16,12 +16,26 @@ pub(crate) struct Freshness {
     pub(crate) stale_while_revalidate: f64,
     /// For a slice, its file: all slices have the age of that.
     pub(crate) file: Option<u32>,
+    /// It is a part of `file` that was fetched alone, and has its own age.
+    pub(crate) is_seek: bool,
+    /// Neither the origin nor the site is known to give it a TTL, or the origin a validator.
+    pub(crate) lacks_headers: bool,
 }
 
 impl Freshness {
-    pub(crate) const FOREVER: Self =
-        Self { is_cacheable: true, ttl: f64::INFINITY, stale_while_revalidate: 0.0, file: None };
+    pub(crate) const FOREVER: Self = Self {
+        is_cacheable: true,
+        ttl: f64::INFINITY,
+        stale_while_revalidate: 0.0,
+        file: None,
+        is_seek: false,
+        lacks_headers: false,
+    };
     pub(crate) const NEVER: Self = Self { is_cacheable: false, ..Self::FOREVER };
+
+    pub(crate) fn is_stored(&self) -> bool {
+        self.is_cacheable && (self.ttl > 0.0 || !self.lacks_headers)
+    }
 }
 
 /// The outcome of a simulated request.
@@ -82,10 +96,10 @@ impl<'a> ExpiringCache<'a> {
         access: impl FnOnce(&mut dyn Cache) -> bool,
     ) -> CacheOutcome {
         let freshness =
-            self.freshness.get(object as usize).filter(|freshness| freshness.is_cacheable);
+            self.freshness.get(object as usize).filter(|freshness| freshness.is_stored());
         let Some(freshness) = freshness else { return CacheOutcome::Uncacheable };
         let is_cached = access(&mut *self.cache);
-        let file = freshness.file.unwrap_or(object);
+        let file = freshness.file.filter(|_| !freshness.is_seek).unwrap_or(object);
         let fetched_at = |object: u32| self.fetched_at.get(object as usize).copied().flatten();
         let own = fetched_at(object);
         let age = fetched_at(file).map(|fetched_at| now - fetched_at);

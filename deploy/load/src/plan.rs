@@ -197,6 +197,12 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
     assumptions.extend(summary.has_several_hosts().then(|| describe_hosts(options).to_owned()));
     if let Some(slicing) = requests.slicing {
         assumptions.push(describe_slicing(slicing));
+        if slicing.skip < slicing.above {
+            let skip = format_bytes(slicing.skip);
+            assumptions.push(format!(
+                "until a whole file is fetched, a seek beyond {skip} fetches only its range"
+            ));
+        }
         assumptions.push(
             "fetches take no time, so seeks into a file that is still loading count as hits"
                 .to_owned(),
@@ -323,7 +329,14 @@ fn read_traces(
             let cache = cache.map_err(|rule| reader.row_error(rule))?;
             let size = row.size.or(row.sent);
             let time = time.unwrap_or(f64::NEG_INFINITY);
-            let request = Request { key: hash(&*key), size, part: row.part, time, reuse };
+            let request = Request {
+                key: hash(&*key),
+                size,
+                part: row.part,
+                time,
+                reuse,
+                logged: row.outcome,
+            };
             if row.is_write {
                 builder.add_write(cache, request.key, time);
             } else {

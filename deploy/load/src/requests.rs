@@ -13,11 +13,12 @@
 use std::collections::{HashMap, HashSet};
 
 use foldhash::fast::FixedState;
+use meridian_origin_trace::outcome::Outcome;
 use meridian_origin_trace::part::{ObjectSize, Part};
 
 use crate::expiry::{CacheOutcome, Freshness};
 use crate::region_cache::Route;
-use crate::slices::Slicing;
+use crate::slices::{FileParts, Slicing};
 
 /// With more reads of slices than this, larger slices are simulated.
 const MAX_SLICE_READS: u64 = 2_000_000;
@@ -33,6 +34,7 @@ pub(crate) struct Request {
     pub(crate) time: f64,
     /// Only that of an object's first request is used.
     pub(crate) reuse: Freshness,
+    pub(crate) logged: Option<Outcome>,
 }
 
 /// What a request reads of one object or slice.
@@ -181,6 +183,7 @@ struct Event {
     route: Route,
     time: f64,
     part: Option<Box<Part>>,
+    logged: Option<Outcome>,
     is_write: bool,
     is_warm_up: bool,
 }
@@ -223,13 +226,14 @@ impl TraceBuilder {
     /// Adds a request for a whole object that never expires.
     #[cfg(test)]
     pub(crate) fn add(&mut self, arrival: impl Into<Arrival>, key: u64, size: Option<u64>) {
-        let request = Request { key, size, part: None, time: 0.0, reuse: Freshness::FOREVER };
+        let request =
+            Request { key, size, part: None, time: 0.0, reuse: Freshness::FOREVER, logged: None };
         self.add_request(arrival.into(), request);
     }
 
     pub(crate) fn add_request(&mut self, arrival: Arrival, request: Request) {
         let Arrival { cache, edges, route } = arrival;
-        let Request { key, size, part, time, reuse } = request;
+        let Request { key, size, part, time, reuse, logged } = request;
         let index = usize::from(cache);
         if self.caches.len() <= index {
             self.caches.resize(index + 1, CacheRequests { edges: 1, ..CacheRequests::default() });
@@ -254,7 +258,16 @@ impl TraceBuilder {
             known.merge(ObjectSize::new(size, part));
         }
         let part = part.map(Box::new);
-        self.add_event(Event { key, cache, route, time, part, is_write: false, is_warm_up: false });
+        self.add_event(Event {
+            key,
+            cache,
+            route,
+            time,
+            part,
+            logged,
+            is_write: false,
+            is_warm_up: false,
+        });
     }
 
     /// Invalidates an object at one cache, if it has been requested.
@@ -267,6 +280,7 @@ impl TraceBuilder {
                 route,
                 time,
                 part: None,
+                logged: None,
                 is_write: true,
                 is_warm_up: false,
             });
@@ -317,7 +331,7 @@ impl TraceBuilder {
             order: Vec::new(),
             sizes: sizes.map(|size| size.unwrap_or(fallback)).collect(),
             weights: Vec::new(),
-            reuse: self.objects.iter().map(|(.., reuse)| *reuse).collect(),
+            reuse: self.infer_freshness(),
             is_sized: default.is_some() || mean.is_some(),
             sample_shift: self.sample_shift,
             slicing: self.choose_slicing(),
@@ -333,6 +347,30 @@ impl TraceBuilder {
             }
         }
         trace
+    }
+
+    /// The freshness of each object. Without known headers, its TTL is the shortest that explains
+    /// the hits in the log.
+    fn infer_freshness(&self) -> Vec<Freshness> {
+        let mut all: Vec<Freshness> = self.objects.iter().map(|(.., reuse)| *reuse).collect();
+        let mut fetch_times = HashMap::new();
+        for event in &self.events {
+            let Some(logged) = event.logged else { continue };
+            let Some(&object) = self.numbers.get(&event.key) else { continue };
+            let is_unknown =
+                self.objects.get(object as usize).is_some_and(|(.., given)| given.lacks_headers);
+            let Some(reuse) = all.get_mut(object as usize).filter(|_| is_unknown) else { continue };
+            let fetched_at = fetch_times.entry((event.cache, object)).or_insert(event.time);
+            match logged {
+                Outcome::Hit => reuse.ttl = reuse.ttl.max((event.time - *fetched_at).floor() + 1.0),
+                Outcome::Shared | Outcome::Miss => *fetched_at = event.time,
+                Outcome::Expired => {
+                    reuse.lacks_headers = false;
+                    *fetched_at = event.time;
+                }
+            }
+        }
+        all
     }
 
     /// The size of an object, if it is cached in slices. Without ranges, slices would change little.
@@ -354,10 +392,12 @@ impl TraceBuilder {
     fn append_reads(&self, trace: &mut SampledTrace) {
         let mut written = HashSet::new();
         let mut slices = HashMap::new();
+        let mut files = HashMap::<_, FileParts>::new();
         for event in &self.events {
             let Some(&object) = self.numbers.get(&event.key) else { continue };
             if event.is_write {
                 written.insert((event.cache, object));
+                files.remove(&(event.cache, object));
                 continue;
             }
             let is_invalidated = !written.is_empty() && written.remove(&(event.cache, object));
@@ -365,8 +405,19 @@ impl TraceBuilder {
             let size = sliced.or(trace.sizes.get(object as usize).copied()).unwrap_or(0);
             let range = event.part.as_ref().map_or(0..size, |part| part.locate(size));
             let Some(slicing) = sliced.and(trace.slicing) else {
-                let bytes = (range.end - range.start) as f64;
-                trace.append_read(event, object, Read { bytes, is_counted: true, is_invalidated });
+                let length = range.end - range.start;
+                let mut part = None;
+                if size > self.slicing.skip {
+                    let file = files.entry((event.cache, object)).or_default();
+                    part = file
+                        .select_part(&range, self.slicing.skip, || trace.add_seek(object, length));
+                }
+                if is_invalidated && part.is_some() {
+                    written.insert((event.cache, object)); // it still applies to the whole file
+                }
+                let is_invalidated = is_invalidated && part.is_none();
+                let read = Read { bytes: length as f64, is_counted: true, is_invalidated };
+                trace.append_read(event, part.unwrap_or(object), read);
                 continue;
             };
             // The last slice is the most likely to be missing, so it decides the outcome.
@@ -405,8 +456,21 @@ impl SampledTrace {
         if let Some(whole) = self.sizes.get_mut(file as usize) {
             *whole = 0;
         }
+        self.add_part(file, size, false)
+    }
+
+    fn add_seek(&mut self, file: u32, size: u64) -> u32 {
+        self.add_part(file, size, true)
+    }
+
+    fn add_part(&mut self, file: u32, size: u64, is_seek: bool) -> u32 {
         let reuse = self.reuse.get(file as usize).copied().unwrap_or(Freshness::FOREVER);
-        self.reuse.push(Freshness { file: Some(file), stale_while_revalidate: 0.0, ..reuse });
+        self.reuse.push(Freshness {
+            file: Some(file),
+            is_seek,
+            stale_while_revalidate: 0.0,
+            ..reuse
+        });
         self.sizes.push(size);
         u32::try_from(self.sizes.len() - 1).unwrap_or(u32::MAX)
     }
@@ -441,7 +505,11 @@ impl SampledTrace {
                 }
             }
         }
-        let objects = self.sizes.iter().zip(&self.reuse).zip(&seen).filter(|(_, seen)| **seen);
+        // A whole file replaces its parts.
+        let is_replaced =
+            |reuse: &Freshness| reuse.file.and_then(|file| seen.get(file as usize)) == Some(&true);
+        let objects = self.sizes.iter().zip(&self.reuse).zip(&seen);
+        let objects = objects.filter(|((_, reuse), seen)| **seen && !is_replaced(reuse));
         let files = objects.clone().map(|((_, reuse), _)| reuse.file);
         let sliced: HashSet<u32> = files.clone().flatten().collect();
         let count = sliced.len() + files.filter(Option::is_none).count();

@@ -173,9 +173,8 @@ impl<'a> SimulatedCache<'a> {
         if self.trace.slicing.is_none() {
             return 0.0;
         }
-        let is_cacheable = |object: u32| {
-            self.trace.reuse.get(object as usize).is_some_and(|reuse| reuse.is_cacheable)
-        };
+        let is_cacheable =
+            |object: u32| self.trace.reuse.get(object as usize).is_some_and(Freshness::is_stored);
         let measured = self.requests.iter().skip(self.requests.warm_up);
         let cacheable = measured.filter(|(object, ..)| is_cacheable(*object));
         cacheable.map(|(object, .., read)| self.size(object) - read.bytes).sum()

@@ -16,6 +16,7 @@ pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
     let (request, _) = rest.split_once("\" ").or_else(|| rest.rsplit_once('"'))?;
     let (method, target) = split_request_line(request);
     Some(LogEntry {
+        outcome: None,
         method: Some(method),
         host: None,
         range: None,

@@ -33,6 +33,7 @@ pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
     let words: Vec<&str> = prefix.split_ascii_whitespace().collect();
     let client = words.len().checked_sub(3).and_then(|index| words.get(index)).or(words.first());
     Some(LogEntry {
+        outcome: None,
         method: Some(method),
         host: find_virtual_host(&words),
         range: None,

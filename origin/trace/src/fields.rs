@@ -34,6 +34,7 @@ pub(crate) enum Field {
     Status,
     Sent,
     Range,
+    Outcome,
     /// False in the second entry for a request, which a shield of Fastly writes.
     IsEdge,
 }
@@ -55,6 +56,7 @@ impl Field {
             Self::Query => "query",
             Self::Status => "status",
             Self::Range => "range",
+            Self::Outcome => "outcome",
             Self::IsEdge => "tier",
         }
     }
@@ -121,6 +123,10 @@ pub(crate) fn log_column(name: &str) -> Option<Column> {
         "servername" | "domain" | "domainname" | "authority" => (Field::Host, 3),
         "contentrange" | "senthttpcontentrange" | "sccontentrange" => (Field::Range, 0),
         "range" | "httprange" | "csrange" | "scrangestart" => (Field::Range, 1),
+        "outcome" | "meridianoutcome" | "upstreamcachestatus" | "cachecachestatus" => {
+            (Field::Outcome, 0)
+        }
+        "cache" | "cachestatus" => (Field::Outcome, 1),
         "fastlyisedge" => (Field::IsEdge, 0),
         "args" | "querystring" | "csuriquery" => (Field::Query, 0),
         "query" | "urlquery" => (Field::Query, 1),
@@ -195,6 +201,7 @@ impl<'a> Fields<'a> {
             path: key_to_path(key)?,
             size: number(Field::Size).map(parse_size).transpose()?,
             sent: None,
+            outcome: None,
             ttl: number(Field::Ttl).map(parse_ttl).transpose()?,
             region: self.get(Field::Region).map(normalize_region),
             client: self.get(Field::Client).map(str::to_owned),
@@ -242,7 +249,8 @@ impl<'a> Fields<'a> {
         let time = self.time();
         let host = self.get_host();
         let range = self.get(Field::Range);
-        LogEntry { method, host, range, target, query, status, sent, region, client, time }
+        let outcome = self.get(Field::Outcome);
+        LogEntry { outcome, method, host, range, target, query, status, sent, region, client, time }
             .classify()
     }
 }

@@ -22,6 +22,7 @@ pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
     let sent = words.next().filter(|sent| !sent.starts_with('+'));
     let (method, target) = split_request_line(request.split_once('"')?.0);
     Some(LogEntry {
+        outcome: None,
         method: Some(method),
         host: None,
         range: None,

@@ -8,7 +8,7 @@
 //! - `fields` the names of columns and keys, and their values; `log_entry` which log entries are
 //!   used
 //! - [`part`] ranges, and the sizes of objects; [`summary`] what was read, and what was assumed
-//! - [`path`] paths and hosts; `time` timestamps; `values` numbers and regions
+//! - [`path`] paths and hosts; `time` timestamps; `values` numbers and regions; [`outcome`] hits and misses
 //!
 //! # Invariants
 //! - The format is decided once, from the content, never from the name.
@@ -25,6 +25,7 @@ mod haproxy;
 mod json;
 mod local_log;
 mod log_entry;
+pub mod outcome;
 pub mod part;
 pub mod path;
 pub mod reader;

@@ -26,6 +26,7 @@ pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
         query: None,
         status: Some(status),
         sent: Some(sent),
+        outcome: Some(outcome),
         region: None,
         client: Some(client),
         time: Ok(parse_datetime(time)?),

@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use crate::outcome::Outcome;
 use crate::part::Part;
 use crate::path::{find_host, parse_target};
 use crate::row::Row;
@@ -39,6 +40,7 @@ pub(crate) struct LogEntry<'a> {
     pub(crate) query: Option<&'a str>,
     pub(crate) status: Option<&'a str>,
     pub(crate) sent: Option<&'a str>,
+    pub(crate) outcome: Option<&'a str>,
     pub(crate) region: Option<&'a str>,
     pub(crate) client: Option<&'a str>,
     /// Seconds since 1970, or why there is no time.
@@ -105,6 +107,7 @@ impl LogEntry<'_> {
             size: None,
             sent: sent.filter(|_| !is_part),
             ttl: None,
+            outcome: self.outcome.and_then(Outcome::parse),
             region: self.region.map(normalize_region),
             client: self.client.map(normalize_client),
             time: self.time,

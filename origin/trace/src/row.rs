@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use http::uri::{Authority, PathAndQuery};
 
+use crate::outcome::Outcome;
 use crate::part::{ObjectSize, Part};
 
 /// The reason in [`Row::time`] if no time is given, as opposed to an unreadable one.
@@ -30,6 +31,8 @@ pub struct Row {
     pub sent: Option<u64>,
     /// How long the object stays fresh, in seconds, if the trace has it.
     pub ttl: Option<u64>,
+    /// What the cache that wrote the log did.
+    pub outcome: Option<Outcome>,
     /// The region of the client, if the trace has it: the code of a known place, else the name in
     /// lower case.
     pub region: Option<String>,

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fields::{ColumnNames, Field};
+use crate::outcome::Outcome;
 use crate::row::Row;
 use crate::values::escape_name;
 
@@ -21,6 +22,9 @@ pub struct Summary {
     /// The number of requests that lack each value.
     gaps: BTreeMap<Gap, u64>,
     has_queries: bool,
+    /// The requests that have an outcome, and the hits among them.
+    outcomes: u64,
+    hits: u64,
 }
 
 /// A value that a request lacks.
@@ -61,6 +65,8 @@ impl Summary {
             return;
         }
         self.requests += 1;
+        self.outcomes += u64::from(row.outcome.is_some());
+        self.hits += u64::from(matches!(row.outcome, Some(Outcome::Hit | Outcome::Shared)));
         self.has_queries |= row.path.query().is_some();
         if let Some(host) = &row.host {
             self.add_host(host.as_str());
@@ -93,6 +99,8 @@ impl Summary {
             self.columns.record(&name, column);
         }
         self.requests += other.requests;
+        self.outcomes += other.outcomes;
+        self.hits += other.hits;
         self.skipped += other.skipped;
         other.hosts.iter().for_each(|host| self.add_host(host));
         for (gap, count) in other.gaps {
@@ -116,6 +124,13 @@ impl Summary {
             let more = if count == MAX_HOSTS { " or more" } else { "" };
             let examples = Vec::from_iter(self.hosts.iter().take(2).cloned()).join(" and ");
             lines.push(format!("hosts: {count}{more}, such as {examples}"));
+        }
+        if self.outcomes > 0 {
+            let share = self.hits as f64 / self.outcomes as f64 * 100.0;
+            lines.push(format!(
+                "hits in the log itself: {share:.2} % of {} requests",
+                self.outcomes
+            ));
         }
         if self.skipped > 0 {
             let count = self.skipped;

@@ -47,17 +47,19 @@ pub(super) struct TtlSources<'a> {
     site: Option<&'a dyn SiteRules>,
     requests: u64,
     with_ttl: u64,
+    has_outcomes: bool,
 }
 
 impl<'a> TtlSources<'a> {
     pub(super) fn new(ttl: Option<Duration>, site: Option<&'a dyn SiteRules>) -> Self {
-        Self { ttl, site, requests: 0, with_ttl: 0 }
+        Self { ttl, site, requests: 0, with_ttl: 0, has_outcomes: false }
     }
 
     /// The row's cache key, and the cacheability and TTL of its response.
     pub(super) fn classify_row<'r>(&mut self, row: &'r Row) -> (Cow<'r, str>, Freshness) {
         self.requests += u64::from(!row.is_write);
         self.with_ttl += u64::from(row.ttl.is_some());
+        self.has_outcomes |= row.outcome.is_some();
         let max_age = row.ttl.map(Duration::from_secs).or(self.ttl);
         let Some(site) = self.site else {
             let ttl = max_age.map_or(f64::INFINITY, |ttl| ttl.as_secs_f64());
@@ -68,10 +70,10 @@ impl<'a> TtlSources<'a> {
         let Caching { key, ttl, stale_while_revalidate } =
             site.predict(row.host.as_ref(), &row.path, max_age);
         let reuse = ttl.map_or(Freshness::NEVER, |ttl| Freshness {
-            is_cacheable: true,
-            file: None,
+            lacks_headers: max_age.is_none() && ttl.is_zero(),
             ttl: ttl.as_secs_f64(),
             stale_while_revalidate: stale_while_revalidate.as_secs_f64(),
+            ..Freshness::FOREVER
         });
         (key.into(), reuse)
     }
@@ -86,7 +88,13 @@ impl<'a> TtlSources<'a> {
             (Some(ttl), _) => {
                 format!("the origin sends a TTL of {} (--ttl)", HumanDuration::from(ttl))
             }
-            (None, Some(_)) => "the origin sends no TTL (set one with --ttl)".to_owned(),
+            (None, Some(_)) if self.has_outcomes => {
+                "where the site sets no TTL, a URL is cached as long as its hits in the log show"
+                    .to_owned()
+            }
+            (None, Some(_)) => {
+                "the origin sends no TTL or validator (set a TTL with --ttl)".to_owned()
+            }
             (None, None) => "nothing expires (set TTLs with --ttl or --site)".to_owned(),
         };
         let mut lines = vec![match self.with_ttl {
@@ -101,7 +109,7 @@ impl<'a> TtlSources<'a> {
             lines.push("the trace has no times, so only a TTL of 0 can expire".to_owned());
         }
         if self.has_any() {
-            let text = "an expired response is revalidated: a miss, but no body is transferred";
+            let text = "an expired response is revalidated: a miss, but no body is transferred (that needs an ETag)";
             lines.push(text.to_owned());
         }
         let site_lines: &[&str] = match self.site {

@@ -88,13 +88,14 @@ impl SiteRules for EdgeRules {
 
     fn find_slicing(&self) -> Slicing {
         let size = self.site.slice_size.get();
+        let skip = self.site.range_skip.get();
         let above = self.site.slice_above.map_or(Slicing::default().above, ByteSize::get);
         match self.site.effective_range_fill() {
-            RangeFill::Auto => Slicing { above, size },
-            RangeFill::Whole => Slicing { above: u64::MAX, size },
-            RangeFill::Slices => Slicing { above: 0, size },
+            RangeFill::Auto => Slicing { above, size, skip },
+            RangeFill::Whole => Slicing { above: u64::MAX, size, skip },
+            RangeFill::Slices => Slicing { above: 0, size, skip },
             // Small slices come close to fetching only the range.
-            RangeFill::Pass => Slicing { above: 0, size: 16 << 10 },
+            RangeFill::Pass => Slicing { above: 0, size: 16 << 10, skip },
         }
     }
 }
