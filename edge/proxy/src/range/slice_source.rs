@@ -66,6 +66,7 @@ pub(super) struct SliceSource {
     /// The last slice on disk was purged or of another version, so the following ones probably are, too.
     is_disk_outdated: AtomicBool,
     is_disk_slow: AtomicBool,
+    has_started_run: AtomicBool,
 }
 
 /// The max number of slices of `size` bytes in a client's first `SliceRun`.
@@ -101,6 +102,7 @@ impl SliceSource {
             joined: Mutex::default(),
             is_disk_outdated: false.into(),
             is_disk_slow: false.into(),
+            has_started_run: false.into(),
         })
     }
 
@@ -111,6 +113,17 @@ impl SliceSource {
         let trusts_disk = !self.is_disk_outdated.load(Relaxed) && !self.is_disk_slow.load(Relaxed);
         self.peek_slice(&key, index).is_some()
             || trusts_disk && disk_read::find_disk(core, site, key.as_str()).is_some()
+    }
+
+    /// Whether the cache and the fetches of other clients supply all these slices.
+    pub(super) fn is_supplied(&self, mut slices: impl Iterator<Item = u64>) -> bool {
+        if self.has_started_run.load(Relaxed) {
+            return false;
+        }
+        let coming: Vec<_> = self.context.core.edge.collapse.runs.update(&self.key, |runs| {
+            runs.iter().filter(|run| self.may_join(run)).map(|run| run.remaining()).collect()
+        });
+        slices.all(|index| coming.iter().any(|run| run.contains(&index)) || self.has_slice(index))
     }
 
     /// Looks up a slice in memory, without counting an access for eviction.
@@ -307,6 +320,7 @@ impl SliceSource {
             Ok(Some(register(&run)))
         });
         if let Some((leader, run)) = started {
+            self.has_started_run.store(true, Relaxed);
             let task = RunTask { context: context.clone(), key: key.clone(), run };
             let fetch = Fetch {
                 context: context.clone(),

@@ -405,6 +405,10 @@ impl<'a> SlicedRequest<'a> {
             },
         };
         let is_hit = is_probably_cached && !matches!(first, Some(Slice::Arriving(_)));
+        let is_collapsed = match fetched {
+            Some(fetched) => !fetched.is_leader,
+            None => !is_hit && source.is_supplied(list_first_slices(&wanted, size)),
+        };
         let now = core.now();
         let ttl = head.ttl(now);
         let lag = site.describe_unconfirmed(stored, now.mono).or_else(|| {
@@ -414,7 +418,7 @@ impl<'a> SlicedRequest<'a> {
             hit: is_hit,
             fwd: (!is_hit).then_some(reason),
             fwd_status: fetched.and_then(|fetched| fetched.status),
-            collapsed: fetched.is_some_and(|fetched| !fetched.is_leader),
+            collapsed: is_collapsed,
             detail: lag.as_deref().or(match &first {
                 Some(Slice::Stored(body)) if is_hit => body.source(),
                 _ => None,
@@ -497,11 +501,14 @@ pub(crate) fn is_probable_hit(
 ) -> bool {
     let StoredBody::Sliced { size, .. } = *stored.body() else { return false };
     let key = CacheKey::from(stored.key());
-    requested_ranges(request, stored).iter().all(|range| {
+    list_first_slices(&requested_ranges(request, stored), size)
+        .all(|index| has_slice(edge, stored, &key.for_slice(size, index)))
+}
+
+fn list_first_slices(ranges: &[ByteRange], size: u64) -> impl Iterator<Item = u64> {
+    ranges.iter().flat_map(move |range| {
         let first = range.first / size;
-        let last = range.last / size;
-        (first..=last.min(first + MAX_LOOKUPS))
-            .all(|index| has_slice(edge, stored, &key.for_slice(size, index)))
+        first..=(range.last / size).min(first + MAX_LOOKUPS)
     })
 }
 

@@ -10,6 +10,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ok, status};
+use meridian_tests::traffic::read_traffic;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -363,4 +364,24 @@ async fn blocked_playlist_requests_collapse() {
     let (replies, ()) = tokio::join!(join_all((0..20).map(|_| edge.get(path))), next_part);
     assert!(replies.iter().all(|reply| reply.text() == "#EXTM3U"));
     assert_eq!(origin.count(path), 1);
+}
+
+#[tokio::test]
+async fn a_range_in_an_arriving_slice_is_no_miss() {
+    let (origin, edge, content, file) = start(80).await;
+    let gate = Gate::closed();
+    answer_first(
+        &origin,
+        begin_file(&content, 1_000).then_wait_for(&gate, content.slice(1_000..)),
+        &file,
+    );
+    let mut client = Client::http1(edge.url()).await.unwrap();
+    let _download = client.send_streaming(get("/a")).await.unwrap();
+    for spec in ["0-9", "10-19", "20-29"] {
+        assert_eq!(range(&edge, "/a", spec).await.status, 206);
+    }
+    get_slice(&edge, 70).await;
+    let report = read_traffic(edge.admin(), "").await;
+    assert_eq!(report["totals"]["causes"]["first"], origin.count("/a"), "{report:#}");
+    assert_eq!(report["totals"]["hits"], 3);
 }
