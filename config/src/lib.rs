@@ -19,6 +19,7 @@
 //!   [`media`], [`query`]: values
 //! - [`text`]: text files as people save them, for every reader of such a file; [`rows`]: tables
 //! - [`places`]: points of presence and the round-trip times between them; [`countries`]
+//! - [`tracking`]: the cookies and parameters of analytics services
 //! - [`atomic_file`]: replaces files; [`hex`], [`timestamp`]: bytes and times as text
 //!
 //! Between text and role: `document` finds positions, `decode` continues after errors, `decode_error`
@@ -75,6 +76,7 @@ pub mod signed_path;
 pub mod text;
 pub mod timestamp;
 pub mod tls;
+pub mod tracking;
 pub mod units;
 
 mod checks;

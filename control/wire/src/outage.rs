@@ -23,6 +23,11 @@ pub const NEW_QUERIES: &str = "new-queries";
 /// revealing the query.
 pub const AT_SHIELD: &str = "at-shield";
 
+/// A reason: the origin redirects without a TTL. Its fix is [`Fix::CacheRedirect`].
+pub const REDIRECT: &str = "redirect";
+/// A reason: a redirect is served, but its target is not.
+pub const REDIRECT_TARGET: &str = "redirect-target";
+
 /// Whether `reason` means that the result is unknown, rather than a failure.
 pub fn is_unknown(reason: &str) -> bool {
     [UNRECORDED, NEW_QUERIES, AT_SHIELD, "function"].contains(&reason)
@@ -90,6 +95,9 @@ pub struct Verdict {
     /// Whether it is an HTML page, even if it does not survive; `null` if the edge has seen no
     /// response for it.
     pub is_html: Option<bool>,
+    /// It survives as a redirect to this URL of the same site, in the form of `url`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
     /// With `assets`: the styles and scripts that the page loads from its own host, in the form of `url`.
     pub assets: Vec<String>,
     /// With `any_query`: the requests for this path that had a query or cookies, or did not use the
@@ -107,6 +115,12 @@ pub struct FixDetail {
     pub expired_seconds: u64,
     /// The highest `last_resort` of the site, which a new rule must not lower.
     pub last_resort_seconds: u64,
+    /// The lowest `last_resort` outside the site's preset, which a new rule must not override.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_last_resort_seconds: Option<u64>,
+    /// The rule that gives the URL its `last_resort`, unless it is from a preset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rule: Option<String>,
     /// The path that a cache rule must match, if a rewrite or a function changes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
@@ -154,6 +168,8 @@ pub struct Part {
     pub fix_detail: FixDetail,
     /// As in the `sharing` of a verdict.
     pub may_move: bool,
+    /// Whether their verdict has a `location`.
+    pub is_redirect: bool,
 }
 
 impl Part {
@@ -168,6 +184,7 @@ impl Part {
             fix: verdict.fix,
             fix_detail: verdict.fix_detail.clone(),
             may_move: verdict.sharing.may_move,
+            is_redirect: verdict.location.is_some(),
         }
     }
 
@@ -201,6 +218,9 @@ pub enum Fix {
     Seed,
     /// Set `set_cookie = "strip"` in a rule, if the page is the same for all clients.
     StripCookie,
+    /// Give a redirect a TTL and `last_resort`. Edges send only the reason `redirect`, because
+    /// earlier versions reject this value.
+    CacheRedirect,
 }
 
 /// `POST /v1/rehearsals`.

@@ -155,6 +155,9 @@ pub struct EdgeTraffic {
     /// The site's `query` setting as JSON, `{}` if it has none; `null` if rules or routes set
     /// several, or without a site.
     pub query: Option<serde_json::Value>,
+    /// Whether an origin of the site is failing. False without a site.
+    #[serde(default)]
+    pub is_origin_down: bool,
     /// The share of requests that twice the memory would turn into hits, if known.
     pub memory_gain: Option<f64>,
     /// The top lists, each with its largest row first.

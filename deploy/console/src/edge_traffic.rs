@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use crate::edge_admin::{EdgeAdmin, Responses, call_edges, list_edges};
 use crate::nodes::Nodes;
 use crate::outage::report::build_report;
-use crate::outage::{self, Options, QUERY_TIMEOUT};
+use crate::outage::{self, Options, QUERY_TIMEOUT, UrlList, WeightedUrl};
 use crate::traffic::{Report, SINCE_CHANGE, Unreachable, merge, rejects_since};
 
 /// Timeout for one edge. Well below the five seconds after which an edge stops recording its tail.
@@ -99,10 +99,13 @@ pub(crate) async fn poll_tail(nodes: &Nodes, query: &str) -> Result<Tail, Proble
 
 /// Reports which URLs in their top lists the edges would still serve during an origin outage.
 pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::Report, Problem> {
-    let mut parameters = parse_query(query, &["site", "after"])?;
+    let mut parameters = parse_query(query, &["site", "after", "url"])?;
     let after = parameters.get("after").map(|text| humantime::parse_duration(text)).transpose();
     let after = after.map_err(|error| bad_query(format!("after: {error}")))?;
+    let url = parameters.remove("url").map(|url| WeightedUrl { url, requests: 1, misses: 0 });
     let options = Options {
+        lists_urls: url.is_some(),
+        urls: url.map(|url| UrlList { urls: vec![url], requests: 1 }),
         site: parameters.remove("site"),
         after_seconds: after.unwrap_or_default().as_secs(),
         seed_command: ["meridian", "seed"].map(str::to_owned).into(),

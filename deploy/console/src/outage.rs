@@ -116,7 +116,9 @@ pub struct Report {
     pub unreachable: Vec<Unreachable>,
     /// Shields and owners of URLs that were not queried. More may survive than is reported.
     pub unchecked_shields: Vec<String>,
-    /// The number of different URLs.
+    /// The drained edges. Their requests are checked at the edges that now get them.
+    pub drained_edges: Vec<String>,
+    /// The number of different URLs. In a top list, each set of parameter names counts as one.
     pub checked_urls: usize,
     /// Their share of all requests.
     pub coverage: f64,
@@ -135,7 +137,7 @@ pub struct Report {
     /// Pages that survive without a style or script. Each edge checks its 200 heaviest pages.
     pub incomplete_pages: Vec<IncompletePage>,
     /// Each URL in each region, or at each edge whose top list has it.
-    /// Only `meridian outage --json` fills it.
+    /// Only `meridian outage --json` and the console's parameter `url` fill it.
     pub urls: Vec<UrlRow>,
 }
 
@@ -195,7 +197,8 @@ pub struct Failure {
     pub examples: Vec<String>,
     /// The kind of fix.
     pub fix: Option<Fix>,
-    /// A shell command for the fix `seed`; otherwise TOML for the end of the site file.
+    /// A shell command for the fix `seed`; otherwise TOML for the end of the site file. Several
+    /// failures may have the same TOML, which must be added only once.
     pub advice: Option<String>,
     /// The advice takes effect only once the URLs are fetched again, so it cannot help in an outage.
     pub needs_origin: bool,

@@ -252,6 +252,7 @@ pub(crate) static ROUTES: &[Route] = &[
         .parameters(&[
             SITE,
             Parameter::query("after", "How long the outage has lasted, such as `1h`"),
+            Parameter::query("url", "One URL or path to check in place of the top lists"),
         ])
         .returns::<outage::Report>(),
         operation: Operation::ShowOutage,

@@ -2,7 +2,7 @@
 //!
 //! - `sum` adds up the responses of the edges · `advice` derives settings from the evidence ·
 //!   [`remedy`] lists their kinds ·
-//!   [`wording`] describes the causes · `tracking` knows the names that analytics services use
+//!   [`wording`] describes the causes
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
 
@@ -11,7 +11,6 @@ pub mod remedy;
 mod sum;
 #[cfg(test)]
 mod tests;
-mod tracking;
 pub mod wording;
 
 use std::cmp::Reverse;
@@ -61,6 +60,8 @@ pub struct Report {
     pub hit_ratio: f64,
     /// Why the other requests were not hits, largest first.
     pub causes: Vec<CauseRow>,
+    /// An origin of the site is failing. Advice that edits the site must wait: it can empty the cache.
+    pub is_origin_down: bool,
     /// Pages that differ between identical requests, so that comparing their responses proves nothing.
     pub unstable: Vec<UnstablePage>,
     /// Large text responses that origins have sent uncompressed since their last compressed one.
@@ -129,6 +130,7 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
         errors: all.totals.errors,
         hit_ratio: compute_share(all.totals.hits, all.totals.requests),
         causes,
+        is_origin_down: responses.iter().any(|edge| edge.is_origin_down),
         unstable: all.unstable,
         uncompressed: all.uncompressed,
         top: all.top,

@@ -1,7 +1,7 @@
 // The edges: what happens to a URL, and each edge with what it has stored. The sick come first.
 
 import { DASH, h, keep, many, narrow, percent, size } from "./draw.js";
-import { answer, silent } from "./explain.js";
+import { answer, describeOutage, silent } from "./explain.js";
 import { RATIO_SECONDS, course, edgesOf, isDown, isReached, share, total } from "./figures.js";
 import { at, get, live, on, watch } from "./live.js";
 import { action, notes, quoted, terminal, typed } from "./parts.js";
@@ -29,6 +29,12 @@ function question(signal, only, place, initial) {
     if (first < 0) throw said[0].reason;
     const title = (node) => (only ? node.name : cityOf(node.region));
     place.replaceChildren(...said.map(({ value, reason }, n) => (value ? answer(title(nodes[n]), value, narrow.matches ? n === first : nodes.length <= OPEN) : silent(title(nodes[n]), reason))));
+    const lines = [...place.children].map((section) => section.appendChild(h("p", { class: "quiet" })));
+    const show = (describe) => lines.forEach((line, n) => { line.textContent = `In an outage: ${describe(nodes[n].region)}`; });
+    if (live.cluster.may_change) {
+      get(`/v1/outage?url=${encodeURIComponent(target)}`, signal)
+        .then((report) => show((region) => describeOutage(report, region)), (error) => show(() => `unknown (${error.message})`));
+    } else show(() => "shown only with the console key");
     told.textContent = "Done. Explaining a URL does not change the cache.";
   };
   const ask = action("Explain", { type: "submit", class: "next", command, click, told, free: true });

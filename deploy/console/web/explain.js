@@ -59,6 +59,14 @@ export function reasons(told) {
   ].filter(Boolean);
 }
 
+/// What the clients of a region get in an outage. One edge cannot say: owners, shields and siblings have copies too.
+export function describeOutage({ urls, failures }, region) {
+  const row = urls.find((one) => one.region === region);
+  if (!row) return "unknown";
+  const isUnknown = failures.some((one) => one.is_unknown && one.reason === row.reason);
+  return `${row.survives ? "served" : isUnknown ? "unknown" : "fails"} (${row.reason})`;
+}
+
 /// What one region says: it hangs from a line, as on the map.
 export function answer(name, told, open) {
   const [kind, who, why] = next(told), stored = told.stored.find(({ selected }) => selected);

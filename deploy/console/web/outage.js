@@ -9,7 +9,7 @@ import { buildQuery, describeUnreachable, getCluster } from "./traffic-common.js
  * @typedef {{ region: string } & Record<"now" | "after_1h" | "after_1d", number | null>} Region
  * @typedef {{ share: number, page_share: number, is_unknown: boolean, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
  * @typedef {{ url: string, regions: string[], missing: Record<string, string> }} Page
- * @typedef {{ pages: { checked: number, surviving: number, regions: Region[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
+ * @typedef {{ pages: { checked: number, surviving: number, regions: Region[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], drained_edges: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
  */
 
 const TIMES = [["", "Now"], ["1h", "After 1 h"], ["1d", "After 1 d"]];
@@ -17,6 +17,14 @@ const MAX_PAGES = 20;
 
 /** @param {string} url */
 const linkUrl = (url) => h("a", { href: `#edges//${encodeURIComponent(url)}` }, url);
+
+/**
+ * @param {Failure} row
+ * @param {number} index
+ * @param {Failure[]} rows
+ */
+const removeRepeatedAdvice = (row, index, rows) => (row.advice && rows.findIndex(({ site, advice }) => site === row.site && advice === row.advice) < index
+  ? { ...row, advice: null, summary: `${row.summary} The advice above covers these too.` } : row);
 
 /** @param {Failure} failure */
 function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, page_share: pageShare, url_count: count, regions, examples, fix, advice }) {
@@ -46,7 +54,7 @@ const drawReport = ({ pages: summary, regions, failures, incomplete_pages: pages
     pages.slice(0, MAX_PAGES).map(({ url, regions: names, missing }) => [h("p", {}, linkUrl(url), ` in ${names.join(", ")}`),
       h("ul", {}, Object.entries(missing).map(([asset, reason]) => h("li", {}, linkUrl(asset), ` (${reason})`)))])),
   h("section", {}, h("h2", {}, failures.length ? "What fails" : "No checked URL fails"), h("ol", { class: "causes" },
-    [...failures].sort((one, other) => other.page_share - one.page_share).map(drawFailure))),
+    [...failures].sort((one, other) => other.page_share - one.page_share).map(removeRepeatedAdvice).map(drawFailure))),
 ];
 
 /**
@@ -70,6 +78,7 @@ export function outagePage(page, { signal }) {
     note.textContent = `Checked ${many(report.checked_urls, "URL")} at ${clock(Date.now())}, covering ${percent(report.coverage)} of the requests since the edges started.`;
     if (report.unknown > 0) note.append(` For ${percent(report.unknown)} the result is unknown.`);
     note.append(...report.unchecked_shields.map((name) => ` The shield or peer ${name} was not queried.`));
+    if (report.drained_edges.length > 0) note.append(` Drained: ${report.drained_edges.join(", ")}. The figures show what their clients get at other edges.`);
     results.append(...drawReport(report));
   };
   const check = async () => {

@@ -20,6 +20,13 @@ const removeRepeatedAdvice = (rows) => rows.map((row) => (row.advice && rows.fin
   ? { ...row, advice: null, hint: "The advice above covers this too." } : row));
 
 /**
+ * Most advice changes cache keys, which drops the pages that are still served.
+ * @param {CauseRow} row
+ */
+const withholdAdvice = (row) => (row.remedy
+  ? { ...row, advice: null, hint: "No advice while an origin is failing: a change can empty the cache. The Outage page shows what helps now." } : row);
+
+/**
  * @param {HTMLElement} advice
  * @param {HTMLElement} status
  */
@@ -78,7 +85,7 @@ export function createCauses(showRequests) {
    * @param {string} siteArgument
    */
   const show = (report, siteArgument) => {
-    rows = removeRepeatedAdvice(report.causes);
+    rows = report.is_origin_down ? report.causes.map(withholdAdvice) : removeRepeatedAdvice(report.causes);
     draw();
     setText(note, [
       report.causes.length ? "Shares of all requests." : "No request has missed the cache.",

@@ -15,7 +15,9 @@ import { menu } from "./parts.js";
  * @property {string} summary
  * @property {string | null} advice
  * @property {string | null} hint
+ * @property {string | null} remedy
  * @typedef {object} Report
+ * @property {boolean} is_origin_down
  * @property {string | null} site
  * @property {Record<string, number>} sites
  * @property {number} since

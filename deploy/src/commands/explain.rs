@@ -151,11 +151,15 @@ fn warn_of_unchecked(name: &str) {
 /// What the next request gets if the origin is down.
 fn format_outage(verdict: &Verdict) -> String {
     let reason = &verdict.reason;
-    match verdict.seconds_left {
+    let text = match verdict.seconds_left {
         _ if is_unknown(reason) => format!("unknown ({reason})"),
         _ if !verdict.survives => format!("fails if the origin is down ({reason})"),
         Some(seconds) => format!("served for {seconds} s if the origin is down ({reason})"),
         None => format!("served if the origin is down ({reason})"),
+    };
+    match verdict.location.as_ref().filter(|_| verdict.survives) {
+        Some(target) => format!("{text}; it redirects, so check {} too", show_separators(target)),
+        None => text,
     }
 }
 

@@ -9,7 +9,7 @@ pub mod forward_auth;
 pub mod function;
 pub(crate) mod identity;
 pub mod languages;
-pub(crate) mod origin_links;
+pub mod origin_links;
 mod overlaps;
 mod policy;
 pub mod purger;

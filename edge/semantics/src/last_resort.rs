@@ -24,6 +24,11 @@ impl<F> StoredHead<F> {
         self.no_cache && self.has_last_resort() && self.validators.is_empty()
     }
 
+    /// Whether the response was fresh for some time.
+    pub fn has_ttl(&self) -> bool {
+        !self.no_cache && !self.lifetime.get().is_zero()
+    }
+
     /// The time until the response is `limit` past its expiry.
     pub fn time_left(&self, limit: Duration, now: Now) -> Duration {
         let lifetime = if self.no_cache { Duration::ZERO } else { self.lifetime.get() };
@@ -31,7 +36,14 @@ impl<F> StoredHead<F> {
     }
 }
 
-/// Whether a response with this status can be a last-resort copy.
-pub fn is_last_resort_status(status: StatusCode) -> bool {
+/// Whether a response with this status can be a last-resort copy. A redirect without a TTL may be
+/// for one request only, as in a login.
+pub fn is_last_resort_status(status: StatusCode, has_ttl: bool) -> bool {
     matches!(status, StatusCode::OK | StatusCode::MOVED_PERMANENTLY)
+        || has_ttl && is_redirect(status)
+}
+
+/// Whether a client follows the `Location` of a response with this status.
+pub fn is_redirect(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 301..=303 | 307 | 308)
 }

@@ -287,7 +287,7 @@ impl Candidate<'_> {
         let directives = original.as_ref().unwrap_or(&effective.directives);
         if limit.is_some_and(|limit| limit.is_zero())
             || matches!(self.source, Source::ErrorPage | Source::CacheApi)
-            || !last_resort::is_last_resort_status(response.status)
+            || !last_resort::is_last_resort_status(response.status, head.has_ttl())
             || directives.no_store
             || directives.private.is_unqualified()
             || has_header(response.headers, &SET_COOKIE)

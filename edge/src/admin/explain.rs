@@ -57,7 +57,7 @@ const DATE_PRECISION_SECS: u64 = 1;
 pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Explanation> {
     let sites = edge.sites.load_full();
     let site = sites.route(|| host::host(&probe.target, &probe.headers))?;
-    let mut resolved = resolve_url(edge, &sites, site, probe)?;
+    let mut resolved = resolve_url(edge, &sites, site, probe).await?;
     let decided_by_rule = resolved.find_rule_decision();
     let probe = &*probe;
     let loaded = read_from_disk(edge, resolved.site, &resolved.key).await;
@@ -78,7 +78,7 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
     let (mut outage, _) = judge_url(edge, &resolved, probe, false);
     outage.url.clone_from(&probe.url);
     outage.site = None; // scripts that search the JSON for the site must find it once
-    let ResolvedUrl { site, function, routing, matched, key, variants } = resolved;
+    let ResolvedUrl { site, function, routing, matched, key, variants, .. } = resolved;
     let Routing { client_rules, redirected_to, rewritten_to, .. } = routing;
     let error_page = edge.store.variants(CacheKey::from(key.as_str()).subkey(ERROR_PAGE).as_str());
     Some(Explanation {

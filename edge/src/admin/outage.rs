@@ -10,7 +10,7 @@
 mod assets;
 mod parts;
 mod paths;
-mod tiers;
+pub(super) mod tiers;
 pub(super) mod verdict;
 
 use std::collections::HashMap;
@@ -183,6 +183,7 @@ impl OutageContext<'_> {
         if let Some(page) = page.filter(|_| query.assets) {
             verdict.assets = list_assets(edge, site, &target, page).await;
         }
+        verdict.location.take_if(|_| by_query); // it may repeat a client's query
         verdict.is_html = verdict.is_html.max(note.and_then(|note| note.is_html));
         if let Some(targets) = self.targets.get(url.strip_prefix("http://").unwrap_or(url)) {
             let requests = PathRequests {

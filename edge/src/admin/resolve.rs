@@ -14,6 +14,7 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_http::forwarded::find_client_address;
 use meridian_edge_proxy::functions::last_fetches::FetchRecord;
 use meridian_edge_proxy::site::cache_key::{KeyInput, write_key};
+use meridian_edge_proxy::site::fallback::match_cookieless;
 use meridian_edge_proxy::site::rewrite::rewrite_target;
 use meridian_edge_proxy::site::rules::{RuleSet, VariableValues};
 use meridian_edge_proxy::site::signatures::without_signature;
@@ -43,6 +44,8 @@ pub(super) struct ResolvedUrl<'s> {
     pub(super) key: String,
     /// The variants in memory, including purged ones.
     pub(super) variants: Vec<CacheObject>,
+    /// The same URL for the anonymous copy, if that has another key.
+    pub(super) cookieless: Option<Box<Self>>,
 }
 
 impl ResolvedUrl<'_> {
@@ -67,7 +70,7 @@ impl ResolvedUrl<'_> {
 }
 
 /// Turns `probe` into the effective request, and finds its cached responses.
-pub(super) fn resolve_url<'s>(
+pub(super) async fn resolve_url<'s>(
     edge: &Edge,
     sites: &'s Sites,
     site: &'s Site,
@@ -81,10 +84,36 @@ pub(super) fn resolve_url<'s>(
     let client_target = probe.target.clone();
     let mut routing = apply_rewrites(edge, site, probe);
     let (site, function) = follow_function(edge, sites, site, &client_target, probe, &mut routing)?;
+    let sent = probe.headers.clone();
     let matched = apply_header_rules(edge, site, probe);
     let (key, variants) =
         find_key_and_variants(edge, site, probe, matched, routing.client_targets.as_deref());
-    Some(ResolvedUrl { site, function, routing, matched, key, variants })
+    let mut resolved =
+        ResolvedUrl { site, function, routing, matched, key, variants, cookieless: None };
+    resolved.cookieless = resolve_cookieless(edge, &resolved, probe, &sent).await.map(Box::new);
+    Some(resolved)
+}
+
+async fn resolve_cookieless<'s>(
+    edge: &Edge,
+    own: &ResolvedUrl<'s>,
+    probe: &ProbeRequest,
+    sent: &HeaderMap,
+) -> Option<ResolvedUrl<'s>> {
+    let site = own.site;
+    let visitor = find_visitor(edge, sent);
+    let matched =
+        match_cookieless(site, own.matched, &Destination::resolve(&probe.target), sent, &visitor)?;
+    let routing = own.routing.clone();
+    let (key, mut variants) =
+        find_key_and_variants(edge, site, probe, matched, routing.client_targets.as_deref());
+    if variants.is_empty()
+        && let Some(loaded) = read_from_disk(edge, site, &key).await
+    {
+        variants = loaded.variants;
+    }
+    let function = own.function.clone();
+    Some(ResolvedUrl { site, function, routing, matched, key, variants, cookieless: None })
 }
 
 /// Whether the request would have another cache key without its cookies.
@@ -144,7 +173,9 @@ fn apply_header_rules(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> Rul
 }
 
 /// The redirect or rewrite that rules apply to the client's URL.
+#[derive(Clone)]
 pub(super) struct Routing {
+    pub(super) client_url: Uri,
     pub(super) client_rules: RuleSet,
     pub(super) redirected_to: Option<String>,
     pub(super) rewritten_to: Option<String>,
@@ -154,17 +185,30 @@ pub(super) struct Routing {
 /// Rewrites the target of `probe` to the path under which the response is cached.
 fn apply_rewrites(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> Routing {
     let ProbeRequest { target, headers, .. } = &*probe;
+    let client_url = target.clone();
     let client_rules = match_rules(edge, site, probe);
     let scheme = edge.client_scheme(site, target);
     let redirected_to = find_redirect_location(site, client_rules, scheme, probe);
     let rewritten =
         rewrite_target(site, client_rules, scheme, &Destination::resolve(target), headers, None);
     let Some((to, client_targets)) = rewritten else {
-        return Routing { client_rules, redirected_to, rewritten_to: None, client_targets: None };
+        return Routing {
+            client_url,
+            client_rules,
+            redirected_to,
+            rewritten_to: None,
+            client_targets: None,
+        };
     };
     let rewritten_to = to.path_and_query().map(ToString::to_string);
     probe.target = to;
-    Routing { client_rules, redirected_to, rewritten_to, client_targets: Some(client_targets) }
+    Routing {
+        client_url,
+        client_rules,
+        redirected_to,
+        rewritten_to,
+        client_targets: Some(client_targets),
+    }
 }
 
 /// The `Location` of a matching redirect rule.

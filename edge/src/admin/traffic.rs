@@ -32,6 +32,7 @@ use crate::admin::handlers::{
     Admin, AsyncCall, SyncCall, auth_error_response, json_response, parse_query,
 };
 use crate::admin::metrics::estimate::HitRatioEstimates;
+use crate::admin::outage::tiers::is_down;
 use crate::admin::purges::read_json;
 use crate::admin::traffic::unstable::find_unstable;
 use crate::control_plane::site_builder::build_proposed_site;
@@ -221,6 +222,8 @@ fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
     if let Some(site) = site {
         site.traffic.findings.lock().copy_evidence_to(&mut report);
         report.uncompressed = site.traffic.uncompressed.load(Ordering::Relaxed);
+        let mut origins = site.origins.iter().filter(|origin| !origin.is_shield);
+        report.is_origin_down = origins.any(|origin| is_down(origin, edge.clock.now()));
         let is_uniform = site.config.rule.iter().all(|rule| rule.query.is_none());
         report.query = serde_json::to_value(&site.query).ok().filter(|_| is_uniform);
     }

@@ -7,6 +7,7 @@ use std::fs;
 
 use futures_util::{StreamExt, stream};
 use meridian_config::edge::Edge;
+use meridian_config::load::parse_site_with_warnings;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
@@ -38,6 +39,12 @@ fn every_kind_of_advice_has_a_case() {
     let tested = CASES.iter().map(|case| case.remedy).chain(EDGE_CASES.map(|case| case.0));
     let tested: BTreeSet<_> = tested.map(|kind| kind.replace('-', "")).collect();
     assert_eq!(kinds.collect::<BTreeSet<_>>(), tested);
+}
+
+pub(super) fn assert_no_warning(file: &str) {
+    let text = fs::read_to_string(file).unwrap();
+    let (_, warnings) = parse_site_with_warnings(&text, file.as_ref()).unwrap();
+    assert!(warnings.is_empty(), "{warnings:?} in {text}");
 }
 
 fn find_between<'t>(text: &'t str, start: &str, end: &str) -> Option<&'t str> {
@@ -154,6 +161,7 @@ impl<'c> Site<'c> {
         for ended in [trial.wait().await, Process::run(&self.read_command(text, "put")).await] {
             assert!(ended.status.success(), "{text}: {ended:?}");
         }
+        assert_no_warning(&self.file);
     }
 
     /// Follows the advice, except for the text `omitted`.

@@ -5,9 +5,11 @@ use std::fs;
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::origin::{Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+
+use crate::site::advice::assert_no_warning;
 
 const RULES: &str = "
 [[rule]]
@@ -21,6 +23,8 @@ when.path = ['/never']
 last_resort = '0s'
 ";
 
+const COOKIE: (&str, &str) = ("cookie", "theme=dark");
+
 const NO_CACHE: &str = "cache-control: no-cache\netag: \"1\"";
 
 /// The path, the origin's headers, and whether a rule can still save it in an outage.
@@ -33,7 +37,7 @@ const PAGES: [(&str, &str, bool); 10] = [
     ("/short", "cache-control: no-cache\nage: 7200\netag: \"1\"", true),
     ("/no-lifetime", "", false),
     ("/no-validator", "cache-control: no-cache", false),
-    ("/set-cookie", "set-cookie: visit=1", false),
+    ("/set-cookie(1)/", "set-cookie: visit=1", false),
     ("/purged", "cache-control: max-age=600", false),
 ];
 
@@ -69,7 +73,20 @@ async fn append_to_site(cluster: &Cluster, text: &str) {
     let file = cluster.home().join("site.toml");
     fs::write(&file, format!("{}\n{text}\n", fs::read_to_string(&file).unwrap_or_default()))
         .unwrap();
+    assert_no_warning(file.to_str().unwrap());
     cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
+}
+
+/// `advice` is such as `"2d" in rule-1, rule-3.`
+fn raise_last_resort(cluster: &Cluster, advice: &str) {
+    let (value, names) = advice.trim_end_matches('.').split_once(" in ").unwrap();
+    let file = cluster.home().join("site.toml");
+    let mut site: toml::Table = fs::read_to_string(&file).unwrap().parse().unwrap();
+    for name in names.split(", ") {
+        let number: usize = name.strip_prefix("rule-").unwrap().parse().unwrap();
+        site["rule"][number - 1]["last_resort"] = value.trim_matches('"').into();
+    }
+    fs::write(&file, site.to_string()).unwrap();
 }
 
 /// The indented blocks below the lines that start with `heading`.
@@ -88,22 +105,36 @@ async fn follow_advice(cluster: &Cluster, command: &[&str]) -> String {
         let report = cluster.run_ok(command).await;
         let rules = list_blocks(&report, "Add to the end of the site file");
         let seeds = list_blocks(&report, "Run:");
-        if rules.is_empty() && seeds.is_empty() {
+        let raises: BTreeSet<_> = report
+            .lines()
+            .filter_map(|line| Some(line.split_once("raise last_resort to ")?.1.to_owned()))
+            .collect();
+        if rules.is_empty() && seeds.is_empty() && raises.is_empty() {
             return report;
         }
-        for advice in rules.iter().chain(&seeds) {
+        for advice in rules.iter().chain(&seeds).chain(&raises) {
             assert!(applied.insert(advice.clone()), "this had no effect:\n{advice}\n\n{report}");
         }
+        raises.iter().for_each(|raise| raise_last_resort(cluster, raise));
         append_to_site(cluster, &rules.join("\n")).await;
         for seed in seeds {
-            let ended = Process::run(&seed.split_whitespace().skip(1).collect::<Vec<_>>()).await;
+            let words = seed.lines().next().unwrap().split_whitespace().skip(1);
+            let ended =
+                Process::run(&Vec::from_iter(words.map(|word| word.trim_matches('\'')))).await;
             assert!(ended.status.success(), "{seed}: {ended:?}");
         }
     }
 }
 
 async fn is_served(cluster: &Cluster, path: &str) -> bool {
-    Client::get(&format!("{}{path}", cluster.file().site)).await.status.is_success()
+    let url = format!("{}{path}", cluster.file().site);
+    let status = Client::get(&url).await.status;
+    assert_eq!(
+        Client::get_with(&url, &[COOKIE]).await.status.is_server_error(),
+        status.is_server_error(),
+        "{path}"
+    );
+    status.is_success() || status.is_redirection()
 }
 
 #[tokio::test]
@@ -168,4 +199,66 @@ async fn up_prints_one_breaker_line_while_an_outage_lasts() {
     .await;
     let shown = cluster.up().stderr();
     assert_eq!(shown.matches("breaker state changed").count(), 1, "{shown}");
+}
+
+#[tokio::test]
+async fn the_advice_saves_redirects_variants_and_many_pages() {
+    let origin = ScriptedOrigin::start().await;
+    let fresh = |page: Script| page.header("cache-control", "max-age=600");
+    let redirect = |code, to: &str| status(code).header("location", to);
+    origin.script_default(ok("page"));
+    origin.script("/", redirect(302, "/app/"));
+    origin.script("/welcome", redirect(307, "app/"));
+    origin.script("/login", redirect(307, "app/").header("set-cookie", "id=1"));
+    origin.script("/moved", fresh(redirect(301, "/again")));
+    origin.script("/again", fresh(redirect(301, &format!("{}/target?a=1", origin.url()))));
+    origin.script_fn("/variant", move |seen| match seen.header("cookie") {
+        Some(_) => ok("own").header("cache-control", "private"),
+        None => fresh(ok("page")).header("vary", "cookie"),
+    });
+    let cluster = Cluster::start(&[&origin.url(), "--console", "off"]).await;
+    append_to_site(
+        &cluster,
+        &format!("default = true\norigin = '{}'\npreserve_host = true", origin.url()),
+    )
+    .await;
+    let mut paths = Vec::from(["/", "/welcome", "/moved", "/again", "/variant"].map(str::to_owned));
+    for path in &paths {
+        assert!(is_served(&cluster, path).await, "{path}");
+    }
+    let report = cluster.run_ok(&["outage", "--url", "/moved"]).await;
+    assert!(
+        report.contains("redirect-target: 100.0 %") && report.contains(" /target?a=1\n"),
+        "{report}"
+    );
+    for target in ["/app/", "/target?a=1"] {
+        Client::get(&format!("{}{target}", cluster.file().site)).await; // as a browser would
+    }
+    follow_advice(&cluster, &["outage"]).await;
+    // The new rules have purged it, and its last response was private, so no seed is advised.
+    assert!(is_served(&cluster, "/variant").await);
+    follow_advice(&cluster, &["outage"]).await;
+    cluster.run_ok(&["outage", "--min", "100%"]).await;
+
+    // Two reasons, of which each would get a rule for the whole site.
+    for number in 0..22 {
+        let path = format!("/{number}");
+        if number % 2 == 0 {
+            origin.script(
+                &path,
+                ok("page").header("cache-control", "no-cache").header("etag", "\"1\""),
+            );
+        }
+        Client::get(&format!("{}{path}", cluster.file().site)).await;
+        paths.push(path);
+    }
+    follow_advice(&cluster, &["outage"]).await;
+    // A redirect that starts a session is for one client.
+    assert!(is_served(&cluster, "/login").await);
+    let report = cluster.run_ok(&["outage", "--url", "/login"]).await;
+    assert!(!report.contains("[[rule]]"), "{report}");
+    drop(origin);
+    for path in paths.iter().map(String::as_str).chain(["/app/", "/target?a=1"]) {
+        assert!(is_served(&cluster, path).await, "{path}");
+    }
 }

@@ -20,6 +20,11 @@ serve_stale_after = '30s'
 when.path = ['/copy*']
 last_resort = '1d'
 [[rule]]
+when.path = ['/cookieless']
+when.header = [{ name = 'Cookie', present = false }]
+set_cookie = 'strip'
+last_resort = '1d'
+[[rule]]
 when.path = ['/bypass']
 bypass = true
 [[rule]]
@@ -34,7 +39,7 @@ const FRESH: &str = "cache-control: max-age=600";
 const STALE: &str = "cache-control: max-age=600\nage: 700";
 
 /// The path, the origin's headers, and whether the edge that fetched it serves it in an outage.
-const ENTRIES: [(&str, &str, bool); 22] = [
+const ENTRIES: [(&str, &str, bool); 23] = [
     ("/fresh", FRESH, true),
     ("/stale", STALE, true),
     ("/only-if-disconnected", "cache-control: max-age=600\nage: 9000", true),
@@ -47,6 +52,7 @@ const ENTRIES: [(&str, &str, bool); 22] = [
     ("/copy", "", true),
     ("/copy-no-cache", "cache-control: no-cache\netag: \"1\"", true),
     ("/copy-anonymous", "vary: cookie", true),
+    ("/cookieless", "set-cookie: id=1", true),
     ("/copy-too-old", "age: 900000", false),
     ("/copy-withdrawn", "", false),
     ("/withdrawn", STALE, false),
@@ -149,6 +155,11 @@ impl Stage {
 
     /// Gets the predictions, stops the origin, and compares.
     async fn compare(self) -> Outcome {
+        self.compare_with(false).await
+    }
+
+    /// A rehearsal takes the copies of siblings, so the real requests no longer need to.
+    async fn compare_with(self, rehearses: bool) -> Outcome {
         let Self { origin, cluster } = self;
         let file = cluster.file();
         let urls = ENTRIES.map(|(path, ..)| format!("{}{path}", file.site));
@@ -159,6 +170,7 @@ impl Stage {
         for url in &urls {
             explanations.push(predict(&cluster, &["explain", url, "--region", "fra"]).await);
         }
+        let rehearsed = if rehearses { Some(rehearse(&cluster).await) } else { None };
         drop(origin);
 
         let is_served = async |url: &str| {
@@ -195,8 +207,23 @@ impl Stage {
             }
         }
         assert!(wrong.is_empty(), "wrong predictions:\n{}", wrong.join("\n"));
+        assert_eq!(rehearsed.as_ref().unwrap_or(&outcome.served), &outcome.served);
         outcome
     }
+}
+
+/// The paths that a rehearsal serves.
+async fn rehearse(cluster: &Cluster) -> Vec<&'static str> {
+    let link: Value =
+        serde_json::from_str(&cluster.run_ok(&["open", "--outage", "--json"]).await).unwrap();
+    let headers =
+        [FROM_FRA, ("cookie", "theme=dark"), ("meridian-outage", link["mark"].as_str().unwrap())];
+    let mut served = Vec::new();
+    for (path, ..) in ENTRIES {
+        let reply = Client::get_with(&format!("{}{path}", cluster.file().site), &headers).await;
+        served.extend(reply.status.is_success().then_some(path));
+    }
+    served
 }
 
 async fn predict(cluster: &Cluster, words: &[&str]) -> Value {
@@ -278,11 +305,11 @@ async fn predicts_a_drained_region() {
     stage.fill("fra").await;
     stage.cluster.run_ok(&["region", "fra", "drain"]).await;
     stage.wait_for_front(&["iad-1"]).await;
+    assert!(stage.cluster.run_ok(&["outage"]).await.contains("\nDrained: fra-1."));
     assert_eq!(stage.compare().await.served, ["/fixed"]);
 }
 
-#[tokio::test]
-async fn predicts_copies_that_only_a_sibling_has() {
+async fn leave_copies_at_a_sibling() -> Stage {
     let mut stage = Stage::start("--edges 2 --disk off").await;
     stage.wait_for_members(2).await;
     stage.fill("fra").await;
@@ -292,8 +319,18 @@ async fn predicts_copies_that_only_a_sibling_has() {
     stage.crash_edge("fra-2").await;
     stage.wait_for_front(&["fra-2"]).await;
     stage.wait_for_members(1).await;
-    let outcome = stage.compare().await;
+    stage
+}
+
+#[tokio::test]
+async fn predicts_copies_that_only_a_sibling_has() {
+    let outcome = leave_copies_at_a_sibling().await.compare().await;
     assert!(outcome.reasons.contains("sibling"), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn a_rehearsal_asks_siblings() {
+    leave_copies_at_a_sibling().await.compare_with(true).await;
 }
 
 #[tokio::test]

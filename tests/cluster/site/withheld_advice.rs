@@ -32,7 +32,7 @@ async fn advice_that_would_fail_in_an_outage_is_withheld() {
         cluster.edge("fra").get(&path).await;
     }
     let report = cluster.run_ok(&["outage"]).await;
-    assert!(report.contains("new-queries"), "{report}");
+    assert!(report.contains("new-queries") && report.contains("Checked 5 URLs"), "{report}");
 
     for _ in 0..60 {
         cluster.edge("fra").get("/page").await;
@@ -42,6 +42,10 @@ async fn advice_that_would_fail_in_an_outage_is_withheld() {
     drop(origin);
     let report = cluster.run_ok(&["traffic", "misses"]).await;
     assert!(report.contains("DO NOT APPLY") && !report.contains("when you save it"), "{report}");
+    // The console relies on this field.
+    cluster.edge("fra").get("/page").await;
+    let report = cluster.run_ok(&["traffic", "misses", "--json"]).await;
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&report).unwrap()["is_origin_down"], true);
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! What survives an origin outage: [`last_resort`] copies, the [`report`], a [`rehearsal`], and [`error_pages`].
 //! Also the [`entry_states`] of a cached response, its [`withdrawal`], and the [`fallback`] after a failure.
 
+mod cookieless;
 mod entry_states;
 mod error_pages;
 mod fallback;

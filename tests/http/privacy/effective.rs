@@ -70,6 +70,7 @@ pub(super) fn meets_condition(
             hop.query.split('&').any(|pair| pair.split_once('=') == Some((name, value)))
         }
         Condition::Cookie(name, value) => headers.cookie(name) == Some(value),
+        Condition::NoCookie => headers.get("cookie").is_none(),
         Condition::Office => headers.get("x-forwarded-for") == Some(OFFICE_ADDRESS),
         Condition::Country(code) => headers.get("x-country") == Some(code),
         Condition::Path(pattern) => match_pattern(pattern, &hop.path).is_some(),

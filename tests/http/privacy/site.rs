@@ -91,6 +91,7 @@ pub(super) enum Condition {
     /// All hosts below the first one.
     Subdomain,
     Cookie(&'static str, &'static str),
+    NoCookie,
     /// A header with one of these values, in any letter case.
     HeaderIn(&'static str, &'static [&'static str]),
     /// A header that starts with this text, written as a regular expression.
@@ -375,6 +376,9 @@ impl Site {
             }
             Condition::AnyCase => "ignore_case = true".to_owned(),
             Condition::Cookie(name, value) => format!("cookie = [\"{name}={value}\"]"),
+            Condition::NoCookie => {
+                format!("header = {}", test("cookie", "present = false".to_owned()))
+            }
             Condition::Office => format!("network = [{OFFICE:?}]"),
             Condition::Country(code) => format!("country = [{code:?}]"),
             Condition::Path(pattern) => format!("path = [{pattern:?}]"),

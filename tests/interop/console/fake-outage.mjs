@@ -13,6 +13,8 @@ export const OUTAGE = {
   edges: 2,
   unreachable: [{ edge: 'nrt-1', error: 'connection refused' }],
   unchecked_shields: [],
+  drained_edges: ['fra-2'],
+  urls: [],
   regions: [{ region: 'fra', now: 0.71, after_1h: 0.7, after_1d: 0.12 }, { region: 'iad', now: null, after_1h: null, after_1d: null }],
   failures: [{ site: 'shop', reason: 'not-cached', summary: 'The URL is not cached.', share: 0.29, page_share: 0.47, regions: ['fra'], url_count: 1, examples: [PAGE], fix: 'seed', advice: `meridian seed '${PAGE}'` }],
   incomplete_pages: [{ url: PAGE, regions: ['fra'], missing: { [`${PAGE}.css`]: 'evicted' } }]

@@ -183,6 +183,7 @@ async function checkRequests ({ chromium, claim, link, site }) {
   await screen.press('/good')
   await followLink(screen, 'Explain')
   claim('a cached URL is explained', await showsText(screen, '.answers', 'from the cache'), await screen.text())
+  claim('with its fate in an outage', await showsText(screen, '.answers', 'In an outage: served'), await screen.text())
   await screen.go('traffic')
   await screen.press('/good')
   await followLink(screen, 'Purge…')

@@ -62,7 +62,15 @@ impl Neighbours<'_> {
     }
 
     fn explain_override(&self, key: &str) -> Option<String> {
-        let later = self.list_later().find(|later| replaces_key(later, self.rule, key))?;
+        // The rules that reports advise for different pages may overlap, which changes no result.
+        let agrees = |later: &SiteRule| match key {
+            "last_resort" => later.last_resort == self.rule.last_resort,
+            "set_cookie" => later.set_cookie == self.rule.set_cookie,
+            _ => false,
+        };
+        let later = self
+            .list_later()
+            .find(|later| replaces_key(later, self.rule, key) && !agrees(later))?;
         Some(describe_override(later))
     }
 

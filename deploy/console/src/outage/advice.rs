@@ -4,24 +4,40 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_wire::outage::{AT_SHIELD, Fix, FixDetail, NEW_QUERIES, UNRECORDED};
+use meridian_control_wire::outage::{
+    AT_SHIELD, Fix, FixDetail, NEW_QUERIES, REDIRECT, REDIRECT_TARGET, UNRECORDED,
+};
 
 use crate::outage::Options;
 use crate::outage::steering::find_path;
-use crate::traffic::advice::{ANONYMOUS_ONLY, READS_ONLY, is_literal, is_valid, quote_text};
+use crate::traffic::advice::{
+    ANONYMOUS_ONLY, READS_ONLY, WITHOUT_CREDENTIALS, is_literal, is_valid, quote_text,
+};
 use crate::traffic::wording::explain_reason;
 
-/// Max paths in one rule, and max URLs in one command.
+/// Max paths in a rule that could name folders instead, and max URLs in one command.
 const MAX_NAMED: usize = 10;
+
+/// Max entries that `when.path` accepts.
+const MAX_PATHS: usize = 64;
+
+/// The short TTL changes little while the origin works, but lets a redirect become a copy.
+const CACHE_REDIRECT: &str = r#"when.status = ["302", "303", "307", "308"]
+ttl = "1s"
+browser_ttl = "0s"
+"#;
 
 const DAY_SECONDS: u64 = 86_400;
 
-/// What one rule needs to fix several URLs.
+/// What the rules for one site need to fix its URLs.
 #[derive(Debug, Default)]
 pub(super) struct RuleNeeds {
     min_days: u64,
     /// The rewritten paths, by URL.
     paths: BTreeMap<String, String>,
+    /// The rules that have a `last_resort` already, by URL.
+    rules: BTreeMap<String, String>,
+    min_existing_seconds: Option<u64>,
 }
 
 impl RuleNeeds {
@@ -32,6 +48,27 @@ impl RuleNeeds {
         let days = end.max(detail.last_resort_seconds).div_ceil(DAY_SECONDS);
         self.min_days = self.min_days.max(days);
         self.paths.extend(detail.path.clone().map(|path| (url.to_owned(), path)));
+        self.rules.extend(detail.rule.clone().map(|rule| (url.to_owned(), rule)));
+        self.min_existing_seconds = self.min_existing_seconds.or(detail.min_last_resort_seconds);
+    }
+
+    /// An existing `last_resort` is raised in its place, since a new rule would leave it without effect.
+    pub(super) fn lacks_rule(&self, fix: Fix, url: &str) -> bool {
+        fix != Fix::LastResort || !self.rules.contains_key(url)
+    }
+
+    pub(super) fn describe_raise(&self, fix: Fix, urls: &[&str]) -> Option<String> {
+        let raised = urls.iter().filter(|url| !self.lacks_rule(fix, url));
+        let names: BTreeSet<_> = raised.filter_map(|url| self.rules.get(*url).cloned()).collect();
+        let names = Vec::from_iter(names).join(", ");
+        let days = self.min_days;
+        (!names.is_empty())
+            .then(|| format!(" In the site file, raise last_resort to \"{days}d\" in {names}."))
+    }
+
+    /// Whether a rule for whole folders would change no other rule's `last_resort`.
+    fn may_widen(&self) -> bool {
+        self.min_existing_seconds.is_none_or(|seconds| seconds / DAY_SECONDS == self.min_days)
     }
 }
 
@@ -53,6 +90,15 @@ pub(super) fn summarize_failure(
         "bypass" => "These requests bypass the cache, for example because of a login cookie",
         "control-loss" => {
             "The edge has no connection to the control plane, and does not use its cache"
+        }
+        "variant" if fix.is_none() => {
+            "The URL is cached, but not for the headers or cookies of these requests. \
+             meridian traffic misses shows which of them the cache key could omit"
+        }
+        REDIRECT => "The origin redirects without a TTL",
+        REDIRECT_TARGET => {
+            "A redirect is served, but leads to these URLs, which are not. \
+             meridian outage --url shows why"
         }
         "variant" => "The URL is cached, but not for the headers or cookies of these requests",
         "cookie-rule" => {
@@ -77,14 +123,19 @@ pub(super) fn summarize_failure(
         other => &format!("The response was not cached: {}", explain_reason(other)),
     };
     let remedy = match fix {
+        Some(Fix::LastResort) if ["variant", UNRECORDED].contains(&reason) => {
+            " With last_resort, clients with cookies get the anonymous page in an outage."
+        }
+        Some(Fix::CacheRedirect) => {
+            " Cache it only if all anonymous clients get the same redirect, and it has no no-cache."
+        }
         Some(Fix::LastResort) => {
             " If it is the same for all clients, last_resort keeps a copy for outages."
         }
         Some(Fix::Seed) if is_in_outage => "",
         Some(Fix::Seed) => " Request it once without cookies, or seed it.",
         Some(Fix::StripCookie) => {
-            " Strip the cookie only if the page is public and works without it. Clients with \
-             cookies do not get that copy."
+            " Strip the cookie only if the page is public and works without it."
         }
         None => "",
     };
@@ -104,40 +155,69 @@ pub(super) fn build_advice(
     needs: &RuleNeeds,
     options: &Options,
 ) -> Option<String> {
-    let paths = urls.iter().map(|url| needs.paths.get(*url).map_or(find_path(url), String::as_str));
-    let paths = paths.filter(|path| is_literal(path));
-    let last_resort = format!("last_resort = \"{}d\"", needs.min_days);
-    match fix {
-        Fix::Seed => format_seed(urls, options),
-        Fix::LastResort => format_rule(&cover_paths(&paths.collect()), &last_resort),
+    let unruled = urls.iter().filter(|url| needs.lacks_rule(fix, url));
+    let paths = unruled.map(|url| needs.paths.get(*url).map_or(find_path(url), String::as_str));
+    let mut seen = BTreeSet::new();
+    let paths: Vec<&str> = paths.filter(|path| is_literal(path) && seen.insert(*path)).collect();
+    let rule = match fix {
+        Fix::Seed => return format_seed(urls, options),
+        _ if paths.is_empty() => return None,
+        Fix::LastResort if paths.len() > MAX_NAMED && needs.may_widen() => cover_paths(&paths),
+        Fix::LastResort => name_paths(&paths),
         // Never widened to a directory, which may contain a login form. Such pages rarely have a TTL.
-        Fix::StripCookie => format_rule(
-            &paths.take(MAX_NAMED).map(str::to_owned).collect(),
-            &format!("{READS_ONLY}{ANONYMOUS_ONLY}set_cookie = \"strip\"\n{last_resort}"),
-        ),
+        Fix::StripCookie => {
+            format!("{}{READS_ONLY}{ANONYMOUS_ONLY}set_cookie = \"strip\"\n", name_paths(&paths))
+        }
+        Fix::CacheRedirect => {
+            format!("{}{READS_ONLY}{WITHOUT_CREDENTIALS}{CACHE_REDIRECT}", name_paths(&paths))
+        }
+    };
+    let rule = format!("[[rule]]\n{rule}last_resort = \"{}d\"", needs.min_days);
+    is_valid(&rule).then_some(rule)
+}
+
+/// A condition for the top-level directories of `paths` if those are few, else for the entire site.
+fn cover_paths(paths: &[&str]) -> String {
+    let to_pattern = |path: &&str| {
+        let dir = path.match_indices('/').nth(1).and_then(|(end, _)| path.get(..end));
+        dir.map_or((*path).to_owned(), |dir| format!("{dir}/*"))
+    };
+    let patterns: BTreeSet<String> = paths.iter().map(to_pattern).collect();
+    if patterns.len() > MAX_NAMED {
+        return format_condition("path", &["/*".to_owned()].into());
+    }
+    format_condition("path", &patterns)
+}
+
+/// A condition for exactly the first of `paths` that fit.
+fn name_paths(paths: &[&str]) -> String {
+    let named = paths.iter().copied().take(MAX_PATHS);
+    // As a pattern, `/dir/` causes a warning, because it looks like a prefix.
+    let condition = if named.clone().any(|path| path != "/" && path.ends_with('/')) {
+        format_condition("path_regex", &named.map(format_regex).collect())
+    } else {
+        format_condition("path", &named.map(str::to_owned).collect())
+    };
+    match paths.len().saturating_sub(MAX_PATHS) {
+        0 => condition,
+        omitted => format!("{condition}# the next report names {omitted} more\n"),
     }
 }
 
-/// Patterns that cover `paths`: the paths themselves if they are few, else their top-level
-/// directories, else the entire site.
-fn cover_paths(paths: &BTreeSet<&str>) -> BTreeSet<String> {
-    let to_pattern = |path: &&str| {
-        let dir = path.match_indices('/').nth(1).and_then(|(end, _)| path.get(..end));
-        match dir {
-            Some(dir) if paths.len() > MAX_NAMED => format!("{dir}/*"),
-            // Without the star, the rule would cause a warning.
-            Some(_) if path.ends_with('/') => format!("{path}*"),
-            _ => (*path).to_owned(),
+fn format_regex(path: &str) -> String {
+    let mut regex = "^".to_owned();
+    for character in path.chars() {
+        if r"\.+()|[]{}^$".contains(character) {
+            regex.push('\\');
         }
-    };
-    let patterns: BTreeSet<String> = paths.iter().map(to_pattern).collect();
-    if patterns.len() > MAX_NAMED { ["/*".to_owned()].into() } else { patterns }
+        regex.push(character);
+    }
+    regex + "$"
 }
 
-fn format_rule(patterns: &BTreeSet<String>, settings: &str) -> Option<String> {
-    let quoted: Vec<String> = patterns.iter().map(|pattern| quote_text(pattern)).collect();
-    let rule = format!("[[rule]]\nwhen.path = [{}]\n{settings}", quoted.join(", "));
-    (!quoted.is_empty() && is_valid(&rule)).then_some(rule)
+fn format_condition(key: &str, values: &BTreeSet<String>) -> String {
+    let quoted: Vec<String> = values.iter().map(|value| quote_text(value)).collect();
+    format!("when.{key} = [{}]\n", quoted.join(", "))
 }
 
 fn format_seed(urls: &[&str], options: &Options) -> Option<String> {

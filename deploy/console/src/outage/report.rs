@@ -3,7 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_wire::outage::{Fix, Part, UNRECORDED, Verdict, is_unknown};
+use meridian_control_wire::Intent;
+use meridian_control_wire::outage::{
+    Fix, Part, REDIRECT, REDIRECT_TARGET, UNRECORDED, Verdict, is_unknown,
+};
 
 use crate::outage::advice::{RuleNeeds, build_advice, summarize_failure};
 use crate::outage::steering::find_path;
@@ -56,7 +59,6 @@ struct Group<'v> {
     /// Failing requests by URL.
     urls: BTreeMap<String, u64>,
     page_requests: u64,
-    needs: RuleNeeds,
 }
 
 /// The sums over all edges.
@@ -67,6 +69,9 @@ struct Totals<'v> {
     /// Whether each page survives everywhere.
     pages: BTreeMap<&'v str, bool>,
     groups: BTreeMap<Cause<'v>, Group<'v>>,
+    /// By site.
+    needs: BTreeMap<Option<&'v str>, RuleNeeds>,
+    checked_urls: BTreeSet<String>,
     sites_in_outage: BTreeSet<String>,
 }
 
@@ -81,6 +86,8 @@ impl<'v> Totals<'v> {
         let parts = split_requests(url, verdict);
         let is_view = |part: &Part| is_page(verdict) && part.reason != "method";
         for part in &parts {
+            let mut name = format!("{}{}", url.url, part.query);
+            self.checked_urls.insert(name.clone());
             self.requests.entry(&edge.region).or_default().add_part(part, after);
             if is_view(part) {
                 self.page_requests.entry(&edge.region).or_default().add_part(part, after);
@@ -95,11 +102,16 @@ impl<'v> Totals<'v> {
                 fix: part.fix,
                 needs_origin: part.fix.is_some() && !is_immediate,
             };
-            let name = format!("{}{}", url.url, part.query);
+            // It is the target that needs a fix.
+            if let Some(target) =
+                verdict.location.as_ref().filter(|_| part.reason == REDIRECT_TARGET)
+            {
+                name.clone_from(target);
+            }
+            self.needs.entry(cause.site).or_default().add_url(&name, &part.fix_detail, after);
             let group = self.groups.entry(cause).or_default();
             group.regions.insert(&edge.region);
             group.page_requests += if is_view(part) { part.requests } else { 0 };
-            group.needs.add_url(&name, &part.fix_detail, after);
             *group.urls.entry(name).or_default() += part.requests;
         }
         if verdict.is_origin_down {
@@ -181,13 +193,15 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
         .map(|(cause, group)| build_failure(cause, group, &totals, options))
         .collect();
     failures.sort_by(|one, other| other.share.total_cmp(&one.share));
+    let drained = options.registry.iter().filter(|edge| edge.intent == Intent::Drained);
     Report {
         site: options.site.clone(),
         after_seconds: after,
         edges: findings.edges.len(),
         unreachable: findings.unreachable,
         unchecked_shields: findings.unchecked_shields.into_iter().collect(),
-        checked_urls: count_urls(&findings.edges),
+        checked_urls: totals.checked_urls.len(),
+        drained_edges: drained.map(|edge| edge.name.to_string()).collect(),
         coverage: compute_share(checked, requests.max(checked)), // top lists are sampled
         share: compute_total_share(regions),
         pages: totals.summarize_pages(),
@@ -222,9 +236,12 @@ fn split_requests(url: &WeightedUrl, verdict: &Verdict) -> Vec<Part> {
     parts.push(Part::new(rest, verdict));
     parts.retain(|part| part.requests > 0);
     for part in &mut parts {
+        if part.reason == REDIRECT {
+            part.fix = Some(Fix::CacheRedirect);
+        }
         if part.survives_after(0) && !part.survives_after(MAX_USELESS_SECONDS) {
+            part.reason = find_reason(part, MAX_USELESS_SECONDS).to_owned();
             part.seconds_left = Some(0);
-            "expires".clone_into(&mut part.reason);
         }
     }
     parts
@@ -232,7 +249,8 @@ fn split_requests(url: &WeightedUrl, verdict: &Verdict) -> Vec<Part> {
 
 /// How `part` is served after `seconds`, or why it is not.
 fn find_reason(part: &Part, seconds: u64) -> &str {
-    if part.survives_after(0) && !part.survives_after(seconds) { "expires" } else { &part.reason }
+    let expires = part.survives_after(0) && !part.survives_after(seconds);
+    if expires && part.reason != REDIRECT_TARGET { "expires" } else { &part.reason }
 }
 
 /// Why an asset is missing after `seconds`.
@@ -244,13 +262,11 @@ fn explain_asset(verdict: &Verdict, seconds: u64) -> &str {
     }
 }
 
-fn count_urls(edges: &[EdgeFindings]) -> usize {
-    edges
-        .iter()
-        .flat_map(|edge| &edge.list.urls)
-        .map(|entry| &entry.url)
-        .collect::<BTreeSet<_>>()
-        .len()
+/// The URLs of these groups, the heaviest first.
+fn rank_urls<'g>(groups: impl Iterator<Item = &'g BTreeMap<String, u64>>) -> Vec<&'g str> {
+    let mut weighted = Vec::from_iter(groups.flatten());
+    weighted.sort_by_key(|(_, requests)| Reverse(**requests));
+    weighted.into_iter().map(|(url, _)| url.as_str()).collect()
 }
 
 fn build_region(name: &str, counts: &Counts) -> RegionRow {
@@ -273,21 +289,33 @@ fn build_failure(
 ) -> Failure {
     let share = compute_share(group.urls.values().sum(), count_checked(&totals.requests));
     let is_in_outage = cause.site.is_some_and(|site| totals.sites_in_outage.contains(site));
-    let mut weighted = Vec::from_iter(&group.urls);
-    weighted.sort_by_key(|(_, requests)| Reverse(**requests));
-    let urls: Vec<&str> = weighted.iter().map(|(url, _)| url.as_str()).collect();
+    let urls = rank_urls([&group.urls].into_iter());
+    let mut summary = summarize_failure(&cause.reason, cause.fix, cause.needs_origin, is_in_outage);
+    let mut advice = None;
+    if let (Some(fix), Some(needs)) = (cause.fix, totals.needs.get(&cause.site)) {
+        if fix == Fix::Seed {
+            advice = build_advice(fix, &urls, needs, options);
+        } else if urls.iter().any(|url| needs.lacks_rule(fix, url)) {
+            // One rule for all reasons: a site must not have two for the same paths.
+            let all = totals.groups.iter();
+            let alike = all.filter(|(other, _)| other.site == cause.site && other.fix == cause.fix);
+            let covered = rank_urls(alike.map(|(_, group)| &group.urls));
+            advice = build_advice(fix, &covered, needs, options);
+        }
+        summary.extend(needs.describe_raise(fix, &urls));
+    }
     Failure {
         site: cause.site.map(str::to_owned),
         reason: cause.reason.clone(),
         is_unknown: is_unknown(&cause.reason),
-        summary: summarize_failure(&cause.reason, cause.fix, cause.needs_origin, is_in_outage),
+        summary,
         share,
         page_share: compute_share(group.page_requests, count_checked(&totals.page_requests)),
         regions: group.regions.iter().copied().map(str::to_owned).collect(),
         url_count: urls.len(),
         examples: urls.iter().take(MAX_EXAMPLES).map(|url| (*url).to_owned()).collect(),
         fix: cause.fix,
-        advice: cause.fix.and_then(|fix| build_advice(fix, &urls, &group.needs, options)),
+        advice,
         needs_origin: cause.needs_origin,
     }
 }

@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use meridian_control_wire::outage::{AT_SHIELD, MAX_URLS, OutageQuery, Part, Verdict};
+use meridian_control_wire::outage::{
+    AT_SHIELD, MAX_URLS, OutageQuery, Part, REDIRECT_TARGET, Verdict, is_unknown,
+};
 use meridian_control_wire::traffic::{EdgeTraffic, TopList};
 use meridian_edge_url::key_targets::KeyTargets;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -22,6 +24,9 @@ const MAX_TOP_ROWS: usize = 4_096;
 
 /// Pages per edge whose assets are checked: the edge must decompress and parse each.
 const MAX_PAGES: usize = 200;
+
+/// Max redirects in a row that are followed.
+const MAX_REDIRECTS: usize = 5;
 
 /// Max bytes of URLs per query, so that long URLs fit into its body.
 const MAX_QUERY_BYTES: usize = 256 << 10;
@@ -89,12 +94,14 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
         }
     }
     survey.follow_requests(&mut verdicts, &query, steering).await;
+    survey.follow_redirects(&mut verdicts, &query, steering).await;
     let urls = verdicts.iter().map(|all| list_pages(all, options.after_seconds)).collect();
     let with_assets = OutageQuery { assets: true, ..query.clone() };
     let mut pages = survey.query_edges(urls, &with_assets).await;
     survey.follow_requests(&mut pages, &with_assets, steering).await;
     let mut assets = survey.query_edges(split_assets(edges, &pages, steering), &query).await;
     survey.follow_requests(&mut assets, &query, steering).await;
+    survey.follow_redirects(&mut assets, &query, steering).await;
 
     let mut findings =
         Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
@@ -211,6 +218,35 @@ impl<A: EdgeApi> Survey<'_, A> {
         }
     }
 
+    /// Limits the verdict of each redirect to that of its target.
+    async fn follow_redirects(
+        &mut self,
+        verdicts: &mut [Vec<Verdict>],
+        query: &OutageQuery,
+        steering: &Steering<'_>,
+    ) {
+        let query = &OutageQuery { any_query: false, ..query.clone() };
+        let find_next = |verdict: &Verdict| verdict.location.clone().filter(|_| verdict.survives);
+        let mut pending: Vec<Vec<(String, &mut Verdict)>> = Vec::new();
+        for own in verdicts {
+            pending.push(own.iter_mut().filter_map(|it| Some((find_next(it)?, it))).collect());
+        }
+        for _ in 0..MAX_REDIRECTS {
+            let mut urls = Vec::new();
+            for own in &pending {
+                urls.push(own.iter().map(|(url, _)| url.clone()).collect());
+            }
+            let mut targets = self.query_edges(urls, query).await;
+            self.follow_requests(&mut targets, query, steering).await;
+            for (own, targets) in pending.iter_mut().zip(targets) {
+                for ((_, redirect), target) in take(own).into_iter().zip(targets) {
+                    limit_to_target(redirect, &target);
+                    own.extend(find_next(&target).map(|next| (next, redirect)));
+                }
+            }
+        }
+    }
+
     /// Takes each verdict from the edge that would get its request now.
     async fn steer_requests(
         &mut self,
@@ -274,6 +310,29 @@ impl<A: EdgeApi> Survey<'_, A> {
         for (edge, verdicts) in self.edges.iter().zip(fetched) {
             known.extend(verdicts.into_iter().map(|it| ((edge.name.clone(), it.url.clone()), it)));
         }
+    }
+}
+
+/// Gives `redirect` the result of `target`, if that fails first. Its `location` is then that URL.
+fn limit_to_target(redirect: &mut Verdict, target: &Verdict) {
+    let Some(end) = Part::new(0, target).seconds_left else { return };
+    let reason = if is_unknown(&target.reason) { &target.reason } else { REDIRECT_TARGET };
+    for part in redirect.parts.iter_mut().filter(|it| it.is_redirect && it.survives_after(end)) {
+        let limited = Part::new(part.requests, target);
+        *part = Part {
+            query: take(&mut part.query),
+            reason: reason.to_owned(),
+            is_redirect: true,
+            ..limited
+        };
+    }
+    if redirect.survives_after(end) {
+        redirect.survives = target.survives;
+        redirect.seconds_left = Some(end);
+        reason.clone_into(&mut redirect.reason);
+        redirect.fix = target.fix;
+        redirect.fix_detail.clone_from(&target.fix_detail);
+        redirect.location = Some(target.url.clone());
     }
 }
 

@@ -92,5 +92,6 @@ fn adopt_result(own: &mut Verdict, other: &Verdict, tier: &str) {
     own.by_query = other.by_query;
     own.is_page = other.is_page;
     own.is_html = own.is_html.max(other.is_html);
+    own.location.clone_from(&other.location);
     own.assets.clone_from(&other.assets);
 }

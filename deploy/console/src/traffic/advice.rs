@@ -8,17 +8,17 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use meridian_config::load::parse_site;
+use meridian_config::load::parse_site_with_warnings;
 use meridian_config::pattern::glob_match;
 use meridian_config::preset::Preset;
 use meridian_config::query::Query;
+use meridian_config::tracking::{is_tracking_cookie, is_tracking_parameter};
 use meridian_control_wire::traffic::{
     COOKIE, Cause, Detail, EdgeTraffic, Evidence, HEADER, PARAMETER, SET_COOKIE, UNCHANGED,
 };
 use serde_json::Value;
 
 use crate::traffic::remedy::{Advice, Remedy};
-use crate::traffic::tracking::{is_tracking, is_tracking_cookie};
 use crate::traffic::wording::describe_input;
 
 /// Min pairs of equal responses for any advice.
@@ -40,14 +40,17 @@ pub(crate) const READS_ONLY: &str = "when.method = [\"GET\", \"HEAD\"]\n";
 pub(crate) const ANONYMOUS_ONLY: &str = "when.header = [{ name = \"Cookie\", present = false }, \
                               { name = \"Authorization\", present = false }]\n";
 
-/// Conditions for a TTL against the origin's headers. `override_no_store` would also lift `private`
-/// and `no-store`, so responses that may have those are excluded.
-const PUBLIC_REVALIDATIONS: &str = r#"when.header = [
+/// Like `ANONYMOUS_ONLY`, for a rule with `ttl`, which would also cache responses to API keys.
+pub(crate) const WITHOUT_CREDENTIALS: &str = r#"when.header = [
     { name = "Cookie", present = false },
     { name = "Authorization", present = false },
     { name = "X-Api-Key", present = false },
 ]
-when.status = ["200"]
+"#;
+
+/// Conditions for a TTL against the origin's headers. `override_no_store` would also lift `private`
+/// and `no-store`, so responses that may have those are excluded.
+const PUBLIC_REVALIDATIONS: &str = r#"when.status = ["200"]
 when.response_header = [
     { name = "Cache-Control", regex = "DIRECTIVE", ignore_case = true },
     { name = "CDN-Cache-Control", present = false },
@@ -271,7 +274,9 @@ impl<'t> Advisor<'t> {
             _ => (Remedy::OverrideTtl, "max-?age=0", ""),
         };
         let when = PUBLIC_REVALIDATIONS.replace("DIRECTIVE", directive);
-        let settings = format!("{READS_ONLY}{when}ttl = \"1m\"\nbrowser_ttl = \"0s\"{lift}");
+        let settings = format!(
+            "{READS_ONLY}{WITHOUT_CREDENTIALS}{when}ttl = \"1m\"\nbrowser_ttl = \"0s\"{lift}"
+        );
         // Event streams often have the directive, too. Naming it keeps this rule distinct from that
         // of other advice: a site must not have the same rule twice.
         let test = format!(
@@ -287,8 +292,7 @@ impl<'t> Advisor<'t> {
         }
         let hint = format!(
             "{} of {all} responses were unchanged. The rule caches them for a minute, for requests \
-             without cookies. Do not use it if the client's address or a custom header identifies users. \
-             Clients with cookies get their own cache key, so in an outage they lose the last_resort copy.",
+             without cookies. Do not use it if the client's address or a custom header identifies users.",
             row.requests
         );
         Advice::Change { remedy, toml: Some(toml), hint }
@@ -418,6 +422,11 @@ fn advise_origin_ttl() -> Advice {
     Advice::Change { remedy: Remedy::OriginTtl, toml: None, hint: hint.to_owned() }
 }
 
+fn is_tracking(input: &str) -> bool {
+    input.strip_prefix(COOKIE).is_some_and(is_tracking_cookie)
+        || input.strip_prefix(PARAMETER).is_some_and(is_tracking_parameter)
+}
+
 fn choose_remedy(inputs: &[&str]) -> Remedy {
     match inputs.first().copied().unwrap_or_default() {
         input if input.starts_with(PARAMETER) => Remedy::DropParameters,
@@ -490,9 +499,10 @@ fn is_expressible(input: &str, scope: &str) -> bool {
     is_literal(input) && toml.is_some_and(|toml| is_valid(&toml))
 }
 
+/// Whether `advice` loads without a warning.
 pub(crate) fn is_valid(advice: &str) -> bool {
-    parse_site(&format!("origin = \"http://127.0.0.1:8000\"\n{advice}"), Path::new("advice"))
-        .is_ok()
+    let text = format!("origin = \"http://127.0.0.1:8000\"\n{advice}");
+    parse_site_with_warnings(&text, Path::new("advice")).is_ok_and(|(_, found)| found.is_empty())
 }
 
 /// Quotes `text` for TOML. For printable ASCII, a JSON string is also a TOML string.

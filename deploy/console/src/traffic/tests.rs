@@ -213,10 +213,10 @@ fn each_parameter_is_dropped_only_where_it_was_compared() {
 #[test]
 fn a_scope_is_matched_literally() {
     let advise = |prefix| find_advice(&make_edge(&[("?a\"b", 20, prefix)]), "?a\"b");
-    let rule = parse_advice(&advise("/x\"]#/y").unwrap()).rule.pop().unwrap();
-    assert_eq!(rule.when.path[0].as_str(), "/x\"]#/*");
+    let rule = parse_advice(&advise("/x\"]/y").unwrap()).rule.pop().unwrap();
+    assert_eq!(rule.when.path[0].as_str(), "/x\"]/*");
     assert_eq!(rule.query.unwrap().drop, ["a\"b"]);
-    for prefix in ["/*/y", "/{a,b}/y", "/x\n/y", "/\u{202e}/y"] {
+    for prefix in ["/*/y", "/x#/y", "/{a,b}/y", "/x\n/y", "/\u{202e}/y"] {
         assert_eq!(advise(prefix), None, "{prefix:?}");
     }
 }

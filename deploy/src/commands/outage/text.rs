@@ -1,5 +1,7 @@
 //! The outage report for a terminal.
 
+use std::collections::BTreeSet;
+
 use meridian_console::outage::{Failure, IncompletePage, PageSummary, RegionRow, Report};
 use meridian_control_wire::outage::Fix;
 
@@ -30,6 +32,12 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         checked += &format!(", covering {} of {all}", format_share(Some(report.coverage)));
     }
     let mut lines = vec![format_headline(report, args)];
+    if !report.drained_edges.is_empty() {
+        let edges = report.drained_edges.join(", ");
+        lines.push(format!(
+            "Drained: {edges}. The figures show what their clients get at other edges."
+        ));
+    }
     let [pages, all] =
         if has_weights { ["page views", "all requests"] } else { ["pages", "all URLs"] };
     for (unit, regions) in [(pages, &report.pages.regions), (all, &report.regions)] {
@@ -46,12 +54,20 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
     let time = args.after.map(|after| format!(" after {after}")).unwrap_or_default();
     let (unknown, failing) = report.failures.iter().partition(|failure| failure.is_unknown);
     let verb = if report.sites_in_outage.is_empty() { "Would fail" } else { "Failing" };
-    lines.extend(format_failures(report, &format!("{verb}{time}:"), failing, [pages, all]));
+    let printed = &mut BTreeSet::new();
+    lines.extend(format_failures(
+        report,
+        &format!("{verb}{time}:"),
+        failing,
+        [pages, all],
+        printed,
+    ));
     lines.extend(format_failures(
         report,
         "Unknown, and not counted as served:",
         unknown,
         [pages, all],
+        printed,
     ));
     if !report.incomplete_pages.is_empty() {
         lines.extend([String::new(), "Pages with missing styles or scripts:".to_owned()]);
@@ -107,12 +123,13 @@ fn format_regions(unit: &str, regions: &[RegionRow], args: &OutageArgs) -> Table
     table
 }
 
-/// `units` name what the two shares of a failure count.
+/// `units` name what the two shares of a failure count. `printed` has the advice so far.
 fn format_failures(
     report: &Report,
     title: &str,
     mut failures: Vec<&Failure>,
     units: [&str; 2],
+    printed: &mut BTreeSet<String>,
 ) -> Vec<String> {
     if failures.is_empty() {
         return Vec::new();
@@ -126,7 +143,7 @@ fn format_failures(
         failures
             .into_iter()
             .take(MAX_ROWS)
-            .flat_map(|failure| format_failure(report, failure, units))
+            .flat_map(|failure| format_failure(report, failure, units, printed))
             .chain(rest),
     );
     lines
@@ -138,7 +155,12 @@ fn must_wait(report: &Report, failure: &Failure) -> bool {
         && failure.site.as_ref().is_some_and(|site| report.sites_in_outage.contains(site))
 }
 
-fn format_failure(report: &Report, failure: &Failure, [pages, all]: [&str; 2]) -> Vec<String> {
+fn format_failure(
+    report: &Report,
+    failure: &Failure,
+    [pages, all]: [&str; 2],
+    printed: &mut BTreeSet<String>,
+) -> Vec<String> {
     let Failure { reason, summary, examples, url_count, .. } = failure;
     let mut share = format!("{} of {all}", format_percent(failure.share));
     if failure.page_share > 0.0 {
@@ -154,6 +176,10 @@ fn format_failure(report: &Report, failure: &Failure, [pages, all]: [&str; 2]) -
     lines.extend(examples.iter().map(|url| format!("    {url}")));
     lines.extend((*url_count > examples.len()).then(|| "    ...".to_owned()));
     if let (Some(advice), Some(site)) = (&failure.advice, &failure.site) {
+        if !printed.insert(format!("{site} {advice}")) {
+            lines.push("  The advice above covers these too.".to_owned());
+            return lines;
+        }
         lines.push(match (failure.fix, must_wait(report, failure)) {
             (Some(Fix::Seed), false) => "  Run:".to_owned(),
             (Some(Fix::Seed), true) => "  Once the origin is back, run:".to_owned(),

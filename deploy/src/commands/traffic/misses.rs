@@ -45,7 +45,7 @@ pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandErro
     let mut steps = String::new();
     let edits_site = report.causes.iter().filter_map(|row| row.remedy).any(Remedy::edits_site);
     if let Some(site) = report.site.as_ref().filter(|_| edits_site && !args.target.json) {
-        steps = match describe_outage(target.as_ref()).await {
+        steps = match describe_outage(&report, target.as_ref()).await {
             Some(warning) => warning,
             None => {
                 format_steps(Goal::HitRatio, site, target.as_ref(), &args.single, &args.target)
@@ -60,12 +60,15 @@ pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandErro
 }
 
 /// Takes the place of the steps: most advice changes cache keys, which drops what is cached.
-async fn describe_outage(target: Option<&Target>) -> Option<String> {
-    let outage = timeout(OUTAGE_TIMEOUT, confirm_outage(target?)).await.ok()?.ok()??;
+async fn describe_outage(report: &Report, target: Option<&Target>) -> Option<String> {
+    let origin = match target {
+        Some(target) => timeout(OUTAGE_TIMEOUT, confirm_outage(target)).await.ok()?.ok()??.origin,
+        None => report.is_origin_down.then(|| "the origin".to_owned())?,
+    };
     Some(format!(
         "DO NOT APPLY THIS YET: {} is failing, and such changes can empty the cache.\n\
          For what helps now: meridian outage\n",
-        escape_text(&outage.origin)
+        escape_text(&origin)
     ))
 }
 

@@ -8,6 +8,7 @@ use meridian_edge_cache::store::tombstones::Tombstone;
 use meridian_edge_cache::store::withdrawal::is_withdrawn_public;
 use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::verdict::{Draft, Source, Storable, UrlFinding, Verdict};
 use meridian_edge_upstream::hop_response::HopVerdict;
@@ -16,7 +17,7 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 use crate::fetch::recheck::start_recheck;
 use crate::fetch::task::Fetch;
 use crate::state::RequestSource;
-use crate::state::request_context::RequestContext;
+use crate::state::request_context::{CookielessKey, RequestContext};
 
 /// Why a response may not be cached or shared, and its last-resort copy, if any.
 pub(crate) struct Uncacheable {
@@ -131,12 +132,29 @@ impl RequestContext {
         fill: Option<ShieldFill>,
         replaced_for: Option<&HeaderMap>,
     ) {
-        let Self { core, client, .. } = self;
+        let core = &self.core;
         // The `no-store` of a shield's last-resort copy does not come from the origin.
         if finding.is_empty() || core.is_rehearsal() || fill.is_some_and(ShieldFill::is_last_resort)
         {
             return;
         }
+        self.apply_to_key(key, ticket, finding, replaced_for);
+        // In an outage, this client would get the anonymous copy.
+        if finding.withdraws_page(&Identity::default())
+            && let Some(CookielessKey { key, .. }) = self.find_cookieless_key()
+        {
+            self.apply_to_key(&key, &core.issue_ticket(&key), finding, None);
+        }
+    }
+
+    fn apply_to_key(
+        &self,
+        key: &CacheKey,
+        ticket: &Ticket,
+        finding: &UrlFinding,
+        replaced_for: Option<&HeaderMap>,
+    ) {
+        let Self { core, client, .. } = self;
         let store = &core.edge.store;
         let identity = self.identity();
         // Before the tickets are voided, so that no sibling's copy slips in between.

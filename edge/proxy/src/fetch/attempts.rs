@@ -29,7 +29,6 @@ use meridian_edge_access::target::split_query;
 use meridian_edge_base::error::{BodyError, FetchError};
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::unsized_body::{Buffering, buffer_unsized, choose_wait};
-use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::body::UpstreamBody;
@@ -70,7 +69,7 @@ struct Attempts<'a> {
     core: &'a Core,
     site: &'a Site,
     client: &'a ClientRequest,
-    withheld: &'a WithheldHeaders,
+    context: &'a RequestContext,
     purpose: Purpose<'a>,
     options: SendOptions<'a>,
     /// Whether latency can be attributed to the upstream: any request body is buffered, so no
@@ -144,7 +143,7 @@ async fn try_upstreams(
     let order = order_upstreams(core, options.owner, shields, site, client, withheld, purpose);
     *client.owner_outcome.lock() = None; // of an earlier fetch
     let mut attempts =
-        Attempts { core, site, client, withheld, purpose, options, is_timed, order, candidates };
+        Attempts { core, site, client, context, purpose, options, is_timed, order, candidates };
     attempts.skip_disagreeing_shields();
     // The time that a client needs to send its body does not count against the origin.
     let since = if had_body { core.mono() } else { options.since };

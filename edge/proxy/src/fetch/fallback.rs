@@ -1,6 +1,7 @@
 //! Finds the cached response that a waiting request gets if upstream fails.
 
 use http::HeaderMap;
+use http::header::COOKIE;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Decision, Forward};
@@ -9,7 +10,8 @@ use meridian_edge_semantics::fallback::FallbackCause;
 
 use crate::fetch::sibling::is_absent;
 use crate::site::evaluate;
-use crate::site::fallback::{Fallback, find_anonymous_headers};
+use crate::site::fallback::{Fallback, remove_cookies};
+use crate::site::rules::RuleSet;
 use crate::state::request_context::RequestContext;
 
 /// The response that may replace `failure` now: the client's own variant, or else the copy that anonymous clients get.
@@ -19,14 +21,14 @@ pub(crate) fn find_fallback(
     forward: &Forward<CacheObject>,
     failure: FallbackCause,
 ) -> Option<Fallback> {
-    let RequestContext { site, client, .. } = context;
+    let client = &context.client;
     if let Some(own) = find_own_variant(context, key, forward, failure) {
         return Some(own);
     }
     // A sibling may have supplied one since the lookup.
     if failure != FallbackCause::Slow
         && is_absent(forward)
-        && let Some(moved) = look_up(context, key, &client.headers)
+        && let Some(moved) = look_up(context, key, client.matched, &client.headers)
         && let Some(own) = check_fallback(context, &moved, failure)
     {
         return Some(own);
@@ -35,8 +37,26 @@ pub(crate) fn find_fallback(
     if failure == FallbackCause::Slow {
         return None;
     }
-    let anonymous = find_anonymous_headers(site, client.matched, &client.headers)?;
-    check_fallback(context, &look_up(context, key, &anonymous)?, FallbackCause::OtherVariant)
+    if client.headers.contains_key(COOKIE)
+        && let Some(copy) = find_anonymous_copy(context, key, client.matched)
+    {
+        return Some(copy);
+    }
+    let cookieless = context.find_cookieless_key()?;
+    find_anonymous_copy(context, &cookieless.key, cookieless.matched)
+}
+
+fn find_anonymous_copy(
+    context: &RequestContext,
+    key: &CacheKey,
+    matched: RuleSet,
+) -> Option<Fallback> {
+    let RequestContext { core, site, client, .. } = context;
+    if !site.rules.has_last_resort(matched) {
+        return None;
+    }
+    let copy = look_up(context, key, matched, &remove_cookies(&client.headers))?;
+    Fallback::check(site, matched, &core.edge.store, &copy, FallbackCause::OtherVariant, core.now())
 }
 
 /// Whether a stale response would replace a failure, so that the fetch needs no retries.
@@ -59,17 +79,23 @@ fn find_own_variant(
     if context.client.ticket().is_void() {
         // The response was withdrawn while the request waited, even if it has left the cache since.
         // Look it up again.
-        return check_fallback(context, &look_up(context, key, &context.client.headers)?, failure);
+        let found = look_up(context, key, context.client.matched, &context.client.headers)?;
+        return check_fallback(context, &found, failure);
     }
     check_fallback(context, found_before, failure)
 }
 
-fn look_up(context: &RequestContext, key: &CacheKey, headers: &HeaderMap) -> Option<CacheObject> {
+fn look_up(
+    context: &RequestContext,
+    key: &CacheKey,
+    matched: RuleSet,
+    headers: &HeaderMap,
+) -> Option<CacheObject> {
     let RequestContext { core, site, client, .. } = context;
     let now = core.now();
     let found = core.edge.store.lookup(key.as_str(), headers, now);
     let request = RequestView { method: &client.method, headers };
-    match evaluate::decide_cache(site, client.matched, &request, found, now) {
+    match evaluate::decide_cache(site, matched, &request, found, now) {
         Decision::Serve { stored, .. } => Some(stored),
         Decision::Forward(forward) => forward.stale,
         Decision::Unsatisfiable => None,

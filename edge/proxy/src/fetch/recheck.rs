@@ -72,8 +72,9 @@ fn lead_recheck(context: &RequestContext, key: &CacheKey) -> Option<LeaderGuard>
 /// `None`: no request without credentials has this key, so it cannot be rechecked.
 fn build_anonymous_context(rejected: &RequestContext, key: &CacheKey) -> Option<RequestContext> {
     let RequestContext { core, site, client, .. } = rejected;
-    let matched = match client.method {
-        Method::GET => client.matched,
+    let matched = match rejected.find_cookieless_key() {
+        Some(cookieless) if cookieless.key == *key => cookieless.matched,
+        _ if client.method == Method::GET => client.matched,
         _ => rejected.match_get(&Destination::resolve(&client.to_uri()?)),
     };
     let keyed = client

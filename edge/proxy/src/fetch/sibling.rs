@@ -19,6 +19,7 @@ use meridian_edge_semantics::decide::{Forward, Fwd};
 use tokio::time::timeout;
 
 use crate::fetch::attempts::UpstreamResponse;
+use crate::fetch::disk_read::read_variants;
 use crate::fetch::sibling::import::Import;
 use crate::fetch::sibling::message::MoveResult;
 use crate::site::Site;
@@ -37,7 +38,8 @@ const SKIP_TIME: Duration = Duration::from_secs(10);
 /// Whether `key` may be on its way to this edge, so that a miss should ask for it before it goes upstream.
 pub(crate) fn may_be_moving(core: &Core, site: &Site, key: &str, is_from_edge: bool) -> bool {
     let edge = &core.edge;
-    may_search(core, site)
+    uses_siblings(edge, site)
+        && !core.is_rehearsal()
         && (is_from_edge || find_owner(edge, site, key).is_none())
         && !edge.peers.load().siblings.list_sources(key, false, core.mono()).is_empty()
 }
@@ -47,11 +49,7 @@ pub fn uses_siblings(edge: &Edge, site: &Site) -> bool {
     edge.handover.is_enabled() && site.may_use_edges()
 }
 
-fn may_search(core: &Core, site: &Site) -> bool {
-    uses_siblings(&core.edge, site) && !core.is_rehearsal()
-}
-
-/// Searches all siblings if upstream has failed, and this edge has nothing to serve instead.
+/// Calls [`load_fallbacks`] if upstream has failed.
 pub(crate) fn search_after_failure<'a>(
     context: &'a RequestContext,
     key: &'a CacheKey,
@@ -63,10 +61,25 @@ pub(crate) fn search_after_failure<'a>(
         Ok(reply) => reply.response.status().is_server_error() && !reply.upstream.is_peer(),
         Err(error) => !error.is_client_error() && !matches!(error, FetchError::Cancelled),
     };
-    let RequestContext { core, site, .. } = context;
-    let is_needed = has_failed && is_absent(forward) && may_search(core, site);
     // Boxed, so that the future of every fetch stays small.
-    is_needed.then(|| Box::pin(search(core, site, key, true)))
+    has_failed.then(|| Box::pin(load_fallbacks(context, key, is_absent(forward))))
+}
+
+/// Brings into memory what may replace a failure: from siblings if `key` is absent here, and the
+/// anonymous copy if it has another key.
+pub(crate) async fn load_fallbacks(context: &RequestContext, key: &CacheKey, is_absent: bool) {
+    let RequestContext { core, site, .. } = context;
+    if is_absent {
+        search(core, site, key, true).await;
+    }
+    if let Some(other) = context.find_cookieless_key()
+        && site.rules.has_last_resort(other.matched)
+    {
+        read_variants(core, site, other.matched, &other.key).await;
+        if !core.edge.store.contains(other.key.as_str()) {
+            search(core, site, &other.key, true).await;
+        }
+    }
 }
 
 /// Whether the lookup found no response for the request.
@@ -77,7 +90,7 @@ pub(crate) fn is_absent(forward: &Forward<CacheObject>) -> bool {
 /// Caches what siblings have under `key`. Hot copies count only if upstream `has_failed`.
 pub(crate) async fn search(core: &Arc<Core>, site: &Arc<Site>, key: &CacheKey, has_failed: bool) {
     let edge = &core.edge;
-    if !may_search(core, site) || edge.peers.load().siblings.siblings.is_empty() {
+    if !uses_siblings(edge, site) || edge.peers.load().siblings.siblings.is_empty() {
         return;
     }
     let id = (key.clone(), has_failed);

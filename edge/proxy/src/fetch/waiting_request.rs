@@ -134,9 +134,9 @@ impl Waiter<'_> {
         let has_failed =
             matches!(result, Err(_) | Ok(FetchResult::Failed(_) | FetchResult::ServerError { .. }));
         // The fetch has not searched if it had a stale response, which may have moved away since.
-        if has_failed && flight.owner().is_none() && sibling::is_absent(self.forward) {
-            let RequestContext { core, site, .. } = self.context;
-            Box::pin(sibling::search(core, site, self.key, true)).await;
+        if has_failed && flight.owner().is_none() {
+            let is_absent = sibling::is_absent(self.forward);
+            Box::pin(sibling::load_fallbacks(self.context, self.key, is_absent)).await;
         }
         result.map_err(|error| {
             self.stale_for_error(&error).unwrap_or_else(|| self.serve_error(&error))

@@ -52,7 +52,7 @@ pub(super) async fn serve_miss(
     }
 }
 
-/// Serves a rehearsal from what this edge, the owner and the shield have cached. It shares no fetch.
+/// Serves a rehearsal from what this edge, the owner, the shield and siblings have cached. It shares no fetch.
 pub(super) async fn rehearse_miss(
     context: &RequestContext,
     key: &CacheKey,

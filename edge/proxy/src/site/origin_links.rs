@@ -113,7 +113,7 @@ pub(crate) fn is_site_host(site: &Site, authority: &str, client_host: Option<&st
 }
 
 /// Whether the `authority` of a link names `origin`.
-pub(crate) fn is_origin_host(origin: &Upstream, authority: &str) -> bool {
+pub fn is_origin_host(origin: &Upstream, authority: &str) -> bool {
     origin_authorities(origin).any(|name| {
         normalize_https_authority(&normalize_authority(name))
             == normalize_https_authority(&normalize_authority(authority))

@@ -77,6 +77,11 @@ fn has_unrepeatable_limit(rule: &SiteRule) -> bool {
         })
 }
 
+fn excludes_cookies(rule: &SiteRule) -> bool {
+    let mut tests = rule.when.header.iter();
+    tests.any(|test| test.present == Some(false) && test.name.eq_ignore_ascii_case("cookie"))
+}
+
 /// The rules of one site.
 #[derive(Debug, Default)]
 pub struct SiteRules {
@@ -86,6 +91,8 @@ pub struct SiteRules {
     /// decoded path.
     access_rules: RuleSet,
     access_index: RuleIndex,
+    /// The rules that give requests without cookies their own cache key, but no other content.
+    cookieless: RuleSet,
     /// Whether a condition or variable needs a [`crate::site::visitor::Visitor`].
     uses_visitor: bool,
     filters_cookies: bool,
@@ -131,7 +138,11 @@ impl SiteRules {
         let access = || all().filter(|(_, rule)| rule.is_access_rule);
         let needs_visitor =
             |condition| matches!(condition, Condition::Network(_) | Condition::Country(_));
+        let is_cookieless = |(index, rule): &(usize, &CompiledRule)| {
+            rule.in_key && rule.keeps_content() && config.get(*index).is_some_and(excludes_cookies)
+        };
         Self {
+            cookieless: all().filter(is_cookieless).map(|(index, _)| index).collect(),
             index: RuleIndex::new(
                 all().map(|(index, rule)| (index, rule.when.list_anchors())).collect(),
             ),
@@ -258,6 +269,11 @@ impl SiteRules {
     pub fn has_last_resort(&self, matched: RuleSet) -> bool {
         self.select(matched)
             .any(|rule| rule.overrides.last_resort.is_some_and(|limit| !limit.is_zero()))
+    }
+
+    /// The rules for requests without cookies that are not among `matched`.
+    pub(crate) fn list_cookieless(&self, matched: RuleSet) -> RuleSet {
+        self.cookieless.without(matched)
     }
 
     /// Whether one of these rules caches responses despite `no-store` and `private`.

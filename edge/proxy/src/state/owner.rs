@@ -96,42 +96,34 @@ pub(crate) fn record_report(core: &Core, client: &ClientRequest, headers: &Heade
 /// Adds to an error for another edge that the origin has withdrawn the page, if it has.
 pub(crate) fn report_withdrawal<B>(
     core: &Core,
-    site: &Site,
+    keys: &[CacheKey],
     client: &ClientRequest,
     response: &mut Response<B>,
 ) {
-    let Some(key) = client.build_key(site) else { return };
     let store = &core.edge.store;
     let is_withdrawn = |old: &CacheObject| {
         let vary = &old.head().vary;
         old.is_withdrawn() && vary.has_credential() && vary.matches(&client.headers)
     };
-    let age = match store.tombstones.get(key.as_str()) {
-        Some(tombstone) => core.mono().saturating_duration_since(tombstone.at),
+    let find_age = |key: &CacheKey| match store.tombstones.get(key.as_str()) {
+        Some(tombstone) => Some(core.mono().saturating_duration_since(tombstone.at)),
         // The variant of one client has no tombstone.
-        None if store.variants(key.as_str()).iter().any(is_withdrawn) => Duration::ZERO,
-        None => return,
+        None => store.variants(key.as_str()).iter().any(is_withdrawn).then_some(Duration::ZERO),
     };
+    let Some(age) = keys.iter().filter_map(find_age).min() else { return };
     let own_error = || HopResponse::uncacheable(HopVerdict::Error);
     response.extensions_mut().get_or_insert_with(own_error).withdrawn = Some(age);
 }
 
 /// Drops this edge's copy of a page that was withdrawn at `parent`, `age` ago.
-pub(crate) fn accept_withdrawal(
-    core: &Core,
-    site: &Site,
-    client: &ClientRequest,
-    parent: &Upstream,
-    age: Duration,
-) {
-    let Some(key) = client.build_key(site) else { return };
+pub(crate) fn accept_withdrawal(core: &Core, key: &CacheKey, parent: &Upstream, age: Duration) {
     let store = &core.edge.store;
     let now = core.mono();
     let at = now.checked_sub(age).unwrap_or(now);
     let tombstone = Tombstone { at, spared: None, was_cached: store.was_cached(key.as_str()) };
     // An owner passes on what its shield reports.
     if !parent.is_peer() {
-        store.tombstones.record(&key, tombstone);
+        store.tombstones.record(key, tombstone);
     }
-    store.apply_tombstone(&key, tombstone);
+    store.apply_tombstone(key, tombstone);
 }

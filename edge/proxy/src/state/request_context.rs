@@ -17,6 +17,8 @@ use crate::collapse::flight::Hop;
 use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
+use crate::site::cache_key::build_key;
+use crate::site::fallback::match_cookieless;
 use crate::site::identity::identify;
 use crate::site::origin_links::{restore_query, rewrite_origin_links};
 use crate::site::rules::RuleSet;
@@ -34,6 +36,12 @@ pub(crate) struct RequestContext {
     /// The effective request.
     pub(crate) client: Arc<ClientRequest>,
     pub(crate) withheld: WithheldHeaders,
+}
+
+/// Where the anonymous copy of a URL is cached: see [`match_cookieless`].
+pub(crate) struct CookielessKey {
+    pub(crate) key: CacheKey,
+    pub(crate) matched: RuleSet,
 }
 
 impl RequestContext {
@@ -102,7 +110,7 @@ impl RequestContext {
         };
         let mut response = core.count_response(site, outcome, response);
         if client.child.is_some() && response.status().is_server_error() {
-            owner::report_withdrawal(core, site, client, &mut response);
+            owner::report_withdrawal(core, &self.list_fallback_keys(), client, &mut response);
         }
         let waited = core.mono().saturating_duration_since(client.received_at);
         let cause = match outcome {
@@ -163,6 +171,25 @@ impl RequestContext {
     pub(crate) fn match_get(&self, target: &Destination<'_>) -> RuleSet {
         let headers = self.withheld.restore(&self.client.headers);
         evaluate::match_rules(&self.site, &Method::GET, target, &headers, &self.client.visitor)
+    }
+
+    /// `None`: the anonymous copy has the client's own key, or is not for this client.
+    pub(crate) fn find_cookieless_key(&self) -> Option<CookielessKey> {
+        let Self { site, client, .. } = self;
+        if site.rules.list_cookieless(client.matched).is_empty() {
+            return None;
+        }
+        let uri = client.to_uri()?;
+        let target = &Destination::resolve(&uri);
+        let sent = self.withheld.restore(&client.headers);
+        let matched = match_cookieless(site, client.matched, target, &sent, &client.visitor)?;
+        Some(CookielessKey { key: build_key(site, &client.describe_key(target, matched)), matched })
+    }
+
+    /// The keys whose responses may replace a failure.
+    pub(crate) fn list_fallback_keys(&self) -> Vec<CacheKey> {
+        let cookieless = self.find_cookieless_key().map(|found| found.key);
+        self.client.build_key(&self.site).into_iter().chain(cookieless).collect()
     }
 
     /// The client's identity, computed on first use.

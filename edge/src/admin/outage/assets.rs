@@ -1,4 +1,4 @@
-//! The styles and scripts that a cached page loads from its own site.
+//! What a cached response needs from its own site: styles and scripts, or the target of a redirect.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +10,7 @@ use meridian_edge_cache::store::key::resource;
 use meridian_edge_cache::store::{CacheObject, MAX_LAST_RESORT_SIZE};
 use meridian_edge_proxy::function_call::decode::decode_bytes;
 use meridian_edge_proxy::site::Site;
+use meridian_edge_proxy::site::origin_links::is_origin_host;
 use meridian_edge_proxy::state::Edge;
 use url::{Position, Url};
 
@@ -24,13 +25,8 @@ pub(super) async fn list_assets(
     target: &Uri,
     page: CacheObject,
 ) -> Vec<String> {
-    // The host in the cache key includes the port, which `target` may lack.
-    let cached_for = Some(resource(page.key()).host).filter(|host| !host.is_empty());
-    let authority = cached_for.or(target.authority().map(|authority| authority.as_str()));
-    let origin =
-        format!("{}://{}", target.scheme_str().unwrap_or("http"), authority.unwrap_or("localhost"));
-    let Ok(base) = Url::parse(&format!("{origin}{}", target.path())) else { return Vec::new() };
-    let page_host = base.host_str().map(str::to_owned);
+    let Some(page_url) = find_page_url(target, page.key()) else { return Vec::new() };
+    let base = page_url.clone();
     let parse = move || {
         let chunks = (page.body().len() <= MAX_LAST_RESORT_SIZE).then(|| page.body().load())??;
         let max = usize::try_from(MAX_LAST_RESORT_SIZE).ok()?;
@@ -39,21 +35,48 @@ pub(super) async fn list_assets(
         Some(parse_assets(&html, base))
     };
     let urls = sys::blocking(parse).await.ok().flatten().unwrap_or_default();
-    let format = |url: &Url| {
-        let path = &url[Position::BeforePath..Position::AfterQuery];
-        let authority = &url[Position::BeforeHost..Position::AfterPort];
-        if url.host_str() == page_host.as_deref() {
-            return Some(if target.host().is_some() {
-                format!("{origin}{path}")
-            } else {
-                path.to_owned()
-            });
-        }
-        let is_same_site = edge.is_configured_host(site, authority)
-            || edge.site_host.as_deref() == Some(authority);
-        is_same_site.then(|| format!("{}://{authority}{path}", url.scheme()))
-    };
-    urls.iter().filter_map(format).collect()
+    urls.iter().filter_map(|url| format_link(edge, site, target, &page_url, url)).collect()
+}
+
+/// The target of a redirect that is cached under `key`, in the form of an asset.
+pub(super) fn resolve_location(
+    edge: &Edge,
+    site: &Site,
+    target: &Uri,
+    key: &str,
+    location: &str,
+) -> Option<String> {
+    let page_url = find_page_url(target, key)?;
+    let mut url =
+        page_url.join(location).ok().filter(|url| url.as_str().len() <= MAX_URL_LENGTH)?;
+    // Clients get the origin's links to itself as paths.
+    let authority = &url[Position::BeforeHost..Position::AfterPort];
+    if site.origins.iter().any(|origin| is_origin_host(origin, authority)) {
+        url = page_url.join(&url[Position::BeforePath..]).ok()?;
+    }
+    // A redirect to HTTPS has its own URL in this form.
+    format_link(edge, site, target, &page_url, &url).filter(|link| *target != **link)
+}
+
+fn find_page_url(target: &Uri, key: &str) -> Option<Url> {
+    // The host in the cache key includes the port, which `target` may lack.
+    let cached_for = Some(resource(key).host).filter(|host| !host.is_empty());
+    let authority = cached_for.or(target.authority().map(|authority| authority.as_str()));
+    let scheme = target.scheme_str().unwrap_or("http");
+    Url::parse(&format!("{scheme}://{}{}", authority.unwrap_or("localhost"), target.path())).ok()
+}
+
+/// `None`: `url` belongs to another site.
+fn format_link(edge: &Edge, site: &Site, target: &Uri, page: &Url, url: &Url) -> Option<String> {
+    let path = &url[Position::BeforePath..Position::AfterQuery];
+    let authority = &url[Position::BeforeHost..Position::AfterPort];
+    if url.host_str() == page.host_str() {
+        let origin = if target.host().is_some() { &page[..Position::AfterPort] } else { "" };
+        return Some(format!("{origin}{path}"));
+    }
+    let is_same_site =
+        edge.is_configured_host(site, authority) || edge.site_host.as_deref() == Some(authority);
+    is_same_site.then(|| format!("{}://{authority}{path}", url.scheme()))
 }
 
 fn parse_assets(html: &[u8], mut base: Url) -> BTreeSet<Url> {

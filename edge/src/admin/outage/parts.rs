@@ -116,7 +116,8 @@ impl PathRequests<'_> {
                 _ => UNRECORDED,
             },
         };
-        (failure_verdict(reason, None), key)
+        let fix = verdict.fix.filter(|fix| !verdict.survives && *fix == Fix::LastResort);
+        (Verdict { fix_detail: verdict.fix_detail, ..failure_verdict(reason, fix) }, key)
     }
 
     /// Judges a GET with cookies of these names, unless the operator has described the client.

@@ -66,7 +66,7 @@ pub(super) fn find_failure_cause(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Fal
 }
 
 /// One page with a 500 is no outage, but one refused connection is.
-fn is_down(origin: &Upstream, now: Now) -> bool {
+pub(in crate::admin) fn is_down(origin: &Upstream, now: Now) -> bool {
     let guard = &origin.guard;
     let phase = guard.breaker(now.mono).phase;
     let failure = guard.counters.last_failure.read().filter(|last| last.failing_since.is_some());

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use http::{HeaderMap, Method, Uri, header};
 use meridian_config::control_loss::ControlLoss;
-use meridian_control_wire::outage::{Fix, FixDetail, Sharing, Verdict};
+use meridian_config::site_rule::SiteRule;
+use meridian_control_wire::outage::{Fix, FixDetail, REDIRECT, Sharing, Verdict};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
@@ -13,8 +14,8 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_proxy::range::slices::has_all_slices;
 use meridian_edge_proxy::site::fallback::{
-    Fallback, find_anonymous_headers, find_current_stale_limit, find_last_resort_time,
-    follows_last_resort_rules,
+    Fallback, find_current_stale_limit, find_last_resort_time, follows_last_resort_rules,
+    remove_cookies,
 };
 use meridian_edge_proxy::site::{Site, Sites, evaluate};
 use meridian_edge_proxy::state::Edge;
@@ -22,9 +23,10 @@ use meridian_edge_proxy::traffic::targets::is_html_page;
 use meridian_edge_semantics::decide::{Decision, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
-use meridian_edge_semantics::last_resort::is_last_resort_status;
+use meridian_edge_semantics::last_resort::{is_last_resort_status, is_redirect};
 use meridian_edge_semantics::time::Now;
 
+use crate::admin::outage::assets::resolve_location;
 use crate::admin::outage::tiers::{add_tiers, find_failure_cause};
 use crate::admin::resolve::{
     ProbeRequest, ResolvedUrl, is_keyed_by_cookie, read_from_disk, resolve_url,
@@ -55,7 +57,7 @@ pub(super) async fn resolve_get<'s>(
         headers.entry(header::HOST).or_insert(host);
     }
     let mut probe = ProbeRequest { url: String::new(), target, headers, function_key: None };
-    let mut resolved = resolve_url(edge, sites, site, &mut probe).ok_or("function")?;
+    let mut resolved = resolve_url(edge, sites, site, &mut probe).await.ok_or("function")?;
     if resolved.variants.is_empty()
         && let Some(loaded) = read_from_disk(edge, resolved.site, &resolved.key).await
     {
@@ -73,11 +75,42 @@ pub(in crate::admin) fn judge_url(
     any_variant: bool,
 ) -> (Verdict, Option<CacheObject>) {
     let now = edge.clock.now();
-    let (mut verdict, stored) = match judge_rules(resolved, probe, now) {
-        Some(verdict) => (verdict, None),
-        None if any_variant => judge_best_variant(edge, resolved, probe, now),
-        None => judge_own_variant(edge, resolved, &probe.headers, now),
+    if let Some(verdict) = judge_rules(resolved, probe, now) {
+        return complete_verdict(edge, resolved, probe, verdict, None);
+    }
+    let (own, stored) = if any_variant {
+        judge_best_variant(edge, resolved, probe, now)
+    } else {
+        judge_own_variant(edge, resolved, &probe.headers, now)
     };
+    let (mut own, mut page) = complete_verdict(edge, resolved, probe, own, stored);
+    // As for a real request, the copy that anonymous clients get comes next.
+    let same_key = Some(resolved).filter(|_| probe.headers.contains_key(header::COOKIE));
+    for other in same_key.into_iter().chain(resolved.cookieless.as_deref()) {
+        let (copy, stored) = judge_anonymous_copy(edge, other, probe, any_variant, now);
+        let (copy, copied_page) = complete_verdict(edge, other, probe, copy, stored);
+        let has_other_key = other.key != resolved.key;
+        if own.survives {
+            own.seconds_left = own.seconds_left.max(copy.seconds_left);
+        } else if copy.survives || has_other_key && !own.fix_detail.is_immediate {
+            own = copy;
+            page = copied_page;
+        } else if own.reason == "variant" {
+            own.fix = copy.fix;
+            own.fix_detail = copy.fix_detail;
+        }
+    }
+    (own, page)
+}
+
+/// Adds what reports need to the `verdict` on `stored`.
+fn complete_verdict(
+    edge: &Edge,
+    resolved: &ResolvedUrl<'_>,
+    probe: &ProbeRequest,
+    mut verdict: Verdict,
+    stored: Option<CacheObject>,
+) -> (Verdict, Option<CacheObject>) {
     // The variants of visitors with cookies may hide why there is no anonymous one.
     if verdict.fix == Some(Fix::Seed) && !verdict.survives && stored.is_some() {
         let absence = explain_absence(edge, resolved);
@@ -95,12 +128,30 @@ pub(in crate::admin) fn judge_url(
     let head = stored.as_ref().or(resolved.variants.last()).map(|stored| stored.head());
     verdict.is_html = head.and_then(|head| is_html_page(head.status, &head.headers.to_map()));
     verdict.is_page = verdict.survives && stored.is_some() && verdict.is_html == Some(true);
-    if verdict.fix.is_some() {
-        verdict.fix_detail = describe_fix(resolved, probe, stored.as_ref(), now);
+    if verdict.fix.is_some() || verdict.reason == REDIRECT {
+        verdict.fix_detail = describe_fix(resolved, probe, stored.as_ref(), edge.clock.now());
+    }
+    if verdict.survives {
+        verdict.location = find_location(edge, resolved, stored.as_ref());
     }
     let verdict = add_tiers(edge, resolved, stored.as_ref(), verdict);
     let page = stored.filter(|_| verdict.is_page);
     (verdict, page)
+}
+
+fn find_location(
+    edge: &Edge,
+    resolved: &ResolvedUrl<'_>,
+    stored: Option<&CacheObject>,
+) -> Option<String> {
+    let ResolvedUrl { site, routing, key, .. } = resolved;
+    let resolve = |location: &str| resolve_location(edge, site, &routing.client_url, key, location);
+    if let Some(location) = &routing.redirected_to {
+        return resolve(location);
+    }
+    let headers =
+        stored.filter(|stored| is_redirect(stored.head().status))?.head().headers.to_map();
+    resolve(headers.get(header::LOCATION)?.to_str().ok()?)
 }
 
 fn judge_best_variant(
@@ -113,7 +164,7 @@ fn judge_best_variant(
     let usable = variants.iter().filter_map(|stored| edge.store.usable_view(key, stored, now));
     let has_cookies = probe.headers.contains_key(header::COOKIE);
     let (fitting, others): (Vec<_>, Vec<_>) =
-        usable.partition(|stored| !has_cookies || fits_any_cookies(resolved, stored));
+        usable.partition(|stored| !has_cookies || fits_any_cookies(stored));
     if fitting.is_empty() && !others.is_empty() {
         return (failure_verdict("variant", None), None);
     }
@@ -123,40 +174,47 @@ fn judge_best_variant(
     best.unwrap_or_else(|| (explain_absence(edge, resolved), None))
 }
 
-/// As for a real request: the client's own variant, or else the copy that anonymous clients get.
 fn judge_own_variant(
     edge: &Edge,
     resolved: &ResolvedUrl<'_>,
     headers: &HeaderMap,
     now: Now,
 ) -> (Verdict, Option<CacheObject>) {
-    let ResolvedUrl { site, matched, key, variants, .. } = resolved;
-    let (own, stored) = match edge.store.select(key, variants, headers, now) {
+    let ResolvedUrl { key, variants, .. } = resolved;
+    match edge.store.select(key, variants, headers, now) {
         Lookup::Found(stored) => {
             (judge_response(edge, resolved, headers, &stored, now), Some(stored))
         }
         Lookup::VaryMiss => (failure_verdict("variant", None), None),
         Lookup::UriMiss => (explain_absence(edge, resolved), None),
-    };
-    if !own.survives
-        && let Some(anonymous) = find_anonymous_headers(site, *matched, headers)
-        && let Lookup::Found(copy) = edge.store.select(key, variants, &anonymous, now)
-        && judge_response(edge, resolved, &anonymous, &copy, now).survives
-        && Fallback::check(site, *matched, &edge.store, &copy, FallbackCause::OtherVariant, now)
-            .is_some()
-    {
-        let remaining = find_last_resort_time(site, *matched, &copy, now);
-        return (survival_verdict("last-resort", remaining, Some(Fix::LastResort)), Some(copy));
     }
-    (own, stored)
 }
 
-/// Clients with cookies get a last-resort copy despite `Vary: Cookie`.
-fn fits_any_cookies(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> bool {
-    let head = stored.head();
-    head.has_last_resort()
-        || head.is_public && resolved.site.rules.has_last_resort(resolved.matched)
-        || head.vary.names().all(|name| *name != header::COOKIE)
+/// What a client with cookies gets of the response for anonymous clients.
+fn judge_anonymous_copy(
+    edge: &Edge,
+    resolved: &ResolvedUrl<'_>,
+    probe: &ProbeRequest,
+    any_variant: bool,
+    now: Now,
+) -> (Verdict, Option<CacheObject>) {
+    let ResolvedUrl { site, matched, variants, .. } = resolved;
+    let mut selecting = variants.iter().map(|stored| stored.head().vary.to_headers().0);
+    let anonymous = selecting.rfind(|headers| !headers.contains_key(header::COOKIE));
+    let Some(anonymous) = anonymous else { return (explain_absence(edge, resolved), None) };
+    let headers = if any_variant { anonymous } else { remove_cookies(&probe.headers) };
+    let (verdict, stored) = judge_own_variant(edge, resolved, &headers, now);
+    let Some(copy) = stored.as_ref().filter(|_| verdict.survives) else { return (verdict, stored) };
+    let cause = FallbackCause::OtherVariant;
+    if Fallback::check(site, *matched, &edge.store, copy, cause, now).is_none() {
+        return (failure_verdict("variant", verdict.fix), stored);
+    }
+    let remaining = find_last_resort_time(site, *matched, copy, now);
+    (survival_verdict("last-resort", remaining, Some(Fix::LastResort)), stored)
+}
+
+fn fits_any_cookies(stored: &CacheObject) -> bool {
+    stored.head().vary.names().all(|name| *name != header::COOKIE)
 }
 
 /// The verdict for a request that does not use the cache. `None` if it does.
@@ -244,9 +302,10 @@ fn suggest_fix(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> Option<Fix> 
     let head = stored.head();
     // A response that is cached against `no-store` or `private` never becomes a copy.
     let is_forced =
-        !head.has_last_resort() && resolved.site.rules.overrides_no_store(resolved.matched);
-    let can_be_copy =
-        is_last_resort_status(head.status) && stored.body().is_complete() && !is_forced;
+        !head.may_be_last_resort() && resolved.site.rules.overrides_no_store(resolved.matched);
+    let can_be_copy = is_last_resort_status(head.status, head.has_ttl())
+        && stored.body().is_complete()
+        && !is_forced;
     let fix = suggest_last_resort(resolved).filter(|_| can_be_copy)?;
     Some(if head.may_be_last_resort() { Fix::LastResort } else { fix })
 }
@@ -258,10 +317,14 @@ fn describe_fix(
     now: Now,
 ) -> FixDetail {
     let site = resolved.site;
-    let limits = site.config.rule.iter().filter_map(|rule| rule.last_resort);
+    let read_limit = |rule: &SiteRule| Some(rule.last_resort?.get().as_secs());
+    let is_own = |rule: &&SiteRule| !rule.name.as_str().starts_with("preset-");
+    let rules = || site.config.rule.iter();
     let is_rewritten = resolved.routing.rewritten_to.is_some() || resolved.function.is_some();
     let mut detail = FixDetail {
-        last_resort_seconds: limits.map(|limit| limit.get().as_secs()).max().unwrap_or_default(),
+        last_resort_seconds: rules().filter_map(read_limit).max().unwrap_or_default(),
+        min_last_resort_seconds: rules().filter(is_own).filter_map(read_limit).min(),
+        rule: find_last_resort_rule(resolved).filter(is_own).map(|rule| rule.name.to_string()),
         path: is_rewritten.then(|| probe.target.path().to_owned()),
         ..FixDetail::default()
     };
@@ -276,12 +339,18 @@ fn describe_fix(
     detail
 }
 
+fn find_last_resort_rule<'s>(resolved: &ResolvedUrl<'s>) -> Option<&'s SiteRule> {
+    let rules = &resolved.site.config.rule;
+    let mut matching = resolved.matched.indices().filter_map(|index| rules.get(index));
+    matching.rfind(|rule| rule.last_resort.is_some())
+}
+
 /// Suggests how to get a last-resort copy. If a `last_resort` rule already applies, only a request
 /// without cookies is missing, which a seed provides.
 /// `None`: the operator has turned copies off for this URL.
 fn suggest_last_resort(resolved: &ResolvedUrl<'_>) -> Option<Fix> {
     let ResolvedUrl { site, matched, .. } = resolved;
-    let last = matched.indices().rev().find_map(|index| site.config.rule.get(index)?.last_resort);
+    let last = find_last_resort_rule(resolved).and_then(|rule| rule.last_resort);
     if last.is_some_and(|limit| limit.get().is_zero()) {
         return None;
     }
@@ -298,9 +367,22 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
     });
     let not_stored = edge.not_stored.last(&CacheKey::from(resolved.key.as_str()));
     let status = not_stored.and_then(|not_stored| not_stored.status);
-    let can_be_copy = status.is_some_and(is_last_resort_status);
+    let rules = &resolved.site.config.rule;
+    let mut matching = resolved.matched.indices().filter_map(|index| rules.get(index));
+    // Such as the rule that is advised for a redirect.
+    let has_ttl = matching.any(|rule| rule.ttl.is_some() && rule.last_resort.is_some());
+    let can_be_copy = status.is_some_and(|status| is_last_resort_status(status, has_ttl));
+    let is_redirect =
+        status.is_some_and(|status| is_redirect(status) && !is_last_resort_status(status, false));
     match not_stored.map(|not_stored| not_stored.reason.0) {
-        Some("no-lifetime" | "no-validator") if !can_be_copy => failure_verdict("status", None),
+        Some("status" | "no-lifetime")
+            if is_redirect && !has_ttl && suggest_last_resort(resolved).is_some() =>
+        {
+            failure_verdict(REDIRECT, None)
+        }
+        Some("no-lifetime" | "no-validator") if !can_be_copy || is_redirect => {
+            failure_verdict("status", None)
+        }
         Some(reason @ ("no-lifetime" | "no-validator")) => {
             let fix = suggest_last_resort(resolved);
             // With the rule in place, the missing TTL no longer matters.

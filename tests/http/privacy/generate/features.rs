@@ -156,6 +156,13 @@ pub(crate) const RULES: &[Feature] = {
         feature("bypass", 0.15, AREAS, ANY, &[Bypass]),
         feature("ttl", 0.2, AREAS_OR_ALL, ANY, &[Ttl { override_no_store: false }]),
         feature("strip-cookie", 0.15, AREAS_OR_ALL, ANY, &[SetCookie("strip")]),
+        feature(
+            "cookieless",
+            0.4,
+            &["/*"],
+            &[Condition::NoCookie],
+            &[Ttl { override_no_store: false }, SetCookie("strip")],
+        ),
         feature("origin", 0.35, AREAS, ANY, &[Origin]),
         feature("route", 0.25, &["/members/*", "/app/*"], BY_URL_OR_METHOD, &[Route("/staff/$1")]),
         feature("respond", 0.1, AREAS, BY_CLIENT, &[Respond]),

@@ -226,7 +226,9 @@ fn describe_fix(report: &Report, row: &Row) -> String {
             "remove that directive at the origin, if it is the same for all visitors"
         }
         (_, "bypass") => "none: a rule sends it past the cache",
-        _ if ![200, 301].contains(&row.before) => "none: last_resort keeps only 200 and 301",
+        _ if ![200, 301].contains(&row.before) => {
+            "none: last_resort keeps only 200, 301 and cached redirects"
+        }
         _ => "none: last_resort does not keep it",
     };
     fix.to_owned()

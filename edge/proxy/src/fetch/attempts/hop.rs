@@ -100,7 +100,9 @@ impl Attempts<'_> {
             owner::record_report(core, client, &head.headers);
         }
         if let Some(age) = hop.withdrawn.filter(|_| is_read(client)) {
-            owner::accept_withdrawal(core, site, client, parent, age);
+            for key in self.context.list_fallback_keys() {
+                owner::accept_withdrawal(core, &key, parent, age);
+            }
         }
         let discarded = ShieldCounters::default();
         let counters = core.meters.shield.select(&protocol.counters).unwrap_or(&discarded);

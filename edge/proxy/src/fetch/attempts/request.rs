@@ -41,7 +41,7 @@ impl<'a> Attempts<'a> {
             target = path.map_target(&target)?.into();
         }
         // A shield applies the rules itself, so it needs the headers that they match on.
-        let withheld = upstream.is_shield.then_some(self.withheld);
+        let withheld = upstream.is_shield.then_some(&self.context.withheld);
         let mut request =
             build_request_head(client, withheld, target, body, upstream, &sender, self.purpose)?;
         // Deltas are made from unencoded bodies.

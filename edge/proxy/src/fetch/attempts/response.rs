@@ -71,7 +71,13 @@ impl Attempts<'_> {
         if let Some(path) = OriginPath::for_origin(self.site, self.client, upstream) {
             path.map_links(&self.find_target(upstream), &mut head.headers);
         }
-        offer_cookie(self.site, self.client, self.withheld, upstream, &mut head.extensions);
+        offer_cookie(
+            self.site,
+            self.client,
+            &self.context.withheld,
+            upstream,
+            &mut head.extensions,
+        );
         if kinds.contains(HeaderKinds::CORS) {
             vary_by_origin(&mut head.headers);
         }

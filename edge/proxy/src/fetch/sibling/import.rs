@@ -106,7 +106,8 @@ impl Import<'_> {
         let (public_key, subkey) = split_subkey(key.as_str());
         // Both before the request, so that purges and withdrawals during the transfer apply.
         let stamp = core.edge.epochs.stamp();
-        let ticket = core.issue_ticket(&public_key.into());
+        // Also in a rehearsal, whose client gets the copy from the cache.
+        let ticket = core.edge.store.issue_ticket(&public_key.into());
         let sent = core.now();
         let (copy, body) = self.request_copy(key, variant).await?;
         *has_more = copy.has_more;

@@ -227,6 +227,20 @@ impl CompiledRule {
             || !self.key_cookies.is_empty()
     }
 
+    /// Whether the rule only decides how long a public page is cached, or strips its cookie.
+    pub(super) fn keeps_content(&self) -> bool {
+        !self.is_access_rule
+            && !self.limits_sharing()
+            && self.bypass.is_none()
+            && self.origin.is_none()
+            && self.try_files.is_none()
+            && self.query.is_none()
+            && self.image_types.is_none()
+            && self.request_templates.is_empty()
+            && self.response.is_empty()
+            && self.response_patterns.is_empty()
+    }
+
     /// Whether the rule changes what is cached, other than by bypassing the cache.
     fn affects_cached_response(&self) -> bool {
         self.origin.is_some()
