@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::Method;
 use meridian_config::edge::Edge;
-use meridian_tests::client::Client;
+use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::traffic::{check_causes, read_traffic, read_trial, start_trial};
@@ -283,4 +283,29 @@ async fn the_tail_filters_at_the_edge_and_hides_values() {
     seen.sort();
     let url = "\"127.0.0.1/blog/a?token&*\"";
     assert_eq!(seen, [format!("{url} \"hit\" null"), format!("{url} \"uri-miss\" \"first\"")]);
+}
+
+#[tokio::test]
+async fn unchanged_bodies_count_despite_other_queries_and_a_late_end() {
+    let (origin, edge) = start(|_| {}).await;
+    let expired = || ok("page").header("cache-control", "max-age=60").header("age", "61");
+    for round in 0..4 {
+        for path in ["/a", "/a?page=2"] {
+            origin.script(path, expired());
+            edge.get(path).await;
+        }
+        for (path, end) in [("/late", "end".to_owned()), ("/changed", round.to_string())] {
+            let gate = Gate::closed();
+            let page =
+                ok("x".repeat(20_000)).header("cache-control", "max-age=60").header("age", "61");
+            origin.script(path, page.then_wait_for(&gate, end));
+            let mut client = Client::http1(edge.url()).await.unwrap();
+            let response = client.send_streaming(get(path)).await.unwrap();
+            gate.open();
+            http_body_util::BodyExt::collect(response.into_body()).await.unwrap();
+        }
+    }
+    let report = read_traffic(edge.admin(), "site=default").await;
+    assert_eq!(report["totals"]["causes"]["expired"], 12, "{report:#}");
+    assert_eq!(find_row(&report["details"], "detail", "unchanged")["requests"], 9, "{report:#}");
 }

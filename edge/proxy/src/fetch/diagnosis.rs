@@ -12,6 +12,7 @@ use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_base::message::event_stream::is_event_stream;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
@@ -64,6 +65,7 @@ pub(super) fn record_removal(
 }
 
 /// The details of a miss for an expired response.
+#[derive(Clone, Copy)]
 struct ExpiryDetails {
     if_changed: &'static str,
     if_unchanged: &'static str,
@@ -73,7 +75,7 @@ struct ExpiryDetails {
 /// one may be from before such a setting.
 fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails {
     let always = |detail| ExpiryDetails { if_changed: detail, if_unchanged: detail };
-    if !head.no_cache && !head.lifetime.get().is_zero() {
+    if head.has_ttl() {
         let if_unchanged = if !head.stale_while_revalidate.get().is_zero() {
             "too-stale"
         } else if head.must_revalidate || context.site.policy.stale_max.is_zero() {
@@ -110,11 +112,42 @@ fn has_cookie_or_login(context: &RequestContext) -> bool {
     headers.any(|(name, _)| *name == header::COOKIE || *name == header::AUTHORIZATION)
 }
 
-fn record_expiry(context: &RequestContext, detail: &'static str) {
+/// Returns false if the miss already has a more specific cause.
+fn record_expiry(context: &RequestContext, detail: &'static str) -> bool {
     let mut miss = context.client.miss.lock();
-    if !detail.is_empty() && miss.as_ref().is_none_or(|miss| miss.detail == NO_TTL) {
-        *miss = Some(MissDetail::new(Cause::Expired, detail));
+    let is_vague =
+        |miss: &MissDetail| miss.cause == Cause::Expired && ["", NO_TTL].contains(&&*miss.detail);
+    if !miss.as_ref().is_none_or(is_vague) {
+        return false;
     }
+    *miss = Some(MissDetail::new(Cause::Expired, detail));
+    true
+}
+
+/// Corrects a miss that was recorded as changed. It is counted with the response head, which may be
+/// before the body ends.
+fn record_equal_body(context: &RequestContext, details: ExpiryDetails) {
+    let RequestContext { core, site, client, .. } = context;
+    if client.miss.lock().is_some() {
+        record_expiry(context, details.if_unchanged);
+    } else if core.counters(site).is_some() && site.retired.get().is_none() {
+        let mut findings = site.traffic.findings.lock();
+        findings.remove_miss(&MissDetail::new(Cause::Expired, details.if_changed));
+        let miss = MissDetail::new(Cause::Expired, details.if_unchanged);
+        findings.add_miss(&miss, strip_query(&client.target));
+    }
+}
+
+/// The digest of the response that a fetch replaces, if its body is in memory.
+fn hash_expired(context: &RequestContext, key: &CacheKey) -> Option<Digest> {
+    let RequestContext { core, client, .. } = context;
+    if core.edge.traffic.recent_paths.is_off() {
+        return None;
+    }
+    let variants = core.edge.store.variants(key.as_str());
+    let old = variants.iter().rfind(|old| old.head().vary.matches(&client.headers))?;
+    let head = HeadDigest::new(old.head().status, &old.head().headers.to_map());
+    head.add_body(old.body().chunks(), old.body().len())
 }
 
 /// Records that the expired response was unchanged, and now has `head`.
@@ -150,10 +183,20 @@ pub(super) fn compare_stored(
     body: &mut UpstreamBody,
 ) {
     let expiry = (reason == Fwd::Stale).then(|| classify_expiry(context, head));
-    if let Some(expiry) = &expiry {
-        record_expiry(context, expiry.if_changed);
-    }
+    let mut expiry = expiry.filter(|expiry| record_expiry(context, expiry.if_changed));
     let digest = HeadDigest::new(head.status, &head.headers);
+    // The last fetch of the path may have had another query, so prefer the expired response itself.
+    if let Some(details) = expiry
+        && let Some(expired) = hash_expired(context, key)
+    {
+        expiry = None;
+        let context = context.clone();
+        body.on_digest(digest, move |new| {
+            if expired.is_equal(new) == Some(true) {
+                record_equal_body(&context, details);
+            }
+        });
+    }
     let Some((entry, previous)) = record_fetch(context, key, head, digest) else { return };
     let names = previous.map(|it| it.inputs.describe_difference(&entry.inputs)).unwrap_or_default();
     let cause = match reason {
@@ -172,7 +215,7 @@ pub(super) fn compare_stored(
         if !names.is_empty() {
             add_pair(context, &names, is_equal);
         } else if is_equal && let Some(expiry) = expiry {
-            record_expiry(context, expiry.if_unchanged);
+            record_equal_body(context, expiry);
         }
     });
 }

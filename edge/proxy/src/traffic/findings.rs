@@ -89,6 +89,13 @@ impl Findings {
         self.details.push(Detail { cause: miss.cause, detail, requests: 1, prefix });
     }
 
+    pub(crate) fn remove_miss(&mut self, miss: &MissDetail) {
+        self.details.retain_mut(|row| {
+            row.requests -= u64::from(row.cause == miss.cause && row.detail == miss.detail);
+            row.requests > 0
+        });
+    }
+
     /// Records that two fetches of `path` differed in `inputs` (separated by spaces), and
     /// that their responses were equal.
     pub(crate) fn add_equal(&mut self, inputs: &str, path: &str) {
