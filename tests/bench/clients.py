@@ -20,8 +20,8 @@ def on_client_core(*command, core=CLIENT_CORE, **more):
                           capture_output=True, stdin=subprocess.DEVNULL, env={**os.environ, **more}).stdout
 
 
-def wrk(server, seconds, path, *mode, over_tls=False, at=None, threads=1, core=CLIENT_CORE):
-    base = f"https://{server.https}" if over_tls else f"http://{at or server.address}"
+def wrk(server, seconds, path, *mode, over_tls=False, threads=1, core=CLIENT_CORE):
+    base = f"https://{server.https}" if over_tls else f"http://{server.address}"
     more = {"OPENSSL_CONF": str(server.certificate.settings)} if over_tls else {}
     more |= {"DELAY_MS": str(1000 // max_rate)} if max_rate else {}
     said = on_client_core("wrk", f"-t{threads}", f"-c{CONNECTIONS}", f"-d{seconds}s", "-s", HERE / "ask.lua",

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Measures an edge with `origin = "./public"`, and the origin server, next to nginx with `root`.
 
-    tests/bench/directory.py target/release/meridian [first-byte] [cpu] [stalled]
+    tests/bench/directory.py target/release/meridian [first-byte] [stalled]
 
-Needs nginx and wrk, and prints the table of the manual. Times are only printed; it fails if a request fails, or if
+Needs nginx, and prints the table of the manual. Times are only printed; it fails if a request fails, or if
 stalled downloads exceed the memory limit.
 """
 
@@ -16,12 +16,10 @@ import sys
 import tempfile
 import time
 
-from clients import wrk
 from servers import PATIENCE, Failed, Server, find, free_port, open_more_files, own_network
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
-SMALL_FILES, DOWNLOADS, MEMORY_LIMIT = 2000, 1000, 256 * MIB
-ROUNDS, SECONDS = 5, 2
+DOWNLOADS, MEMORY_LIMIT = 1000, 256 * MIB
 NODE = 'name = "bench-1"\nregion = "fra"\nlisten = "{address}"\nadmin = "127.0.0.1:0"\n'
 CONFIGS = {
     "edge": NODE + """
@@ -32,9 +30,6 @@ cache.capacity = "64MiB"
 name = "bench"
 default = true
 origin = "{root}"
-[[site.rule]]
-when.path = ["/bypass/*"]
-bypass = true
 """,
     "origin": NODE + 'content.folder = "{root}"\nlimits.send_timeout = "10m"\n',
     "nginx": """
@@ -97,24 +92,6 @@ def measure_first_byte(servers, root):
         print_row(f"first byte of a new file of {title}, ms", map(statistics.median, columns), 2)
 
 
-def measure_cpu(servers, root):
-    (root / "bypass").mkdir()
-    for path in [root / "miss", *(root / f"bypass/{number}" for number in range(SMALL_FILES))]:
-        path.write_bytes(os.urandom(4 * KIB))
-    rows = {
-        "4 KiB, cache bypassed": lambda _: ["/bypass", "any", SMALL_FILES],
-        "4 KiB, a miss that is then cached": lambda turn: ["/miss?", "new", turn],
-    }
-    for title, choose_urls in rows.items():
-        columns = [[] for _ in servers]
-        for turn in range(ROUNDS):
-            for server, column in zip(servers, columns, strict=True):
-                before = server.cpu_seconds()
-                requests = wrk(server, SECONDS, *choose_urls(turn))["requests"]
-                column.append((server.cpu_seconds() - before) / requests * 1e6)
-        print_row(f"{title}, µs of CPU", map(statistics.median, columns), 1)
-
-
 def measure_stalled(servers, root):
     sizes = [6 * MIB, 30 * MIB, GIB]  # an edge caches only some of these
     for size in sizes:
@@ -136,7 +113,7 @@ def measure_stalled(servers, root):
 
 def main():
     program = pathlib.Path(sys.argv[1]).resolve()
-    parts = {"first-byte": measure_first_byte, "cpu": measure_cpu, "stalled": measure_stalled}
+    parts = {"first-byte": measure_first_byte, "stalled": measure_stalled}
     open_more_files()
     own_network()
     print("| | edge | origin server | nginx |\n| --- | ---: | ---: | ---: |")

@@ -6,12 +6,13 @@
 
 A budget is the recorded count plus 3 %. Counts are those of the serving thread, and do not depend on elapsed time:
 the edge's clock stands still, so no periodic task runs, and each message arrives when the edge is idle.
-Needs valgrind, a C compiler and a dynamically linked program.
+Needs valgrind, openssl, a C compiler and a dynamically linked program.
 """
 
 import argparse
 import http.client
 import http.server
+import itertools
 import json
 import pathlib
 import re
@@ -21,7 +22,9 @@ import tempfile
 import threading
 import time
 
-from servers import TIME_SCALE, Server, free_port, wait_until
+import browser
+from http2_client import Http2Client
+from servers import TIME_SCALE, Certificate, Server, free_port, wait_until
 
 HERE = pathlib.Path(__file__).resolve().parent
 RECORDED = HERE / "instructions.json"
@@ -31,6 +34,7 @@ REQUESTS = 1000
 BODY = b"x" * 1024
 # Name: path, and requests at the origin for each.
 ROWS = {
+    "usual": (browser.PATH, 0),
     "hit": ("/hit", 0),
     "miss": ("/miss/{0}", 1),
     "uncacheable": ("/private", 1),
@@ -52,6 +56,7 @@ origin = [{{ name = "origin-1" }}]
 name = "plain"
 default = true
 origins = ["origin-1"]
+{usual}
 [[site]]
 name = "rules"
 hosts = ["bypass.test", "redirect.test"]
@@ -65,6 +70,18 @@ name = "rules-001"
 hosts = ["rules-001.test"]
 origins = ["origin-1"]
 rule = [{{ when.path = ["/hit/*"], ttl = "1h" }}]
+"""
+# The usual request has an edge of its own, because the access log is for all sites.
+USUAL = """
+preset = "wordpress"
+[access_log]
+to = "{folder}/access.log"
+format = "combined"
+[tls]
+listen = "{https}"
+[[certificate]]
+chain = "{certificate.chain}"
+key = "{certificate.key}"
 """
 LARGE_SITE = """
 [[site]]
@@ -105,17 +122,20 @@ class Origin(http.server.BaseHTTPRequestHandler):
 class Edge(Server):
     """An edge under callgrind, with a stopped clock."""
 
-    def __init__(self, options: argparse.Namespace, folder: pathlib.Path, origin_port: int) -> None:
+    def __init__(self, options: argparse.Namespace, rows: list[str], folder: pathlib.Path, origin_port: int) -> None:
         self.delay = options.delay
         listen, config, clock = f"127.0.0.1:{free_port()}", folder / "edge.toml", folder / "stopped_clock.so"
-        template = CONFIG + (LARGE_SITE if "rules-500" in options.rows else "")  # it takes long to load
-        config.write_text(template.format(listen=listen, origin=origin_port, rules=", ".join(RULES)))
+        template = CONFIG + (LARGE_SITE if "rules-500" in rows else "")  # it takes long to load
+        https, certificate = f"127.0.0.1:{free_port()}", Certificate(folder)
+        usual = USUAL.format(folder=folder, https=https, certificate=certificate) if "usual" in rows else ""
+        config.write_text(template.format(listen=listen, origin=origin_port, rules=", ".join(RULES), usual=usual))
         (folder / "redirects.csv").write_text("".join(f"/old/{number},/new/{number}\n" for number in range(100_000)))
         subprocess.run(["cc", "-O2", "-shared", "-fPIC", f"-DNOW={NOW}", "-o", clock, HERE / "stopped_clock.c"],
                        check=True)
         callgrind = ["env", f"LD_PRELOAD={clock}", "valgrind", "--tool=callgrind", "--separate-threads=yes",
-                     "--instr-atstart=no", f"--callgrind-out-file={folder}/profile"]
-        super().__init__("Meridian", [*callgrind, options.program, "edge", "--config", config], listen)
+                     "--instr-atstart=no", f"--callgrind-out-file={folder}/{rows[0]}"]
+        super().__init__("Meridian", [*callgrind, options.program, "edge", "--config", config], listen, https=https,
+                         certificate=certificate)
         self.proc = pathlib.Path(f"/proc/{self.process.pid}")
 
     def control(self, order: str) -> None:
@@ -135,9 +155,13 @@ class Edge(Server):
         super().end()
 
 
-def send_requests(edge: Edge, client: http.client.HTTPConnection, row: str, numbers: range) -> None:
+def send_requests(edge: Edge, client: http.client.HTTPConnection | Http2Client, row: str, numbers: range) -> None:
     for number in numbers:
         edge.await_idle()
+        if isinstance(client, Http2Client):
+            if client.fetch_body() != BODY:
+                sys.exit(f"{row}: unexpected response")
+            continue
         client.putrequest("GET", ROWS[row][0].format(number, number % 100), skip_host=True, skip_accept_encoding=True)
         client.putheader("Host", f"{row}.test")
         client.endheaders()
@@ -147,7 +171,11 @@ def send_requests(edge: Edge, client: http.client.HTTPConnection, row: str, numb
 
 
 def count_instructions(edge: Edge, row: str, profile: pathlib.Path) -> int:
-    client = http.client.HTTPConnection(edge.address, timeout=60 * TIME_SCALE)
+    if row == "usual":
+        edge.await_idle()
+        client = Http2Client(edge, browser.PATH, browser.HTTP2_HEADERS)
+    else:
+        client = http.client.HTTPConnection(edge.address, timeout=60 * TIME_SCALE)
     send_requests(edge, client, row, range(REQUESTS, REQUESTS + 100))
     Origin.count = 0
     edge.control("--zero")
@@ -160,15 +188,15 @@ def count_instructions(edge: Edge, row: str, profile: pathlib.Path) -> int:
     return max(int(re.findall(r"^totals: (\d+)", text, re.MULTILINE)[0]) for text in threads) // REQUESTS
 
 
-def count_rows(options: argparse.Namespace, folder: pathlib.Path) -> dict[str, int]:
+def count_rows(options: argparse.Namespace, rows: list[str], folder: pathlib.Path) -> dict[str, int]:
     origin = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Origin)
     threading.Thread(target=origin.serve_forever, daemon=True).start()
-    edge = origin.edge = Edge(options, folder, origin.server_port)
+    edge = origin.edge = Edge(options, rows, folder, origin.server_port)
     try:
         if "stopped_clock.so" not in (edge.proc / "maps").read_text():
             sys.exit("cannot stop the clock of a statically linked program")
         edge.control("--instr=on")
-        return {row: count_instructions(edge, row, folder / f"profile.{at}") for at, row in enumerate(options.rows, 1)}
+        return {row: count_instructions(edge, row, folder / f"{rows[0]}.{at}") for at, row in enumerate(rows, 1)}
     finally:
         edge.end()
 
@@ -195,7 +223,9 @@ def main() -> None:
     parser.add_argument("--delay", type=float, default=0, help="seconds before each message; must not change a count")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as temporary:
-        counts = count_rows(options, pathlib.Path(options.profiles or temporary).resolve())
+        counts = {}
+        for _, rows in itertools.groupby(options.rows, lambda row: row == "usual"):
+            counts |= count_rows(options, list(rows), pathlib.Path(options.profiles or temporary).resolve())
     recorded = json.loads(RECORDED.read_text())
     if options.record:
         recorded |= counts

@@ -7,15 +7,14 @@ import contextlib
 import json
 import os
 import resource
-import signal
 import socket
 import ssl
-import subprocess
 import time
 import urllib.request
 
 import clients
 from clients import wrk
+from http2_client import PREFACE, encode_frame
 from servers import BOTH_CORES, PATIENCE, Failed, wait_until
 
 OBJECT = "/1024"
@@ -68,43 +67,6 @@ def forwarded(path, mode):
     return send
 
 
-def send_hits(server, options):
-    return wrk(server, options.seconds, OBJECT, "same")
-
-
-def system_calls(send):
-    """System calls of the server per request, and how often it was woken. Tracing would change both, so perf counts."""
-    def measured(server, options):
-        pids = ",".join(map(str, server.list_processes()))
-        command = ["perf", "stat", "-x,", "-e", "raw_syscalls:sys_enter,context-switches", "-p", pids, "-D", "-1",
-                   "--control", "fd:0,1"]
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-                              text=True) as perf:
-            try:
-                print("enable", file=perf.stdin, flush=True)
-                if not perf.stdout.readline():
-                    raise Failed(f"perf cannot count system calls: {perf.stderr.read()}")
-                requests = send(server, options)["requests"]
-            finally:
-                perf.send_signal(signal.SIGINT)
-            calls, wakeups = (int(line.split(",")[0]) / requests for line in perf.stderr if line[0].isdigit())
-        return {"figure": calls, "more": {"wake-ups": wakeups}}
-    return measured
-
-
-def share_of_edge_rate(server, options):
-    """The rate of hits at the address `site`, as a share of that at its edge. All processes share both cores."""
-    direct, proxied = (wrk(server, options.seconds, OBJECT, "same", at=address, core=BOTH_CORES)["requests"]
-                       for address in (server.edge, server.address))
-    return {"figure": proxied / direct, "more": {"requests/s": proxied / options.seconds}}
-
-
-@cost
-def status(server, options):
-    """For an open page about origins, a console asks up to twelve edges, each once a second."""
-    return wrk(server, options.seconds, "/v1/status", "same", at=server.admin)
-
-
 def decided(decision):
     return cost(lambda server, options: wrk(server, options.seconds, decision.path_for(server), "same"))
 
@@ -113,29 +75,6 @@ def handshakes(kind):
     return cost(lambda server, options: json.loads(clients.on_client_core(
         options.binaries / "examples" / "bench", "handshakes", server.https, OBJECT, server.certificate.chain,
         options.seconds, kind)))
-
-
-def hits_and_settle(server, options):
-    """What the server does for hits a moment later counts, too."""
-    found = wrk(server, options.seconds, OBJECT, "same")
-    time.sleep(0.5)
-    return found
-
-
-def logged(server, options):
-    """Hits with an access log, and right before them without one."""
-    def ask(server, options):
-        found = hits_and_settle(server, options)
-        with server.log.open("rb") as lines:
-            written = sum(1 for _ in lines)
-        if not written:
-            raise Failed(f"{server.name} wrote no access log")
-        return {**found, "more": {"% of the lines missing": max(0, 1 - written / found["requests"]) * 100}}
-    without = cost(hits_and_settle)(server.twin, options)["figure"]
-    os.truncate(server.log, 0)
-    found = cost(ask)(server, options)
-    found["more"].update({"us without a log": without, "% more with it": (found["figure"] / without - 1) * 100})
-    return found
 
 
 def two_threads(server, options):
@@ -179,10 +118,8 @@ def store_many(server, options):
 
 def http2_request(address):
     """The preface, empty settings, and a GET on stream 1 (RFC 9113, RFC 7541)."""
-    def frame(kind, flags, stream, payload=b""):
-        return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
     fields = bytes([0x82, 0x86, 0x04, len(OBJECT)]) + OBJECT.encode() + bytes([0x01, len(address)]) + address.encode()
-    return b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, 0) + frame(1, 5, 1, fields), frame(4, 1, 0)
+    return PREFACE + encode_frame(4, 0, 0) + encode_frame(1, 5, 1, fields), encode_frame(4, 1, 0)
 
 
 def idle(protocol):

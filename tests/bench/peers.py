@@ -13,7 +13,8 @@ CONDA_PREFIX = TARGET / "bench-peers"
 NGINX_MODULES = pathlib.Path("/usr/lib/nginx/modules")
 
 
-def nginx(program, folder, origin, certificate=None, decides=None, logs=False, mix=False, name="nginx"):
+def nginx(program, folder, origin, certificate=None, decides=None, logs=False, mix=False, origin_kind="http",
+          name="nginx"):
     """nginx with what its own manual advises for speed: sendfile, open files and upstreams kept. After a
     start it reads its folder without a pause. Its log is as late as that of Meridian: a tenth of a second at most."""
     config, log = folder / "nginx.conf", folder / "access.log" if logs or mix else None
@@ -30,6 +31,9 @@ def nginx(program, folder, origin, certificate=None, decides=None, logs=False, m
     write_files(folder, decides)
     module = f"load_module {NGINX_MODULES}/{decides.nginx_module};" if decides and decides.nginx_module else ""
     decision = decides.nginx.replace("{folder}", str(folder)) if decides else ""
+    upstream = origin.https if origin_kind == "https" else origin.address
+    # Like an edge, it must notice at once that a file has changed.
+    directory = f"root {origin.folder}; open_file_cache off;"
     config.write_text(f"""
 {module}
 {"user root;" if os.geteuid() == 0 else ""}
@@ -53,14 +57,15 @@ http {{
     scgi_temp_path {folder}/scgi;
     proxy_cache_path {folder}/cache levels=1:2 keys_zone=bench:256m max_size=16g inactive=1d use_temp_path=off
         loader_files=100000 loader_threshold=10s loader_sleep=1ms;
-    upstream origin {{ server {origin.address}; keepalive 256; keepalive_requests 1000000000; }}
+    upstream origin {{ server {upstream}; keepalive 256; keepalive_requests 1000000000; }}
     {decision}
     server {{
         listen 127.0.0.1:{port} backlog=16384;
         listen 127.0.0.1:{http2} http2;
         {tls or ""}
         location / {{
-            proxy_pass http://origin;
+            {directory if origin_kind == "directory" else f"proxy_pass {origin_kind}://origin;"}
+            proxy_ssl_protocols TLSv1.3;
             proxy_http_version 1.1;
             proxy_set_header Connection "";
             proxy_cache bench;

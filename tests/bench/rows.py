@@ -1,10 +1,12 @@
 """The rows of the benchmark, in the order of their measurement."""
 
 import typing
+from functools import partial
 
 import clients
 import measures
 import mix
+import workloads
 from decisions import DECISIONS
 from measures import OBJECT
 from peers import PEERS
@@ -79,12 +81,14 @@ def wrk(**named):
 
 
 ROWS = {
+    **{name: Row(f"{workload.title}, us", partial(workloads.measure, workload), NGINX, workload.setup,
+                 partial(workloads.check_response, workload))
+       for name, workload in workloads.WORKLOADS.items()},
     "start": Row("cold start to the first answer, ms", measures.start, EVERY, once=True),
     "idle": Row("an idle connection, bytes", measures.idle("http1"), EVERY, once=True),
     **{label: Row(f"hit, {label}, us", measures.hits(f"/{size}"), EVERY, prepare=warm(size),
                   smoke_peers=label == "1KiB")
        for label, size in SIZES.items()},
-    "floor": Row("hit, 1KiB, next to the floor, us", measures.hits(), (BARE,), "floor", smoke=False),
     "open-loop": Row("hits at 70 % load, open loop: p99.9, ms", measures.open_loop, EVERY, prepare=stored,
                      smoke_peers=False),
     "stored": Row("a stored 1 KiB response beyond it, bytes", measures.store_many, CACHES, "many", once=True),
@@ -92,19 +96,12 @@ ROWS = {
     "new": Row("miss, 1 KiB, us", measures.cost(MISS), CACHES),
     "uncacheable": Row("uncacheable GET, 1 KiB, us", measures.cost(UNCACHEABLE), (*CACHES, "Caddy")),
     "post": Row("POST of 1 KiB, us", measures.cost(POST), (*NGINX, "HAProxy", "Caddy"), smoke_peers=False),
-    "calls-new": Row("system calls for a miss", measures.system_calls(MISS), ("HAProxy",), smoke=False),
-    "calls-post": Row("system calls for a POST", measures.system_calls(POST), ("HAProxy",), smoke=False),
-    "status": Row("what a console asks each second, at most, us", measures.status),
     "idle-http2": Row("an idle connection, HTTP/2, bytes", measures.idle("http2"), WITH_HTTP2, "http2", once=True),
     "http2": Row("hit, 1KiB, HTTP/2, us", measures.hits_over_http2, WITH_HTTP2, "http2"),
     # The others ask the origin once for each client, and with so many they come to no end.
     "herd": Row("cold object, many at once: last answer, ms", measures.herd, (*NGINX, "Varnish"), "crowd"),
     "threads": Row("hit, 1KiB, two threads, us", measures.two_threads, (), "threads", warm()),
     "site": Row("hit, 1KiB, in the front door, us", measures.hits(), (), "site", warm()),
-    "calls-site": Row("system calls for a hit, in the front door", measures.system_calls(measures.send_hits), (),
-                      "site", warm(), smoke=False),
-    "site-rate": Row("hits at the site's address, as a share of an edge's", measures.share_of_edge_rate, (), "cluster",
-                     warm()),
     "idle-tls": Row("an idle connection over TLS, bytes", measures.idle("tls"), WITH_TLS, "tls", once=True),
     # With servers of its own, which have no memory left from the row before.
     "idle-tls-http2": Row("an idle connection, HTTP/2, TLS, bytes", measures.idle("tls-http2"), WITH_TLS, "tls-http2", once=True),
@@ -114,12 +111,9 @@ ROWS = {
     "tls-full": over_tls("full handshake with a hit, us", measures.handshakes("full")),
     "tls-resumed": over_tls("resumed handshake with a hit, us", measures.handshakes("resumed")),
     "load": generator("HTTP/1.1", "wrk", wrk()),
-    "load-tls": generator("over TLS", "wrk", wrk(over_tls=True), over_tls=True),
-    "load-http2": generator("HTTP/2", "h2load", clients.h2load, http2=True),
     "load-tls-http2": generator("HTTP/2 over TLS", "h2load", clients.h2load_over_tls, over_tls=True, http2=True),
     "mix": Row("a real trace, with TLS, HTTP/2, gzip, log and disk, us", mix.replay_trace, WITH_TLS, "tls-mix",
                mix.check_compression, smoke=False),
-    "logged": Row("hit, 1KiB, with an access log, us", measures.logged, NGINX, "logs", warm()),
     **{label: Row(decision.title, measures.decided(decision), list_capable(decision), label, warm_decision(decision))
        for label, decision in DECISIONS.items()},
     # The others have no disk, or one that they fill in advance.

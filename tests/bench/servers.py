@@ -53,10 +53,10 @@ x509_extensions = extensions
 CN = bench
 [extensions]
 basicConstraints = critical, CA:FALSE
-subjectAltName = IP:127.0.0.1
+subjectAltName = IP:127.0.0.1, DNS:localhost
 """)
         command = ["openssl", "req", "-x509", "-config", self.settings, "-newkey", "ec", "-pkeyopt",
-                   "ec_paramgen_curve:P-256", "-nodes", "-days", "2", "-keyout", self.key, "-out", self.chain]
+                   "ec_paramgen_curve:P-256", "-nodes", "-days", "36500", "-keyout", self.key, "-out", self.chain]
         subprocess.run(command, check=True, capture_output=True, text=True, timeout=PATIENCE)
         self.key.chmod(0o600)
 
@@ -262,17 +262,11 @@ def bare(binaries, core=SERVER_CORE, name="bare hyper", arguments=()):
     return Server(name, [binaries / "examples" / "bench", "bare", *arguments], core=core)
 
 
-def floor(folder, way):
-    """A server that only reads and writes, by `way`: epoll or io_uring."""
-    source, program = pathlib.Path(__file__).with_name("floor.c"), folder / "floor"
-    subprocess.run(["cc", "-O2", "-o", program, source, "-luring"], check=True, capture_output=True, text=True)
-    return Server(f"floor, {way}", [program, way])
-
-
 def meridian(program, folder, origin, name="Meridian", certificate=None, on_disk=False, decides=None, logs=False,
-             threads=None, mix=False):
+             threads=None, mix=False, origin_kind="http"):
     """`on_disk`: with so little memory that nearly all hits come from its disk. `decides`: by its site, for each
-    request. `logs`: writes an access log. `threads`: so many serve, on any core."""
+    request. `logs`: writes an access log. `threads`: so many serve, on any core. `origin_kind`: http, https or
+    directory."""
     config, log = folder / "edge.toml", folder / "access.log" if logs or mix else None
     port, https, admin = free_port(), free_port(), free_port()
     store = f'capacity = "{STORE}"' if not on_disk else 'capacity = "16MiB"\nmax_body = "4MiB"'
@@ -300,6 +294,8 @@ name = "measured"
 to = "{log}"
 format = "combined"
 """
+    origin_tls = origin_kind == "https" and f'tls = {{ name = "localhost", roots = "{origin.certificate.chain}", http2 = true }}'
+    source = f'origin = "{origin.folder}"' if origin_kind == "directory" else 'origins = ["origin-1"]'
     write_files(folder, decides)
     config.write_text(f"""
 name = "bench-1"
@@ -314,13 +310,14 @@ max_connections = 20000
 {disk or ""}
 {access_log or ""}
 [peers]
-origin-1 = "{origin.address}"
+origin-1 = "{origin.https if origin_tls else origin.address}"
 [[origin]]
 name = "origin-1"
+{origin_tls or ""}
 [[site]]
 name = "bench"
 default = true
-origins = ["origin-1"]
+{source}
 {rule or ""}
 {decides.meridian_site if decides else ""}
 {tls or ""}""")
@@ -329,31 +326,24 @@ origins = ["origin-1"]
                   admin=f"127.0.0.1:{admin}", log=log, core=BOTH_CORES if threads else SERVER_CORE)
 
 
-class Cluster(Server):
-    """The address `site` of `meridian up` with one edge before `origin`."""
+class FrontDoor(Server):
+    """The address `site` of `meridian up` with one edge. Only the front door has the server's core, and is measured."""
 
-    def __init__(self, program, folder, origin, name="Meridian", core=BOTH_CORES):
+    def __init__(self, program, folder, origin, name="Meridian"):
         self.cluster = folder / "cluster" / "cluster.json"
         super().__init__(name, [program, "up", f"http://{origin.address}", "--regions", "fra", "--replicas", "1",
-                                "--port", "0", "--direct", "--disk", "off", "--dir", self.cluster.parent], core=core)
+                                "--port", "0", "--direct", "--disk", "off", "--dir", self.cluster.parent],
+                         core=CLIENT_CORE)
+        self.front, = (pid for pid in family(self.process.pid) if command_line(pid).split(b"\0")[1:2] == [b"front"])
+        for thread in pathlib.Path(f"/proc/{self.front}/task").iterdir():
+            os.sched_setaffinity(int(thread.name), {int(SERVER_CORE)})
 
     def said_address(self):
         wait_until("the cluster is ready", lambda: self.cluster.exists() or self.process.poll() is not None, pause=0.005)
         if not self.cluster.exists():
             raise self.ended()
         cluster = json.loads(self.cluster.read_text())
-        self.edge = urllib.parse.urlsplit(cluster["edges"][0]["url"]).netloc
         return f"127.0.0.1:{urllib.parse.urlsplit(cluster['site']).port}"
-
-
-class FrontDoor(Cluster):
-    """A cluster in which only the front door has the core of the server, and is measured."""
-
-    def __init__(self, program, folder, origin, name="Meridian"):
-        super().__init__(program, folder, origin, name, core=CLIENT_CORE)
-        self.front, = (pid for pid in family(self.process.pid) if command_line(pid).split(b"\0")[1:2] == [b"front"])
-        for thread in pathlib.Path(f"/proc/{self.front}/task").iterdir():
-            os.sched_setaffinity(int(thread.name), {int(SERVER_CORE)})
 
     def list_processes(self):
         return [self.front]
