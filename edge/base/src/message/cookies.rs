@@ -2,6 +2,7 @@
 
 use http::HeaderMap;
 use http::header::COOKIE;
+use meridian_edge_semantics::lookup::split_value;
 
 /// One cookie, without surrounding spaces.
 #[derive(Debug, Clone, Copy)]
@@ -15,7 +16,7 @@ pub struct Cookie<'a> {
 
 pub fn list_cookies(headers: &HeaderMap) -> impl Iterator<Item = Cookie<'_>> {
     let lines = headers.get_all(COOKIE).iter();
-    let texts = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let texts = lines.flat_map(|line| split_value(line.as_bytes(), b';'));
     texts.map(<[u8]>::trim_ascii).filter(|text| !text.is_empty()).map(|text| {
         let mut parts = text.splitn(2, |byte| *byte == b'=').map(<[u8]>::trim_ascii);
         Cookie { text, name: parts.next().unwrap_or_default(), value: parts.next() }

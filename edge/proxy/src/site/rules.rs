@@ -12,6 +12,7 @@
 //!   its label is added to the key. So one client's headers never determine what others get.
 
 pub(crate) mod access_matching;
+mod cookie_patterns;
 mod glob;
 mod hash;
 mod index;

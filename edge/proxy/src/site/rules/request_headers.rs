@@ -3,8 +3,7 @@
 
 use http::header::{ACCEPT, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use meridian_config::pattern::glob_match;
-use meridian_edge_base::message::cookies::list_cookies;
+use meridian_edge_base::message::cookies::{Cookie, list_cookies};
 use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_semantics::identity::is_credential_header;
@@ -102,19 +101,26 @@ impl SiteRules {
         headers: &mut HeaderMap,
         withheld: &mut WithheldHeaders,
     ) {
-        let lists = || self.request_rules(matched).filter_map(|rule| rule.cookies.as_ref());
-        let is_allowed = |name: &[u8]| {
-            let name = String::from_utf8_lossy(name);
-            let matches = |pattern: &String| glob_match(pattern, &name);
-            let mut keep = lists().flat_map(|cookies| &cookies.keep).peekable();
-            (keep.peek().is_none() || keep.any(matches))
-                && !lists().flat_map(|cookies| &cookies.remove).any(matches)
+        let filters: Vec<_> =
+            self.request_rules(matched).filter_map(|rule| rule.cookies.as_ref()).collect();
+        let keeps_all = filters.iter().all(|filter| filter.keep.is_empty());
+        let is_allowed = |cookie: &Cookie<'_>| {
+            (keeps_all || filters.iter().any(|filter| filter.keep.matches(cookie)))
+                && !filters.iter().any(|filter| filter.remove.matches(cookie))
         };
-        if list_cookies(headers).all(|cookie| is_allowed(cookie.name)) {
+        let mut allowed = Vec::new();
+        let mut has_removed = false;
+        for cookie in list_cookies(headers) {
+            if is_allowed(&cookie) {
+                allowed.push(cookie.text);
+            } else {
+                has_removed = true;
+            }
+        }
+        if !has_removed {
             return;
         }
-        let allowed = list_cookies(headers).filter(|cookie| is_allowed(cookie.name));
-        let line = allowed.map(|cookie| cookie.text).collect::<Vec<_>>().join(&b"; "[..]);
+        let line = allowed.join(&b"; "[..]);
         let line = HeaderValue::from_bytes(&line).ok().filter(|line| !line.is_empty());
         withheld.replace(headers, &COOKIE, line);
     }

@@ -19,9 +19,27 @@ use meridian_edge_cache::purge::control_lag::LagLimit;
 use meridian_edge_semantics::accept::ImageTypes;
 use meridian_edge_semantics::policy::RuleOverrides;
 
+use crate::site::rules::cookie_patterns::CookiePatterns;
 use crate::site::rules::response_effects::ResponseEffects;
 use crate::site::rules::variables::{HeaderTemplate, KEYED_VALUES};
 use crate::site::rules::when::{RuleInput, When};
+
+#[derive(Debug)]
+pub(super) struct CookieFilter {
+    config: Cookies,
+    pub(super) keep: CookiePatterns,
+    pub(super) remove: CookiePatterns,
+}
+
+impl CookieFilter {
+    fn new(config: &Cookies) -> Self {
+        Self {
+            config: config.clone(),
+            keep: CookiePatterns::new(&config.keep, false),
+            remove: CookiePatterns::new(&config.remove, false),
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct CompiledRule {
@@ -66,7 +84,7 @@ pub(super) struct CompiledRule {
     pub(super) response_templates: Templates,
     /// The variables in its request headers that select content, and so are part of the cache key.
     pub(super) keyed_variables: Box<[Variable]>,
-    pub(super) cookies: Option<Cookies>,
+    pub(super) cookies: Option<CookieFilter>,
     pub(super) image_types: Option<ImageTypes>,
     /// `Some(None)` cancels an earlier rule.
     pub(super) delta: Option<Option<PathTemplate>>,
@@ -176,7 +194,7 @@ impl CompiledRule {
             request_templates,
             response_templates,
             keyed_variables,
-            cookies: config.cookies.clone(),
+            cookies: config.cookies.as_ref().map(CookieFilter::new),
             image_types: config.image_types.as_deref().map(compile_image_types),
             delta: config
                 .delta
@@ -344,10 +362,10 @@ impl CompiledRule {
             list("response_set", filled(&self.response_templates)),
             self.cookies
                 .as_ref()
-                .and_then(|cookies| list("keeps only the cookies", cookies.keep.clone())),
+                .and_then(|cookies| list("keeps only the cookies", cookies.config.keep.clone())),
             self.cookies
                 .as_ref()
-                .and_then(|cookies| list("removes the cookies", cookies.remove.clone())),
+                .and_then(|cookies| list("removes the cookies", cookies.config.remove.clone())),
             self.image_types
                 .as_ref()
                 .map(|types| format!("image_types [{}]", types.names().join(", "))),

@@ -19,6 +19,7 @@ use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use regex::bytes::Regex;
 
+use crate::site::rules::cookie_patterns::CookiePatterns;
 use crate::site::rules::glob::Glob;
 use crate::site::rules::index::Anchor;
 use crate::site::visitor::Visitor;
@@ -74,8 +75,7 @@ struct PathRegex {
 #[derive(Debug, Clone)]
 enum RequestMatcher {
     Host(Box<[HostPattern]>),
-    /// Patterns for the name, and for the value if that matters.
-    Cookie(Box<[(Glob, Option<Glob>)]>),
+    Cookie(CookiePatterns),
     Network(NetworkSet),
     Country(Box<[Country]>),
     Method(Box<[Method]>),
@@ -111,12 +111,8 @@ impl When {
                 }
                 Condition::Host(hosts) => when.request.push(RequestMatcher::Host(hosts.into())),
                 Condition::Cookie(cookies) => {
-                    let glob = |pattern| Glob::new(pattern, ignore_case);
-                    let cookies = cookies.iter().map(|cookie| match cookie.split_once('=') {
-                        Some((name, value)) => (glob(name), Some(glob(value))),
-                        None => (glob(cookie), None),
-                    });
-                    when.request.push(RequestMatcher::Cookie(cookies.collect()));
+                    let patterns = CookiePatterns::new(cookies, ignore_case);
+                    when.request.push(RequestMatcher::Cookie(patterns));
                 }
                 Condition::Network(networks) => {
                     when.request.push(RequestMatcher::Network(networks.clone()))
@@ -356,12 +352,9 @@ impl RequestMatcher {
                 let host = input.host.unwrap_or_default().trim_end_matches('.');
                 hosts.iter().any(|pattern| pattern.matches(host))
             }
-            Self::Cookie(patterns) => list_cookies(input.headers).any(|cookie| {
-                let has_value = |glob: &Glob| glob.matches(cookie.value.unwrap_or_default());
-                patterns.iter().any(|(name, value)| {
-                    name.matches(cookie.name) && value.as_ref().is_none_or(has_value)
-                })
-            }),
+            Self::Cookie(patterns) => {
+                list_cookies(input.headers).any(|cookie| patterns.matches(&cookie))
+            }
             Self::Network(networks) => {
                 input.visitor.address.is_some_and(|actual| networks.contains(actual))
             }
@@ -426,8 +419,8 @@ impl ValueTest {
 
     /// Names and values are compared percent-decoded, as the origin reads them.
     fn matches_parameter(&self, name: &str, query: Option<&str>) -> bool {
-        let pairs = query.into_iter().flat_map(|query| query.split('&'));
-        self.passes(pairs.filter_map(|pair| {
+        let Some(query) = query else { return matches!(self, Self::Absent) };
+        self.passes(query.split('&').filter_map(|pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             // A value without percent-encoding is borrowed.
             percent_decode(key.as_bytes())
