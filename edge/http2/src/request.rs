@@ -54,6 +54,11 @@ const LINE_OVERHEAD: usize = ": \r\n".len();
 const COOKIE_SEPARATOR: &[u8] = b"; ";
 /// Memory for a header, apart from its text.
 const ENTRY_OVERHEAD: usize = 128;
+/// Enough for the request of a browser. Growing to this in steps costs as much as several headers.
+const USUAL_HEADERS: usize = 24;
+const USUAL_COOKIE_SIZE: usize = 1024;
+/// A request with more headers is probably that of a browser.
+const FEW_HEADERS: usize = 6;
 
 thread_local! {
     /// Arena for header values, which saves an allocation for each. It is reused when no request
@@ -170,7 +175,12 @@ impl HeaderBlock {
                         cookies.extend_from_slice(COOKIE_SEPARATOR);
                         cookies.extend_from_slice(value);
                     }
-                    None => (self.cookies, self.count) = (Some(value.to_vec()), self.count + 1),
+                    None => {
+                        self.cookies
+                            .insert(Vec::with_capacity(USUAL_COOKIE_SIZE))
+                            .extend_from_slice(value);
+                        self.count += 1;
+                    }
                 }
                 Some(())
             }
@@ -182,6 +192,9 @@ impl HeaderBlock {
         self.count += 1;
         if self.count > self.limits.count {
             return Some(());
+        }
+        if self.regular.len() == FEW_HEADERS {
+            self.regular.reserve(USUAL_HEADERS - FEW_HEADERS);
         }
         if name == b"priority" {
             self.priority = Some(Priority::parse(value));
