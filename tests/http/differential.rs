@@ -7,6 +7,7 @@
 //! - **A:** peers, shields, a front door and a disk change neither responses nor origin requests.
 //! - **B:** a rule for clients' headers changes only those headers, also after a purge.
 //! - **C:** after a site change, a warm cache answers like one that never had the old site.
+//! - **D:** the fast path answers like the full path.
 //!
 //! Sites are drawn from `differential/samples.toml`, which must have a value or an exemption for
 //! every key of the schema. Each difference in [`allowed`] needs its reason in
@@ -30,6 +31,7 @@ mod message;
 mod nodes;
 mod origin;
 mod page;
+mod paths;
 mod player;
 mod report;
 mod run;

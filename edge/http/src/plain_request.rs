@@ -1,8 +1,8 @@
 //! Parses plain requests at the socket, for edges and front doors. hyper would cost more than the
 //! rest of a hit.
 //!
-//! A plain request is an HTTP/1.1 GET for a path, without a body, conditions, ranges, or connection
-//! options. A POST that arrives in one read is parsed here, too. All other requests go to hyper.
+//! A plain request is an HTTP/1.1 GET for a path, without a body or connection options. A POST that
+//! arrives in one read is parsed here, too. All other requests go to hyper.
 //!
 //! # Invariants
 //! - hyper uses the same parser, and the only framing accepted here is one `Content-Length` in
@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::mem::MaybeUninit;
 
 use bytes::BytesMut;
-use http::header::{self, HeaderName, HeaderValue};
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Uri, Version};
 use httparse::Status;
 
@@ -41,6 +41,14 @@ pub fn is_plain_http2(request: &Request<ClientBody>) -> bool {
         && *request.method() == Method::GET
         && matches!(request.body(), ClientBody::None)
         && !request.headers().iter().any(|(name, value)| needs_hyper(name, value.as_bytes()))
+}
+
+/// Whether a request may get less than the whole response: a 304 or a range.
+#[inline]
+pub fn has_condition_or_range(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| {
+        matches!(*name, header::IF_MODIFIED_SINCE | header::IF_NONE_MATCH | header::RANGE)
+    })
 }
 
 /// Parses `message` if it is exactly one plain request, or one POST that is plain except for its
@@ -100,9 +108,6 @@ fn needs_hyper(name: &HeaderName, value: &[u8]) -> bool {
         header::CONNECTION => !value.eq_ignore_ascii_case(b"keep-alive"),
         header::CONTENT_LENGTH
         | header::EXPECT
-        | header::IF_MODIFIED_SINCE
-        | header::IF_NONE_MATCH
-        | header::RANGE
         | header::TE
         | header::TRAILER
         | header::TRANSFER_ENCODING

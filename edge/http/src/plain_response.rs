@@ -39,7 +39,9 @@ pub fn begin_head<B>(
             headers.remove(header::CONTENT_LENGTH);
             headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
-        Some(_) if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) => {}
+        Some(_) if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) => {
+            headers.remove(header::CONTENT_LENGTH);
+        }
         Some(length) => set_content_length(headers, length),
     }
     let copied = length.and_then(|length| usize::try_from(length).ok());

@@ -10,6 +10,7 @@
 //!
 //! Helpers of the phases:
 //! - [`delta`]: delta hits for clients that have another version of the file
+//! - [`hit_extent`]: 304s and ranges on the fast path
 //! - [`markers`]: recognizes requests of the console and of outage rehearsals
 //! - [`https`]: enforces HTTPS and client certificates
 //! - [`unchanged_request`]: decides which requests go upstream unchanged
@@ -30,6 +31,7 @@ mod driver;
 mod edge_message;
 pub mod handler;
 mod hit;
+mod hit_extent;
 mod https;
 mod invalidation;
 mod lookup;

@@ -331,26 +331,25 @@ impl<'a> Iterator for Tags<'a> {
     }
 }
 
-/// The headers of a 304 for a stored response (RFC 9110 §15.4.5), without those that describe the
-/// omitted body. `Last-Modified` stays if there is no `ETag`.
+/// Whether a 304 repeats this header of the stored response (RFC 9110 §15.4.5). It omits those that
+/// describe the body. `Last-Modified` stays if there is no `ETag`.
+pub fn is_sent_with_not_modified(name: &[u8], has_etag: impl FnOnce() -> bool) -> bool {
+    match name {
+        b"accept-ranges" | b"content-digest" | b"content-encoding" | b"content-language"
+        | b"content-length" | b"content-md5" | b"content-range" | b"content-type" | b"digest"
+        | b"repr-digest" => false,
+        b"last-modified" => !has_etag(),
+        _ => true,
+    }
+}
+
+/// The headers of a 304 for a stored response.
 pub fn not_modified_headers(stored: &HeaderMap) -> HeaderMap {
     let mut headers = stored.clone();
-    for name in [
-        header::CONTENT_TYPE,
-        header::CONTENT_ENCODING,
-        header::CONTENT_LANGUAGE,
-        header::CONTENT_LENGTH,
-        header::CONTENT_RANGE,
-        HeaderName::from_static("content-md5"),
-        HeaderName::from_static("content-digest"),
-        HeaderName::from_static("repr-digest"),
-        HeaderName::from_static("digest"),
-        header::ACCEPT_RANGES,
-    ] {
-        headers.remove(name);
-    }
-    if headers.contains_key(ETAG) {
-        headers.remove(LAST_MODIFIED);
+    for name in stored.keys() {
+        if !is_sent_with_not_modified(name.as_str().as_bytes(), || stored.contains_key(ETAG)) {
+            headers.remove(name);
+        }
     }
     headers
 }

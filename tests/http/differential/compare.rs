@@ -12,6 +12,7 @@ pub(super) enum Property {
     A,
     B,
     C,
+    D,
 }
 
 pub(super) struct Comparison<'c> {
@@ -72,7 +73,7 @@ impl Comparison<'_> {
             let is_allowed = match self.property {
                 Property::A => pair.allows_in_cluster(difference),
                 Property::B => pair.allows_for_edit(difference),
-                Property::Control | Property::C => false,
+                Property::Control | Property::C | Property::D => false,
             };
             !is_allowed && !pair.allows_background_work(difference)
         });

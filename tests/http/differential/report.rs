@@ -31,6 +31,16 @@ const OUTCOMES: [(&str, OutcomeTest); 7] = [
     ("redirect after a POST", |_, one| one.response.get("status") == "303"),
 ];
 
+/// The same for property D.
+const FAST_OUTCOMES: [(&str, OutcomeTest); 2] = [
+    ("304 from the cache", |_, one| {
+        one.cache_status.contains("hit") && one.response.get("status") == "304"
+    }),
+    ("range from the cache", |_, one| {
+        one.cache_status.contains("hit") && one.response.get("status") == "206"
+    }),
+];
+
 #[derive(Default)]
 pub(super) struct Report {
     seed: usize,
@@ -55,7 +65,12 @@ impl Report {
         self.count(format!("{property:?}: sites"), 1);
         self.count(format!("{property:?}: steps played"), expected.len().min(found.len()));
         self.count(format!("{property:?}: steps compared"), verdict.compared_steps);
-        for (name, test) in OUTCOMES.into_iter().filter(|_| *property == Property::A) {
+        let outcomes: &[_] = match property {
+            Property::A => &OUTCOMES,
+            Property::D => &FAST_OUTCOMES,
+            Property::Control | Property::B | Property::C => &[],
+        };
+        for &(name, test) in outcomes {
             let steps = case.script.steps.iter().zip(*found).take(verdict.compared_steps);
             self.count(name.to_owned(), steps.filter(|(step, one)| test(step, one)).count());
         }
@@ -83,7 +98,7 @@ impl Report {
     }
 
     pub(super) fn list_missing(&self) -> Vec<&str> {
-        let names = OUTCOMES.into_iter().map(|(name, _)| name);
+        let names = OUTCOMES.into_iter().chain(FAST_OUTCOMES).map(|(name, _)| name);
         names.filter(|name| self.counts.get(*name).is_none_or(|count| *count == 0)).collect()
     }
 }
@@ -128,7 +143,7 @@ fn format_transcript(comparison: &Comparison<'_>, last: usize, difference: &Diff
     match property {
         Property::A => lines.push(format!("{:?}", case.topology)),
         Property::B => lines.extend(case.edit.iter().map(|edit| format!("added: {edit}"))),
-        Property::Control | Property::C => {}
+        Property::Control | Property::C | Property::D => {}
     }
     lines.push(format!("{:?}", case.script.page));
     let mut round = None;

@@ -25,7 +25,8 @@ pub(super) async fn run_cases(seed: usize, numbers: &[usize]) -> Report {
             };
             cases.sort_by_key(find_group);
             for group in cases.chunk_by(|one, next| find_group(one) == find_group(next)) {
-                run_batch(group, &[shape, Property::B, Property::C], |_| {}, &mut report).await;
+                let properties = [shape, Property::B, Property::C, Property::D];
+                run_batch(group, &properties, |_| {}, &mut report).await;
             }
         }
     }
@@ -69,6 +70,8 @@ async fn play_counterpart(
             Property::Control | Property::A => {}
             Property::B => case.site.parts.push(case.edit.clone()?),
             Property::C => drop(case.change.take()?),
+            Property::D if case.script.has_condition_or_range() => case.script.avoid_fast_path(),
+            Property::D => return None,
         }
         sabotage(&mut case);
         Some(case)
@@ -78,7 +81,7 @@ async fn play_counterpart(
         Property::Control | Property::A => {
             play_cases(topology, &cases, select_last_round(topology)).await
         }
-        Property::B => play_cases(SINGLE, &cases, Round::MixedAgain).await,
+        Property::B | Property::D => play_cases(SINGLE, &cases, Round::MixedAgain).await,
         Property::C => play_cases(SINGLE, &cases, Round::Purged).await,
     }
 }

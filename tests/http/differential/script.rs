@@ -133,6 +133,18 @@ impl Script {
         }
         Self { page, steps, purges, is_roaming }
     }
+
+    pub(super) fn has_condition_or_range(&self) -> bool {
+        self.steps
+            .iter()
+            .any(|step| step.request.has_header("if-") || step.request.has_header("range"))
+    }
+
+    pub(super) fn avoid_fast_path(&mut self) {
+        for step in &mut self.steps {
+            step.request.set_header("connection", "x-nothing");
+        }
+    }
 }
 
 impl Request {

@@ -64,3 +64,13 @@ async fn catches_content_that_survives_a_change() {
     };
     assert_caught(Property::C, sabotage, &["C: body tenant"]).await;
 }
+
+#[tokio::test]
+async fn catches_a_path_that_ignores_conditions_and_ranges() {
+    let sabotage = |case: &mut Case| {
+        for step in &mut case.script.steps {
+            step.request.headers.retain(|(name, _)| !name.starts_with("if-") && *name != "range");
+        }
+    };
+    assert_caught(Property::D, sabotage, &["D: status"]).await;
+}

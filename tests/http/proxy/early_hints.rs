@@ -134,8 +134,8 @@ async fn forwards_early_hints_in_any_packets() {
         (vec![format!("{}{ANSWER}", HINT.repeat(3))], 3),
         (vec![format!("{HINT}{half}"), format!("{rest}{ANSWER}")], 2),
     ];
-    // The HTTP library handles requests with conditions.
-    let requests = ["", "If-None-Match: \"x\"\r\n"]
+    // The HTTP library handles requests with connection options.
+    let requests = ["", "Connection: x-nothing\r\n"]
         .map(|fields| format!("GET /a HTTP/1.1\r\nHost: h\r\n{fields}\r\n"));
     for (pieces, hints) in rows {
         let is_split = pieces.len() > 1;

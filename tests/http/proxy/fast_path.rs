@@ -101,6 +101,7 @@ async fn forwarded_answers_are_equal_with_and_without_the_library() {
         "200 OK\r\n",
         "200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X\r\n",
         "204 No Content\r\n",
+        "304 Not Modified\r\nContent-Length: 4\r\n",
         "302 Found\r\nLocation: /\r\nContent-Length: 0\r\n",
         "404 Not Found\r\nContent-Length: 4\r\nConnection: X\r\nX: y\r\n",
         "503 Service Unavailable\r\nContent-Length: 4\r\n",
@@ -114,7 +115,12 @@ async fn forwarded_answers_are_equal_with_and_without_the_library() {
         let lifetime = if named.next() == Some("stored") { "max-age=60" } else { "no-store" };
         let body = match head {
             head if head.contains("chunked") => "4\r\nbody\r\n0\r\nX: y\r\n\r\n",
-            head if head.starts_with("204") || head.contains("Length: 0") => "",
+            head if head.starts_with("204")
+                || head.starts_with("304")
+                || head.contains("Length: 0") =>
+            {
+                ""
+            }
             _ => "body",
         };
         send_and_close(format!("HTTP/1.1 {head}Cache-Control: {lifetime}\r\n\r\n{body}"))

@@ -142,7 +142,7 @@ async fn quotes_and_angle_brackets_in_a_query_reach_the_origin_escaped() {
     let (origin, escaped) = (ScriptedOrigin::start().await, "/a?q=%22%3Cb%3E%22");
     origin.script(escaped, ok("a"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
-    for (method, fields) in [("GET", ""), ("GET", "If-None-Match: \"x\"\r\n"), ("DELETE", "")] {
+    for (method, fields) in [("GET", ""), ("GET", "Connection: x-nothing\r\n"), ("DELETE", "")] {
         let request = format!("{method} /a?q=\"<b>\" HTTP/1.1\r\nHost: h\r\n{fields}\r\n");
         let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
         assert_eq!(raw::status(&text), 200, "{request}: {text}");

@@ -244,7 +244,7 @@ async fn a_response_that_a_client_does_not_read_is_in_flight() {
     .await;
     assert_eq!(edge.get("/large").await.body.len(), LARGE);
     is_free(&edge, PAGE).await;
-    for fields in ["", "If-None-Match: \"x\"\r\n"] {
+    for fields in ["", "Connection: x-nothing\r\n", "Range: bytes=1-\r\n"] {
         // The second is answered by the library.
         let mut slow = RawClient::connect(edge.url()).await;
         slow.send(format!("GET /large HTTP/1.1\r\nHost: h\r\n{fields}\r\n").as_bytes()).await;

@@ -10,6 +10,7 @@
 
 use std::fs::File;
 use std::io::{self, Write as _};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -118,11 +119,13 @@ impl MemoryFile {
         self.len
     }
 
-    /// The bytes from `offset` to the end of their chunk.
-    pub fn rest_of_chunk(&self, offset: u64) -> &[u8] {
-        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+    /// The bytes of `part`, up to the end of their first chunk.
+    pub fn rest_of_chunk(&self, part: Range<u64>) -> &[u8] {
+        let offset = usize::try_from(part.start).unwrap_or(usize::MAX);
+        let length = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
         let chunk = self.chunks.get(offset / CHUNK_SIZE);
-        chunk.and_then(|chunk| chunk.get(offset % CHUNK_SIZE..)).unwrap_or_default()
+        let rest = chunk.and_then(|chunk| chunk.get(offset % CHUNK_SIZE..)).unwrap_or_default();
+        rest.get(..length).unwrap_or(rest)
     }
 
     /// Memory that it takes in addition to its bytes.
@@ -152,7 +155,7 @@ mod tests {
             assert_eq!((held.len(), held.chunks().concat()), (len as u64, chunks.concat()));
             assert!(held.chunks().iter().all(|piece| piece.len() <= CHUNK_SIZE));
             let mut read = Vec::new();
-            while let rest @ [_, ..] = held.rest_of_chunk(read.len() as u64) {
+            while let rest @ [_, ..] = held.rest_of_chunk(read.len() as u64..held.len()) {
                 read.extend_from_slice(rest.get(..7_777).unwrap_or(rest));
             }
             assert_eq!(read, chunks.concat());

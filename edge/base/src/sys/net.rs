@@ -47,14 +47,14 @@ pub fn set_ack_timeout(_: &TcpStream, _: Duration) {}
 
 /// A client's socket.
 pub trait Socket: Transport {
-    /// Sends the serialized response heads in `heads`, and then `file` from `offset` on. Returns
+    /// Sends the serialized response heads in `heads`, and then this part of `file`. Returns
     /// the total number of bytes sent.
     fn poll_send(
         &mut self,
         context: &mut Context<'_>,
         heads: &[u8],
         file: &MemoryFile,
-        offset: u64,
+        part: Range<u64>,
     ) -> Poll<io::Result<usize>>;
 
     /// Sends `heads`, and then this part of a body on disk, which must be in the page cache. Only
@@ -94,9 +94,9 @@ impl Socket for TcpStream {
         context: &mut Context<'_>,
         heads: &[u8],
         file: &MemoryFile,
-        offset: u64,
+        part: Range<u64>,
     ) -> Poll<io::Result<usize>> {
-        poll_send_file(self, context, heads, file.file().as_fd(), (offset, MAX_SENDFILE))
+        poll_send_file(self, context, heads, file.file().as_fd(), part)
     }
 
     fn poll_send_disk(
@@ -106,9 +106,8 @@ impl Socket for TcpStream {
         file: &FileRange,
         part: Range<u64>,
     ) -> Poll<io::Result<usize>> {
-        let length = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
-        let span = (file.offset() + part.start, length.min(MAX_SENDFILE));
-        poll_send_file(self, context, heads, file.as_fd(), span)
+        let part = file.offset() + part.start..file.offset() + part.end;
+        poll_send_file(self, context, heads, file.as_fd(), part)
     }
 
     fn take_socket_error(&self) -> Option<io::Result<()>> {
@@ -116,16 +115,17 @@ impl Socket for TcpStream {
     }
 }
 
-/// Sends `heads`, and then the bytes of a file, given as offset and max length.
+/// Sends `heads`, and then this part of a file.
 #[cfg(not(feature = "simulation"))]
 fn poll_send_file(
     stream: &TcpStream,
     context: &mut Context<'_>,
     heads: &[u8],
     file: BorrowedFd<'_>,
-    span: (u64, usize),
+    part: Range<u64>,
 ) -> Poll<io::Result<usize>> {
-    let (offset, max) = span;
+    let offset = part.start;
+    let max = usize::try_from(part.end - offset).unwrap_or(usize::MAX).min(MAX_SENDFILE);
     loop {
         std::task::ready!(stream.poll_write_ready(context))?;
         let writable = tokio::io::Interest::WRITABLE;
@@ -144,12 +144,13 @@ impl Socket for TcpStream {
         context: &mut Context<'_>,
         heads: &[u8],
         file: &MemoryFile,
-        offset: u64,
+        part: Range<u64>,
     ) -> Poll<io::Result<usize>> {
         let mut buffer = [0; 16 << 10];
         let bytes = if heads.is_empty() {
-            let read = std::os::unix::fs::FileExt::read_at(file.file(), &mut buffer, offset)?;
-            buffer.get(..read).unwrap_or_default()
+            let read = std::os::unix::fs::FileExt::read_at(file.file(), &mut buffer, part.start)?;
+            let length = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
+            buffer.get(..read.min(length)).unwrap_or_default()
         } else {
             heads
         };

@@ -94,7 +94,7 @@ impl Server {
 
 const PLAIN: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 /// Not plain, so hyper serves it.
-const CONDITIONAL: &str = "GET / HTTP/1.1\r\nhost: a\r\nif-none-match: *\r\n\r\n";
+const WITH_OPTION: &str = "GET / HTTP/1.1\r\nhost: a\r\nconnection: x-nothing\r\n\r\n";
 
 fn build_reply(text: &'static str) -> Reply {
     Response::new(Full::from(text).boxed())
@@ -131,7 +131,7 @@ async fn writes_the_same_responses_as_hyper() {
     ];
     for (status, build) in rows {
         let mut received = Vec::new();
-        for request in [PLAIN, CONDITIONAL] {
+        for request in [PLAIN, WITH_OPTION] {
             let mut client = server.send(request).await;
             let mut reply = build();
             *reply.status_mut() = StatusCode::from_u16(status).unwrap();
@@ -149,7 +149,7 @@ async fn writes_the_same_responses_as_hyper() {
 async fn serves_plain_requests_without_hyper() {
     let post = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\nx";
     let mut server = Server::start(9).await;
-    for (first, is_read_by_hyper) in [(PLAIN, false), (CONDITIONAL, true)] {
+    for (first, is_read_by_hyper) in [(PLAIN, false), (WITH_OPTION, true)] {
         let mut client = server.send(first).await;
         let (_, reply) = server.receive().await;
         client.write_all(post.as_bytes()).await.unwrap();

@@ -12,6 +12,7 @@
 use std::future::poll_fn;
 use std::io::{self, Cursor, IoSlice};
 use std::mem::MaybeUninit;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +20,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
-use http::Response;
+use http::{Response, StatusCode};
 use meridian_edge_access::limit::in_flight::InFlightPermits;
 use meridian_edge_base::sys::memory_file::MemoryFile;
 use meridian_edge_base::sys::net::Socket;
@@ -68,10 +69,9 @@ pub struct DirectWrite {
 #[derive(Debug)]
 pub(crate) enum UnsentBody {
     Bytes(Bytes),
-    /// A file from offset `offset` on.
     File {
         file: Arc<MemoryFile>,
-        offset: u64,
+        part: Range<u64>,
     },
     /// A body that is sent from disk with `sendfile`.
     Disk(DiskSendfile),
@@ -236,11 +236,12 @@ impl DirectWrite {
     pub(crate) fn attach_client(
         mut self,
         connection: &Arc<Connection>,
+        status: StatusCode,
         received_at: Instant,
         line: Option<Box<PendingLine>>,
     ) -> Self {
         if let Some(record) = &mut self.record {
-            record.attach_client(&connection.rate, received_at, line);
+            record.attach_client(&connection.rate, status, received_at, line);
         }
         self
     }
@@ -257,20 +258,26 @@ impl DirectWrite {
 
     /// Returns all bytes, as if a socket had accepted them. For tests.
     pub fn send_all(mut self) -> Vec<u8> {
-        let body = match &self.body {
-            UnsentBody::Bytes(bytes) => std::slice::from_ref(bytes),
-            UnsentBody::File { file, .. } => file.chunks(),
-            UnsentBody::Disk(_) => &[],
-        };
-        let sent = [self.heads.chunk(), &body.concat()].concat();
-        self.advance(sent.len());
-        sent
+        let mut sent = Vec::new();
+        loop {
+            let body: &[u8] = match &self.body {
+                UnsentBody::Bytes(bytes) => bytes,
+                UnsentBody::File { file, part } => file.rest_of_chunk(part.clone()),
+                UnsentBody::Disk(_) => &[],
+            };
+            let next = [self.heads.chunk(), body].concat();
+            if next.is_empty() {
+                return sent;
+            }
+            self.advance(next.len());
+            sent.extend(next);
+        }
     }
 
     fn is_done(&self) -> bool {
         let is_sent = match &self.body {
             UnsentBody::Bytes(bytes) => bytes.is_empty(),
-            UnsentBody::File { file, offset } => *offset == file.len(),
+            UnsentBody::File { part, .. } => part.is_empty(),
             UnsentBody::Disk(rest) => rest.is_done(),
         };
         is_sent && !self.heads.has_remaining()
@@ -283,7 +290,7 @@ impl DirectWrite {
     ) -> Poll<io::Result<usize>> {
         let heads = self.heads.chunk();
         match &mut self.body {
-            UnsentBody::File { file, offset } => socket.poll_send(context, heads, file, *offset),
+            UnsentBody::File { file, part } => socket.poll_send(context, heads, file, part.clone()),
             UnsentBody::Disk(rest) => {
                 let (file, part) = ready!(rest.poll_ready(context))?;
                 socket.poll_send_disk(context, heads, file, part)
@@ -307,7 +314,7 @@ impl DirectWrite {
         let body_bytes = written - head_bytes;
         match &mut self.body {
             UnsentBody::Bytes(bytes) => bytes.advance(body_bytes),
-            UnsentBody::File { offset, .. } => *offset += body_bytes as u64,
+            UnsentBody::File { part, .. } => part.start += body_bytes as u64,
             UnsentBody::Disk(rest) => rest.advance(body_bytes as u64),
         }
         if let Some(record) = &mut self.record {

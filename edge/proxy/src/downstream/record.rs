@@ -128,15 +128,16 @@ impl RequestRecord {
         self.record_first_byte();
     }
 
-    /// Attaches this 200 response to a client request that arrived at `at`.
+    /// Attaches this response to a client request that arrived at `at`.
     pub(crate) fn attach_client(
         &mut self,
         clock: &Arc<ConnectionRate>,
+        status: StatusCode,
         at: Instant,
         line: Option<Box<PendingLine>>,
     ) {
         self.start = Some(RequestStart { clock: Arc::clone(clock), at });
-        (self.status, self.line) = (StatusCode::OK.as_u16(), line);
+        (self.status, self.line) = (status.as_u16(), line);
     }
 
     /// Records the time to first byte of a response that is not complete yet.

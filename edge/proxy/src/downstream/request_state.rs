@@ -60,7 +60,8 @@ pub(crate) struct RequestState<'c> {
     pub(crate) visitor: Visitor,
     /// Set if the client is another edge of this CDN.
     pub(crate) child: Option<Arc<ChildEdge>>,
-    /// Whether the request is plain ([`meridian_edge_http::plain_request`]).
+    /// Whether the request is plain ([`meridian_edge_http::plain_request`]), and has no condition
+    /// or range.
     pub(crate) is_plain: bool,
     /// The client-facing URLs, if a rule has rewritten the path.
     pub(crate) client_targets: Option<Arc<ClientTargets>>,

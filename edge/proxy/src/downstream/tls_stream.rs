@@ -8,6 +8,7 @@
 //!   [`MAX_HANDSHAKE_SIZE`] plus [`FIRST_MESSAGE_ALLOWANCE`] bytes.
 
 use std::io::{self, IoSlice, Write as _};
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -160,9 +161,9 @@ impl Socket for DownstreamTls {
         context: &mut Context<'_>,
         heads: &[u8],
         file: &MemoryFile,
-        from: u64,
+        part: Range<u64>,
     ) -> Poll<io::Result<usize>> {
-        let both = [IoSlice::new(heads), IoSlice::new(file.rest_of_chunk(from))];
+        let both = [IoSlice::new(heads), IoSlice::new(file.rest_of_chunk(part))];
         Pin::new(self).poll_write_vectored(context, &both)
     }
 

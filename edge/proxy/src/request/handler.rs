@@ -17,7 +17,7 @@ use meridian_edge_http::client_body::{ClientBody, detect_body, needs_body_detect
 use meridian_edge_http::header_pool::recycle_map;
 use meridian_edge_http::http1::limits::HeadLimits;
 use meridian_edge_http::interim::Interims;
-use meridian_edge_http::plain_request::{is_plain_http2, parse_request};
+use meridian_edge_http::plain_request::{has_condition_or_range, is_plain_http2, parse_request};
 
 use crate::access_rules::decision::client_address;
 use crate::downstream::access_log::line::{ClientInfo, PendingLine};
@@ -98,9 +98,10 @@ impl ClientHandler {
     ) -> ResponseFuture {
         let line = Self::start_log_line(core, settings, request, state);
         let mut record = RequestRecord::begin(&state.peer.connection.rate, line);
-        state.is_plain = span.is_none() && !core.is_rehearsal() && is_plain_http2(request);
+        let is_plain = span.is_none() && !core.is_rehearsal() && is_plain_http2(request);
+        state.is_plain = is_plain && !has_condition_or_range(request.headers());
         record.span = span;
-        let hit_format = if state.is_plain { HitFormat::Http2 } else { HitFormat::Response };
+        let hit_format = if is_plain { HitFormat::Http2 } else { HitFormat::Response };
         let mut future = handle_request(core, settings, request, state, hit_format).into_response();
         if core.is_rehearsal() {
             future = future.map_response(markers::label_rehearsal);
@@ -186,7 +187,7 @@ impl Handler for ClientHandler {
             return FastPathResult::Pending(future.into_pending());
         }
         let line = Self::start_log_line(core, &settings, &request, &mut state);
-        state.is_plain = true;
+        state.is_plain = !has_condition_or_range(request.headers());
         let handled = handle_request(core, &settings, &mut request, &mut state, HitFormat::Http1);
         recycle_map(request.headers_mut());
         match handled {

@@ -1,11 +1,13 @@
 //! Serves a hit. The hit of a [plain](meridian_edge_http::plain_request) request is written straight from
-//! the cached bytes; any other becomes a `Response`. Both have the same headers.
+//! the cached bytes, also as a 304 or a single range; any other becomes a `Response`. Both have the same
+//! headers.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
 use http::header::{self, HeaderName};
-use http::{Request, Response, StatusCode};
+use http::{Request, Response};
 use http_body::Body as _;
 use meridian_edge_base::message::host;
 use meridian_edge_base::sys::net::HAS_SENDFILE;
@@ -23,6 +25,7 @@ use crate::downstream::disk_body::DiskSendfile;
 use crate::downstream::http1_socket::{DirectWrite, UnsentBody};
 use crate::downstream::request_state::RequestState;
 use crate::range::disk_fallback;
+use crate::request::hit_extent::HitExtent;
 use crate::request::https;
 use crate::request::session::{CacheLookup, Hit};
 use crate::respond::from_store::{self, CacheHit, hit_outcome};
@@ -34,35 +37,19 @@ use crate::traffic::outcome::Outcome;
 
 /// Writes a hit as HTTP/1.1. `None`: it needs [`build_response`], or is no hit.
 pub(super) fn write_http1(core: &Core, lookup: &CacheLookup<'_>) -> Option<Hit> {
-    let VerbatimHit { stored, selected, age, status, outcome } = &find_verbatim_hit(core, lookup)?;
-    let (copied, rest): (&[u8], _) = match selected.body {
-        StoredBody::One(body) if body.len() <= MAX_COPY => (body, UnsentBody::default()),
-        StoredBody::One(body) => (&[], UnsentBody::Bytes(body.clone())),
-        StoredBody::Many { rope, .. } if rope.chunks().len() == 1 => {
-            (&[], UnsentBody::Bytes(rope.chunks().first()?.clone()))
-        }
-        StoredBody::File { file, .. } => {
-            (&[], UnsentBody::File { file: Arc::clone(file), offset: 0 })
-        }
-        StoredBody::Disk(body)
-            if HAS_SENDFILE
-                && !lookup.state.peer.connection.is_tls()
-                && body.can_sendfile(core.edge.clock.millis()) =>
-        {
-            (&[], UnsentBody::Disk(DiskSendfile::new(body.file()?)))
-        }
-        StoredBody::Disk(_)
-        | StoredBody::Many { .. }
-        | StoredBody::Parts(_)
-        | StoredBody::Sliced { .. } => return None,
-    };
+    let VerbatimHit { stored, selected, extent, age, status, outcome } =
+        &find_verbatim_hit(core, lookup)?;
+    let part = extent.select_bytes(selected.body.len());
+    let length = part.end - part.start;
+    let (copied, rest) = split_body(core, lookup, selected.body, part)?;
     let lines = &selected.head.headers;
     let mut buffer = Vec::with_capacity(lines.max_head_len() + copied.len());
     lines.write_head(&mut buffer, *age, status)?;
+    extent.edit_head(&mut buffer, lines);
     lookup.header_edits.write(
         &mut buffer,
         || outcome.cache_status_values(),
-        |name| lines.contains(name),
+        |name| extent.has_header(lines, name),
     );
     if lookup.has_alt_svc
         && let Some(value) = https::alt_svc(&core.edge)
@@ -72,27 +59,64 @@ pub(super) fn write_http1(core: &Core, lookup: &CacheLookup<'_>) -> Option<Hit> 
     buffer.extend_from_slice(b"\r\n");
     buffer.extend_from_slice(copied);
     core.record_for_estimate(lookup.key, || stored.weight());
-    core.count_outcome(lookup.site, *outcome, StatusCode::OK);
+    core.count_outcome(lookup.site, *outcome, extent.status());
     let record = core.new_record(lookup.site, *outcome);
-    let written = DirectWrite::new(buffer, rest).with_record(record, selected.body.len());
-    Some(Hit { written, received_at: lookup.now.mono })
+    let written = DirectWrite::new(buffer, rest).with_record(record, length);
+    Some(Hit { written, status: extent.status(), received_at: lookup.now.mono })
+}
+
+/// Splits `part` of `body` into the bytes that are copied behind the head, and the rest.
+fn split_body<'b>(
+    core: &Core,
+    lookup: &CacheLookup<'_>,
+    body: &'b StoredBody,
+    part: Range<u64>,
+) -> Option<(&'b [u8], UnsentBody)> {
+    let indices = usize::try_from(part.start).ok()?..usize::try_from(part.end).ok()?;
+    let rest = match body {
+        StoredBody::One(bytes) if indices.len() <= MAX_COPY => {
+            return Some((bytes.get(indices)?, UnsentBody::default()));
+        }
+        _ if part.is_empty() => UnsentBody::default(),
+        StoredBody::One(bytes) => UnsentBody::Bytes(bytes.slice(indices)),
+        StoredBody::Many { rope, .. } if rope.chunks().len() == 1 => {
+            UnsentBody::Bytes(rope.chunks().first()?.slice(indices))
+        }
+        StoredBody::File { file, .. } => UnsentBody::File { file: Arc::clone(file), part },
+        StoredBody::Disk(body)
+            if HAS_SENDFILE
+                && part == (0..body.len())
+                && !lookup.state.peer.connection.is_tls()
+                && body.can_sendfile(core.edge.clock.millis()) =>
+        {
+            UnsentBody::Disk(DiskSendfile::new(body.file()?))
+        }
+        StoredBody::Disk(_)
+        | StoredBody::Many { .. }
+        | StoredBody::Parts(_)
+        | StoredBody::Sliced { .. } => return None,
+    };
+    Some((&[], rest))
 }
 
 /// Builds a hit with a pre-serialized head for HTTP/2.
 pub(super) fn write_http2(core: &Core, lookup: &CacheLookup<'_>) -> Option<Response<Body>> {
     let found = find_verbatim_hit(core, lookup)?;
-    let body = match found.selected.body {
-        StoredBody::One(body) => Body::full(body.clone()),
-        body @ (StoredBody::File { .. } | StoredBody::Many { .. }) => {
-            Body::from_chunks(body.chunks().iter().cloned().collect())
-        }
-        StoredBody::Disk(_) | StoredBody::Parts(_) | StoredBody::Sliced { .. } => return None,
+    let body = match (found.extent, found.selected.body) {
+        (HitExtent::NotModified, _) => Body::empty(),
+        (_, StoredBody::Disk(_) | StoredBody::Parts(_) | StoredBody::Sliced { .. }) => return None,
+        (HitExtent::Range { range, .. }, body) => Body::from_chunks(body.slice(range)),
+        (HitExtent::Full, StoredBody::One(body)) => Body::full(body.clone()),
+        (HitExtent::Full, body) => Body::from_chunks(body.chunks().iter().cloned().collect()),
     };
     let lines = &found.selected.head.headers;
     let mut head = Vec::with_capacity(lines.max_head_len());
     lines.write_head(&mut head, found.age, &found.status)?;
+    found.extent.edit_head(&mut head, lines);
+    let mut response = Response::new(body.with_head(head));
+    *response.status_mut() = found.extent.status();
     core.record_for_estimate(lookup.key, || found.stored.weight());
-    Some(core.count_response(lookup.site, found.outcome, Response::new(body.with_head(head))))
+    Some(core.count_response(lookup.site, found.outcome, response))
 }
 
 /// Builds the response for any hit, including conditional, range and stale ones.
@@ -124,6 +148,7 @@ pub(super) fn build_response(
 struct VerbatimHit<'a> {
     stored: &'a CacheObject,
     selected: Representation<'a, &'a StoredBody, HeaderLines>,
+    extent: HitExtent,
     age: u64,
     status: CacheStatus<'a>,
     outcome: Outcome,
@@ -143,16 +168,30 @@ fn find_verbatim_hit<'a>(core: &'a Core, lookup: &'a CacheLookup<'_>) -> Option<
     let status = CacheStatus { hit: true, ttl: Some(*ttl), detail, ..status };
     let selected = negotiate::select_for_client(core, site, &lookup.view(), stored)?;
     let head = &*selected.head;
-    let has = |name: &HeaderName| head.headers.contains(name);
+    let extent = if state.is_plain {
+        HitExtent::Full
+    } else {
+        HitExtent::select(&lookup.view(), &selected)?
+    };
+    let has = |name: &HeaderName| extent.has_header(&head.headers, name);
     let replaces_header =
         !lookup.header_edits.is_append_only(has) || (lookup.has_alt_svc && has(&header::ALT_SVC));
     let is_rewritten = || state.client_targets.is_some();
+    let needs_gzip = matches!(extent, HitExtent::Full)
+        && negotiate::needs_gzip_stream(site, &lookup.view(), stored, selected.body);
     if replaces_header
-        || negotiate::needs_gzip_stream(site, &lookup.view(), stored, selected.body)
+        || needs_gzip
         || !stored.has_content_length()
         || !head.headers.can_write_head(head, &status, is_rewritten)
     {
         return None;
     }
-    Some(VerbatimHit { stored, selected, age: age.as_secs(), status, outcome: hit_outcome(*ttl) })
+    Some(VerbatimHit {
+        stored,
+        selected,
+        extent,
+        age: age.as_secs(),
+        status,
+        outcome: hit_outcome(*ttl),
+    })
 }

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::message::header_edits::{AccessEffects, HeaderEdits};
 use meridian_edge_cache::store::CacheObject;
@@ -163,6 +163,7 @@ pub(super) enum HitFormat {
 /// A hit that is written as HTTP/1.1.
 pub(super) struct Hit {
     pub(super) written: DirectWrite,
+    pub(super) status: StatusCode,
     /// When its request was read.
     pub(super) received_at: Instant,
 }
@@ -175,7 +176,7 @@ impl Hit {
         connection: &Arc<Connection>,
         line: Option<Box<PendingLine>>,
     ) -> DirectWrite {
-        self.written.attach_client(connection, self.received_at, line)
+        self.written.attach_client(connection, self.status, self.received_at, line)
     }
 }
 
