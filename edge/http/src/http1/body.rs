@@ -88,7 +88,7 @@ impl BodyDecoder {
     ) -> Result<Option<Frame<Bytes>>, ParseError> {
         while let Some((part, length)) = self.decode(buffer)? {
             if let Part::Data = part {
-                return Ok(Some(Frame::data(buffer.split_to(length).freeze())));
+                return Ok(Some(Frame::data(self.take_data(buffer, length))));
             }
             buffer.advance(length);
             if let Part::Trailers(trailers) = part {
@@ -96,6 +96,27 @@ impl BodyDecoder {
             }
         }
         Ok(None)
+    }
+
+    /// Takes `length` bytes of data, joined with the chunks that have arrived after them: each
+    /// frame costs a write or a wakeup later on.
+    fn take_data(&mut self, buffer: &mut BytesMut, mut length: usize) -> Bytes {
+        let mut end = length;
+        let mut next = *self;
+        // The last chunk, and any error, is left to the next call.
+        while let Ok(Some((part, size))) = next.decode(buffer.get(end..).unwrap_or_default())
+            && next != Self::Trailers
+        {
+            if let Part::Data = part {
+                buffer.copy_within(end..end + size, length);
+                length += size;
+            }
+            end += size;
+            *self = next;
+        }
+        let data = buffer.split_to(length).freeze();
+        buffer.advance(end - length);
+        data
     }
 
     /// Handles the end of the connection. Returns whether that is also the valid end of the body.
@@ -204,6 +225,13 @@ mod tests {
                 assert_eq!(read(rest, bytes.as_bytes(), each), Ok(want), "{bytes:?} by {each}");
             }
         }
+    }
+
+    #[test]
+    fn joins_the_chunks_that_have_arrived() {
+        let mut buffer = BytesMut::from("1\r\na\r\n2\r\nbc\r\n9\r\nde");
+        let frame = { BodyDecoder::ChunkSize }.take_frame(&mut buffer).unwrap().unwrap();
+        assert_eq!(frame.into_data().unwrap(), "abcde");
     }
 
     #[test]

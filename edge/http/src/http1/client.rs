@@ -33,8 +33,12 @@ use crate::http1::head::{build_response, parse_head};
 use crate::http1::limits::{HeadLimits, ParseError};
 use crate::http1::writer::{MAX_COPY, MessageWriter, SendError, list_trailers, write_header};
 
-/// Size of a read if the amount of data is unknown.
+/// Size of the first read. A body that arrives with its head is the cheapest to handle.
+const HEAD_READ_SIZE: usize = 32 << 10;
+/// Size of a read for a slow client, or at the end of a body.
 const READ_SIZE: usize = 16 << 10;
+/// Size of a read for a body of unknown length.
+const LARGE_READ_SIZE: usize = 64 << 10;
 /// The headers of most requests fit into this many bytes.
 const TYPICAL_HEAD_SIZE: usize = 768;
 /// Bytes of a request line without its target, and of the empty line.
@@ -340,7 +344,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         self.poll_send(context).map_err(ClientError::Body)?;
         loop {
             self.flush_request(context);
-            let mut storage = [const { MaybeUninit::uninit() }; READ_SIZE];
+            let mut storage = [const { MaybeUninit::uninit() }; HEAD_READ_SIZE];
             let mut buf = ReadBuf::uninit(&mut storage);
             let read = ready!(Pin::new(&mut self.stream).poll_read(context, &mut buf));
             read.map_err(ClientError::Closed)?;
@@ -450,7 +454,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
     /// Reads available bytes into `buffer`. Returns 0 if the connection has closed.
     fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.flush_request(context);
-        if let BodyDecoder::Length(left) | BodyDecoder::Chunk(left) = self.decoder
+        if let BodyDecoder::Length(left) | BodyDecoder::Chunk(left @ MAX_READ..) = self.decoder
             && left > READ_SIZE as u64
             && self.buffers == BufferMode::Large
         {
@@ -460,8 +464,18 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
             }
             return pin!(self.stream.read_buf(&mut self.buffer)).poll(context);
         }
-        // Read into a stack buffer, so that a waiting connection needs no heap buffer.
-        let mut storage = [const { MaybeUninit::uninit() }; READ_SIZE];
+        if self.buffers == BufferMode::Large && !matches!(self.decoder, BodyDecoder::Length(_)) {
+            return self.poll_fill_from_stack::<LARGE_READ_SIZE>(context);
+        }
+        self.poll_fill_from_stack::<READ_SIZE>(context)
+    }
+
+    /// Reads into a stack buffer, so that a waiting connection needs no heap buffer.
+    fn poll_fill_from_stack<const SIZE: usize>(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        let mut storage = [const { MaybeUninit::uninit() }; SIZE];
         let mut buf = ReadBuf::uninit(&mut storage);
         ready!(Pin::new(&mut self.stream).poll_read(context, &mut buf))?;
         self.buffer.extend_from_slice(buf.filled());
@@ -597,6 +611,6 @@ mod tests {
         parts.resize(1_000, vec![b'x'; 1_000]);
         let (_saying, wire, answer, _) = asks(parts).await;
         assert!(matches!(answer, Err(ClientError::Invalid(ParseError::TooLarge))), "{answer:?}");
-        assert!(wire.buffer.len() < LIMITS.bytes + READ_SIZE);
+        assert!(wire.buffer.len() < LIMITS.bytes + HEAD_READ_SIZE);
     }
 }

@@ -1,6 +1,8 @@
 //! Writes an HTTP/1 message: its head, then its body as it arrives (RFC 9112 §2.1, §7.1).
 
+use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write as _};
+use std::mem::take;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -15,22 +17,29 @@ use tokio::time::{Sleep, sleep};
 /// Data up to this size is copied into the buffer of the preceding lines, as one write is cheaper
 /// than two.
 pub const MAX_COPY: usize = 4096;
-/// Lines and small chunks are buffered up to this size.
-const MAX_BUFFERED: usize = 16 << 10;
+/// Chunks that are ready are gathered into one write, until it has between these sizes. The writer
+/// never waits for more.
+const MIN_GATHERED: usize = 16 << 10;
+const MAX_GATHERED: usize = 60 << 10;
+/// Enough for the large chunks of one write, and the lines between them.
+const MAX_SLICES: usize = 2 * (MAX_GATHERED / MAX_COPY + 2);
 
 /// A message that is being sent.
 #[derive(Debug)]
 pub struct MessageWriter<B> {
-    /// Written first: the head, chunk framing and small body chunks. A large chunk follows in
+    /// Earlier values of `lines` and `data`, which are written first.
+    gathered: VecDeque<Bytes>,
+    /// Low for a slow connection, where the bytes would only wait in memory.
+    max_gathered: usize,
+    /// The body was pending. It must be polled again, or its timeouts would run on.
+    awaits_body: bool,
+    /// The head, chunk framing and small body chunks. A large chunk follows in
     /// `data`.
     lines: Vec<u8>,
     data: Bytes,
-    /// The rest of the body, polled once `data` is written.
     body: B,
     /// Set for a chunked body: names of the trailers that may follow it.
     chunks: Option<Vec<HeaderName>>,
-    /// The line end of the current chunk follows `data`.
-    needs_crlf: bool,
     /// Bytes written so far.
     written: u64,
     /// Set while writes are blocked: the value of `written` when the stall began, and the timeout.
@@ -53,11 +62,13 @@ impl<B: Body<Data = Bytes> + Unpin> MessageWriter<B> {
         let lines = head;
         let data = Bytes::new();
         Self {
+            gathered: VecDeque::new(),
+            max_gathered: MAX_GATHERED,
+            awaits_body: false,
             lines,
             data,
             body,
             chunks,
-            needs_crlf: false,
             written: 0,
             stall: None,
             is_complete: false,
@@ -72,7 +83,11 @@ impl<B: Body<Data = Bytes> + Unpin> MessageWriter<B> {
     /// Whether buffered bytes are waiting for the connection, as opposed to the writer waiting for
     /// the body.
     fn has_unsent(&self) -> bool {
-        !self.lines.is_empty() || !self.data.is_empty()
+        !self.lines.is_empty() || !self.data.is_empty() || !self.gathered.is_empty()
+    }
+
+    fn count_unsent(&self) -> usize {
+        self.gathered.iter().map(Bytes::len).sum::<usize>() + self.lines.len() + self.data.len()
     }
 
     /// Ready when the connection has accepted nothing for `limit`.
@@ -94,13 +109,18 @@ impl<B: Body<Data = Bytes> + Unpin> MessageWriter<B> {
         context: &mut Context<'_>,
     ) -> Poll<Result<(), SendError<B::Error>>> {
         loop {
-            if self.needs_crlf && self.data.is_empty() {
-                self.lines.extend_from_slice(b"\r\n");
-                self.needs_crlf = false;
-            }
-            while !self.is_complete && self.data.is_empty() && self.lines.len() < MAX_BUFFERED {
-                match self.poll_next(context) {
-                    Poll::Ready(next) => next.map_err(SendError::Body)?,
+            while !self.is_complete && (self.awaits_body || self.count_unsent() < self.max_gathered)
+            {
+                let next = self.poll_next(context);
+                self.awaits_body = next.is_pending();
+                match next {
+                    Poll::Ready(Ok(())) => {}
+                    Poll::Ready(Err(error)) => {
+                        if self.count_unsent() > MAX_COPY {
+                            drop(self.poll_write_once(stream, context)); // a client can resume after it
+                        }
+                        return Poll::Ready(Err(SendError::Body(error)));
+                    }
                     Poll::Pending if self.has_unsent() => break, // send the buffered bytes meanwhile
                     Poll::Pending => return Poll::Pending,
                 }
@@ -108,25 +128,65 @@ impl<B: Body<Data = Bytes> + Unpin> MessageWriter<B> {
             if !self.has_unsent() {
                 return Poll::Ready(Ok(()));
             }
-            let stream = Pin::new(&mut *stream);
-            let written = if self.data.is_empty() {
-                stream.poll_write(context, &self.lines)
-            } else if self.lines.is_empty() {
-                stream.poll_write(context, &self.data)
-            } else {
-                let both = [IoSlice::new(&self.lines), IoSlice::new(&self.data)];
-                stream.poll_write_vectored(context, &both)
+            let Poll::Ready(written) = self.poll_write_once(stream, context) else {
+                self.max_gathered = MIN_GATHERED;
+                return Poll::Pending;
             };
-            let written = match ready!(written) {
-                Ok(0) => Err(io::ErrorKind::WriteZero.into()),
-                written => written,
-            };
-            let written = written.map_err(SendError::Io)?;
-            self.written += written as u64;
-            let from_lines = written.min(self.lines.len());
-            self.lines.drain(..from_lines);
-            self.data.advance(written - from_lines);
+            written.map_err(SendError::Io)?;
         }
+    }
+
+    fn poll_write_once<S: AsyncWrite + Unpin>(
+        &mut self,
+        stream: &mut S,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        let stream = Pin::new(stream);
+        let written = if self.gathered.is_empty() && self.data.is_empty() {
+            stream.poll_write(context, &self.lines)
+        } else if self.gathered.is_empty() && self.lines.is_empty() {
+            stream.poll_write(context, &self.data)
+        } else {
+            let parts = self.gathered.iter().map(|part| &**part).chain([&*self.lines, &*self.data]);
+            let mut slices = [IoSlice::new(&[]); MAX_SLICES];
+            let mut count = 0;
+            for (slice, part) in slices.iter_mut().zip(parts.filter(|part| !part.is_empty())) {
+                *slice = IoSlice::new(part);
+                count += 1;
+            }
+            stream.poll_write_vectored(context, slices.get(..count).unwrap_or_default())
+        };
+        match ready!(written)? {
+            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+            written => self.advance(written),
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn advance(&mut self, mut written: usize) {
+        self.written += written as u64;
+        self.max_gathered = (self.max_gathered + written / 4).min(MAX_GATHERED);
+        while let Some(part) = self.gathered.front_mut() {
+            if written < part.len() {
+                return part.advance(written);
+            }
+            written -= part.len();
+            self.gathered.pop_front();
+        }
+        let from_lines = written.min(self.lines.len());
+        self.lines.drain(..from_lines);
+        self.data.advance(written - from_lines);
+    }
+
+    /// Makes room for what follows `data`.
+    fn gather_data(&mut self) {
+        if self.data.is_empty() {
+            return;
+        }
+        if !self.lines.is_empty() {
+            self.gathered.push_back(take(&mut self.lines).into());
+        }
+        self.gathered.push_back(take(&mut self.data));
     }
 
     /// Prepares the next part of the body.
@@ -139,16 +199,18 @@ impl<B: Body<Data = Bytes> + Unpin> MessageWriter<B> {
         match frame.map(Frame::into_data) {
             Some(Ok(data)) if data.is_empty() => {} // an empty chunk would end the body
             Some(Ok(data)) => {
+                self.gather_data();
                 let is_chunked = self.chunks.is_some();
                 if is_chunked {
                     let _infallible = write!(self.lines, "{:x}\r\n", data.len());
                 }
                 if data.len() > MAX_COPY {
-                    (self.data, self.needs_crlf) = (data, is_chunked);
-                    return Poll::Ready(Ok(()));
+                    self.data = data;
+                } else {
+                    self.lines.extend_from_slice(&data);
                 }
-                self.lines.extend_from_slice(&data);
                 if is_chunked {
+                    self.gather_data();
                     self.lines.extend_from_slice(b"\r\n");
                 }
             }
@@ -262,6 +324,17 @@ mod tests {
             Poll::Ready(Ok(length))
         }
 
+        fn poll_write_vectored(
+            self: Pin<&mut Self>,
+            context: &mut Context<'_>,
+            slices: &[IoSlice<'_>],
+        ) -> Poll<io::Result<usize>> {
+            self.poll_write(
+                context,
+                &slices.iter().map(|slice| &**slice).collect::<Vec<_>>().concat(),
+            )
+        }
+
         fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
             Poll::Ready(Ok(()))
         }
@@ -318,6 +391,20 @@ mod tests {
             let announced = Some(vec![HeaderName::from_static("x-b")]);
             assert_eq!(written(announced, each), format!("head\r\n\r\n{chunks}x-b: 2\r\n\r\n"));
         }
+    }
+
+    #[test]
+    fn gathers_ready_chunks_and_waits_for_no_more() {
+        use futures_util::stream::{self, StreamExt as _};
+
+        let chunks = (0..64).map(|_| io::Result::Ok(Frame::data(Bytes::from(vec![b'x'; 8_192]))));
+        let body = http_body_util::StreamBody::new(stream::iter(chunks).chain(stream::pending()));
+        let mut outgoing = MessageWriter::new(Vec::new(), body, Some(vec![]));
+        let mut narrow = Narrow { taken: vec![], each: usize::MAX, left: 8 };
+        assert!(
+            outgoing.poll_write(&mut narrow, &mut Context::from_waker(Waker::noop())).is_pending()
+        );
+        assert!(narrow.taken == format!("2000\r\n{}\r\n", "x".repeat(8_192)).repeat(64).as_bytes());
     }
 
     #[test]
