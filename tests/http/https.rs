@@ -11,10 +11,12 @@
 //! - [`node_mtls`] what passes between the nodes of a cluster, before and after they have certificates
 //! - [`functions`] code of a site over each protocol
 //! - [`http3`] the same site over QUIC · [`http3_limits`] its limits
+//! - [`flow_control`] the windows of HTTP/2 and HTTP/3
 
 mod certificates;
 mod client_certificates;
 mod clients;
+mod flow_control;
 mod functions;
 mod handshakes;
 mod http2_origins;

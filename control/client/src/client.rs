@@ -26,7 +26,7 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::identity::Identity;
-use meridian_control_node::stream::Stream;
+use meridian_control_node::stream::{BufferedSocket, Stream};
 use meridian_control_node::sys;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
@@ -204,7 +204,7 @@ impl ApiClient {
                 Stream::Plain(dial().await?).connect_tls(Arc::clone(config), name.clone()).await
             }
             Security::Connector(connector) => {
-                let stream = connector.connect_http1(dial().await?).await;
+                let stream = connector.connect_http1(BufferedSocket::from(dial().await?)).await;
                 stream.map(Stream::from).map_err(io::Error::other)
             }
         }

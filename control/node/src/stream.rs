@@ -5,6 +5,8 @@
 //! - TLS buffers some of the written data: after writing, a connection must be flushed until that
 //!   succeeds.
 
+pub mod read_ahead;
+
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
@@ -12,7 +14,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use meridian_control_tls::authority::BACKDATE;
 use meridian_control_tls::certificate::parse_info;
 use meridian_control_tls::config::H2;
@@ -24,6 +26,7 @@ use tokio::net::UnixStream;
 use tokio::task::coop::unconstrained;
 use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 
+use crate::stream::read_ahead::ReadAhead;
 use crate::sys::TcpStream;
 
 /// Vectored writes up to this total size are copied into a single write.
@@ -35,9 +38,9 @@ pub enum Stream {
     /// Plaintext TCP.
     Plain(TcpStream),
     /// TLS, accepted from a client.
-    TlsServer(Box<server::TlsStream<PrefixedStream>>),
+    TlsServer(Box<server::TlsStream<BufferedSocket>>),
     /// TLS, opened to a server.
-    TlsClient(Box<ClientTlsStream<TcpStream>>),
+    TlsClient(Box<ClientTlsStream<BufferedSocket>>),
     /// Plaintext, to a server at a Unix socket.
     Unix(UnixStream),
     /// Closed after a failed handshake.
@@ -64,7 +67,7 @@ impl Stream {
     /// # Errors
     /// If the handshake fails. The client has been sent an alert.
     pub async fn accept(self, prefix: Bytes, config: Arc<ServerConfig>) -> io::Result<Self> {
-        let stream = PrefixedStream { prefix, stream: self.into_plain()? };
+        let stream = BufferedSocket { input: ReadAhead::new(prefix), stream: self.into_plain()? };
         Ok(Self::TlsServer(Box::new(TlsAcceptor::from(config).accept(stream).await?)))
     }
 
@@ -79,7 +82,9 @@ impl Stream {
         name: ServerName<'static>,
     ) -> io::Result<Self> {
         Ok(Self::TlsClient(Box::new(
-            TlsConnector::from(config).connect(name, self.into_plain()?).await?,
+            TlsConnector::from(config)
+                .connect(name, BufferedSocket::from(self.into_plain()?))
+                .await?,
         )))
     }
 
@@ -95,7 +100,7 @@ impl Stream {
         match self {
             Self::Plain(stream) => Some(stream),
             Self::TlsServer(stream) => Some(&stream.get_ref().0.stream),
-            Self::TlsClient(stream) => Some(stream.get_ref().0),
+            Self::TlsClient(stream) => Some(&stream.get_ref().0.stream),
             Self::Unix(_) | Self::Closed => None,
         }
     }
@@ -155,8 +160,8 @@ impl From<TcpStream> for Stream {
     }
 }
 
-impl From<ClientTlsStream<TcpStream>> for Stream {
-    fn from(stream: ClientTlsStream<TcpStream>) -> Self {
+impl From<ClientTlsStream<BufferedSocket>> for Stream {
+    fn from(stream: ClientTlsStream<BufferedSocket>) -> Self {
         Self::TlsClient(Box::new(stream))
     }
 }
@@ -253,29 +258,31 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// A socket whose first bytes were already read, and are replayed.
+/// The socket below TLS.
 #[derive(Debug)]
-pub struct PrefixedStream {
-    prefix: Bytes,
+pub struct BufferedSocket {
+    input: ReadAhead,
     stream: TcpStream,
 }
 
-impl AsyncRead for PrefixedStream {
+impl From<TcpStream> for BufferedSocket {
+    fn from(stream: TcpStream) -> Self {
+        Self { input: ReadAhead::default(), stream }
+    }
+}
+
+impl AsyncRead for BufferedSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.prefix.has_remaining() {
-            let length = self.prefix.len().min(buf.remaining());
-            buf.put_slice(&self.prefix.split_to(length));
-            return Poll::Ready(Ok(()));
-        }
-        Pin::new(&mut self.stream).poll_read(context, buf)
+        let Self { input, stream } = &mut *self;
+        input.poll_read(stream, context, buf)
     }
 }
 
-impl AsyncWrite for PrefixedStream {
+impl AsyncWrite for BufferedSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -289,6 +296,9 @@ impl AsyncWrite for PrefixedStream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let [record] = slices {
+            return self.poll_write(context, record); // `send` is cheaper than `writev`
+        }
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 

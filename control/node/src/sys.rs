@@ -271,6 +271,16 @@ pub fn shared_datagram_socket(address: SocketAddr) -> io::Result<std::net::UdpSo
     Ok(socket.into())
 }
 
+/// Enlarges the buffers of a QUIC socket as far as the system allows. The default holds 2 ms of a
+/// fast upload, and each dropped packet slows its sender for many round trips.
+pub fn enlarge_datagram_buffers(socket: &std::net::UdpSocket) {
+    const SIZE: usize = 4 << 20;
+    let socket = socket2::SockRef::from(socket);
+    if let Err(error) = socket.set_recv_buffer_size(SIZE).and(socket.set_send_buffer_size(SIZE)) {
+        tracing::debug!(%error, "cannot enlarge the buffers of a UDP socket");
+    }
+}
+
 /// A listener created by another process.
 #[cfg(not(feature = "simulation"))]
 pub fn listener_from_fd(socket: OwnedFd) -> io::Result<TcpListener> {

@@ -20,7 +20,7 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Request, StatusCode, Uri};
 use hyper::rt::Executor;
 use hyper_util::rt::TokioExecutor;
-use meridian_control_node::stream::Stream;
+use meridian_control_node::stream::{BufferedSocket, Stream};
 use meridian_control_node::sys;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -346,6 +346,7 @@ pub(crate) async fn connect(server: &Endpoint, version: HttpVersion) -> io::Resu
     let connecting = async {
         let stream = sys::connect(server.address()).await?;
         let Some(tls) = server.tls() else { return Ok(Stream::Plain(stream)) };
+        let stream = BufferedSocket::from(stream);
         let tls_stream = match version {
             HttpVersion::Http1 => tls.connect_http1(stream).await,
             HttpVersion::Http2 => tls.connect(stream).await,

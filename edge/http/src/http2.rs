@@ -1,6 +1,6 @@
 //! An HTTP/2 connection from a client. One task reads its frames, polls each `stream` in the order
 //! of the `queue`, and writes their output in one call. [`service`] handles the requests. The
-//! protocol itself is in `meridian_edge_http2`.
+//! protocol itself is in `meridian_edge_http2`, and connections to origins are in [`client`].
 //!
 //! # Invariants
 //! - A connection without requests has no buffers, and after [`Http2::trim`] no memory for streams.
@@ -9,7 +9,10 @@
 //! - Requests that have not been polled yet use little more than `MAX_BACKLOG` bytes.
 //! - A panic ends only its own stream.
 
+pub mod client;
 mod queue;
+mod recv_buffer;
+mod round_trip;
 pub mod service;
 mod stream;
 #[cfg(test)]
@@ -34,8 +37,10 @@ use meridian_edge_http2::{Code, Event, Limits, Session};
 use tokio::io::ReadBuf;
 
 use crate::batch::{JoinBatch, join_batch};
+use crate::flow::Reservation;
 use crate::http1::writer::MAX_COPY;
 use crate::http2::queue::Queue;
+use crate::http2::round_trip::RoundTrip;
 use crate::http2::service::{Service, Transport};
 use crate::http2::stream::{PollOutcome, Shared, Stream};
 use crate::http2::wakeups::Wakeups;
@@ -64,6 +69,9 @@ thread_local! {
 pub struct Http2State {
     session: Session,
     meter: FrameMeter,
+    round_trip: RoundTrip,
+    /// Covers the credit that ended uploads have left to the client.
+    surplus: Reservation,
     /// The client has sent a priority.
     has_priorities: bool,
 }
@@ -74,6 +82,8 @@ impl Http2State {
         Box::new(Self {
             session: Session::new(limits),
             meter: FrameMeter::default(),
+            round_trip: RoundTrip::start(),
+            surplus: Reservation::default(),
             has_priorities: false,
         })
     }
@@ -199,6 +209,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
                 return Poll::Ready(Ok(()));
             }
             self.poll_streams(context);
+            self.protocol.surplus.set(self.protocol.session.surplus_window());
             if read.is_ready() && self.protocol.session.output().len() <= MAX_COPY {
                 ready!(Pin::new(self.batch.insert(join_batch())).poll(context));
                 self.batch = None;
@@ -243,6 +254,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
         {
             self.handle_event(event);
         }
+        self.protocol.round_trip.update(&self.protocol.session);
         self.is_paused = self.backlog >= MAX_BACKLOG;
         // Avoids copying a frame again for each read when it arrives in many reads.
         let is_still_partial = !unread.is_empty() && rest.len() == unread.len();
@@ -262,7 +274,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
             }
             Event::Data(id, bytes, is_last) => {
                 if let Some(upload) = self.streams.get(&id).and_then(Stream::upload) {
-                    upload.push_data(bytes, is_last);
+                    upload.push_data(bytes, is_last, self.protocol.round_trip.get());
                 }
                 self.schedule(id);
             }
@@ -280,6 +292,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
                     .for_each(|(id, stream)| stream.schedule(*id, &mut self.queue));
             }
             Event::Priority(id, priority) => self.set_priority(id, priority),
+            Event::Response(..) | Event::Aborted(..) | Event::GoAway(_) => {} // only for clients
         }
     }
 

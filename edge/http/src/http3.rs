@@ -4,7 +4,7 @@
 //! Each core of an edge has an endpoint, and all of them share a port. A front door has one.
 //! - [`shared`] state shared by all cores, and the `Alt-Svc` header
 //! - [`misrouted`] datagrams that arrive at the wrong core · `keys` for tokens and stateless resets
-//! - `driver` a connection and its requests · [`request_body`] request bodies
+//! - `driver` a connection and its requests · [`request_body`] request bodies · `windows` flow control
 //! - `streams` the transport for h3 · `frames`, `field_section` validation before h3 · `error`
 //!   protocol errors
 //!
@@ -27,6 +27,7 @@ mod request_body;
 pub mod service;
 pub mod shared;
 mod streams;
+mod windows;
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -35,8 +36,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use h3::error::Code;
+use meridian_control_node::sys::enlarge_datagram_buffers;
 use meridian_control_node::sys::handover::{self, SocketOffer, Step};
-use meridian_edge_http2::window::{CONNECTION_WINDOW, STREAM_WINDOW};
+use meridian_edge_http2::window::CONNECTION_WINDOW;
+use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{
     ConnectionError, Endpoint, EndpointConfig, IdleTimeout, Incoming, Runtime as _, ServerConfig,
@@ -54,8 +57,10 @@ use crate::http3::keys::QuicKeys;
 use crate::http3::misrouted::{CoreIdGenerator, CoreSocket, MisroutedQueues};
 use crate::http3::service::{Accepted, Limits, Listener};
 use crate::http3::shared::{HandshakeOutcome, Http3Shared};
-use crate::http3::streams::MIN_UNSENT;
+use crate::http3::windows::{MAX_UNREAD, MIN_UNSENT};
 
+/// The initial congestion window: 32 packets, as in Caddy.
+const FIRST_FLIGHT: u64 = 32 * 1_280;
 /// Max unidirectional streams of a client. It needs three, and some open more to check that unknown
 /// ones are ignored.
 const MAX_UNI_STREAMS: u32 = 8;
@@ -155,6 +160,7 @@ impl<L: Listener> Server<L> {
     }
 
     fn build_endpoint(&self, socket: UdpSocket) -> io::Result<Endpoint> {
+        enlarge_datagram_buffers(&socket);
         let socket = TokioRuntime.wrap_udp_socket(socket)?;
         let core = self.core;
         let misrouted = Arc::clone(&self.misrouted);
@@ -302,13 +308,16 @@ fn classify_failure(error: &ConnectionError) -> HandshakeOutcome {
 /// their listener.
 fn transport_config(limits: &Limits) -> TransportConfig {
     let idle_timeout = limits.send_timeout;
+    let mut congestion = CubicConfig::default();
+    congestion.initial_window(FIRST_FLIGHT);
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(limits.streams.into())
         .max_concurrent_uni_streams(MAX_UNI_STREAMS.into())
-        .stream_receive_window(STREAM_WINDOW.into())
+        .stream_receive_window(MAX_UNREAD.into())
         .receive_window(CONNECTION_WINDOW.into())
-        .send_window(MIN_UNSENT)
+        .send_window(MIN_UNSENT.into())
+        .congestion_controller_factory(Arc::new(congestion))
         .max_idle_timeout(IdleTimeout::try_from(idle_timeout).ok())
         .keep_alive_interval(Some(MAX_PING_INTERVAL.min(idle_timeout / 3)))
         .datagram_receive_buffer_size(None);

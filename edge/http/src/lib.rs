@@ -12,6 +12,8 @@
 //!
 //! Proxying:
 //! - [`http1`] the HTTP/1.1 client, with its connection pool
+//! - [`http2::client`] the HTTP/2 client
+//! - [`flow`] sizes the windows of HTTP/2 and HTTP/3
 //! - [`batch`] lets busy tasks take each step together; [`header_pool`] reuses header maps
 
 pub mod ambiguous_request;
@@ -19,6 +21,7 @@ pub mod batch;
 pub mod client_body;
 pub mod connection_auth;
 pub mod early_response;
+pub mod flow;
 pub mod forwarded;
 pub mod head;
 pub mod header_pool;

@@ -62,13 +62,30 @@ impl Encoder {
             self.table.insert(name, value);
             (0x40, 6)
         };
-        let name_index = static_index(name);
-        encode_integer(out, flags, bits, name_index);
-        if name_index == 0 {
-            encode_string(out, name);
-        }
-        encode_string(out, value);
+        encode_literal(out, flags, bits, name, value);
     }
+
+    /// Requests of many users share a connection, and any header may have a secret. So only those
+    /// that are known to have none are indexed (§7.1).
+    pub(crate) fn encode_request_header(&mut self, out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+        match name {
+            b":method" | b":scheme" | b":authority" | b"accept" | b"accept-encoding"
+            | b"accept-language" | b"cdn-loop" | b"user-agent" | b"via" | b"x-forwarded-proto" => {
+                self.encode_header(out, name, value)
+            }
+            _ => encode_literal(out, 0x10, 4, name, value),
+        }
+    }
+}
+
+#[inline]
+fn encode_literal(out: &mut Vec<u8>, flags: u8, bits: u32, name: &[u8], value: &[u8]) {
+    let name_index = static_index(name);
+    encode_integer(out, flags, bits, name_index);
+    if name_index == 0 {
+        encode_string(out, name);
+    }
+    encode_string(out, value);
 }
 
 /// Whether the next response probably has another value: indexing it would evict useful entries.
@@ -87,9 +104,13 @@ fn is_volatile(name: &[u8]) -> bool {
     ) || name.ends_with(b"-id")
 }
 
-/// The static table index of a response header name; 0: the name must be sent as a literal.
+/// The static table index of a header name; 0: the name must be sent as a literal.
 const fn static_index(name: &[u8]) -> usize {
     match name {
+        b":authority" => 1,
+        b":method" => 2,
+        b":path" => 4,
+        b":scheme" => 6,
         b"accept-ranges" => 18,
         b"access-control-allow-origin" => 20,
         b"age" => 21,

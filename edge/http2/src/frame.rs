@@ -53,13 +53,17 @@ pub enum Code {
     FrameSize = 6,
     /// `REFUSED_STREAM`: the client may send the request again.
     Refused = 7,
+    /// `CANCEL`.
+    Cancel = 8,
     /// `COMPRESSION_ERROR`.
     Compression = 9,
     /// `ENHANCE_YOUR_CALM`.
     EnhanceYourCalm = 11,
+    /// `HTTP_1_1_REQUIRED`.
+    Http1Required = 13,
 }
 
-/// A protocol violation by the client that ends its connection.
+/// A protocol violation by the peer that ends its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub struct ProtocolError {

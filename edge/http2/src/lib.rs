@@ -1,14 +1,14 @@
-//! The server's side of HTTP/2 (RFC 9113): bytes in, events and bytes out.
+//! HTTP/2 (RFC 9113), for servers and clients: bytes in, events and bytes out.
 //!
 //! - [`session`] a connection: streams, windows, limits · [`window`] receive flow control
 //! - [`request`] builds a request from headers · [`target`] escapes its path · [`priority`] its
-//!   urgency (RFC 9218)
+//!   urgency (RFC 9218) · [`response`] builds a response
 //! - [`frame`] frames and error codes
 //! - [`decoder`], [`encoder`] HPACK (RFC 7541), with its [`table`] and the [`huffman`] code
 //!
 //! Nodes have their own implementation, because h2 keeps 20 kB of buffers for an idle connection,
 //! needs a header map and a task for each response, and rejects targets that browsers send.
-//! Connections to origins use h2.
+//! As a client, it cannot enlarge the window of a single stream.
 //!
 //! Absent on purpose: sockets and clocks; push; the priority tree, which RFC 9113 has deprecated.
 
@@ -18,6 +18,7 @@ mod frame;
 pub mod huffman;
 pub mod priority;
 pub mod request;
+mod response;
 mod session;
 mod table;
 pub mod target;

@@ -268,7 +268,7 @@ const fn measure_pseudo(name: &[u8], value: &[u8]) -> usize {
 }
 
 /// §8.2.1 forbids white space at the ends of a value, but clients send it, and HTTP/1.1 ignores it.
-fn trim_spaces(mut value: &[u8]) -> &[u8] {
+pub(crate) fn trim_spaces(mut value: &[u8]) -> &[u8] {
     while let [b' ' | b'\t', rest @ ..] | [rest @ .., b' ' | b'\t'] = value {
         value = rest;
     }
@@ -281,7 +281,7 @@ fn parse_path(value: &[u8]) -> Option<PathAndQuery> {
         .or_else(|| PathAndQuery::try_from(escape_target(value)?).ok())
 }
 
-const fn is_trailers(value: &[u8]) -> bool {
+pub(crate) const fn is_trailers(value: &[u8]) -> bool {
     value.eq_ignore_ascii_case(b"trailers")
 }
 
@@ -290,7 +290,7 @@ fn set_once<T>(slot: &mut Option<T>, value: T) -> Option<()> {
     slot.replace(value).is_none().then_some(())
 }
 
-fn parse_decimal(value: &HeaderValue) -> Option<u64> {
+pub(crate) fn parse_decimal(value: &HeaderValue) -> Option<u64> {
     let digits = value.to_str().ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
     digits?.parse().ok()
 }

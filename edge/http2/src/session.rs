@@ -1,12 +1,13 @@
-//! One connection: its streams and windows, and the frames that the server sends. [`receive`]
-//! handles the client's frames.
+//! One connection: its streams and windows, and the frames that this side sends. [`receive`]
+//! handles the peer's frames, and [`client`] has what differs for a client.
 //!
 //! # Invariants
 //! - A stream is tracked while one of its directions is open, and at most [`Limits::streams`] are.
-//! - No body data is sent beyond the client's windows.
+//! - No body data is sent beyond the peer's windows.
 //! - Each received body byte is returned to the connection's window, at the latest when its stream
 //!   closes.
 
+mod client;
 pub(crate) mod receive;
 #[cfg(test)]
 mod tests;
@@ -20,10 +21,8 @@ use crate::encoder::Encoder;
 use crate::frame::{self, Code, Frame};
 use crate::request::{HeaderLimits, is_connection_header};
 use crate::table::{HeaderPair, Table};
-use crate::window::{CONNECTION_WINDOW, RecvWindow, STREAM_WINDOW};
+use crate::window::{CONNECTION_WINDOW, DEFAULT_WINDOW, RecvWindow, STREAM_WINDOW};
 
-/// The size of each window before the first SETTINGS.
-const DEFAULT_WINDOW: u32 = 65_535;
 /// The ping that follows the first `GOAWAY`.
 const SHUTDOWN_PING: [u8; 8] = *b"goodbye!";
 
@@ -51,23 +50,36 @@ pub struct Session {
     /// The send window of the connection, and the initial one of a new stream.
     send_window: i64,
     initial_window: i64,
-    recv_window: RecvWindow<CONNECTION_WINDOW>,
+    recv_window: RecvWindow,
     /// The streams that the server reset most recently: their frames in flight are ignored (§5.1).
     recently_reset: VecDeque<u32>,
     shutdown: Shutdown,
     /// Requests that were cancelled or rejected, minus the responses completed since.
     wasted: u32,
+    is_client: bool,
+    /// Whether the peer has acknowledged the SETTINGS of this side.
+    is_acknowledged: bool,
 }
 
 #[derive(Debug)]
 struct Stream {
     /// Bytes that the server may send. SETTINGS can make it negative.
     send_window: i64,
-    recv_window: RecvWindow<STREAM_WINDOW>,
+    recv_window: RecvWindow,
     /// Declared body bytes that have not been received yet.
     left: Option<u64>,
     is_receiving: bool,
     is_sending: bool,
+    head: Head,
+}
+
+/// The state of the head that the peer sends on a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Head {
+    Received,
+    Expected,
+    /// The response to a HEAD request.
+    ExpectedWithoutBody,
 }
 
 /// The input that must come next.
@@ -101,9 +113,8 @@ enum Shutdown {
 }
 
 impl Session {
-    /// A connection that has not read its preface yet.
-    pub fn new(limits: Limits) -> Self {
-        let mut session = Self {
+    fn with_limits(limits: Limits) -> Self {
+        Self {
             limits,
             output: Vec::new(),
             expected: Expected::Preface,
@@ -113,25 +124,41 @@ impl Session {
             last_id: 0,
             send_window: DEFAULT_WINDOW.into(),
             initial_window: DEFAULT_WINDOW.into(),
-            recv_window: RecvWindow::new(),
+            recv_window: RecvWindow::new(CONNECTION_WINDOW),
             recently_reset: VecDeque::new(),
             shutdown: Shutdown::NotStarted,
             wasted: 0,
-        };
-        let settings = [
+            is_client: false,
+            is_acknowledged: false,
+        }
+    }
+
+    /// The server's side of a connection that has not read its preface yet.
+    pub fn new(limits: Limits) -> Self {
+        let mut session = Self::with_limits(limits);
+        session.send_settings([
             (frame::MAX_CONCURRENT_STREAMS, limits.streams),
             (frame::INITIAL_WINDOW_SIZE, STREAM_WINDOW),
             (frame::MAX_HEADER_LIST_SIZE, u32::try_from(limits.headers.size).unwrap_or(u32::MAX)),
             (frame::NO_RFC7540_PRIORITIES, 1),
-        ];
+        ]);
+        session
+    }
+
+    /// Also opens the window of the connection.
+    fn send_settings<const N: usize>(&mut self, settings: [(u16, u32); N]) {
         let settings = settings.map(|(name, value)| {
             let [a, b] = name.to_be_bytes();
             let [w, x, y, z] = value.to_be_bytes();
             [a, b, w, x, y, z]
         });
-        session.write_frame(frame::SETTINGS, 0, 0, settings.as_flattened());
-        session.send_window_update(0, Some(CONNECTION_WINDOW - DEFAULT_WINDOW));
-        session
+        self.write_frame(frame::SETTINGS, 0, 0, settings.as_flattened());
+        self.send_window_update(0, Some(self.recv_window.target() - DEFAULT_WINDOW));
+    }
+
+    /// Whether the peer has acknowledged the first output, which takes one round trip.
+    pub const fn is_acknowledged(&self) -> bool {
+        self.is_acknowledged
     }
 
     /// The encoded frames to send. The caller removes the bytes that it has sent, and may swap in a
@@ -156,7 +183,7 @@ impl Session {
         self.send_header_block(id, Some(status), headers, is_last);
     }
 
-    /// Ends a response with these trailers.
+    /// Ends a message with these trailers.
     pub fn send_trailers<'f>(&mut self, id: u32, headers: impl Iterator<Item = HeaderPair<'f>>) {
         self.send_header_block(id, None, headers, true);
     }
@@ -168,7 +195,7 @@ impl Session {
         headers: impl Iterator<Item = HeaderPair<'f>>,
         is_last: bool,
     ) {
-        if !self.streams.get(&id).is_some_and(|stream| stream.is_sending) {
+        if !self.is_sending(id) {
             return;
         }
         let start = self.output.len();
@@ -177,6 +204,12 @@ impl Session {
         for (name, value) in headers.filter(|(name, _)| !is_connection_header(name)) {
             self.encoder.encode_header(&mut self.output, name, value);
         }
+        self.finish_header_block(id, start, is_last);
+    }
+
+    /// Frames the block at the end of the output. It has room for a frame header at `start`.
+    #[inline]
+    fn finish_header_block(&mut self, id: u32, start: usize, is_last: bool) {
         let overflow = self
             .output
             .split_off(self.output.len().min(start + frame::HEADER_LEN + frame::MAX_SENT));
@@ -236,6 +269,12 @@ impl Session {
         }
     }
 
+    /// Whether this side may still send on a stream.
+    #[inline]
+    pub fn is_sending(&self, id: u32) -> bool {
+        self.streams.get(&id).is_some_and(|stream| stream.is_sending)
+    }
+
     /// Whether the client is still sending this request.
     pub fn is_receiving(&self, id: u32) -> bool {
         self.streams.get(&id).is_some_and(|stream| stream.is_receiving)
@@ -257,6 +296,7 @@ impl Session {
     /// Forgets a stream, and returns whether it was open.
     fn close(&mut self, id: u32) -> bool {
         let Some(stream) = self.streams.remove(&id) else { return false };
+        self.resize_connection_window(stream.recv_window.target(), STREAM_WINDOW);
         self.release_connection_capacity(stream.recv_window.buffered());
         true
     }
@@ -266,8 +306,28 @@ impl Session {
         self.streams.shrink_to_fit();
     }
 
-    /// Records that this many bytes of a request body were consumed, so that the client may send
-    /// more.
+    /// Changes the receive window of a stream, with the next [`Self::release_capacity`]. No window
+    /// may fall below its initial size, and all together may grow by 1 GiB.
+    pub fn resize_window(&mut self, id: u32, size: u32) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        let before = stream.recv_window.target();
+        stream.recv_window.resize(size);
+        self.resize_connection_window(before, size);
+    }
+
+    /// Follows the window of a stream, so that its growth takes nothing from the others.
+    fn resize_connection_window(&mut self, before: u32, after: u32) {
+        if before != after && !self.is_client {
+            self.recv_window.resize(self.recv_window.target() + after - before);
+        }
+    }
+
+    /// The growth of closed streams that the client can still use for others.
+    pub const fn surplus_window(&self) -> u32 {
+        self.recv_window.surplus()
+    }
+
+    /// Records that this many bytes of a body were consumed, so that the peer may send more.
     pub fn release_capacity(&mut self, id: u32, bytes: usize) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(stream.recv_window.buffered());
@@ -301,7 +361,7 @@ impl Session {
     fn stop_accepting(&mut self, code: Code) {
         let last_id =
             if let Shutdown::After(last_id) = self.shutdown { last_id } else { self.last_id };
-        self.send_goaway(last_id, code);
+        self.send_goaway(if self.is_client { 0 } else { last_id }, code);
         self.shutdown = Shutdown::After(last_id);
     }
 

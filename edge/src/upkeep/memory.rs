@@ -11,6 +11,7 @@ use meridian_edge_base::error::RunError;
 use meridian_edge_cache::store::memory::budget::{
     ConfiguredLimits, EffectiveLimits, MemoryBudget, MemoryUsage,
 };
+use meridian_edge_http::flow::WINDOW_BUDGET;
 use meridian_edge_proxy::state::Edge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
@@ -147,6 +148,8 @@ impl MemoryMonitor {
         memory.set_limits(limits.in_flight, limits.share, self.limit() / 4);
         edge.store.set_capacity(limits.capacity);
         edge.compressor.set_memory_limit(limits.compression);
+        let is_critical = limits.pressure == MemoryPressure::Critical;
+        WINDOW_BUDGET.set_limit(if is_critical { 0 } else { self.limit() / 8 });
         let mut status = memory.status.lock();
         if status.limit_source != self.limit.1 {
             self.limit.1.clone_into(&mut status.limit_source);

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use meridian_control_node::stream::Stream;
+use meridian_control_node::stream::{BufferedSocket, Stream};
 use meridian_control_node::sys;
 use meridian_control_node::sys::dns_error::DnsError;
 use meridian_control_tls::handshake::HandshakeError;
@@ -138,20 +138,12 @@ async fn handshake_http2(
     // Twice the limit, so that a slightly oversized head gets a specific error.
     let max_head = upstream.limits.head.bytes.saturating_mul(2);
     let max_streams = upstream.http2.as_ref().map(Http2Pool::max_streams).unwrap_or_default();
-    let handshake = Http2Connection::handshake(
-        stream,
-        max_head,
-        &upstream.clock,
-        max_streams,
-        upstream.bulkhead.has_many_slow_clients(),
-    )
-    .await;
-    let connection = handshake.map_err(|error| terminated(io::Error::other(error)))?;
+    let connection = Http2Connection::start(stream, max_head, &upstream.clock, max_streams);
     if connection.wait_for_settings().await {
         return Ok(connection);
     }
-    Err(match connection.tls_error() {
-        Some(source) => FetchError::TlsHandshake { upstream: name(), source: source.clone() },
+    Err(match connection.client().tls_error() {
+        Some(source) => FetchError::TlsHandshake { upstream: name(), source },
         None => terminated(io::ErrorKind::UnexpectedEof.into()),
     })
 }
@@ -216,8 +208,8 @@ pub(crate) async fn open_stream(
     let Some(tls) = &upstream.tls else { return Ok(Stream::Plain(stream)) };
     let tls = tls.connector();
     let tls_stream = match offer {
-        AlpnOffer::Http1 => tls.connect_http1(stream).await,
-        AlpnOffer::Http2 => tls.connect(stream).await,
+        AlpnOffer::Http1 => tls.connect_http1(BufferedSocket::from(stream)).await,
+        AlpnOffer::Http2 => tls.connect(BufferedSocket::from(stream)).await,
     };
     let tls_error = |source: HandshakeError| FetchError::TlsHandshake { upstream: name(), source };
     tls_stream.map(Stream::from).map_err(tls_error)

@@ -121,7 +121,7 @@ impl ConnectionLease {
         }
         match &mut self.connection {
             UpstreamConnection::Http1(conn) => conn.take_complete_body(),
-            UpstreamConnection::Http2(_) => None,
+            UpstreamConnection::Http2(stream) => stream.take_complete_body(),
             UpstreamConnection::File(body) => body.take_complete(),
         }
     }

@@ -3,8 +3,7 @@
 //! [`connection`] one connection · [`pool`] the per-core pool · [`upload`] request bodies ·
 //! [`stream`] one request and its response
 //!
-//! Absent on purpose: upgrades, which go over HTTP/1.1; interim responses, which hyper's client
-//! does not expose.
+//! Absent on purpose: upgrades, which go over HTTP/1.1; interim responses.
 
 pub(crate) mod connection;
 pub(crate) mod pool;

@@ -134,11 +134,8 @@ impl<S: Service> Stream<S> {
     ) -> PollOutcome {
         let waker = self.wakeup.get_or_insert_with(|| shared.wakeups.for_stream(id)).arm();
         let context = &mut Context::from_waker(&waker);
-        let (consumed, is_wanted) =
-            self.upload().map_or((0, false), |upload| upload.take_progress(&waker));
-        if consumed > 0 {
-            session.release_capacity(id, consumed);
-        }
+        let is_wanted =
+            self.upload().is_some_and(|upload| upload.update_window(id, session, &waker));
         if let State::Received(_) = self.state
             && let State::Received(request) = replace(&mut self.state, State::Sent)
         {

@@ -1,26 +1,30 @@
 //! Buffers a request body between the connection and the code that reads it.
 //!
 //! # Invariants
-//! - Buffered data fits the stream's flow-control window, and is contiguous however small its
-//!   frames were.
+//! - Buffered data fits the stream's flow-control window.
 //! - If the stream ends before the body does, the body fails: it never looks complete.
 
 use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
+use meridian_edge_http2::Session;
+use meridian_edge_http2::window::STREAM_WINDOW;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::client_body::{ClientBody, ClientGone};
+use crate::http2::recv_buffer::RecvBuffer;
 use crate::interim::Interims;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Shared {
-    bytes: BytesMut,
+    bytes: RecvBuffer,
+    round_trip: Duration,
     trailers: Option<HeaderMap>,
     /// Set when no more data will arrive: whether the body is complete.
     is_complete: Option<bool>,
@@ -37,11 +41,10 @@ impl Shared {
         self.is_complete == Some(true) && self.bytes.is_empty() && self.trailers.is_none()
     }
 
-    /// Takes the buffered bytes, and wakes the stream.
-    fn take_bytes(&mut self) -> BytesMut {
-        self.consumed += self.bytes.len();
+    /// Has the stream release `bytes` to flow control.
+    fn release(&mut self, bytes: usize) {
+        self.consumed += bytes;
         self.stream.iter().for_each(Waker::wake_by_ref);
-        take(&mut self.bytes)
     }
 }
 
@@ -53,13 +56,21 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 #[derive(Debug)]
 pub(super) struct Upload {
     shared: Arc<Mutex<Shared>>,
-    /// The declared length, if any.
-    length: Option<u64>,
 }
 
 impl Upload {
     pub(super) fn new(length: Option<u64>) -> Self {
-        Self { shared: Arc::default(), length }
+        let shared = Shared {
+            bytes: RecvBuffer::new(STREAM_WINDOW, length),
+            round_trip: Duration::ZERO,
+            trailers: None,
+            is_complete: None,
+            consumed: 0,
+            is_discarding: false,
+            reader: None,
+            stream: None,
+        };
+        Self { shared: Arc::new(Mutex::new(shared)) }
     }
 
     /// The reading side, for a request with these headers. Call it once.
@@ -67,16 +78,17 @@ impl Upload {
         if lock(&self.shared).is_end_stream() {
             return ClientBody::None;
         }
-        let reader = Reader { shared: Arc::clone(&self.shared), left: self.length };
+        let reader = Reader { shared: Arc::clone(&self.shared) };
         ClientBody::from_stream(reader, headers, interims)
     }
 
-    pub(super) fn push_data(&self, bytes: &[u8], is_last: bool) {
+    pub(super) fn push_data(&self, bytes: &[u8], is_last: bool, round_trip: Duration) {
         self.update(|shared| {
+            shared.round_trip = round_trip;
             if shared.is_discarding {
                 shared.consumed += bytes.len();
             } else {
-                shared.bytes.extend_from_slice(bytes);
+                shared.bytes.push(bytes);
             }
             shared.is_complete = is_last.then_some(true);
         });
@@ -92,12 +104,16 @@ impl Upload {
         shared.reader.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Bytes consumed since the last call, and whether more are wanted. `stream` is woken when that
-    /// changes.
-    pub(super) fn take_progress(&self, stream: &Waker) -> (usize, bool) {
+    /// Grants the client credit for what was consumed, and returns whether more is wanted. `stream`
+    /// is woken when either changes.
+    pub(super) fn update_window(&self, id: u32, session: &mut Session, stream: &Waker) -> bool {
         let mut shared = lock(&self.shared);
         shared.stream.get_or_insert_with(|| stream.clone());
-        (take(&mut shared.consumed), !shared.is_discarding)
+        if shared.consumed > 0 {
+            session.resize_window(id, shared.bytes.window.size());
+            session.release_capacity(id, take(&mut shared.consumed));
+        }
+        !shared.is_discarding
     }
 }
 
@@ -106,7 +122,7 @@ impl Drop for Upload {
         self.update(|shared| {
             shared.stream = None;
             if !*shared.is_complete.get_or_insert(false) {
-                shared.bytes = BytesMut::new(); // the stream's window was released, so its data must not stay buffered
+                shared.bytes.clear(); // the stream's window was released, so its data must not stay buffered
             }
         });
     }
@@ -115,8 +131,6 @@ impl Drop for Upload {
 #[derive(Debug)]
 struct Reader {
     shared: Arc<Mutex<Shared>>,
-    /// Declared bytes that were not read yet.
-    left: Option<u64>,
 }
 
 impl Body for Reader {
@@ -127,11 +141,9 @@ impl Body for Reader {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ClientGone>>> {
-        let Self { shared, left } = self.get_mut();
-        let mut shared = lock(shared);
-        if !shared.bytes.is_empty() {
-            let bytes = shared.take_bytes().freeze();
-            *left = left.map(|left| left.saturating_sub(bytes.len() as u64));
+        let shared = &mut *lock(&self.shared);
+        if let Some(bytes) = shared.bytes.pop(shared.round_trip) {
+            shared.release(bytes.len());
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
         match shared.is_complete {
@@ -149,7 +161,7 @@ impl Body for Reader {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.left.map_or_else(SizeHint::new, SizeHint::with_exact)
+        lock(&self.shared).bytes.left().map_or_else(SizeHint::new, SizeHint::with_exact)
     }
 }
 
@@ -157,6 +169,7 @@ impl Drop for Reader {
     fn drop(&mut self) {
         let mut shared = lock(&self.shared);
         shared.is_discarding = true;
-        shared.take_bytes();
+        let dropped = shared.bytes.clear();
+        shared.release(dropped);
     }
 }

@@ -6,11 +6,11 @@
 //! - Requests that are rejected because the connection is closing were not processed, and clients
 //!   may retry them.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use crate::http3::connection::Connection;
 use crate::http3::request_body;
 use crate::http3::service::{Handler, Limits};
 use crate::http3::streams::{Delivered, QuicAdapter, SendHalf, to_varint};
+use crate::http3::windows::{UploadWindow, Windows, watch_upload};
 use crate::interim::Interims;
 use crate::listener::limits::TimeoutKind;
 
@@ -81,7 +82,8 @@ impl<H: Handler> ConnectionDriver<H> {
         let size = self.limits.headers.size;
         let max_encoded = (size + size / 8).min(MAX_HEAD_SIZE);
         let max_decoded = (2 * size).min(MAX_HEAD_SIZE) as u64;
-        let streams = QuicAdapter::new(guard.0.clone(), &self.connection, max_encoded);
+        let windows = Windows::new(guard.0.clone());
+        let streams = QuicAdapter::new(guard.0.clone(), &self.connection, &windows, max_encoded);
         let tracker = Arc::clone(&streams.requests);
         let mut builder = h3::server::builder();
         builder.max_field_section_size(max_decoded).send_grease(false);
@@ -95,10 +97,14 @@ impl<H: Handler> ConnectionDriver<H> {
                 biased;
                 Some(ended) = requests.join_next() => {
                     has_unsent |= matches!(ended, Ok(false)) && guard.0.close_reason().is_some();
+                    if requests.is_empty() {
+                        windows.reset_send_window();
+                    }
                 }
                 request = http3.accept() => match (request, tracker.take_delivered()) {
                     (Ok(Some(request)), Some(delivered)) => {
-                        requests.spawn(Arc::clone(&self).serve_request(request, delivered));
+                        let windows = Arc::clone(&windows);
+                        requests.spawn(Arc::clone(&self).serve_request(request, delivered, windows));
                     }
                     (Ok(None), _) => break, // the client has sent GOAWAY, and has all responses
                     _ => {
@@ -141,6 +147,7 @@ impl<H: Handler> ConnectionDriver<H> {
         self: Arc<Self>,
         request: RequestResolver<QuicAdapter<H::Connection>, Bytes>,
         mut delivered: Delivered,
+        windows: Arc<Windows>,
     ) -> bool {
         let max_bad_heads = self.limits.streams.saturating_add(MAX_BAD_HEADS);
         if self.bad_heads.fetch_add(1, Ordering::Relaxed) >= max_bad_heads {
@@ -149,18 +156,30 @@ impl<H: Handler> ConnectionDriver<H> {
         let serving = async {
             let limit = self.limits.head_timeout;
             let interims = Arc::default();
-            let Ok(opened) = timeout(limit, read_request(request, &self.limits, &interims)).await
+            let Ok(opened) =
+                timeout(limit, read_request(request, &self.limits, &interims, &windows)).await
             else {
                 self.handler.record_timeout(TimeoutKind::Head);
                 return false;
             };
-            let Some((request, mut stream)) = opened else { return false };
+            let Some((request, upload, mut stream)) = opened else { return false };
             self.bad_heads.fetch_sub(1, Ordering::Relaxed);
-            let future = self.handler.call(request, &self.connection, self.peer, &interims);
-            let Ok(response) = send_interims(&mut stream, &interims, future).await else {
-                return false;
+            let responding = async {
+                let future = self.handler.call(request, &self.connection, self.peer, &interims);
+                let response = send_interims(&mut stream, &interims, future).await?;
+                send_response(stream, response).await
             };
-            send_response(stream, response).await.unwrap_or(false)
+            let watching = async {
+                if !watch_upload(upload).await {
+                    self.connection.start_drain();
+                }
+                pending().await
+            };
+            tokio::select! {
+                biased;
+                sent = responding => sent.unwrap_or(false),
+                never = watching => never,
+            }
         };
         tokio::select! {
             biased;
@@ -181,18 +200,19 @@ async fn wait_for_timer(drain_timer: &mut Option<Pin<Box<tokio::time::Sleep>>>) 
     }
 }
 
-type OpenRequest<C> = (Request<ClientBody>, RequestStream<SendHalf<C>, Bytes>);
+type OpenRequest<C> = (Request<ClientBody>, Weak<UploadWindow>, RequestStream<SendHalf<C>, Bytes>);
 
 /// Reads the head of a request. `None`: it was rejected, or the client has disconnected.
 async fn read_request<C: Connection>(
     request: RequestResolver<QuicAdapter<C>, Bytes>,
     limits: &Limits,
     interims: &Arc<Interims>,
+    windows: &Arc<Windows>,
 ) -> Option<OpenRequest<C>> {
     let (head, stream) = request.resolve_request().await.ok()?;
     let (mut response, content) = stream.split();
-    match request_body::build_request(head, content, limits.headers, interims).await {
-        Ok(request) => return Some((request, response)),
+    match request_body::build_request(head, content, limits.headers, interims, windows).await {
+        Ok((request, upload)) => return Some((request, upload, response)),
         Err(RequestError::Malformed) => response.stop_stream(Code::H3_MESSAGE_ERROR),
         Err(RequestError::TooLarge) => {
             let mut rejection = Response::new(ClientBody::None);

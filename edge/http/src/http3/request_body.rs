@@ -3,7 +3,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
@@ -13,8 +13,10 @@ use http_body::{Body, Frame, SizeHint};
 use meridian_edge_http2::request::{HeaderLimits, RequestError, check_request};
 
 use crate::client_body::{ClientBody, ClientGone};
+use crate::flow::Read;
 use crate::http3::connection::Connection;
 use crate::http3::streams::RecvHalf;
+use crate::http3::windows::{UploadWindow, Windows};
 use crate::interim::Interims;
 
 /// Validates the head, and attaches the body.
@@ -23,19 +25,23 @@ pub(super) async fn build_request<C: Connection>(
     stream: RequestStream<RecvHalf<C>, Bytes>,
     limits: HeaderLimits,
     interims: &Arc<Interims>,
-) -> Result<Request<ClientBody>, RequestError> {
+    windows: &Arc<Windows>,
+) -> Result<(Request<ClientBody>, Weak<UploadWindow>), RequestError> {
     let left = check_request(&mut head, limits)?;
-    let mut reader = RequestBody { stream, left, peeked: None, part: Part::Data };
+    let mut reader = RequestBody { stream, left, peeked: None, part: Part::Data, window: None };
+    let mut upload = Weak::new();
     // The end of the stream usually arrives with the headers. If not, `client_body::detect_body` waits for it.
     let has_ended = poll_fn(|context| Poll::Ready(reader.poll_peek(context) == Poll::Ready(true)));
     let body = if !has_ended.await {
+        reader.window = windows.track_upload(left);
+        upload = reader.window.as_ref().map(Arc::downgrade).unwrap_or_default();
         ClientBody::from_stream(reader, head.headers(), interims)
     } else if left.is_some_and(|left| left > 0) {
         return Err(RequestError::Malformed);
     } else {
         ClientBody::None
     };
-    Ok(head.map(|()| body))
+    Ok((head.map(|()| body), upload))
 }
 
 /// The body of a request, and its trailers.
@@ -46,6 +52,7 @@ struct RequestBody<C: Connection> {
     /// The frame that was read to find out whether there is a body.
     peeked: Option<FrameResult>,
     part: Part,
+    window: Option<Arc<UploadWindow>>,
 }
 
 type FrameResult = Result<Frame<Bytes>, ClientGone>;
@@ -66,7 +73,17 @@ impl<C: Connection> RequestBody<C> {
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<FrameResult>> {
         if self.part == Part::Data {
-            match ready!(self.stream.poll_recv_data(context)) {
+            let polled = self.stream.poll_recv_data(context);
+            if let Some(window) = &self.window {
+                let bytes =
+                    if let Poll::Ready(Ok(Some(data))) = &polled { data.remaining() } else { 0 };
+                window.record_read(Read {
+                    bytes,
+                    is_caught_up: polled.is_pending(),
+                    left: self.left,
+                });
+            }
+            match ready!(polled) {
                 Ok(Some(mut data)) => {
                     let data = data.copy_to_bytes(data.remaining());
                     return Poll::Ready(Some(self.check_length(data)));
@@ -77,6 +94,7 @@ impl<C: Connection> RequestBody<C> {
             }
         }
         if self.part == Part::Trailers {
+            self.window = None;
             let trailers = ready!(self.stream.poll_recv_trailers(context));
             self.part = Part::End;
             return Poll::Ready(match trailers {

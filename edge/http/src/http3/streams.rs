@@ -26,13 +26,10 @@ use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 use crate::http3::connection::Connection;
 use crate::http3::error::ProtocolError;
 use crate::http3::frames::FrameFilter;
+use crate::http3::windows::{MIN_UNSENT, Windows};
 
 /// Size of a read.
 const READ_SIZE: usize = 64 << 10;
-/// Initial and min send window of a connection: more than the initial congestion window.
-pub(super) const MIN_UNSENT: u64 = 128 << 10;
-/// Max send window of a connection, like the kernel's limit for TCP.
-const MAX_UNSENT: u64 = 4 << 20;
 
 /// A pre-encoded 431 response, for heads that are too large to pass to h3. Its only field is
 /// `:status`, with the name from the static table.
@@ -84,6 +81,7 @@ pub(super) struct QuicAdapter<C> {
     quic: quinn::Connection,
     connection: Arc<C>,
     pub(super) requests: Arc<RequestTracker>,
+    windows: Arc<Windows>,
     max_head: usize,
     next_request: PendingStream<(quinn::SendStream, quinn::RecvStream)>,
     next_accepted_uni: PendingStream<quinn::RecvStream>,
@@ -91,11 +89,17 @@ pub(super) struct QuicAdapter<C> {
 }
 
 impl<C: Connection> QuicAdapter<C> {
-    pub(super) fn new(quic: quinn::Connection, connection: &Arc<C>, max_head: usize) -> Self {
+    pub(super) fn new(
+        quic: quinn::Connection,
+        connection: &Arc<C>,
+        windows: &Arc<Windows>,
+        max_head: usize,
+    ) -> Self {
         Self {
             quic,
             connection: Arc::clone(connection),
             requests: Arc::default(),
+            windows: Arc::clone(windows),
             max_head,
             next_request: None,
             next_accepted_uni: None,
@@ -104,10 +108,10 @@ impl<C: Connection> QuicAdapter<C> {
     }
 
     fn wrap_send(&self, stream: quinn::SendStream) -> SendHalf<C> {
-        let quic = self.quic.clone();
+        let windows = Arc::clone(&self.windows);
         let connection = Arc::clone(&self.connection);
         let state = SendState::NotStarted;
-        SendHalf { stream, quic, connection, writing: None, written: 0, state }
+        SendHalf { stream, windows, connection, writing: None, written: 0, state }
     }
 
     fn wrap_recv(&self, stream: quinn::RecvStream, frames: FrameFilter) -> RecvHalf<C> {
@@ -167,7 +171,7 @@ impl<C: Connection> QuicConnection<Bytes> for QuicAdapter<C> {
     }
 
     fn opener(&self) -> Self {
-        Self::new(self.quic.clone(), &self.connection, self.max_head)
+        Self::new(self.quic.clone(), &self.connection, &self.windows, self.max_head)
     }
 }
 
@@ -371,7 +375,7 @@ impl<C: Connection> Drop for RecvHalf<C> {
 /// The sending half of a stream.
 pub(super) struct SendHalf<C: Connection> {
     stream: quinn::SendStream,
-    quic: quinn::Connection,
+    windows: Arc<Windows>,
     connection: Arc<C>,
     writing: Option<WriteBuf<Bytes>>,
     /// Bytes written since the send window was last adjusted.
@@ -397,10 +401,9 @@ impl<C: Connection> SendHalf<C> {
         }
         self.connection.on_write(bytes);
         self.written += bytes as u64;
-        if self.written >= MIN_UNSENT / 2 {
+        if self.written >= u64::from(MIN_UNSENT / 2) {
             self.written = 0;
-            let cwnd = self.quic.stats().path.cwnd;
-            self.quic.set_send_window((2 * cwnd).clamp(MIN_UNSENT, MAX_UNSENT));
+            self.windows.adjust_send_window();
         }
     }
 
@@ -420,6 +423,9 @@ impl<C: Connection> SendStream<Bytes> for SendHalf<C> {
                 break;
             }
             let written = Pin::new(&mut self.stream).poll_write(context, data.chunk());
+            if written.is_pending() {
+                self.windows.adjust_send_window(); // many small responses fill it, too
+            }
             let written = ready!(written).map_err(map_write_error)?;
             data.advance(written);
             self.record_write(written);

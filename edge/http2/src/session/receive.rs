@@ -1,4 +1,4 @@
-//! Handles the frames received from a client (RFC 9113 §5, §6).
+//! Handles the frames received from the peer (RFC 9113 §5, §6).
 //!
 //! # Invariants
 //! - Each header block is decoded, even that of a rejected request: later ones refer to it.
@@ -7,14 +7,14 @@
 
 use std::iter;
 
-use http::{HeaderMap, Request, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode};
 
 use crate::decoder::{TOO_LARGE, decode_block};
 use crate::frame::{self, Code, Frame, ProtocolError};
 use crate::priority::Priority;
 use crate::request::HeaderBlock;
-use crate::session::{Expected, PartialBlock, SHUTDOWN_PING, Session, Shutdown, Stream};
-use crate::window::RecvWindow;
+use crate::session::{Expected, Head, PartialBlock, SHUTDOWN_PING, Session, Shutdown, Stream};
+use crate::window::{RecvWindow, STREAM_WINDOW};
 
 /// Cancelled or rejected requests allowed beyond the stream limit. Then the connection accepts no
 /// more; at twice as many it is closed.
@@ -24,7 +24,8 @@ const MAX_REJECTED_HEAD: usize = 128 << 10;
 
 const NO_PREFACE: ProtocolError =
     ProtocolError::new(Code::Protocol, "invalid HTTP/2 connection preface");
-const UNEXPECTED_FRAME: ProtocolError = ProtocolError::new(Code::Protocol, "unexpected frame");
+pub(super) const UNEXPECTED_FRAME: ProtocolError =
+    ProtocolError::new(Code::Protocol, "unexpected frame");
 const INVALID_VALUE: ProtocolError =
     ProtocolError::new(Code::Protocol, "a frame has an invalid value");
 const CLOSED: ProtocolError = ProtocolError::new(Code::Closed, "a request on a closed stream");
@@ -38,12 +39,12 @@ const TOO_MANY_RESETS: ProtocolError =
 pub enum Event<'b> {
     /// A new stream.
     Request(u32, Request<()>, StreamInfo),
-    /// Request body data, to be released with [`Session::release_capacity`]; and whether it is the
+    /// Body data, to be released with [`Session::release_capacity`]; and whether it is the
     /// last.
     Data(u32, &'b [u8], bool),
-    /// The end of a request.
+    /// The end of a body.
     Trailers(u32, HeaderMap),
-    /// The stream is closed: the client has cancelled it, or has violated the protocol.
+    /// The stream is closed: a client has cancelled it, or the peer has violated the protocol.
     Reset(u32),
     /// The window of this stream has grown.
     WindowUpdate(u32),
@@ -51,6 +52,12 @@ pub enum Event<'b> {
     WindowUpdateAll,
     /// The client has changed the priority of a stream.
     Priority(u32, Priority),
+    /// The final head of a response.
+    Response(u32, Response<()>, BodyInfo),
+    /// The server has reset a stream, with this error code.
+    Aborted(u32, u32),
+    /// The server will not process streams above this ID.
+    GoAway(u32),
 }
 
 /// Metadata of a new stream, apart from its request.
@@ -64,7 +71,7 @@ pub struct StreamInfo {
     pub memory_size: usize,
 }
 
-/// Whether a body follows the head of a request.
+/// Whether a body follows the head of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyInfo {
     /// No body.
@@ -73,7 +80,7 @@ pub enum BodyInfo {
     Expected(Option<u64>),
 }
 
-type ReadResult<'b> = Result<Option<Event<'b>>, ProtocolError>;
+pub(super) type ReadResult<'b> = Result<Option<Event<'b>>, ProtocolError>;
 
 impl Session {
     /// Consumes complete frames from `bytes` until one yields an event. `None`: the rest is an
@@ -115,6 +122,10 @@ impl Session {
         match (frame.kind, frame.id) {
             (frame::HEADERS, id) if id % 2 == 1 => self.handle_headers(frame),
             (frame::DATA, _) if was_opened => self.handle_data(frame),
+            (frame::RST_STREAM, id) if was_opened && self.is_client => {
+                let code = u32::from_be_bytes(frame.fixed_payload()?);
+                Ok(self.close(id).then_some(Event::Aborted(id, code)))
+            }
             (frame::RST_STREAM, id) if was_opened => {
                 frame.fixed_payload::<4>()?;
                 let was_open = self.close(id);
@@ -130,10 +141,12 @@ impl Session {
                 Ok(Some(Event::Priority(id, Priority::parse(value))))
             }
             (frame::SETTINGS, 0) if frame.has_flag(frame::ACK) => {
+                self.is_acknowledged = true;
                 frame.fixed_payload::<0>().map(|_| None)
             }
             (frame::SETTINGS, 0) => self.handle_settings(frame),
             (frame::PING, 0) => self.handle_ping(frame),
+            (frame::GOAWAY, 0) if self.is_client => self.handle_goaway(frame),
             // A client's GOAWAY forbids new streams to the server, not to the client itself (§6.8).
             (frame::GOAWAY, 0) => {
                 frame.split_payload::<8>()?;
@@ -181,12 +194,17 @@ impl Session {
         Ok(None)
     }
 
-    fn max_block_size(&self) -> usize {
+    pub(super) fn max_block_size(&self) -> usize {
         self.limits.headers.size.saturating_mul(2).max(MAX_REJECTED_HEAD)
     }
 
     /// Handles a complete header block.
     fn handle_header_block<'b>(&mut self, id: u32, block: &[u8], is_last: bool) -> ReadResult<'b> {
+        if self.is_client
+            && self.streams.get(&id).is_none_or(|stream| stream.head != Head::Received)
+        {
+            return self.handle_response(id, block, is_last);
+        }
         let mut headers = HeaderBlock::new(self.limits.headers);
         let max = self.max_block_size();
         decode_block(&mut self.table, block, max, |name, value| headers.push(name, value))?;
@@ -216,13 +234,14 @@ impl Session {
         }
         let is_full = self.streams.len() >= self.limits.streams as usize;
         let send_window = self.initial_window;
-        let recv_window = RecvWindow::new();
+        let recv_window = RecvWindow::new(STREAM_WINDOW);
         let stream = Stream {
             send_window,
             recv_window,
             left: None,
             is_receiving: !is_last,
             is_sending: true,
+            head: Head::Received,
         };
         let stream = self.streams.entry(id).or_insert(stream);
         let code = if is_full {
@@ -275,6 +294,9 @@ impl Session {
         if !stream.is_receiving {
             return self.reject_stream(id, Code::Closed);
         }
+        if stream.head != Head::Received {
+            return self.reject_stream(id, Code::Protocol);
+        }
         if let Some(left) = stream.left {
             stream.left = left.checked_sub(bytes.len() as u64);
             if stream.left.is_none_or(|left| is_last && left > 0) {
@@ -288,7 +310,7 @@ impl Session {
         Ok(Some(Event::Data(id, bytes, is_last)))
     }
 
-    fn close_recv(&mut self, id: u32) {
+    pub(super) fn close_recv(&mut self, id: u32) {
         match self.streams.get_mut(&id) {
             Some(stream) if stream.is_sending => stream.is_receiving = false,
             _ => drop(self.close(id)),
@@ -317,6 +339,9 @@ impl Session {
         for (name, value) in frame.settings()? {
             match (name, value) {
                 (frame::HEADER_TABLE_SIZE, _) => self.encoder.resize(value as usize),
+                (frame::MAX_CONCURRENT_STREAMS, _) if self.is_client => {
+                    self.limits.streams = value.clamp(1, Self::MAX_CLIENT_STREAMS);
+                }
                 (frame::INITIAL_WINDOW_SIZE, ..=frame::MAX_U31) => {
                     self.initial_window = value.into()
                 }
@@ -348,8 +373,8 @@ impl Session {
         Ok(None)
     }
 
-    /// Resets an open stream whose client has violated the protocol.
-    fn reject_stream<'b>(&mut self, id: u32, code: Code) -> ReadResult<'b> {
+    /// Resets an open stream whose peer has violated the protocol.
+    pub(super) fn reject_stream<'b>(&mut self, id: u32, code: Code) -> ReadResult<'b> {
         self.reset(id, code);
         self.report_reset(id, true)
     }
@@ -358,7 +383,9 @@ impl Session {
         if !was_open {
             return Ok(None);
         }
-        self.count_wasted()?;
+        if !self.is_client {
+            self.count_wasted()?;
+        }
         Ok(Some(Event::Reset(id)))
     }
 

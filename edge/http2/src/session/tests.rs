@@ -417,3 +417,94 @@ proptest! {
         prop_assert!(said == ["request 1 None"] || !sent(&mut session).is_empty());
     }
 }
+
+/// The sum of the window updates in the output, for the connection and for stream 1.
+fn take_credit(session: &mut Session) -> [u32; 2] {
+    let frames = sent(session);
+    [0, 1].map(|id| {
+        let updates = frames.iter().filter(|one| (one.0, one.2) == (WINDOW_UPDATE, id));
+        updates.map(|one| u32::from_be_bytes(one.3[..].try_into().unwrap())).sum()
+    })
+}
+
+#[test]
+fn the_connection_grows_with_a_stream_and_shrinks_as_its_credit_is_used() {
+    const GROWTH: u32 = 4 << 20;
+    let mut session = connected();
+    events(&mut session, &[upload(1, None), upload(3, None)].concat());
+    session.resize_window(1, STREAM_WINDOW + GROWTH);
+    session.release_capacity(1, 0);
+    assert_eq!(take_credit(&mut session), [GROWTH; 2]);
+    session.reset(1, Code::NoError);
+    assert_eq!(session.surplus_window(), GROWTH);
+    for _ in 0..GROWTH >> 14 {
+        events(&mut session, &frame(DATA, 0, 3, &[0; 1 << 14]));
+        session.release_capacity(3, 1 << 14);
+    }
+    assert_eq!((take_credit(&mut session), session.surplus_window()), ([0; 2], 0));
+}
+
+/// A client that has sent two requests.
+fn start_client(method: &str) -> Session {
+    let mut session = Session::for_client(LIMITS.headers);
+    events(&mut session, &setting(frame::MAX_CONCURRENT_STREAMS, 2));
+    let mut send = || session.send_request(iter::once((&b":method"[..], method.as_bytes())), true);
+    assert_eq!([send(), send(), send()], [Some(1), Some(3), None]);
+    session.output().clear();
+    session
+}
+
+#[test]
+fn a_malformed_response_ends_only_its_stream() {
+    let head = |block: &[u8]| frame(HEADERS, END_HEADERS, 1, block);
+    let two_bytes = b"\x88\x0f\x0d\x012";
+    for (what, frames) in [
+        ("no status", head(b"\x00\x01a\x03200")),
+        ("two statuses", head(b"\x88\x88")),
+        ("a path", head(b"\x88\x84")),
+        ("101", head(b"\x08\x03101")),
+        ("only 103", frame(HEADERS, WHOLE, 1, b"\x08\x03103")),
+        ("upper case", head(b"\x88\x00\x01A\x01b")),
+        ("a line break", head(b"\x88\x00\x01a\x03b\nc")),
+        ("transfer-encoding", head(b"\x88\xb9")),
+        ("too many headers", head(&[&[0x88][..], &[0x95; 101]].concat())),
+        ("a signed length", head(b"\x88\x0f\x0d\x02+2")),
+        ("data first", frame(DATA, 0, 1, b"a")),
+        ("no body", frame(HEADERS, WHOLE, 1, two_bytes)),
+        ("too short", [head(two_bytes), frame(DATA, END_STREAM, 1, b"a")].concat()),
+        ("too long", [head(two_bytes), frame(DATA, 0, 1, b"abc")].concat()),
+        ("two heads", [head(b"\x88"), frame(HEADERS, WHOLE, 1, b"\x88")].concat()),
+        ("beyond the window", [head(b"\x88"), frame(DATA, 0, 1, &[0; 1 << 14]).repeat(4)].concat()),
+    ] {
+        let mut session = start_client("GET");
+        assert_eq!(events(&mut session, &frames).last().unwrap(), "Reset(1)", "{what}");
+        let other =
+            [frame(HEADERS, END_HEADERS, 3, b"\x08\x03103"), frame(HEADERS, WHOLE, 3, b"\x88")];
+        assert!(events(&mut session, &other.concat())[0].contains("status: 200"), "{what}");
+    }
+    let found = events(&mut start_client("HEAD"), &frame(HEADERS, WHOLE, 1, two_bytes));
+    assert!(found[0].starts_with("Response(1"));
+    assert_eq!(events(&mut start_client("GET"), &frame(HEADERS, WHOLE, 5, GET)), ["Protocol"]);
+}
+
+#[test]
+fn a_client_indexes_no_credentials() {
+    let mut session = Session::for_client(LIMITS.headers);
+    for name in ["cookie", "authorization", "x-key", ":path"].repeat(2) {
+        session.output().clear();
+        session.send_request(iter::once((name.as_bytes(), &b"secret"[..])), true);
+        assert!(session.output().ends_with(b"secret"), "{name}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_frames_open_a_stream_at_a_client(frames in prop::collection::vec(any_frame(), 0..40)) {
+        let mut session = start_client("GET");
+        for (kind, flags, id, payload) in frames {
+            let payload: &[u8] = if payload == GET { b"\x88" } else { &payload };
+            events(&mut session, &frame(kind, flags, id % 6 + u32::from(kind == HEADERS), payload));
+        }
+        prop_assert!(session.streams.keys().all(|id| [1, 3].contains(id)));
+    }
+}

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use meridian_control_node::stream::read_ahead::ReadAhead;
 use meridian_control_node::sys::TcpStream;
 use meridian_control_tls::config::H2;
 use meridian_edge_base::sys::memory_file::MemoryFile;
@@ -176,8 +177,7 @@ impl Socket for DownstreamTls {
 /// accepts them earlier.
 pub(super) struct RawSocket {
     stream: TcpStream,
-    /// Bytes that were read before the handshake.
-    peeked: Bytes,
+    input: ReadAhead,
     /// How many more bytes the client may send.
     read_budget: usize,
     connection: Arc<Connection>,
@@ -188,7 +188,7 @@ impl RawSocket {
         let connection = Arc::clone(connection);
         Self {
             stream,
-            peeked,
+            input: ReadAhead::new(peeked),
             read_budget: MAX_HANDSHAKE_SIZE + FIRST_MESSAGE_ALLOWANCE,
             connection,
         }
@@ -213,15 +213,11 @@ impl AsyncRead for RawSocket {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, reason)));
         }
         let before = buf.filled().len();
-        if self.peeked.is_empty() {
-            ready!(Pin::new(&mut self.stream).poll_read(context, buf))?;
-        } else {
-            let length = self.peeked.len().min(buf.remaining());
-            buf.put_slice(&self.peeked.split_to(length));
-            if self.peeked.is_empty() {
-                self.peeked = Bytes::new(); // frees the buffer
-            }
+        let Self { input, stream, read_budget, .. } = &mut *self;
+        if *read_budget <= MAX_HANDSHAKE_SIZE + FIRST_MESSAGE_ALLOWANCE {
+            input.skip_once(); // the handshake has not ended
         }
+        ready!(input.poll_read(stream, context, buf))?;
         self.read_budget = self.read_budget.saturating_sub(buf.filled().len() - before);
         Poll::Ready(Ok(()))
     }

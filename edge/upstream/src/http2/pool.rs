@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use meridian_edge_http::http1::pool::MAX_CONNECTION_AGE;
 use meridian_edge_http::http1::safe_idle::SafeIdleTime;
+use meridian_edge_http::http2::client::MAX_STREAMS;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
-use crate::http2::connection::{Http2Connection, MAX_STREAMS, StreamSlot};
+use crate::http2::connection::{Http2Connection, StreamSlot};
 
 #[derive(Debug)]
 pub(crate) struct Http2Pool {

@@ -4,23 +4,25 @@
 //! - Responses follow the rules of HTTP/1.1, which clients may speak: one plain length or none, and trailers
 //!   only without one.
 
-use std::error::Error as _;
+use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use h2::Reason;
-use http::header::{self, HeaderMap, HeaderName};
-use http::uri::{Authority, Parts, PathAndQuery, Scheme};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use http::header::{self, HeaderMap};
+use http::uri::{Authority, PathAndQuery};
+use http::{HeaderValue, Method, Response, StatusCode};
 use http_body::{Body as _, Frame, SizeHint};
-use hyper::body::Incoming;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_http::http1::head::parse_content_length;
 use meridian_edge_http::http1::limits::{HeadLimits, ParseError};
-use meridian_edge_http::http1::writer::{encoded_len, list_trailers, set_content_length};
+use meridian_edge_http::http1::writer::{
+    encoded_len, list_trailers, set_content_length, split_lines,
+};
+use meridian_edge_http::http2::client::state::StreamError;
+use meridian_edge_http::http2::client::stream::ResponseReader;
 use meridian_edge_http::trailers::is_grpc;
 use tokio::select;
 
@@ -30,16 +32,6 @@ use crate::http2::upload::{Upload, UploadProgress};
 use crate::request::OriginRequest;
 use crate::resilience::deadline::Deadline;
 use crate::server::Upstream;
-
-/// HTTP/1.1 connection headers, and `Host`, which HTTP/2 sends as `:authority`.
-const HTTP1_ONLY_HEADERS: [HeaderName; 6] = [
-    header::HOST,
-    header::CONNECTION,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-];
 
 /// Why there is no response.
 #[derive(Debug)]
@@ -60,7 +52,7 @@ pub(crate) enum Http2Error {
 /// The body of a response.
 #[derive(Debug)]
 pub(crate) struct ResponseStream {
-    body: Incoming,
+    body: ResponseReader,
     has_length: bool,
     is_finished: bool,
     /// Set while the request body is still being sent.
@@ -79,13 +71,9 @@ pub(crate) async fn send_http2_request(
 ) -> Result<(Response<()>, ResponseStream), Http2Error> {
     let is_head = request.method == Method::HEAD;
     let is_grpc_call = request.begin_grpc_call();
-    let body = std::mem::replace(&mut request.body, RequestBody::Empty);
-    let scheme = if upstream.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
-    let Some(head) = build_head(request, scheme) else {
-        return Err(Http2Error::NeedsHttp1(Some(body)));
-    };
-    let (upload, mut progress) = Upload::new(body, list_trailers(request.headers.as_bytes()));
-    let mut response_future = pin!(slot.sender().try_send_request(head.map(|()| upload)));
+    let scheme = if upstream.tls.is_some() { "https" } else { "http" };
+    let (body, mut progress) = start_request(slot.connection(), request, scheme)?;
+    let mut response_future = poll_fn(|context| body.poll_head(context));
     let mut early = None;
     if let Some(progress) = &mut progress {
         early = select! {
@@ -110,11 +98,9 @@ pub(crate) async fn send_http2_request(
             })?
         }
     };
-    let response = result.map_err(|mut error| match error.take_message() {
-        Some(unsent) => Http2Error::Unprocessed(unsent.into_body().into_unsent()),
-        None => classify_error(&error.into_error(), slot.connection(), progress.as_ref()),
-    })?;
-    let (mut head, body) = response.into_parts();
+    let response =
+        result.map_err(|error| classify_error(error, slot.connection(), progress.as_ref()))?;
+    let (mut head, ()) = response.into_parts();
     let framing = normalize_framing(head.status, is_head, &mut head.headers, upstream.limits.head);
     let (has_length, is_finished) =
         framing.map_err(|reason| Http2Error::Exchange(reason.into()))?;
@@ -123,24 +109,44 @@ pub(crate) async fn send_http2_request(
     Ok((Response::from_parts(head, ()), stream))
 }
 
-/// Converts the head to HTTP/2; `None`: it cannot be expressed in HTTP/2.
-fn build_head(request: &OriginRequest<'_>, scheme: Scheme) -> Option<Request<()>> {
-    let host = request.headers.get("host")?;
-    let mut target = Parts::default();
-    target.scheme = Some(scheme);
-    target.authority = Some(Authority::try_from(host).ok()?);
-    target.path_and_query = Some(PathAndQuery::try_from(&*request.target).ok()?);
-    let mut head = Request::new(());
-    *head.uri_mut() = Uri::from_parts(target).ok()?;
-    *head.method_mut() = request.method.clone();
-    *head.version_mut() = Version::HTTP_2;
-    // Copy instead of using `remove`, which would change the header order.
-    for (name, value) in &request.headers.to_map()? {
-        if !HTTP1_ONLY_HEADERS.contains(name) {
-            head.headers_mut().append(name, value.clone());
-        }
+/// Sends the head, and starts to send the body.
+fn start_request(
+    connection: &Http2Connection,
+    request: &mut OriginRequest<'_>,
+    scheme: &str,
+) -> Result<(ResponseReader, Option<UploadProgress>), Http2Error> {
+    let body = std::mem::replace(&mut request.body, RequestBody::Empty);
+    let host = request.headers.get("host").filter(|host| Authority::try_from(*host).is_ok());
+    let (Some(host), Ok(target)) = (host, PathAndQuery::try_from(&*request.target)) else {
+        return Err(Http2Error::NeedsHttp1(Some(body)));
+    };
+    let pseudo: [(&[u8], &[u8]); 4] = [
+        (b":method", request.method.as_str().as_bytes()),
+        (b":scheme", scheme.as_bytes()),
+        (b":authority", host),
+        (b":path", target.as_str().as_bytes()),
+    ];
+    let lines = request.headers.as_bytes();
+    let headers = pseudo.into_iter().chain(split_lines(lines).filter(|(name, _)| *name != b"host"));
+    let has_body = !body.is_end_stream();
+    // Some servers reject these methods without a length (RFC 9110 §8.6).
+    let lacks_length = !has_body
+        && matches!(request.method, Method::POST | Method::PUT | Method::PATCH)
+        && request.headers.get("content-length").is_none();
+    let length = lacks_length.then_some((b"content-length".as_slice(), b"0".as_slice()));
+    let Some(reader) = connection.client().send_request(headers.chain(length), has_body) else {
+        return Err(Http2Error::Unprocessed(Some(body)));
+    };
+    if !has_body {
+        return Ok((reader, None));
     }
-    Some(head)
+    let (upload, progress) = Upload::new(body, list_trailers(lines));
+    let mut writer = reader.send_body(upload);
+    // Most bodies leave with their head, and need no task.
+    if Pin::new(&mut writer).poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+        connection.spawn(writer);
+    }
+    Ok((reader, progress))
 }
 
 /// Checks the head against `limits`, and leaves at most one valid `Content-Length`. Returns whether
@@ -171,69 +177,50 @@ fn normalize_framing(
     Ok((declared.is_some(), is_head || is_bodyless))
 }
 
-/// Maps a hyper error to an `Http2Error`, which determines whether the request may be replayed.
+/// Maps an error to an `Http2Error`, which determines whether the request may be replayed.
 fn classify_error(
-    error: &hyper::Error,
+    error: StreamError,
     connection: &Http2Connection,
     progress: Option<&UploadProgress>,
 ) -> Http2Error {
-    if let Some(tls_error) = connection.tls_error() {
-        return Http2Error::Exchange(ExchangeError::Tls(tls_error.clone()));
+    if let Some(tls_error) = connection.client().tls_error() {
+        return Http2Error::Exchange(ExchangeError::Tls(tls_error));
     }
     if let Some(incomplete) = progress.and_then(UploadProgress::failure) {
         return Http2Error::Exchange(ExchangeError::Body(incomplete));
     }
-    let mut cause = error.source();
-    while let Some(other) = cause.filter(|cause| !cause.is::<h2::Error>()) {
-        cause = other.source();
-    }
-    let Some(cause) = cause.and_then(|cause| cause.downcast_ref::<h2::Error>()) else {
-        return Http2Error::Exchange(ExchangeError::Closed(to_io_error(error)));
-    };
-    if cause.is_go_away() {
-        connection.drain();
-    }
-    match cause.reason() {
-        // GOAWAY names the last processed stream, so this one came later. Earlier streams fail with
-        // other errors.
-        _ if cause.is_remote() && cause.is_go_away() => Http2Error::Unprocessed(None),
-        Some(Reason::REFUSED_STREAM) if cause.is_remote() => Http2Error::Refused,
-        Some(Reason::HTTP_1_1_REQUIRED) if cause.is_remote() => Http2Error::NeedsHttp1(None),
-        // It is unknown which response made this edge close the connection.
-        _ if cause.is_remote() || cause.is_go_away() => Http2Error::Reset(to_io_error(error)),
-        _ if cause.is_library() => {
+    match error {
+        StreamError::Unprocessed => Http2Error::Unprocessed(None),
+        StreamError::Refused => Http2Error::Refused,
+        StreamError::NeedsHttp1 => Http2Error::NeedsHttp1(None),
+        StreamError::Reset(_) | StreamError::Protocol(_) => Http2Error::Reset(error.into()),
+        StreamError::Malformed => {
             let reason = "it broke the rules of HTTP/2, or its head is far too large";
             Http2Error::Exchange(ParseError::Malformed(reason).into())
         }
-        _ => Http2Error::Exchange(ExchangeError::Closed(to_io_error(error))),
+        StreamError::Cancelled | StreamError::Closed(_) => {
+            Http2Error::Exchange(ExchangeError::Closed(error.into()))
+        }
     }
 }
 
-fn to_io_error(error: &hyper::Error) -> io::Error {
-    let cause = error.source().map(ToString::to_string);
-    let source = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
-    let kind = source.map_or(io::ErrorKind::ConnectionReset, io::Error::kind);
-    io::Error::new(kind, cause.unwrap_or_else(|| error.to_string()))
-}
-
 impl ResponseStream {
+    /// Takes the body, if it has a length and has arrived with its head.
+    pub(crate) fn take_complete_body(&self) -> Option<Bytes> {
+        if self.has_length { self.body.take_complete_body() } else { None }
+    }
+
     /// The next part of the response body, its end, or an error.
     pub(crate) fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ExchangeError>>> {
         while !self.is_finished {
-            match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            match ready!(self.body.poll_frame(context)) {
                 Some(Ok(frame)) if frame.is_trailers() && self.has_length => {}
-                Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
                 Some(Ok(frame)) => return Poll::Ready(Some(Ok(frame))),
                 Some(Err(error)) => {
-                    return Poll::Ready(Some(Err(ExchangeError::Closed(to_io_error(&error)))));
-                }
-                // hyper reports a stream that was reset with `NO_ERROR` as complete.
-                None if !self.body.is_end_stream() => {
-                    let end = io::ErrorKind::UnexpectedEof.into();
-                    return Poll::Ready(Some(Err(ExchangeError::Closed(end))));
+                    return Poll::Ready(Some(Err(ExchangeError::Closed(error.into()))));
                 }
                 None => self.is_finished = true,
             }
@@ -249,7 +236,7 @@ impl ResponseStream {
     pub(crate) fn size_hint(&self) -> SizeHint {
         match (self.is_end_stream(), self.has_length) {
             (true, _) => SizeHint::with_exact(0),
-            (false, true) => self.body.size_hint(),
+            (false, true) => self.body.left().map(SizeHint::with_exact).unwrap_or_default(),
             (false, false) => SizeHint::new(),
         }
     }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::http1::ExchangeError;
 
-/// A body that hyper polls chunk by chunk, as the origin's flow-control window allows.
+/// A body that is polled chunk by chunk, as the origin's flow-control window allows.
 #[derive(Debug)]
 pub(crate) struct Upload {
     body: RequestBody,
@@ -52,11 +52,6 @@ impl Upload {
             (None, None)
         };
         (Self { body, state, chunks: 0, trailers }, progress)
-    }
-
-    /// The body, if none of it was sent.
-    pub(crate) fn into_unsent(mut self) -> Option<RequestBody> {
-        (self.chunks == 0).then(|| std::mem::replace(&mut self.body, RequestBody::Empty))
     }
 }
 
