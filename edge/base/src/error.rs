@@ -52,6 +52,9 @@ pub enum FetchError {
         "{upstream} has no free slot: see origin.max_requests ({limit}), max_queue and upload_share"
     )]
     ConnectionLimitReached { upstream: String, limit: u32 },
+    /// Slow downloads leave no memory for the buffers of another.
+    #[error("no memory for another large response from {upstream}: see memory.limit")]
+    MemoryLimitReached { upstream: String },
     /// The origin's circuit breaker is open after too many failures.
     #[error("{upstream} is unavailable: its breaker is open")]
     DestinationUnavailable { upstream: String, retry_after: Duration },
@@ -98,7 +101,9 @@ impl FetchError {
             Self::HttpResponseTimeout { .. } => "http_response_timeout",
             Self::HttpResponseHeaderSectionSize { .. } => "http_response_header_section_size",
             Self::HttpResponseIncomplete { .. } => "http_response_incomplete",
-            Self::ConnectionLimitReached { .. } => "connection_limit_reached",
+            Self::ConnectionLimitReached { .. } | Self::MemoryLimitReached { .. } => {
+                "connection_limit_reached"
+            }
             Self::DestinationUnavailable { .. } | Self::SiteMismatch { .. } => {
                 "destination_unavailable"
             }
@@ -137,6 +142,7 @@ impl FetchError {
             | Self::ConnectionWriteTimeout { .. }
             | Self::HttpResponseTimeout { .. } => StatusCode::GATEWAY_TIMEOUT,
             Self::ConnectionLimitReached { .. }
+            | Self::MemoryLimitReached { .. }
             | Self::DestinationUnavailable { .. }
             | Self::SiteMismatch { .. }
             | Self::ProxyInternalError
@@ -171,6 +177,7 @@ impl FetchError {
             | Self::HttpProtocolError { .. }
             | Self::BucketRejected { .. }
             | Self::ConnectionLimitReached { .. }
+            | Self::MemoryLimitReached { .. }
             | Self::DestinationUnavailable { .. }
             | Self::SiteMismatch { .. }
             | Self::RequestTooLarge { .. }
@@ -196,6 +203,7 @@ impl FetchError {
             | Self::HttpResponseHeaderSectionSize { .. }
             | Self::HttpResponseIncomplete { .. }
             | Self::ConnectionLimitReached { .. }
+            | Self::MemoryLimitReached { .. }
             | Self::HttpProtocolError { .. }
             | Self::BucketRejected { .. }
             | Self::RequestTooLarge { .. }
@@ -219,6 +227,7 @@ impl FetchError {
             | Self::HttpResponseHeaderSectionSize { upstream, .. }
             | Self::HttpResponseIncomplete { upstream, .. }
             | Self::ConnectionLimitReached { upstream, .. }
+            | Self::MemoryLimitReached { upstream }
             | Self::DestinationUnavailable { upstream, .. }
             | Self::SiteMismatch { upstream }
             | Self::HttpProtocolError { upstream, .. }
@@ -247,6 +256,7 @@ impl FetchError {
             Self::HttpResponseHeaderSectionSize { fields, bytes, .. } => {
                 Some(format!("over origin.max_headers ({fields}) or max_header_size ({bytes})"))
             }
+            Self::MemoryLimitReached { .. } => Some("memory.limit is reached".to_owned()),
             Self::ConnectionLimitReached { limit, .. } => {
                 Some(format!("see origin.max_requests ({limit}), max_queue and upload_share"))
             }
@@ -287,6 +297,7 @@ impl FetchError {
             | Self::HttpResponseHeaderSectionSize { .. }
             | Self::HttpResponseIncomplete { .. }
             | Self::ConnectionLimitReached { .. }
+            | Self::MemoryLimitReached { .. }
             | Self::DestinationUnavailable { .. }
             | Self::SiteMismatch { .. }
             | Self::HttpProtocolError { .. }

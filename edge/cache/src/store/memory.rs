@@ -96,6 +96,16 @@ impl MemoryTracker {
         self.fits(SizeClass::for_length(length), length)
     }
 
+    /// Whether there is memory for the buffers of another download of this length. The last quarter
+    /// of the limit is for the cache, for pages, and for buffers that are still filling.
+    pub fn can_stream(&self, length: u64) -> bool {
+        if SizeClass::for_length(length) != SizeClass::Large {
+            return true;
+        }
+        let status = self.status.lock();
+        status.used_bytes.saturating_sub(status.cache_bytes) <= status.limit_bytes / 4 * 3
+    }
+
     fn fits(&self, class: SizeClass, additional: u64) -> bool {
         let is_within =
             |used: u64, max: &AtomicU64| used.saturating_add(additional) <= max.load(Relaxed);

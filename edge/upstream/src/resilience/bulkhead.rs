@@ -219,7 +219,7 @@ impl Bulkhead {
     }
 
     /// Whether so many bodies wait for slow clients that their buffers should be shrunk.
-    pub(crate) fn has_many_slow_clients(&self) -> bool {
+    pub fn has_many_slow_clients(&self) -> bool {
         (self.max_slow as usize).saturating_sub(self.slow_pool.available_permits())
             >= MANY_SLOW_CLIENTS
     }

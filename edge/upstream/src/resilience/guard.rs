@@ -454,7 +454,10 @@ impl UpstreamCall {
     pub fn report_error(mut self, error: &FetchError, now: Instant) {
         if self.ended
             || error.is_client_error()
-            || matches!(error, FetchError::ConnectionLimitReached { .. })
+            || matches!(
+                error,
+                FetchError::ConnectionLimitReached { .. } | FetchError::MemoryLimitReached { .. }
+            )
         {
             return; // not the origin's fault
         }

@@ -68,6 +68,7 @@ pub fn decide_retry(
             }
             FetchError::HttpResponseTimeout { .. } => context.is_repeatable && retry.timeouts,
             FetchError::ConnectionLimitReached { .. }
+            | FetchError::MemoryLimitReached { .. }
             | FetchError::DestinationUnavailable { .. }
             | FetchError::SiteMismatch { .. }
             | FetchError::ConnectionWriteTimeout { .. }

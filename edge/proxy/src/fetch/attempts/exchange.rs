@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, Response, StatusCode};
+use http::{HeaderMap, Method, Response, StatusCode};
+use http_body::Body as _;
 use meridian_control_client::traces::span::Span;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
@@ -130,12 +131,31 @@ impl Attempts<'_> {
         let mut response = self.process_response(upstream, response, lease, need.as_ref(), now)?;
         if let UpstreamBody::Arriving(transfer) = response.body_mut() {
             transfer.upload_failed = upload_failed;
+            self.admit_download(upstream, &response)?;
         }
         if let Some(upload) = upload.filter(|_| response.body().is_stream()) {
             upload.mark_as_stream();
         }
         let latency = (is_timed && !core.is_rehearsal()).then(|| now.duration_since(started_at));
         Ok((response, Arrival { at: now, latency }))
+    }
+
+    /// Refuses a large download if slow ones have used up the memory. Holding back connections is
+    /// not enough, because open ones can start more. A range passes: it may be the next slice of a
+    /// download that has started.
+    fn admit_download(
+        &self,
+        upstream: &Upstream,
+        response: &Response<UpstreamBody>,
+    ) -> Result<(), FetchError> {
+        if upstream.bulkhead.has_many_slow_clients()
+            && self.client.method == Method::GET
+            && response.status() == StatusCode::OK
+            && !self.core.edge.memory.can_stream(response.body().size_hint().lower())
+        {
+            return Err(FetchError::MemoryLimitReached { upstream: upstream.name.clone() });
+        }
+        Ok(())
     }
 
     /// Waits for a bulkhead permit, and returns it with the time at which the wait ended. `rank`:
