@@ -38,11 +38,11 @@ use meridian_edge_cache::store::hit_estimate::{CacheSizes, HitEstimator};
 use meridian_edge_cache::store::memory::MemoryTracker;
 use meridian_edge_cache::store::not_stored::NotStoredLog;
 use meridian_edge_http::http3::misrouted::MisroutedQueues;
+use meridian_edge_http::listener::slots::ConnectionSlots;
 use meridian_edge_proxy::collapse::Collapser;
 use meridian_edge_proxy::downstream::accept::{Listener, listen};
 use meridian_edge_proxy::downstream::access_log::AccessLog;
 use meridian_edge_proxy::downstream::connection::CoreLoad;
-use meridian_edge_proxy::downstream::connection_limit::ConnectionSlots;
 use meridian_edge_proxy::downstream::counters::EdgeCounters;
 use meridian_edge_proxy::downstream::node_acceptor::NodeTlsAcceptor;
 use meridian_edge_proxy::downstream::tunnel::Tunnels;
@@ -439,7 +439,7 @@ impl BoundEdge {
         tasks.spawn(run_maintenance(Arc::clone(&edge), background_stop.clone()));
         tasks.spawn(self.memory.run(
             Arc::clone(&edge),
-            Arc::clone(&slots.permits),
+            Arc::clone(&slots),
             background_stop.clone(),
         ));
         tasks.spawn(takeover::take_over(

@@ -1,4 +1,4 @@
-//! `[memory]`: the memory budget of an edge.
+//! `[memory]`: the memory budget of an edge or a front door.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,14 +6,15 @@ use crate::checks::check_range;
 use crate::units::ByteSize;
 use crate::violation::{KeyPath, Violation};
 
-/// One budget for all memory of the edge: cache, bodies in flight, connections, compression and
-/// functions.
+/// One budget for all memory of the node: connections and bodies in flight, and at an edge also the
+/// cache, compression and functions.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Memory {
-    /// The edge stays below this. As it gets close, the cache shrinks and large responses are passed
-    /// through without being cached. If that is not enough, new connections wait in the listen
-    /// backlog. A lower cgroup limit takes precedence.
+    /// The node stays below this. As it gets close, an edge shrinks its cache and passes large
+    /// responses through without caching them, and a front door answers further large downloads
+    /// with 503. If that is not enough, new connections wait in the listen backlog. A lower cgroup
+    /// limit takes precedence.
     /// Range: 64MiB to 4TiB.
     /// Default: the cgroup's memory limit, or else the memory of the machine.
     /// Example: `"1GiB"`
@@ -22,7 +23,7 @@ pub struct Memory {
 }
 
 impl Memory {
-    pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+    pub(crate) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if let Some(limit) = self.limit {
             check_range(&at.key("limit"), limit, ByteSize::mib(64), ByteSize::tib(4), errors);
         }

@@ -1,6 +1,7 @@
 //! What every node needs, whatever its role. It knows nothing about edges, caching or storage.
 //!
 //! - [`sys`] clock, randomness and sockets, real or simulated; [`open_files`] the limit on open files
+//! - [`memory`] the memory limit, and the memory in use
 //! - [`stream`] a connection, in clear text or over TLS; [`server_tls`] a listener's TLS settings
 //! - [`identity`] the mTLS certificate of this node; [`tokens`] bearer tokens
 //! - [`reload`] applies a changed configuration file; [`upgrade`] starts a new process
@@ -16,6 +17,7 @@ pub mod boxed;
 pub mod capacity;
 pub mod error;
 pub mod identity;
+pub mod memory;
 pub mod metrics;
 pub mod metrics_format;
 pub mod open_files;

@@ -413,6 +413,18 @@ pub fn lock_receive_buffer(_: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// The memory that the kernel may use for unread bytes of `stream`.
+#[cfg(not(feature = "simulation"))]
+pub fn read_receive_buffer_size(stream: &TcpStream) -> io::Result<usize> {
+    socket2::SockRef::from(stream).recv_buffer_size()
+}
+
+/// The simulated network has no receive buffer.
+#[cfg(feature = "simulation")]
+pub fn read_receive_buffer_size(_: &TcpStream) -> io::Result<usize> {
+    Ok(0)
+}
+
 /// Makes `stream` close with RST instead of FIN.
 #[cfg(not(feature = "simulation"))]
 pub fn reset_when_closed(stream: &TcpStream) -> io::Result<()> {

@@ -11,9 +11,9 @@
 //! - [`linger`] closes a connection without losing its last response; [`early_response`] announces that
 //!
 //! Proxying:
-//! - [`http1`] the HTTP/1.1 client, with its connection pool
+//! - [`http1`] the HTTP/1.1 client, with its connection pool; [`overrides`] headers that replace a method
 //! - [`http2::client`] the HTTP/2 client
-//! - [`flow`] sizes the windows of HTTP/2 and HTTP/3
+//! - [`flow`] sizes the windows of HTTP/2 and HTTP/3; [`rate_meter`] finds slow peers
 //! - [`batch`] lets busy tasks take each step together; [`header_pool`] reuses header maps
 
 pub mod ambiguous_request;
@@ -34,7 +34,9 @@ pub mod interim;
 pub mod linger;
 pub mod listener;
 pub mod loopback;
+pub mod overrides;
 pub mod plain_request;
 pub mod plain_response;
+pub mod rate_meter;
 pub mod start;
 pub mod trailers;

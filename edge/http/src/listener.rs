@@ -1,7 +1,7 @@
 //! Listeners: accept connections, limit them, and drain them.
 //!
 //! - [`service`] the service behind a listener · [`api`] the one service type of APIs · [`limits`]
-//!   connection limits
+//!   connection limits · [`slots`] connection permits, also of edges
 //! - [`quic`] HTTP/3 with the same service and limits
 //! - [`proxy_header`] the client address behind a load balancer · [`tls`] TLS on the same port
 //! - `serve_connection`: one connection, from its first byte to its end · `detect`: TLS, HTTP/1.1
@@ -24,6 +24,7 @@ pub mod limits;
 pub mod proxy_header;
 pub mod quic;
 pub mod service;
+pub mod slots;
 mod tls;
 
 mod detect;
@@ -65,7 +66,8 @@ pub async fn serve(
     service: impl HttpService,
     stop: CancellationToken,
 ) {
-    let permits = Arc::new(Semaphore::new(limits.connections.min(Semaphore::MAX_PERMITS)));
+    let slots = service.create_slots(limits.connections.min(Semaphore::MAX_PERMITS));
+    let min_rate = service.min_rate();
     let idle = Arc::new(IdleConnections::default());
     let mut lame_duck = limits.lame_duck;
     let drain_timeout = limits.drain_timeout;
@@ -80,14 +82,16 @@ pub async fn serve(
     let mut connections = JoinSet::new();
     stop.run_until_cancelled(handover::wait_for(Step::Accepting)).await;
     // Cancel safe: a connection that was not accepted stays in the backlog.
-    let next = async || (idle.acquire_permit(&permits).await, listener.accept().await);
+    let next = async || (idle.acquire_permit(&slots.permits).await, listener.accept().await);
     while let Some((permit, accepted)) = unless_stopped(&stop, next()).await {
         while let Some(ended) = connections.try_join_next() {
             log_panic(ended);
         }
         match accepted {
             Ok((stream, from)) => {
-                let connection = Connection::new(from.ip().to_canonical(), Arc::clone(&idle));
+                slots.limit_unsent(&stream);
+                let connection =
+                    Connection::new(from.ip().to_canonical(), Arc::clone(&idle), min_rate);
                 let serving = Arc::clone(&server).serve(stream, connection);
                 connections.spawn(async move {
                     serving.await;

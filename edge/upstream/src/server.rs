@@ -17,12 +17,12 @@ use meridian_control_client::liveness::{Liveness, ProbeTarget};
 use meridian_control_node::identity::Identity;
 use meridian_edge_base::error::{FetchError, RunError};
 use meridian_edge_base::message::host::without_port;
-use meridian_edge_base::message::min_rate::MinRate;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::default_limits::MIN_REQUESTS;
 use meridian_edge_http::http1::limits::HeadLimits;
 use meridian_edge_http::http1::pool::Pools;
+use meridian_edge_http::rate_meter::MinRate;
 use tracing::{info, warn};
 
 use crate::bypasses::Bypasses;

@@ -11,6 +11,7 @@
 //! `Accept-Language`, `User-Agent`, custom headers).
 
 use http::header::{self, HeaderMap, HeaderValue};
+use meridian_edge_http::overrides::{OVERRIDES, contains_name, underscore_to_hyphen};
 
 /// Headers that are omitted when a request is echoed (RFC 9110 §9.3.8).
 pub const SENSITIVE: [header::HeaderName; 3] =
@@ -40,22 +41,6 @@ const FORWARDING_HEADERS: [&str; 21] = [
     "x-forwarded-uri",
     "x-real-ip",
     "x-url-scheme",
-];
-
-/// Headers that override the target, host or method.
-const OVERRIDES: [&str; 12] = [
-    "base-url",
-    "x-backend-host",
-    "x-host",
-    "x-http-host-override",
-    "x-http-method",
-    "x-http-method-override",
-    "x-method-override",
-    "x-original-host",
-    "x-original-method",
-    "x-original-uri",
-    "x-original-url",
-    "x-rewrite-url",
 ];
 
 /// Whether a header describes the client or its connection. `_` matches `-`, as in CGI variables.
@@ -125,22 +110,12 @@ pub fn list_method_overrides(headers: &HeaderMap) -> impl Iterator<Item = &Heade
 }
 
 #[inline]
-fn contains_name(names: &[&str], name: &str) -> bool {
-    names.iter().any(|other| {
-        other.len() == name.len() && other.bytes().eq(name.bytes().map(underscore_to_hyphen))
-    })
-}
-
 /// Whether `name` is another spelling of `other` with `_`, which CGI, PHP, WSGI and Rack read as the same header.
 pub fn is_underscore_alias(name: &str, other: &str) -> bool {
     name.len() == other.len()
         && name != other
         && name.contains('_')
         && name.bytes().map(underscore_to_hyphen).eq(other.bytes().map(underscore_to_hyphen))
-}
-
-const fn underscore_to_hyphen(byte: u8) -> u8 {
-    if byte == b'_' { b'-' } else { byte }
 }
 
 /// Adds `Vary: Origin` to a response that allows a single web origin. Otherwise an origin that

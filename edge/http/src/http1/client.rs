@@ -20,7 +20,7 @@ use http::{Method, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use memchr::memchr;
 use meridian_control_node::stream::Stream;
-use meridian_control_node::sys::{TcpStream, lock_receive_buffer};
+use meridian_control_node::sys::{TcpStream, lock_receive_buffer, read_receive_buffer_size};
 use meridian_control_tls::handshake::HandshakeError;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, split,
@@ -188,7 +188,14 @@ impl<B> ClientConnection<B> {
         }
         let is_long =
             matches!(self.decoder, BodyDecoder::Length(left) if left > MIN_BODY_TO_LOCK_BUFFER);
-        if is_low_on_memory && is_long && self.buffers != BufferMode::Small {
+        if is_low_on_memory && is_long {
+            self.lock_buffer();
+        }
+    }
+
+    /// Keeps the kernel's receive buffer from growing. The connection is then not reused.
+    pub fn lock_buffer(&mut self) {
+        if self.buffers != BufferMode::Small {
             self.buffers = BufferMode::Small;
             if let Io::Duplex(stream) = &self.stream
                 && let Some(socket) = stream.tcp()
@@ -196,6 +203,19 @@ impl<B> ClientConnection<B> {
                 drop(lock_receive_buffer(socket)); // best effort: it only saves memory
             }
         }
+    }
+
+    /// The memory that a body takes in the kernel and in read buffers while it is not consumed.
+    pub fn buffer_size(&self) -> u64 {
+        let socket = match &self.stream {
+            Io::Duplex(stream) => stream.tcp(),
+            Io::ReadOnly(_) => None,
+        };
+        let kernel = socket.and_then(|socket| read_receive_buffer_size(socket).ok());
+        let read = if self.buffers == BufferMode::Large { MAX_READ } else { READ_SIZE as u64 };
+        let tls = if self.is_tls() { 2 * READ_SIZE as u64 } else { 0 };
+        // The next chunk is read before the last one is dropped.
+        kernel.map_or(MAX_READ, |size| size as u64) + 2 * read + tls
     }
 
     /// Whether the connection is still open, as far as is known.

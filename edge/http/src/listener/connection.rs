@@ -28,6 +28,7 @@ use crate::http1_framing::BodyFraming;
 use crate::interim::Http1Interims;
 use crate::listener::idle::{CLOSE_TIMEOUT, Entry, FIRST_REQUEST_GRACE, IdleConnections};
 use crate::listener::limits::{Limits, TimeoutKind};
+use crate::rate_meter::{MinRate, RateMeter};
 
 /// The protocol of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +57,10 @@ pub struct Connection {
     handshake: OnceLock<Handshake>,
     idle: Arc<IdleConnections>,
     state: Mutex<State>,
+    min_rate: Option<MinRate>,
+    /// Its times are milliseconds since `opened_at`.
+    rate: RateMeter,
+    opened_at: Instant,
     /// Notified when a head or handshake begins, which brings the deadline forward.
     head_started: Notify,
     /// Tells the connection's task to close it immediately.
@@ -101,7 +106,11 @@ struct State {
 }
 
 impl Connection {
-    pub(super) fn new(peer_ip: IpAddr, idle: Arc<IdleConnections>) -> Arc<Self> {
+    pub(super) fn new(
+        peer_ip: IpAddr,
+        idle: Arc<IdleConnections>,
+        min_rate: Option<MinRate>,
+    ) -> Arc<Self> {
         let now = sys::now();
         let drain = Arc::new(Notify::new());
         let state = State {
@@ -128,6 +137,9 @@ impl Connection {
             handshake: OnceLock::new(),
             idle,
             state: Mutex::new(state),
+            min_rate,
+            rate: RateMeter::default(),
+            opened_at: now,
             head_started: Notify::new(),
             closed: Notify::new(),
             drain,
@@ -270,8 +282,11 @@ impl Connection {
     pub(super) fn on_request_end(&self, was_sending: bool) {
         let mut state = self.state();
         state.requests -= 1;
-        state.sending -= u32::from(was_sending);
+        if was_sending {
+            self.end_sending(&mut state);
+        }
         if state.requests == 0 {
+            self.rate.reset();
             state.idle_since = sys::now();
             match state.protocol {
                 Protocol::Http1 => state.is_unsent = true,
@@ -286,11 +301,35 @@ impl Connection {
         if is_sending {
             if state.sending == 0 {
                 state.written_at = sys::now();
+                if state.protocol == Protocol::Http2 {
+                    self.rate.start_wait(self.to_millis(state.written_at));
+                }
             }
             state.sending += 1;
         } else {
-            state.sending -= 1;
+            self.end_sending(&mut state);
         }
+    }
+
+    fn end_sending(&self, state: &mut State) {
+        state.sending -= 1;
+        if state.sending == 0 && state.protocol == Protocol::Http2 {
+            self.rate.end_wait(self.to_millis(sys::now()));
+        }
+    }
+
+    fn to_millis(&self, time: Instant) -> u64 {
+        sys::millis(time.saturating_duration_since(self.opened_at))
+    }
+
+    /// Counts sent bytes of response bodies, over HTTP/2 or HTTP/3.
+    pub(super) fn record_body_bytes(&self, bytes: usize) {
+        self.rate.record_bytes(bytes);
+    }
+
+    fn is_below_min_rate(&self, now: Instant) -> bool {
+        let _state = self.state(); // the streams of HTTP/3 start and end waits on other threads
+        self.min_rate.is_some_and(|min| self.rate.is_below(min, self.to_millis(now)))
     }
 
     /// Marks the connection as closing after its current requests. It is aborted if it is still
@@ -382,6 +421,9 @@ impl Connection {
         let max_sleep = limits.head_timeout.min(limits.idle_timeout).min(limits.send_timeout);
         loop {
             let now = sys::now();
+            if self.is_below_min_rate(now) {
+                return TimeoutKind::Send;
+            }
             let next_check = match self.deadline(limits) {
                 Some((at, limit)) if at <= now => return limit,
                 Some((at, _)) => at.min(now + max_sleep),
@@ -420,5 +462,38 @@ impl Drop for Connection {
         if let Some(entry) = state.entry.take() {
             self.idle.remove(entry);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// Whether a client of HTTP/2 times out that reads this many body bytes each second.
+    async fn times_out(bytes: usize, min_rate: Option<MinRate>) -> bool {
+        let limits = crate::start::listener_limits(&Default::default());
+        let connection = Connection::new([127, 0, 0, 1].into(), Arc::default(), min_rate);
+        connection.set_protocol(Protocol::Http2);
+        connection.on_request_start(false);
+        connection.set_sending(true);
+        for _ in 0..200 {
+            connection.on_write(true);
+            connection.record_body_bytes(bytes);
+            if timeout(Duration::from_secs(1), connection.wait_for_timeout(&limits)).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pings_and_tiny_windows_do_not_keep_a_response_open() {
+        let min_rate = Some(MinRate { bytes: 256, grace: Duration::from_secs(60) });
+        assert!(times_out(0, min_rate).await);
+        assert!(times_out(200, min_rate).await);
+        assert!(!times_out(300, min_rate).await);
+        assert!(!times_out(0, None).await, "the send timeout alone misses it");
     }
 }

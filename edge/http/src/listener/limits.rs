@@ -44,7 +44,7 @@ pub enum TimeoutKind {
     Head,
     /// [`Limits::idle_timeout`].
     Idle,
-    /// [`Limits::send_timeout`].
+    /// [`Limits::send_timeout`], or the min rate of the service.
     Send,
     /// [`Tls::handshake_timeout`].
     Handshake,

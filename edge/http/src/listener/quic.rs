@@ -26,6 +26,7 @@ use crate::listener::idle::{CLOSE_TIMEOUT, IdleConnections};
 use crate::listener::in_flight::{self, TrackedBody};
 use crate::listener::limits::{Limits, TimeoutKind};
 use crate::listener::service::HttpService;
+use crate::listener::slots::ConnectionSlots;
 
 /// Serves HTTP/3 at `socket` until `stop`, then drains. `node` is the name of this node.
 ///
@@ -49,7 +50,7 @@ pub async fn serve(
 pub(crate) struct QuicListener<S> {
     service: S,
     limits: Arc<Limits>,
-    permits: Arc<Semaphore>,
+    slots: Arc<ConnectionSlots>,
     /// Only for bookkeeping: no connection is closed to admit another.
     idle: Arc<IdleConnections>,
     /// Cancelled when all connections must close after their current requests.
@@ -58,11 +59,11 @@ pub(crate) struct QuicListener<S> {
 
 impl<S: HttpService> QuicListener<S> {
     pub(crate) fn new(service: S, limits: Limits) -> Self {
-        let permits = Semaphore::new(limits.connections.min(Semaphore::MAX_PERMITS));
+        let slots = service.create_slots(limits.connections.min(Semaphore::MAX_PERMITS));
         Self {
             service,
             limits: Arc::new(limits),
-            permits: Arc::new(permits),
+            slots,
             idle: Arc::default(),
             drain: CancellationToken::new(),
         }
@@ -91,10 +92,10 @@ impl<S: HttpService> Listener for QuicListener<S> {
         {
             return None;
         }
-        let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
+        let permit = Arc::clone(&self.slots.permits).try_acquire_owned().ok()?;
         let service = self.service.clone();
         let connection = QuicConnection {
-            state: Connection::new(peer.ip(), Arc::clone(&self.idle)),
+            state: Connection::new(peer.ip(), Arc::clone(&self.idle), service.min_rate()),
             limits: Arc::clone(&self.limits),
             on_timeout: Box::new(move |limit| service.record_timeout(limit)),
             drain: self.drain.child_token(),
@@ -141,7 +142,8 @@ impl http3::connection::Connection for QuicConnection {
         self.state.on_read();
     }
 
-    fn on_write(&self, _bytes: usize) {
+    fn on_write(&self, bytes: usize) {
+        self.state.record_body_bytes(bytes);
         self.state.on_write(true);
     }
 

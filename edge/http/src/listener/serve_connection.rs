@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -26,6 +27,7 @@ use crate::http1::limits::HeadLimits;
 use crate::http1_framing::BodyFraming;
 use crate::http2::service::Service;
 use crate::http2::{self, Http2};
+use crate::http2_frames::IoProgress;
 use crate::interim::Interims;
 use crate::linger::LingerLimits;
 use crate::listener::connection::{Connection, Protocol};
@@ -271,6 +273,12 @@ impl<S: HttpService> Service for Http2Service<'_, S> {
 
     fn call(&self, request: Request<ClientBody>, interims: &Arc<Interims>) -> Self::Future {
         in_flight::dispatch(self.service, request, self.connection, Some(interims))
+    }
+
+    fn on_write(&self, progress: Poll<IoProgress>) {
+        if let Poll::Ready(progress) = progress {
+            self.connection.record_body_bytes(progress.body_bytes);
+        }
     }
 
     fn on_flush(&self) {

@@ -12,6 +12,8 @@ use tokio_util::task::TaskTracker;
 use crate::client_body::ClientBody;
 use crate::listener::connection::Connection;
 use crate::listener::limits::TimeoutKind;
+use crate::listener::slots::ConnectionSlots;
+use crate::rate_meter::MinRate;
 
 /// Handles the requests of a listener.
 pub trait HttpService: Clone + Send + Sync + 'static {
@@ -52,6 +54,17 @@ pub trait HttpService: Clone + Send + Sync + 'static {
     /// Whether trusted proxies must send that header.
     fn proxy_protocol(&self) -> ProxyProtocol {
         ProxyProtocol::Optional
+    }
+
+    /// Creates the permits of a listener with up to `max` connections.
+    fn create_slots(&self, max: usize) -> Arc<ConnectionSlots> {
+        ConnectionSlots::new(max, max, u64::MAX)
+    }
+
+    /// The rate at which clients must read responses over HTTP/2 and HTTP/3, where a ping or a
+    /// window of one byte would restart the send timeout.
+    fn min_rate(&self) -> Option<MinRate> {
+        None
     }
 
     /// Counts an open connection. The returned guard is dropped when the connection ends.

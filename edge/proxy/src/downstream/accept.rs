@@ -15,10 +15,11 @@ use meridian_config::edge::Accept;
 use meridian_config::network::ProxyProtocol;
 use meridian_control_node::sys::{ReservedListener, TcpStream, handover, millis};
 use meridian_edge_base::error::RunError;
-use meridian_edge_base::message::min_rate::MinRate;
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::idle_sockets::IdleSockets;
 use meridian_edge_http::listener::proxy_header::read_proxy_header;
+use meridian_edge_http::listener::slots::ConnectionSlots;
+use meridian_edge_http::rate_meter::MinRate;
 use parking_lot::Mutex;
 use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -26,9 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use crate::downstream::connection::{ClientTimeouts, Connection, CoreLoad, TimeoutKind};
-use crate::downstream::connection_limit::{
-    ConnectionSlots, accept_with_permit, handle_accept_error,
-};
+use crate::downstream::connection_limit::{accept_with_permit, handle_accept_error};
 use crate::downstream::idle::{IdleState, ParkedConnection};
 use crate::downstream::node_acceptor::NodeTlsAcceptor;
 use crate::downstream::serve::{ConnectionService, Handler, HttpProtocol, serve_http, serve_tls};

@@ -19,15 +19,14 @@ use std::time::{Duration, Instant, SystemTime};
 use meridian_control_node::stream::Handshake;
 use meridian_control_tls::client_roots::ClientChain;
 use meridian_edge_access::limit::in_flight::InFlightPermits;
-use meridian_edge_base::message::min_rate::{
-    ClientWaitGuard, ConnectionRate, MinRate, StreamGuard,
-};
+use meridian_edge_base::message::min_rate::{ClientWaitGuard, ConnectionRate, StreamGuard};
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::latch::Latch;
 use meridian_edge_base::sys::net::CAN_PARK_IDLE;
 use meridian_edge_http::http1_framing::BodyFraming;
 use meridian_edge_http::http2_frames::IoProgress;
 use meridian_edge_http::interim::Http1Interims;
+use meridian_edge_http::rate_meter::MinRate;
 use parking_lot::Mutex;
 use rustls::ProtocolVersion;
 

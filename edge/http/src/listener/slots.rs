@@ -1,0 +1,85 @@
+//! Connection permits, and the limits that tighten as they or the memory run out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_control_node::sys::{self, TcpStream};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Connections that are accepted under any pressure: a limit that is too low must not take the node
+/// down.
+pub const MIN_CONNECTIONS: usize = 256;
+/// The idle timeout while there are no file descriptors for new connections.
+const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_secs(1);
+/// Bounds on the unsent bytes that the kernel buffers for a connection. Linux allows the max by
+/// default.
+const MIN_UNSENT: u32 = 32 << 10;
+const MAX_UNSENT: u32 = 4 << 20;
+
+#[derive(Debug)]
+pub struct ConnectionSlots {
+    pub permits: Arc<Semaphore>,
+    max: usize,
+    /// The open file limit has lowered `max`.
+    lacks_files: bool,
+    memory_limit: u64,
+    /// Permits that are held back for lack of memory.
+    withheld: Mutex<Option<OwnedSemaphorePermit>>,
+}
+
+impl ConnectionSlots {
+    /// `max` permits, which the open file limit may have lowered from `configured`.
+    pub fn new(max: usize, configured: usize, memory_limit: u64) -> Arc<Self> {
+        let permits = Arc::new(Semaphore::new(max));
+        Arc::new(Self {
+            permits,
+            max,
+            lacks_files: max < configured,
+            memory_limit,
+            withheld: Mutex::default(),
+        })
+    }
+
+    /// The `configured` idle timeout, or a short one if idle connections keep new clients out.
+    pub fn idle_timeout(&self, configured: Duration) -> Duration {
+        let is_full = self.lacks_files && self.permits.available_permits() == 0;
+        if is_full { configured.min(IDLE_TIMEOUT_WHEN_FULL) } else { configured }
+    }
+
+    /// Whether the max number of connections is open.
+    pub fn is_full(&self) -> bool {
+        self.permits.available_permits() == 0 && self.withheld.lock().is_none()
+    }
+
+    fn count_taken(&self) -> usize {
+        self.max.saturating_sub(self.permits.available_permits())
+    }
+
+    /// Limits the unsent bytes that the kernel buffers for a new connection. A cgroup charges them
+    /// to the node, and slow clients fill them, so all connections share a part of the memory limit.
+    pub fn limit_unsent(&self, stream: &TcpStream) {
+        let share = self.memory_limit / 32 / self.count_taken().max(1) as u64;
+        if let Ok(share @ ..MAX_UNSENT) = u32::try_from(share) {
+            drop(sys::limit_unsent(stream, share.max(MIN_UNSENT))); // best effort: it only saves memory
+        }
+    }
+
+    /// While `lacks_memory`, keeps the number of connections from growing beyond its current value
+    /// or [`MIN_CONNECTIONS`]. Returns whether that starts now.
+    pub fn withhold_if(&self, lacks_memory: bool) -> bool {
+        let mut withheld = self.withheld.lock();
+        if !lacks_memory {
+            *withheld = None;
+            return false;
+        }
+        if withheld.is_some() {
+            return false;
+        }
+        let allowed = MIN_CONNECTIONS.saturating_sub(self.count_taken());
+        let surplus = self.permits.available_permits().saturating_sub(allowed);
+        let surplus = u32::try_from(surplus).unwrap_or(u32::MAX);
+        *withheld = Arc::clone(&self.permits).try_acquire_many_owned(surplus).ok();
+        withheld.is_some()
+    }
+}

@@ -1,0 +1,33 @@
+//! Request headers with which an origin may replace the target, host or method.
+
+/// Headers that override the target, host or method.
+pub const OVERRIDES: [&str; 12] = [
+    "base-url",
+    "x-backend-host",
+    "x-host",
+    "x-http-host-override",
+    "x-http-method",
+    "x-http-method-override",
+    "x-method-override",
+    "x-original-host",
+    "x-original-method",
+    "x-original-uri",
+    "x-original-url",
+    "x-rewrite-url",
+];
+
+/// Whether a header may turn a GET into a request that must not be repeated.
+pub fn overrides_method(name: &str) -> bool {
+    name.starts_with('x') && contains_name(&OVERRIDES, name) && name.contains("method")
+}
+
+#[inline]
+pub fn contains_name(names: &[&str], name: &str) -> bool {
+    names.iter().any(|other| {
+        other.len() == name.len() && other.bytes().eq(name.bytes().map(underscore_to_hyphen))
+    })
+}
+
+pub const fn underscore_to_hyphen(byte: u8) -> u8 {
+    if byte == b'_' { b'-' } else { byte }
+}
