@@ -16,6 +16,7 @@ use crate::control::raft::Raft;
 use crate::control::seeds::Seeds;
 use crate::control::steering::{Dns, Steering};
 use crate::countries::country_location;
+use crate::edge::memory::Memory;
 use crate::identity::Identity;
 use crate::network::ProxyProtocol;
 use crate::network_set::NetworkSet;
@@ -350,6 +351,11 @@ pub struct Front {
     /// Range: 10ms to 1h.
     #[serde(default = "crate::edge::shield::default_probe_timeout")]
     pub probe_timeout: HumanDuration,
+    /// How long a download from `site` whose edge has stopped or failed waits for an edge that can
+    /// continue it. Then it is cut off.
+    /// Range: 10ms to 1h.
+    #[serde(default = "default_resume_timeout")]
+    pub resume_timeout: HumanDuration,
     /// The file with the secret that the edges have in `shield.secret_file`. With it, they trust
     /// what `site` reports of a client's address, scheme and host. Without it, they see the front
     /// door as the client.
@@ -462,6 +468,9 @@ pub struct Front {
     /// See [`Limits`].
     #[serde(default)]
     pub limits: Limits,
+    /// See [`Memory`].
+    #[serde(default)]
+    pub memory: Memory,
     /// See [`Token`].
     #[serde(default)]
     pub token: Vec<Token>,
@@ -479,6 +488,11 @@ const fn default_front_cores() -> NonZeroU16 {
 
 fn default_site_timeout() -> HumanDuration {
     HumanDuration::secs(300) // edges time out sooner
+}
+
+/// Default of `resume_timeout`.
+pub fn default_resume_timeout() -> HumanDuration {
+    HumanDuration::secs(30) // outlasts the restart of an edge
 }
 
 fn default_poll() -> HumanDuration {

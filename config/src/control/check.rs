@@ -354,18 +354,14 @@ impl Role for Front {
             }
         }
         check_range(&at.key("cores"), self.cores.get(), 1, 1_024, errors);
-        check_timeout(
-            &at.key("site_timeout"),
-            self.site_timeout,
-            HumanDuration::secs(3_600),
-            errors,
-        );
-        check_timeout(
-            &at.key("probe_timeout"),
-            self.probe_timeout,
-            HumanDuration::secs(3_600),
-            errors,
-        );
+        for (key, timeout) in [
+            ("site_timeout", self.site_timeout),
+            ("probe_timeout", self.probe_timeout),
+            ("resume_timeout", self.resume_timeout),
+        ] {
+            check_timeout(&at.key(key), timeout, HumanDuration::secs(3_600), errors);
+        }
+        self.memory.check(&at.key("memory"), errors);
         if let Some(secret_file) = &self.secret_file {
             check_path(&at.key("secret_file"), secret_file, errors);
         }

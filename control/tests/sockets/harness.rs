@@ -17,6 +17,7 @@ use meridian_config::control::raft::Raft;
 use meridian_config::control::seeds::Seeds;
 use meridian_config::control::steering::Steering;
 use meridian_config::control::{Control, Front, Health, Journal, Limits, Prefix, Stream};
+use meridian_config::edge::memory::Memory;
 use meridian_config::shared::traces::Traces;
 use meridian_config::shared::{Log, Scope, Token};
 use meridian_config::units::HumanDuration;
@@ -447,6 +448,8 @@ impl Door {
             cores: 2.try_into().unwrap(),
             site_timeout: HumanDuration::secs(300),
             probe_timeout: HumanDuration::secs(300),
+            resume_timeout: HumanDuration::secs(300),
+            memory: Memory::default(),
             secret_file: None,
             trusted_proxies: Vec::new().into(),
             admin: any_port(),

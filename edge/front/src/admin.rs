@@ -126,6 +126,7 @@ fn handle_read<B>(admin: &AdminHandler, request: &Request<B>) -> Result<ApiRespo
             let updated_at = front.view.load().updated_at;
             let age = updated_at.map(|updated_at| sys::now().saturating_duration_since(updated_at));
             front.metrics.certificate_expiry.observe(front.identity.expires_at(), sys::wall());
+            front.metrics.observe_memory(&front.memory);
             Ok(front.metrics.render(age.map(|age| age.as_secs_f64()), request.headers()))
         }
         "/readyz" => {
@@ -158,6 +159,9 @@ fn build_status(front: &FrontState, site: Option<&Proxy>) -> FrontStatus {
     }
     if !view.map.is_usable() {
         problems.add("no_edge", "", "it has no edge for clients");
+    }
+    if let Some(message) = front.memory.describe_problem() {
+        problems.add("memory_pressure", "", message);
     }
     for edge in &front.health.lock().refusing {
         problems.add("edge_unreachable", edge.as_str(), "it refuses connections");

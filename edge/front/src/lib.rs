@@ -10,7 +10,7 @@
 //! - `redirect.rs`: from a request to its `Location`. `admin.rs`: metrics, health and status
 //! - `proxy.rs`: the proxy listener, which forwards requests to edges; also purges at the
 //!   redirecting listener
-//! - `reload.rs`: applies a changed configuration
+//! - `reload.rs`: applies a changed configuration. `memory.rs`: the memory budget
 //! - `tls.rs`: HTTPS on all client listeners; `acme_certificates.rs`: ACME certificates and
 //!   challenges from the control plane
 //! - `sockets.rs`: opens the sockets, or gets them from [`hold_sockets`], which keeps them open
@@ -32,6 +32,7 @@ mod dns_message;
 mod dns_zone;
 mod edge_monitor;
 mod edge_probes;
+mod memory;
 mod metrics;
 mod poller;
 mod proxy;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use http::{HeaderMap, StatusCode};
 use meridian_control_client::traces;
@@ -17,6 +18,8 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+
+use crate::memory::FrontMemory;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RegionLabel {
@@ -127,7 +130,11 @@ pub(crate) struct FrontMetrics {
     pub(crate) dns_queries: Counter,
     /// DNS queries for which no edge was available.
     pub(crate) dns_failures: Counter,
-    view_age: Gauge<f64, std::sync::atomic::AtomicU64>,
+    view_age: Gauge<f64, AtomicU64>,
+    memory_used: Gauge<u64, AtomicU64>,
+    memory_reserved: Gauge<u64, AtomicU64>,
+    memory_limit: Gauge<u64, AtomicU64>,
+    memory_pressure: Gauge<u64, AtomicU64>,
     pub(crate) certificate_expiry: CertificateGauge,
 }
 
@@ -147,6 +154,10 @@ impl FrontMetrics {
             dns_queries: Counter::default(),
             dns_failures: Counter::default(),
             view_age: Gauge::default(),
+            memory_used: Gauge::default(),
+            memory_reserved: Gauge::default(),
+            memory_limit: Gauge::default(),
+            memory_pressure: Gauge::default(),
             certificate_expiry: CertificateGauge::default(),
         };
         let registry = metrics.registry.sub_registry_with_prefix("front");
@@ -172,6 +183,14 @@ impl FrontMetrics {
         registry.register("dns_failures", help, metrics.dns_failures.clone());
         let help = "Age of the list of edges at this front door. A rise: see poll_failures";
         registry.register("view_age_seconds", help, metrics.view_age.clone());
+        let help = "Memory in use, as measured. A rise: more connections or transfers";
+        registry.register("memory_bytes", help, metrics.memory_used.clone());
+        let help = "Memory reserved for the buffers of responses. A rise: more slow downloads";
+        registry.register("memory_reserved_bytes", help, metrics.memory_reserved.clone());
+        let help = "The lowest of memory.limit, the cgroup's limit and the machine's memory";
+        registry.register("memory_limit_bytes", help, metrics.memory_limit.clone());
+        let help = "1: further large downloads get 503. 2: new connections wait, too";
+        registry.register("memory_pressure", help, metrics.memory_pressure.clone());
         metrics.certificate_expiry.register(registry);
         traces::register_metrics(registry);
         for outcome in RedirectOutcome::ALL {
@@ -181,6 +200,13 @@ impl FrontMetrics {
             drop(metrics.proxy_requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }));
         }
         metrics
+    }
+
+    pub(crate) fn observe_memory(&self, memory: &FrontMemory) {
+        self.memory_used.set(memory.used());
+        self.memory_reserved.set(memory.reserved());
+        self.memory_limit.set(memory.limit().min(i64::MAX as u64)); // the encoder's max
+        self.memory_pressure.set(memory.pressure() as u64);
     }
 
     /// Counts a request to the proxy listener.

@@ -68,9 +68,13 @@ const SUCCESSES_TO_HALVE: u32 = 50;
 /// Max number of times that the timeout is doubled.
 const MAX_DOUBLINGS: u32 = 5;
 
-/// Polls until `stop`. Cancel-safe.
-pub(crate) async fn poll_control_plane(front: Arc<FrontState>, stop: CancellationToken) {
-    let mut poller = Poller::default();
+/// Polls until `drained`. Cancel-safe.
+pub(crate) async fn poll_control_plane(
+    front: Arc<FrontState>,
+    stop: CancellationToken,
+    drained: CancellationToken,
+) {
+    let mut poller = Poller { stop, ..Poller::default() };
     let forever = async {
         let mut replicas = Vec::new();
         loop {
@@ -83,7 +87,7 @@ pub(crate) async fn poll_control_plane(front: Arc<FrontState>, stop: Cancellatio
             tokio::time::sleep(sys::jittered(front.config.poll.get())).await;
         }
     };
-    stop.run_until_cancelled(forever).await;
+    drained.run_until_cancelled(forever).await;
 }
 
 /// Whether this response is reliable enough to skip the other replicas.
@@ -94,6 +98,8 @@ fn is_authoritative(edges: &Edges) -> bool {
 /// The polling state: the next replica, and the open connection to it.
 #[derive(Default)]
 struct Poller {
+    /// Ends the polls for certificates: the next process may own their directory.
+    stop: CancellationToken,
     index: usize,
     pool: Pool,
     /// Consecutive rounds without a response. Only the first failure and the recovery are logged.
@@ -131,8 +137,10 @@ impl Poller {
             match self.fetch_edges(front, address).await {
                 Ok(edges) if is_authoritative(&edges) => {
                     self.on_success(front, name, edges);
-                    self.sync_certificates(front, address).await;
-                    self.sync_local_hosts(front, address).await;
+                    if !self.stop.is_cancelled() {
+                        self.sync_certificates(front, address).await;
+                        self.sync_local_hosts(front, address).await;
+                    }
                     self.sync_query_policies(front, address).await;
                     return;
                 }

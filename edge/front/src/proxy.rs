@@ -7,6 +7,7 @@
 //!   edges
 //! - `proxy/edge_pool.rs`: connections to edges, and hang detection. `proxy/edge_body.rs`: the
 //!   response body
+//! - `proxy/buffers.rs`: the memory of that body. `proxy/resume.rs`: continues it at another edge
 //!
 //! Requests arrive over TCP, or over HTTP/3 at the HTTPS address.
 //!
@@ -17,11 +18,13 @@
 //! - Client details that are sent to edges come from this front door itself, or from a trusted
 //!   proxy.
 
+mod buffers;
 mod client;
 mod edge_body;
 mod edge_pool;
 mod failover;
 mod headers;
+mod resume;
 mod upload;
 
 use std::io;
@@ -37,6 +40,7 @@ use hyper::body::{Frame, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use meridian_config::control::Front;
+use meridian_config::edge::Accept;
 use meridian_config::network::ProxyProtocol;
 use meridian_config::units::NodeName;
 use meridian_control_client::liveness::resume::Remainder;
@@ -46,6 +50,7 @@ use meridian_control_node::reached_limits::ReachedLimits;
 use meridian_control_node::response::{self, without_body};
 use meridian_control_node::sys;
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::plugin_purge::{METHODS, is_purge_link};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::batch::join_batch;
@@ -55,6 +60,8 @@ use meridian_edge_http::header_pool::recycle_map;
 use meridian_edge_http::listener::connection::Connection;
 use meridian_edge_http::listener::limits::Limits;
 use meridian_edge_http::listener::service::HttpService;
+use meridian_edge_http::listener::slots::{ConnectionSlots, MIN_CONNECTIONS};
+use meridian_edge_http::rate_meter::MinRate;
 use meridian_edge_http::start::{find_max_connections, listener_limits};
 use meridian_edge_http::trailers::{remove_announcement, unpack};
 use tokio::io::copy_bidirectional;
@@ -64,21 +71,18 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::acme_certificates::AcmeCertificates;
+use crate::memory::no_memory_error;
 use crate::metrics::ProxyOutcome;
+use crate::proxy::buffers::{BodyBuffers, has_room};
 use crate::proxy::client::{ClientInfo, wants_upgrade};
 use crate::proxy::edge_body::EdgeBody;
 use crate::proxy::edge_pool::EdgeConnection;
 use crate::proxy::failover::{Failover, ProxiedRequest};
 use crate::proxy::headers::Forwarder;
+use crate::proxy::resume::build_refetch;
 use crate::proxy::upload::Upload;
 use crate::redirect::{SteeringInput, request_host};
 use crate::state::FrontState;
-
-/// Idle timeout of client connections, the same as at an edge.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Timeout for a client that stops reading a response, the same as at an edge.
-const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Each request needs a local port, and Linux has 28,232 for one edge.
 const MAX_DEFAULT_REQUESTS: usize = 24_576;
@@ -90,11 +94,12 @@ pub(crate) struct Proxy(Arc<ProxyInner>);
 #[derive(Debug)]
 struct ProxyInner {
     front: Arc<FrontState>,
-    failover: Failover,
+    failover: Arc<Failover>,
     forwarder: Forwarder,
     /// Limits the number of concurrently proxied requests.
     permits: Arc<Semaphore>,
     reached_limits: ReachedLimits,
+    max_requests: usize,
     /// Purges, which continue if their sender disconnects. Each holds a permit.
     purges: TaskTracker,
 }
@@ -109,10 +114,11 @@ impl Proxy {
         }
         Self(Arc::new(ProxyInner {
             front: Arc::clone(front),
-            failover: Failover::new(front),
+            failover: Arc::new(Failover::new(front)),
             forwarder: Forwarder::new(config.name.as_str(), secret, front.https_port()),
             permits: Arc::new(Semaphore::new(max.min(Semaphore::MAX_PERMITS))),
             reached_limits: ReachedLimits::default(),
+            max_requests: max,
             purges: TaskTracker::new(),
         }))
     }
@@ -147,9 +153,10 @@ impl Proxy {
 
     /// The connection limits of the proxy listener.
     pub(crate) fn limits(config: &Front) -> Limits {
+        let edge = Accept::default();
         Limits {
-            idle_timeout: IDLE_TIMEOUT,
-            send_timeout: SEND_TIMEOUT,
+            idle_timeout: edge.idle_timeout.get(),
+            send_timeout: edge.send_timeout.get(),
             ..listener_limits(&config.limits)
         }
     }
@@ -175,6 +182,15 @@ impl HttpService for Proxy {
 
     fn proxy_protocol(&self) -> ProxyProtocol {
         self.0.front.config.proxy_protocol
+    }
+
+    fn create_slots(&self, max: usize) -> Arc<ConnectionSlots> {
+        self.0.front.memory.create_slots(max)
+    }
+
+    fn min_rate(&self) -> Option<MinRate> {
+        let edge = Accept::default();
+        Some(MinRate { bytes: edge.min_rate.get(), grace: edge.rate_grace.get() })
     }
 
     fn find_detached_tasks(&self, request: &Request<ClientBody>) -> Option<&TaskTracker> {
@@ -230,19 +246,29 @@ impl Proxy {
 }
 
 impl ProxyInner {
-    /// Forwards a request to an edge, and returns its response.
-    async fn proxy_request(
-        self: &Arc<Self>,
-        mut request: Request<ClientBody>,
-        connection: &Arc<Connection>,
-    ) -> Result<Response<ProxyBody>, ApiError> {
-        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_none| {
+    fn admit_request(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        // Holding back connections is not enough: one of HTTP/2 can add many requests.
+        if self.front.memory.pressure() == MemoryPressure::Critical
+            && self.max_requests - self.permits.available_permits() >= MIN_CONNECTIONS
+        {
+            return Err(no_memory_error());
+        }
+        Arc::clone(&self.permits).try_acquire_owned().map_err(|_none| {
             self.reached_limits.record("limits.max_connections", sys::now());
             ApiError::new(
                 ErrorCode::Overloaded,
                 "too many proxied requests: limits.max_connections is reached",
             )
-        })?;
+        })
+    }
+
+    /// Forwards a request to an edge, and returns its response.
+    async fn proxy_request(
+        &self,
+        mut request: Request<ClientBody>,
+        connection: &Arc<Connection>,
+    ) -> Result<Response<ProxyBody>, ApiError> {
+        let permit = self.admit_request()?;
         let from = connection.client_ip();
         let handshake = connection.handshake();
         let trusted = &self.front.config.trusted_proxies;
@@ -268,6 +294,11 @@ impl ProxyInner {
         upload.set_framing_headers(&mut head.headers);
         let mut request =
             ProxiedRequest { input: &input, head: &mut head, upload: &upload, tried: Vec::new() };
+        let memory = &self.front.memory;
+        // Only a download can still be refused when the size of its response is known.
+        if memory.is_exhausted() && !request.is_download() {
+            return Err(no_memory_error());
+        }
         let (mut response, lease) =
             self.failover.send_request(&mut request, single_client).await?.into_parts();
         if response.status == StatusCode::SWITCHING_PROTOCOLS {
@@ -279,24 +310,25 @@ impl ProxyInner {
             return Ok(Response::from_parts(response, ProxyBody::Local(response::Body::default())));
         }
         let mut body = self.failover.open_body(&request, lease);
+        let mut buffers = None;
+        if let Some(conn) = body.find_connection() {
+            if !has_room(memory, conn.size_hint().exact()) && request.is_download() {
+                return Err(no_memory_error());
+            }
+            buffers = Some(BodyBuffers::new(memory, conn, handshake.is_some()));
+        }
         if let EdgeBody::Streaming(streaming) = &mut body
-            && head.method == Method::GET
-            && upload.is_empty()
+            && request.is_resumable()
             && let Some(remainder) = Remainder::from_response(response.status, &response.headers)
         {
-            let inner = Arc::clone(self);
-            streaming.watch.allow_resume(
-                remainder,
-                Box::new(move |range| {
-                    Box::pin(async move { inner.failover.refetch(&input, head, range).await })
-                }),
-            );
+            let refetch = build_refetch(Arc::clone(&self.failover), input, head);
+            streaming.watch.allow_resume(remainder, refetch);
         } else {
             recycle_map(&mut head.headers);
         }
         headers::strip_hop_by_hop(&mut response.headers);
         remove_announcement(&mut response.headers);
-        Ok(Response::from_parts(response, ProxyBody::Edge { body, _permit: permit }))
+        Ok(Response::from_parts(response, ProxyBody::Edge { body, buffers, _permit: permit }))
     }
 }
 
@@ -321,8 +353,8 @@ async fn tunnel(
 pub(crate) enum ProxyBody {
     /// Generated by this node.
     Local(response::Body),
-    /// Streamed from an edge. Dropping it releases the request's permit.
-    Edge { body: EdgeBody, _permit: OwnedSemaphorePermit },
+    /// Streamed from an edge. Dropping it releases the request's permit and memory.
+    Edge { body: EdgeBody, buffers: Option<Box<BodyBuffers>>, _permit: OwnedSemaphorePermit },
 }
 
 impl hyper::body::Body for ProxyBody {
@@ -333,13 +365,26 @@ impl hyper::body::Body for ProxyBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        match self.get_mut() {
-            Self::Local(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
-            Self::Edge { body, .. } => Pin::new(body).poll_frame(context).map_ok(|mut frame| {
-                frame.trailers_mut().into_iter().for_each(unpack);
-                frame
-            }),
+        let (body, buffers) = match self.get_mut() {
+            Self::Local(body) => {
+                return Pin::new(body).poll_frame(context).map_err(|never| match never {});
+            }
+            Self::Edge { body, buffers, .. } => (body, buffers),
+        };
+        let polled = Pin::new(&mut *body).poll_frame(context);
+        if let (Some(buffers), Some(conn)) = (buffers, body.find_connection()) {
+            match &polled {
+                Poll::Ready(Some(Ok(frame))) => {
+                    buffers.record_data(conn, frame.data_ref().map_or(0, Bytes::len))
+                }
+                Poll::Ready(_) => {}
+                Poll::Pending => buffers.record_wait(),
+            }
         }
+        polled.map_ok(|mut frame| {
+            frame.trailers_mut().into_iter().for_each(unpack);
+            frame
+        })
     }
 
     fn is_end_stream(&self) -> bool {

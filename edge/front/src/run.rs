@@ -25,6 +25,7 @@ use meridian_edge_http::listener::api::serve_api;
 use meridian_edge_http::listener::connection::Connection;
 use meridian_edge_http::listener::limits::Limits;
 use meridian_edge_http::listener::service::HttpService;
+use meridian_edge_http::listener::slots::ConnectionSlots;
 use meridian_edge_http::listener::{self, quic};
 use meridian_edge_http::loopback::Guarded;
 use meridian_edge_http::start::{join_tasks, listen, listener_limits, require_token_or_loopback};
@@ -37,6 +38,7 @@ use tokio_util::task::TaskTracker;
 use crate::acme_certificates::AcmeCertificates;
 use crate::admin::AdminHandler;
 use crate::dns::Nameserver;
+use crate::memory::FrontMemory;
 use crate::metrics::{FrontMetrics, RedirectOutcome};
 use crate::proxy::{Proxy, ProxyBody, is_purge};
 use crate::redirect::{redirect, request_host};
@@ -132,6 +134,7 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
     let health = LocalHealth { full_at: steering.full_at, ..LocalHealth::default() };
     let front = Arc::new(FrontState {
         read_token: Mutex::new(poller::read_token(&config)?),
+        memory: FrontMemory::new(&config.memory),
         config,
         identity,
         listen: address,
@@ -232,7 +235,8 @@ impl BoundFront {
             ClientListeners { front: Arc::clone(&front), ready_timeout: sockets.ready_timeout() };
         let ready_timeout = listeners.ready_timeout;
         let proxy = site.as_ref().map(|(_, site)| site.clone());
-        listeners.serve_clients(listener, https, site, &stop, &mut tasks);
+        let mut clients = Tasks::new();
+        listeners.serve_clients(listener, https, site, &stop, &mut clients);
         tasks.spawn(run_renewal(Arc::clone(&front), stop.clone()));
         let limits = listener_limits(&front.config.limits);
         let stopped = stop.clone();
@@ -257,9 +261,12 @@ impl BoundFront {
             stopped.run_until_cancelled(state.wait_until_ready(ready_timeout)).await;
             handover::take_over(stopped).await;
         });
-        tasks.spawn(edge_monitor::monitor_edges(Arc::clone(&front), stop.clone()));
-        tasks.spawn(edge_probes::run_probes(Arc::clone(&front), stop.clone()));
-        tasks.spawn(poller::poll_control_plane(front, stop.clone()));
+        // In a rollout, the downloads of a draining front door continue at edges that start later.
+        let drained = CancellationToken::new();
+        tasks.spawn(Arc::clone(&front.memory).run(drained.clone()));
+        tasks.spawn(edge_monitor::monitor_edges(Arc::clone(&front), drained.clone()));
+        tasks.spawn(edge_probes::run_probes(Arc::clone(&front), drained.clone()));
+        tasks.spawn(poller::poll_control_plane(front, stop.clone(), drained.clone()));
         let holder_exited = CancellationToken::new();
         let stopped = stop.clone();
         let on_exit = holder_exited.clone();
@@ -268,7 +275,12 @@ impl BoundFront {
                 on_exit.cancel();
             }
         });
-        join_tasks(tasks, &stop).await?;
+        let serving = async {
+            let _when_drained = drained.drop_guard();
+            join_tasks(clients, &stop).await
+        };
+        let (served, others) = tokio::join!(serving, join_tasks(tasks, &stop));
+        served.and(others)?;
         if holder_exited.is_cancelled() { Err(NodeError::HolderExited) } else { Ok(()) }
     }
 }
@@ -367,6 +379,10 @@ impl HttpService for RedirectService {
     const IS_PUBLIC: bool = true;
 
     type Body = ProxyBody;
+
+    fn create_slots(&self, max: usize) -> Arc<ConnectionSlots> {
+        self.front.memory.create_slots(max)
+    }
 
     fn find_detached_tasks(&self, request: &Request<ClientBody>) -> Option<&TaskTracker> {
         self.proxy.as_ref()?.find_detached_tasks(request)

@@ -35,6 +35,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use crate::acme_certificates::AcmeCertificates;
+use crate::memory::FrontMemory;
 use crate::metrics::FrontMetrics;
 use crate::tls::FrontTlsState;
 
@@ -73,6 +74,7 @@ pub(crate) struct FrontState {
     /// Notified when replicas report an edge as unhealthy.
     pub(crate) edge_unhealthy: Notify,
     pub(crate) loads: Mutex<EdgeLoads>,
+    pub(crate) memory: Arc<FrontMemory>,
     pub(crate) metrics: FrontMetrics,
     /// Set once an edge has been usable, or all healthy edges were drained. Never reset.
     pub(crate) ready: watch::Sender<bool>,

@@ -10,6 +10,7 @@ use meridian_config::control::raft::Raft;
 use meridian_config::control::seeds::Seeds;
 use meridian_config::control::steering::{Dns, Steering};
 use meridian_config::control::{Control, Front, Health, Journal, Prefix, Stream};
+use meridian_config::edge::memory::Memory;
 use meridian_config::network::ProxyProtocol;
 use meridian_config::origin::{Content, Origin, Rule};
 use meridian_config::shared::Log;
@@ -114,6 +115,8 @@ pub(crate) fn full_front() -> Front {
         cores: 3.try_into().unwrap(),
         site_timeout: HumanDuration::secs(1),
         probe_timeout: HumanDuration::secs(2),
+        resume_timeout: HumanDuration::secs(3),
+        memory: Memory { limit: Some(ByteSize::mib(256)) },
         secret_file: Some("s".into()),
         trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()].into(),
         admin: "127.0.0.1:2".parse().unwrap(),

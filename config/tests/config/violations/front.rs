@@ -55,6 +55,8 @@ fn checks_replicas_of_a_front_door() {
             ("cores = 1025", "must be at most 1024"),
             ("site_timeout = '61m'", "must be at most 1h"),
             ("probe_timeout = '61m'", "must be at most 1h"),
+            ("resume_timeout = '61m'", "must be at most 1h"),
+            ("memory.limit = '1MiB'", "must be at least 64MiB"),
             ("secret_file = ''", "must be a non-empty path without NUL characters"),
             (
                 "tls = { listen = '127.0.0.1:1', http3 = true } & encryption_key_file = 'seal' & state = 's'",

@@ -1,10 +1,12 @@
-//! Watches a response body from an edge. If the edge hangs, the body continues from another node, or ends.
+//! Watches a response body from an edge. If the edge hangs or fails, the body continues from another node, or ends.
 //!
 //! The owner reads the body, and calls [`BodyWatch::record_data`] or [`BodyWatch::poll_abandoned`]. When that is ready,
 //! it drops the body and reads [`BodyWatch::poll_remainder`] instead.
 //!
 //! # Invariants
-//! - A body is resumed at most once, and ends with an error unless all its bytes were delivered.
+//! - A body ends with an error unless all its bytes were delivered.
+//! - It is resumed again only after progress, and at most `MAX_RESUMES` times per `RESUME_SPAN`
+//!   bytes. So a long download outlasts any number of restarts, and a broken origin gets few requests.
 
 use std::fmt;
 use std::pin::Pin;
@@ -12,19 +14,22 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Response};
+use http::Response;
 use http_body::{Body, Frame};
 use parking_lot::Mutex;
 
 use crate::liveness::Liveness;
 use crate::liveness::resume::Remainder;
 
+const MAX_RESUMES: u32 = 4;
+const RESUME_SPAN: u64 = 256 << 10;
+
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Repeats a request elsewhere, with this `Range` if it can.
-pub type Refetch<B> = Box<dyn FnOnce(HeaderValue) -> Boxed<Option<Response<B>>> + Send>;
+/// Repeats a request elsewhere, for only the missing bytes if it can.
+pub type Refetch<B> = Box<dyn FnMut(Remainder) -> Boxed<Option<Response<B>>> + Send>;
 
-/// Error: the edge hung, and the body could not be completed from another node.
+/// Error: the edge hung or failed, and the body could not be completed from another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the edge stopped responding, and the response could not be resumed")]
 pub struct NotResumed;
@@ -36,14 +41,35 @@ pub struct BodyWatch<B> {
     can_fail_over: bool,
     remainder: Option<Remainder>,
     is_abandoned: bool,
-    /// Never locked: the mutex only makes bodies `Sync`.
+    resumes: ResumeLimit,
+    /// Never locked: the mutexes only make bodies `Sync`.
+    refetch: Mutex<Option<Refetch<B>>>,
     step: Mutex<Step<B>>,
+}
+
+/// Limits how often one body is resumed.
+#[derive(Debug, Default)]
+struct ResumeLimit {
+    /// The missing bytes at the last resume.
+    missing: u64,
+    /// Resumes within the span of that one.
+    count: u32,
+}
+
+impl ResumeLimit {
+    fn try_resume(&mut self, missing: u64) -> bool {
+        let before = std::mem::replace(&mut self.missing, missing);
+        if before / RESUME_SPAN != missing / RESUME_SPAN {
+            self.count = 0;
+        }
+        self.count += 1;
+        missing != before && self.count <= MAX_RESUMES
+    }
 }
 
 enum Step<B> {
     /// Reading the first response. `silence` is the timeout that runs while no data arrives.
     Reading {
-        refetch: Option<Refetch<B>>,
         silence: Option<Boxed<Duration>>,
     },
     Requesting(Boxed<Option<Response<B>>>),
@@ -61,19 +87,35 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
     /// `can_fail_over`: whether another node can serve the request, so that aborting early helps
     /// the client.
     pub fn new(liveness: Liveness, can_fail_over: bool) -> Self {
-        let step = Mutex::new(Step::Reading { refetch: None, silence: None });
-        Self { liveness, can_fail_over, remainder: None, is_abandoned: false, step }
+        let step = Mutex::new(Step::Reading { silence: None });
+        Self {
+            liveness,
+            can_fail_over,
+            remainder: None,
+            is_abandoned: false,
+            resumes: ResumeLimit::default(),
+            refetch: Mutex::new(None),
+            step,
+        }
     }
 
     /// Lets the body continue from another node. Call it before the first read.
     pub fn allow_resume(&mut self, remainder: Remainder, refetch: Refetch<B>) {
         self.remainder = Some(remainder);
-        *self.step.get_mut() = Step::Reading { refetch: Some(refetch), silence: None };
+        *self.refetch.get_mut() = Some(refetch);
     }
 
     /// Whether the first response was abandoned.
     pub fn is_abandoned(&self) -> bool {
         self.is_abandoned
+    }
+
+    /// The body that continues the first response, while one is being read.
+    pub fn resumed_body(&mut self) -> Option<&mut B> {
+        match self.step.get_mut() {
+            Step::Resumed(body) => Some(body),
+            Step::Reading { .. } | Step::Requesting(_) | Step::Ended => None,
+        }
     }
 
     /// The number of bytes still to come, if the body can be resumed.
@@ -83,7 +125,7 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
 
     /// Records bytes of the first response.
     pub fn record_data(&mut self, bytes: usize) {
-        if let Step::Reading { silence, .. } = self.step.get_mut() {
+        if let Step::Reading { silence } = self.step.get_mut() {
             *silence = None;
         }
         if let Some(remainder) = &mut self.remainder {
@@ -94,7 +136,7 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
     /// Polls for a hang; call it while the first response has no data. Once the edge hangs, returns
     /// the timeout that applied.
     pub fn poll_abandoned(&mut self, context: &mut Context<'_>) -> Poll<Duration> {
-        let Step::Reading { silence, .. } = self.step.get_mut() else {
+        let Step::Reading { silence } = self.step.get_mut() else {
             return Poll::Ready(Duration::ZERO);
         };
         let silence = silence.get_or_insert_with(|| {
@@ -107,12 +149,15 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
         Poll::Ready(limit)
     }
 
-    /// Gives up the first response, and requests the rest from another node if possible.
+    /// Gives up the current response, and requests the rest from another node if possible.
     pub fn abandon(&mut self) {
-        let Step::Reading { refetch, .. } = self.step.get_mut() else { return };
-        let range = self.remainder.as_ref().and_then(Remainder::format_range);
-        let request = refetch.take().zip(range).map(|(refetch, range)| refetch(range));
-        *self.step.get_mut() = request.map_or(Step::Ended, Step::Requesting);
+        let step = self.step.get_mut();
+        *step = Step::Ended;
+        if let (Some(refetch), Some(remainder)) = (self.refetch.get_mut(), &self.remainder)
+            && self.resumes.try_resume(remainder.remaining_len())
+        {
+            *step = Step::Requesting(refetch(remainder.clone()));
+        }
         self.is_abandoned = true;
     }
 
@@ -121,11 +166,14 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, NotResumed>>> {
-        let step = self.step.get_mut();
-        let Some(remainder) = &mut self.remainder else {
-            return Poll::Ready(Some(Err(NotResumed)));
-        };
-        while remainder.remaining_len() > 0 {
+        loop {
+            let Some(remainder) = &mut self.remainder else {
+                return Poll::Ready(Some(Err(NotResumed)));
+            };
+            if remainder.remaining_len() == 0 {
+                return Poll::Ready(None);
+            }
+            let step = self.step.get_mut();
             match step {
                 Step::Requesting(request) => {
                     let second = ready!(request.as_mut().poll(context)).filter(|second| {
@@ -140,11 +188,24 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
                             return Poll::Ready(Some(Ok(Frame::data(data))));
                         }
                     }
-                    Some(Err(_)) | None => *step = Step::Ended,
+                    Some(Err(_)) | None => self.abandon(),
                 },
                 Step::Reading { .. } | Step::Ended => return Poll::Ready(Some(Err(NotResumed))),
             }
         }
-        Poll::Ready(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_body_that_makes_progress_is_resumed_again_and_again() {
+        for (progress, want) in [(0, 1), (1, 4), (RESUME_SPAN, 100)] {
+            let mut limit = ResumeLimit::default();
+            let missing = (0..100).map(|round| 1_000_000_000 - round * progress);
+            assert_eq!(missing.take_while(|missing| limit.try_resume(*missing)).count(), want);
+        }
     }
 }

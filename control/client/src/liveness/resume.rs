@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 /// The header values that identify a representation byte for byte.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Representation {
     validator: HeaderValue,
     encodings: Vec<HeaderValue>,
@@ -17,7 +17,7 @@ struct Representation {
 }
 
 /// The part of a response that has not been received yet.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Remainder {
     representation: Representation,
     missing: Range<u64>,
@@ -58,9 +58,25 @@ impl Remainder {
     }
 
     /// The `Range` header for the missing bytes, if there are any.
-    pub(super) fn format_range(&self) -> Option<HeaderValue> {
+    pub fn format_range(&self) -> Option<HeaderValue> {
         let Range { start, end } = self.missing;
         (start < end).then(|| format!("bytes={start}-{}", end - 1).try_into().ok()).flatten()
+    }
+
+    /// The `If-Range` header that selects a compressed response. Without it, an edge takes a range
+    /// from the uncompressed one.
+    pub fn find_if_range(&self) -> Option<&HeaderValue> {
+        let Representation { validator, encodings, .. } = &self.representation;
+        (!encodings.is_empty()).then_some(validator)
+    }
+
+    /// Whether the first response is compressed, and a second one is not yet from a copy in that
+    /// encoding. A stream has other bytes, and no length.
+    pub fn lacks_encoding(&self, headers: &HeaderMap) -> bool {
+        let encodings = &self.representation.encodings;
+        let is_copy = headers.contains_key(header::CONTENT_LENGTH)
+            && headers.get_all(header::CONTENT_ENCODING).iter().eq(encodings);
+        !encodings.is_empty() && !is_copy
     }
 
     /// Whether a second response has the missing bytes. It may have more, since servers may ignore `Range`.
@@ -99,6 +115,10 @@ fn find_strong_validator(headers: &HeaderMap) -> Option<&HeaderValue> {
     if let Some(tag) = headers.get(header::ETAG) {
         // A weak tag starts with `W/`.
         return tag.as_bytes().starts_with(b"\"").then_some(tag);
+    }
+    // A date does not distinguish the responses of two sessions.
+    if headers.contains_key(header::SET_COOKIE) {
+        return None;
     }
     let parse = |value: &HeaderValue| httpdate::parse_http_date(value.to_str().ok()?).ok();
     let modified = headers.get(header::LAST_MODIFIED)?;

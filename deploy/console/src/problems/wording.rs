@@ -214,7 +214,7 @@ const WORDINGS: &[Wording] = &[
         "memory_pressure",
         About::Reporter,
         "Memory is low at {}",
-        "The cache is smaller, so more requests reach the origin.",
+        "An edge then caches less, and a front door refuses large downloads.",
     ),
     warning(
         "site_rejected",

@@ -15,8 +15,11 @@ use meridian_config::control::etcd::{Cp, Etcd};
 use meridian_config::control::raft::Raft;
 use meridian_config::control::seeds::Seeds;
 use meridian_config::control::steering::Steering;
-use meridian_config::control::{Control, Front, Health, Journal, Limits, Stream};
+use meridian_config::control::{
+    Control, Front, Health, Journal, Limits, Stream, default_resume_timeout,
+};
 use meridian_config::edge::Edge;
+use meridian_config::edge::memory::Memory;
 use meridian_config::edge::shield::default_probe_timeout;
 use meridian_config::edge::site_file::SiteFile;
 use meridian_config::identity::Identity;
@@ -240,6 +243,8 @@ impl Planner<'_> {
             cores: choose_front_cores(),
             site_timeout: HumanDuration::secs(300),
             probe_timeout: default_probe_timeout(),
+            resume_timeout: default_resume_timeout(),
+            memory: Memory::default(),
             secret_file: Some(self.dir.node_secret_file()),
             trusted_proxies: self.options.trusted_proxies.clone().into(),
             proxy_protocol: ProxyProtocol::Optional,

@@ -1,5 +1,5 @@
-//! The body of an edge's response. It abandons an edge that hangs, and releases its connection when
-//! it is complete.
+//! The body of an edge's response. It abandons an edge that hangs or fails, and releases its
+//! connection when it is complete.
 
 use std::io;
 use std::pin::Pin;
@@ -78,6 +78,16 @@ impl EdgeBody {
         let watch = BodyWatch::new(active.edge.liveness.clone(), can_fail_over());
         Self::Streaming(Box::new(Streaming { active: Some(active), watch }))
     }
+
+    /// The connection that the body is being read from.
+    pub(super) fn find_connection(&mut self) -> Option<&mut EdgeConnection> {
+        let Self::Streaming(streaming) = self else { return None };
+        let Streaming { active, watch } = &mut **streaming;
+        match active {
+            Some(active) => Some(&mut active.conn),
+            None => watch.resumed_body()?.find_connection(),
+        }
+    }
 }
 
 impl Body for EdgeBody {
@@ -97,28 +107,33 @@ impl Body for EdgeBody {
             Self::Failed => return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into()))),
         };
         if let Some(ActiveConnection { conn, .. }) = active {
-            if let Poll::Ready(frame) = conn.poll_frame(context) {
-                if let Some(Ok(frame)) = &frame {
-                    watch.record_data(frame.data_ref().map_or(0, Bytes::len));
+            match conn.poll_frame(context).map(Option::transpose) {
+                Poll::Ready(Ok(frame)) => {
+                    watch.record_data(
+                        frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len),
+                    );
+                    if let Some(active) = active.take_if(|active| active.conn.is_end_stream()) {
+                        active.release();
+                        *self = Self::Complete(Bytes::new());
+                    }
+                    return Poll::Ready(frame.map(Ok));
                 }
-                if let Some(active) = active.take_if(|active| active.conn.is_end_stream()) {
-                    active.release();
-                    *self = Self::Complete(Bytes::new());
-                }
-                if let Some(Err(error)) = frame {
-                    // hyper discards its unsent bytes on an error, so yield once and return the
-                    // error at the next poll.
+                Poll::Ready(Err(error)) => {
                     tracing::debug!(?error, "incomplete response from an edge");
-                    *self = Self::Failed;
-                    context.waker().wake_by_ref();
-                    return Poll::Pending;
+                    watch.abandon();
                 }
-                return Poll::Ready(frame.and_then(Result::ok).map(Ok));
+                Poll::Pending => _ = ready!(watch.poll_abandoned(context)),
             }
-            ready!(watch.poll_abandoned(context));
             *active = None;
         }
-        watch.poll_remainder(context).map_err(io::Error::other)
+        if let Ok(frame) = ready!(watch.poll_remainder(context)).transpose() {
+            return Poll::Ready(frame.map(Ok));
+        }
+        // hyper discards its unsent bytes on an error, so yield once and return the error at the
+        // next poll.
+        *self = Self::Failed;
+        context.waker().wake_by_ref();
+        Poll::Pending
     }
 
     fn is_end_stream(&self) -> bool {

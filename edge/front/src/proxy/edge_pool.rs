@@ -37,6 +37,9 @@ const MAX_IDLE: u32 = 1_024;
 /// Interval of TCP keep-alive probes.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
+/// Unsent bytes of an upload that the kernel buffers for an edge.
+const MAX_UNSENT: u32 = 128 << 10;
+
 /// Limits for the response heads of edges. Higher than the limits that an edge applies to its
 /// origins.
 const LIMITS: HeadLimits = HeadLimits { headers: MAX_HEADERS, bytes: 2 << 20 };
@@ -66,6 +69,7 @@ impl UpstreamEdge {
         let dial = || async {
             let stream = sys::connect(&address).await?;
             sys::set_keepalive(&stream, KEEP_ALIVE)?;
+            drop(sys::limit_unsent(&stream, MAX_UNSENT)); // best effort: it only saves memory
             Ok(stream)
         };
         // Boxed, or it would dominate the size of each request's future.

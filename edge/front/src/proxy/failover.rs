@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Response, header};
+use http::{HeaderMap, HeaderValue, Method, Response, header};
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_steering::api_error::ApiError;
@@ -27,6 +27,7 @@ use meridian_edge_http::connection_auth::{DEDICATED, has_connection_auth};
 use meridian_edge_http::http1::client::ClientError;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::overrides::overrides_method;
 use meridian_edge_http::trailers::is_grpc;
 use tokio_util::task::TaskTracker;
 
@@ -45,7 +46,7 @@ const GRPC_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Sends requests to edges.
 #[derive(Debug)]
 pub(super) struct Failover {
-    front: Arc<FrontState>,
+    pub(super) front: Arc<FrontState>,
     pub(super) edges: EdgePool,
     /// Uploads that continue after the response headers. Each ends with its client's body.
     uploads: TaskTracker,
@@ -108,29 +109,6 @@ impl Failover {
     ) -> EdgeBody {
         let edge = Arc::clone(&active.edge);
         EdgeBody::new(active, || self.can_fail_over(request, &edge))
-    }
-
-    /// Repeats a GET whose edge hangs in the middle of the body. `range`: the missing bytes.
-    pub(super) async fn refetch(
-        &self,
-        input: &SteeringInput,
-        mut head: Parts,
-        range: HeaderValue,
-    ) -> Option<Response<EdgeBody>> {
-        // `Authorization` may be a signature over the headers, so leave them unchanged in that
-        // case.
-        if !head.headers.contains_key(header::AUTHORIZATION) {
-            head.headers.remove(header::IF_RANGE);
-            head.headers.insert(header::RANGE, range);
-        }
-        head.headers.remove(DEDICATED);
-        head.extensions.clear(); // no interim response may follow
-        self.front.metrics.proxy_retries.inc();
-        self.edges.report_hung(&mut head.headers);
-        let upload = &Upload::new(Default::default());
-        let mut request = ProxiedRequest { input, head: &mut head, upload, tried: Vec::new() };
-        let response = self.send_request(&mut request, None).await.ok()?;
-        Some(response.map(|active| self.open_body(&request, active)))
     }
 
     /// The nearest edge that has not been tried yet; one that hangs only if there is no other.
@@ -222,7 +200,7 @@ impl Failover {
                     // An idle connection may have closed just as it was reused, so this edge may be
                     // tried again.
                     retry_edge = is_pooled.then(|| Arc::clone(&edge));
-                    request.head.method.is_idempotent() && request.upload.is_unread()
+                    request.is_idempotent() && request.upload.is_unread()
                 }
                 AttemptError::Exchange(_) => false,
             };
@@ -278,7 +256,24 @@ impl Failover {
 impl ProxiedRequest<'_> {
     /// Whether the request can safely be resent: it is idempotent and has no body.
     fn is_replayable(&self) -> bool {
-        self.head.method.is_idempotent() && self.upload.is_empty()
+        self.is_idempotent() && self.upload.is_empty()
+    }
+
+    /// An override header may request something that is not idempotent.
+    fn is_idempotent(&self) -> bool {
+        self.head.method.is_idempotent()
+            && !self.head.headers.keys().any(|name| overrides_method(name.as_str()))
+    }
+
+    /// Whether the request changes nothing, so that its response may be discarded.
+    pub(super) fn is_download(&self) -> bool {
+        self.head.method == Method::GET && self.is_replayable()
+    }
+
+    /// Whether the same request on another connection is from the same user. With NTLM or
+    /// Negotiate it is not.
+    pub(super) fn is_resumable(&self) -> bool {
+        self.is_download() && !self.head.headers.contains_key(DEDICATED)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderValue, Method};
+use http::Method;
 use meridian_control_client::liveness::body::Refetch;
 use meridian_control_client::liveness::resume::Remainder;
 use meridian_edge_base::message::request_body::RequestBody;
@@ -41,8 +41,10 @@ impl UpstreamResponse {
 }
 
 fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBody> {
-    Box::new(move |range: HeaderValue| {
+    Box::new(move |remainder: Remainder| {
+        let context = context.clone();
         Box::pin(async move {
+            let range = remainder.format_range()?;
             let purpose = match (is_shared, context.client.is_signed()) {
                 (true, false) => Purpose::Part(&range, Condition::Always),
                 (true, true) => Purpose::Store, // an added `Range` would break the signature
