@@ -23,6 +23,7 @@ mod eviction;
 mod external_origin;
 mod fail_closed;
 mod front_door;
+mod front_downloads;
 mod frozen_nodes;
 mod functions;
 mod http2_pings;

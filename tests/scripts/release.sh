@@ -135,6 +135,7 @@ run_release_part() { # PART
             step 'profile release' test_profile release
             step 'instruction budgets' count_instructions
             step 'large files' measure_large_files
+            step 'slow clients' tests/bench/slow_clients.py "$target/release/meridian"
             step 'reload and upgrade under load' tests/packaging/upgrade/run
             ;;
         profile-dist)

@@ -199,6 +199,42 @@ async fn new_connections_wait_while_nothing_can_be_freed() {
     assert_eq!(clients[CLIENTS - 1].get_path("/page").await.text(), "page");
 }
 
+#[tokio::test]
+async fn open_connections_get_no_large_miss_while_nothing_can_be_freed() {
+    let origin = files().await;
+    let gate = Gate::closed();
+    origin.script("/upload", ok("stored").wait_for(&gate));
+    origin.script("/page", ok(vec![b'p'; 200_000]));
+    let edge = edge(&origin, |edge| {
+        edge.memory.limit = Some(ByteSize::mib(128));
+        edge.accept.body_memory = ByteSize::mib(256);
+        edge.origin[0].retry_buffer = ByteSize::mib(16);
+    })
+    .await;
+    let mut downloads = Vec::new();
+    for number in 0..48 {
+        downloads.push(Paused::start(&edge, &format!("/{number}")).await);
+    }
+    // Uploads fill the rest sooner than a thousand further downloads.
+    let mut uploads = JoinSet::new();
+    for _ in 0..6 {
+        let url = format!("{}/upload", edge.url());
+        let body = Bytes::from(vec![b'u'; 16 << 20]);
+        uploads.spawn(async move { Client::request(Method::PUT, &url, &[], body).await });
+    }
+    let refused = eventually("a download is refused", WAIT_TIMEOUT, async || {
+        (origin.count("/upload") == 6).then_some(())?;
+        Some(edge.get("/late").await).filter(|reply| reply.status != 200)
+    })
+    .await;
+    assert!(
+        refused.status == 503 && format!("{refused:?}").contains("memory.limit"),
+        "{refused:?}"
+    );
+    assert_eq!(edge.get("/page").await.body.len(), 200_000);
+    downloads.pop().unwrap().finish().await;
+}
+
 /// More slow downloads than `origin.max_requests`, next to a client with misses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hundreds_of_slow_downloads_leave_the_origin_to_other_clients() {
