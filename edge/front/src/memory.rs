@@ -103,6 +103,10 @@ impl FrontMemory {
         slots
     }
 
+    pub(crate) fn has_full_listener(&self) -> bool {
+        self.slots.lock().iter().any(|slots| slots.is_full())
+    }
+
     /// The message for `meridian status`, if memory is short.
     pub(crate) fn describe_problem(&self) -> Option<String> {
         let effect = match self.pressure() {
