@@ -506,6 +506,12 @@ async fn a_plan_caches_without_a_ttl_only_what_the_log_shows() {
     let bodies = fetches.iter().filter(|seen| seen.header("if-none-match").is_none()).count();
     compare_plan(&log, "", [fetches.len(), bodies].map(|count| count as f64 / 12.0)).await;
     compare_plan(&log.replace("outcome", "other"), "", [1.0; 2]).await;
+
+    // The log does not show whether the other two paths would accept a TTL.
+    let home = tempfile::tempdir().unwrap();
+    let file = write_input(&home, "log.csv", &log);
+    let text = Process::run(&["load", "plan", &file, "--ttl", "1h"]).await.stdout;
+    assert!(text.contains("a hit ratio of 25.00 % to 75.00 %"), "{text}");
 }
 
 #[tokio::test]

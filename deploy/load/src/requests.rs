@@ -168,6 +168,8 @@ pub(crate) struct SampledTrace {
     pub(crate) weights: Vec<u64>,
     /// The cacheability and TTL of each object.
     pub(crate) reuse: Vec<Freshness>,
+    /// The objects that missed repeatedly in the log, and never hit.
+    pub(crate) never_hit: HashSet<u32>,
     /// `sizes` are in bytes; otherwise each object counts as 1.
     pub(crate) is_sized: bool,
     /// The sample contains one in `2^sample_shift` objects.
@@ -332,6 +334,7 @@ impl TraceBuilder {
             sizes: sizes.map(|size| size.unwrap_or(fallback)).collect(),
             weights: Vec::new(),
             reuse: self.infer_freshness(),
+            never_hit: self.list_never_hit(),
             is_sized: default.is_some() || mean.is_some(),
             sample_shift: self.sample_shift,
             slicing: self.choose_slicing(),
@@ -371,6 +374,22 @@ impl TraceBuilder {
             }
         }
         all
+    }
+
+    fn list_never_hit(&self) -> HashSet<u32> {
+        let mut missed = HashSet::new();
+        let mut repeated = HashSet::new();
+        let mut cached = HashSet::new();
+        for event in &self.events {
+            let Some(logged) = event.logged else { continue };
+            let Some(&object) = self.numbers.get(&event.key) else { continue };
+            if matches!(logged, Outcome::Hit | Outcome::Shared) {
+                cached.insert(object);
+            } else if event.part.is_none() && !missed.insert((event.cache, object)) {
+                repeated.insert(object);
+            }
+        }
+        &repeated - &cached
     }
 
     /// The size of an object, if it is cached in slices. Without ranges, slices would change little.

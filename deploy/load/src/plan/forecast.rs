@@ -43,12 +43,26 @@ impl Forecaster<'_> {
             memory: self.memory,
             ratios,
             models_expiry: self.has_ttls && self.has_times,
+            min_hit_ratio: self.simulate_logged_misses(),
             misses: self.count_misses(),
             longer_ttl,
             more_memory,
             other_ttls,
             by_ttl,
         }
+    }
+
+    /// A log does not show whether a URL lacked only a TTL, or its headers forbid caching.
+    fn simulate_logged_misses(&self) -> Option<f64> {
+        let trace = self.simulation.requests;
+        if trace.never_hit.is_empty() {
+            return None;
+        }
+        let mut reuse = trace.reuse.clone();
+        for (object, reuse) in (0..).zip(&mut reuse) {
+            reuse.is_cacheable &= !trace.never_hit.contains(&reuse.file.unwrap_or(object));
+        }
+        Some(self.simulate(self.memory, &reuse).hit_ratio)
     }
 
     /// The candidate TTLs that would change the result.

@@ -53,6 +53,10 @@ pub struct Forecast {
     pub ratios: HitRatios,
     /// Whether TTLs and times are known. If not, the ratios are upper limits.
     pub models_expiry: bool,
+    /// The hit ratio if the URLs that always missed in the log cannot be cached. Absent if the log
+    /// shows no such URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_hit_ratio: Option<f64>,
     /// Causes of the misses.
     pub misses: Misses,
     /// The first of `other_ttls` that gains at least one percentage point.

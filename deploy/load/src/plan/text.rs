@@ -54,12 +54,18 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         Unit::Objects => format!("memory for {amount} objects"),
     };
     let by_bytes = forecast.ratios.byte_hit_ratio;
+    let min = forecast.min_hit_ratio.filter(|min| min + 0.005 < forecast.ratios.hit_ratio);
+    let up_to = if min.is_some() { "up to " } else { "" };
+    let bound = match min {
+        Some(_) => format!("{} to ", format_ratio(min)),
+        None if forecast.models_expiry => String::new(),
+        None => "at most ".to_owned(),
+    };
     let mut lines = vec![format!(
-        "You will get a hit ratio of {}{}{} with {}{}{}{}.",
-        if forecast.models_expiry { "" } else { "at most " },
+        "You will get a hit ratio of {bound}{}{} with {}{}{}{}.",
         percent(&forecast.ratios),
         by_bytes
-            .map(|share| format!(" ({} of the bytes)", format_ratio(Some(share))))
+            .map(|share| format!(" ({up_to}{} of the bytes)", format_ratio(Some(share))))
             .unwrap_or_default(),
         size(forecast.memory),
         plan.region_cache
@@ -69,8 +75,16 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         if plan.regions.is_empty() { "" } else { " in each region" },
         if forecast.models_expiry { "" } else { ", if nothing expires" },
     )];
+    let mut gives = "gives";
+    if forecast.min_hit_ratio.is_some() {
+        gives = "gives at most";
+        lines.push(
+            "Some URLs always missed in the log. A TTL may not help them: see meridian traffic misses."
+                .to_owned(),
+        );
+    }
     let describe = |point: &TtlPoint| {
-        format!("{} gives {}", format_ttl(point.ttl_seconds), percent(&point.ratios))
+        format!("{} {gives} {}", format_ttl(point.ttl_seconds), percent(&point.ratios))
     };
     if forecast.models_expiry {
         lines.push(forecast.longer_ttl.as_ref().map_or_else(
