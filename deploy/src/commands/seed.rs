@@ -284,7 +284,8 @@ fn check_seed(view: &SeedView) -> Result<(), CommandError> {
 }
 
 fn incomplete_error() -> CommandError {
-    let text = "some edges did not cache all URLs: see above, and seed again";
+    let text = "some edges did not cache all URLs: see above. Seed again after an error; for a \
+                response that may not be cached, meridian outage --url URL has advice";
     CommandError::Failed(text.to_owned())
 }
 

@@ -142,8 +142,10 @@ pub(super) fn summarize_failure(
     let timing = match fix {
         Some(_) if !needs_origin => " The rule applies at once, even while the origin is down.",
         Some(_) if is_in_outage => " No rule or seed helps until the origin is back.",
-        Some(Fix::Seed) | None => "",
-        Some(_) => " The rule applies from the next fetch of each URL.",
+        None => "",
+        // The edge may have seen only the responses to clients with cookies.
+        Some(Fix::Seed) => " Then check again: that response may need a rule, as for Set-Cookie.",
+        Some(_) => " The rule applies from the next fetch without cookies. Then check again.",
     };
     format!("{cause}.{remedy}{timing}")
 }

@@ -364,6 +364,11 @@ impl<'t> Advisor<'t> {
                     .to_owned())
             }
             Some(Ok(harmless)) => Ok(harmless),
+            None if input.starts_with(SET_COOKIE) => Err(format!(
+                "no two responses with {} could be compared. That needs a TTL, and repeated \
+                 requests without cookies",
+                describe_input(input)
+            )),
             None => Err(describe_shortfall(input, 0)),
         }
     }
@@ -468,7 +473,9 @@ fn judge_evidence<'t>(
             && overlaps_scope(row, scope)
     };
     if !input.starts_with(PARAMETER) && rows.iter().any(is_uncompared) {
-        return Err(format!("other responses under {scope} are not cached, and may be personal"));
+        return Err(format!(
+            "other responses are not cached, and may be personal and under {scope}"
+        ));
     }
     Ok(IgnorableInput { scope, pairs: Some(evidence.equal) })
 }

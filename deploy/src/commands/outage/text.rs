@@ -73,6 +73,7 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         lines.extend([String::new(), "Pages with missing styles or scripts:".to_owned()]);
         lines.extend(report.incomplete_pages.iter().take(MAX_ROWS).flat_map(format_page));
         lines.extend(format_rest(report.incomplete_pages.len(), "  "));
+        lines.push("  For advice on these files: meridian outage --url URL...".to_owned());
     }
     lines.iter().map(|line| escape_text(line)).collect::<Vec<_>>().join("\n")
 }
