@@ -3,6 +3,7 @@
 //! - [`session`] a connection: streams, windows, limits · [`window`] receive flow control
 //! - [`request`] builds a request from headers · [`target`] escapes its path · [`priority`] its
 //!   urgency (RFC 9218) · [`response`] builds a response
+//! - [`browser_headers`] caches the parsed headers that most requests have
 //! - [`frame`] frames and error codes
 //! - [`decoder`], [`encoder`] HPACK (RFC 7541), with its [`table`] and the [`huffman`] code
 //!
@@ -12,6 +13,7 @@
 //!
 //! Absent on purpose: sockets and clocks; push; the priority tree, which RFC 9113 has deprecated.
 
+mod browser_headers;
 mod decoder;
 mod encoder;
 mod frame;

@@ -8,6 +8,7 @@ use http::header::{CONTENT_LENGTH, COOKIE};
 use http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version};
 
+use crate::browser_headers::parse_browser_header;
 use crate::priority::Priority;
 use crate::target::{escape_target, is_path};
 
@@ -71,6 +72,13 @@ fn copy_value(value: &[u8]) -> Bytes {
         values.extend_from_slice(value);
         values.split().freeze()
     })
+}
+
+fn copy_header(name: &[u8], value: &[u8]) -> Option<(HeaderName, HeaderValue)> {
+    // These constructors reject a colon or an uppercase letter in a name, and a line break, but
+    // not a quote in a name.
+    let name = HeaderName::from_lowercase(name).ok().filter(|_| !name.contains(&b'"'))?;
+    Some((name, HeaderValue::from_maybe_shared(copy_value(value)).ok()?))
 }
 
 /// Applies the rules and limits of HTTP/2 to an HTTP/3 request, which has the same ones (RFC 9114
@@ -199,13 +207,9 @@ impl HeaderBlock {
         if name == b"priority" {
             self.priority = Some(Priority::parse(value));
         }
-        // These constructors reject a colon or an uppercase letter in a name, and a line break, but
-        // not a quote in a name.
-        let name = HeaderName::from_lowercase(name).ok().filter(|_| !name.contains(&b'"'))?;
-        self.regular
-            .try_append(name, HeaderValue::from_maybe_shared(copy_value(value)).ok()?)
-            .ok()
-            .map(drop)
+        let (name, value) =
+            parse_browser_header(name, value).or_else(|| copy_header(name, value))?;
+        self.regular.try_append(name, value).ok().map(drop)
     }
 
     /// The request, and its `Content-Length`, if any.
