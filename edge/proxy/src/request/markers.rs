@@ -5,8 +5,11 @@
 //!   the request.
 //! - No browser caches a response of a rehearsal.
 
+use std::sync::LazyLock;
+
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Request, Response, StatusCode};
+use memchr::memmem::Finder;
 use meridian_control_wire::outage::{MARK, REHEARSAL_PATH, STOP};
 use meridian_edge_access::rehearsal::verify_token;
 use meridian_edge_base::message::cookies::{find_cookies, list_cookies};
@@ -31,8 +34,9 @@ pub(super) fn take_marker<B>(edge: &Edge, request: &mut Request<B>) -> Option<Re
 }
 
 fn has_marker_cookie(headers: &HeaderMap) -> bool {
+    static FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(MARK));
     let mut lines = headers.get_all(header::COOKIE).iter();
-    lines.any(|line| memchr::memmem::find(line.as_bytes(), MARK.as_bytes()).is_some())
+    lines.any(|line| FINDER.find(line.as_bytes()).is_some())
 }
 
 #[cold]
