@@ -50,13 +50,30 @@ ORIGIN = """server {
   location / { add_header Cache-Control no-store; try_files /file =404; }
   location ~ ^/(miss|range) { expires 1h; try_files /file =404; }
   location /small { add_header Cache-Control no-store; return 200; }
-  location /up { proxy_pass http://127.0.0.1:8000/small; proxy_pass_request_body off; proxy_set_header Content-Length 0; }
+  location /up { proxy_pass http://127.0.0.1:8000/small; proxy_pass_request_body off;
+    proxy_set_header Content-Length 0; }
   location /v1/edges { try_files /edges =404; }
 }"""
-EDGES = {"edges": [{
-    "id": "fra-1", "name": "fra-1", "region": "fra", "city": "", "location": [50, 8], "url": f"http://{LOCAL}:1", "admin": f"http://{LOCAL}:1",
-    "state": "healthy", "intent": "active", "heard_ms_ago": 0, "active_requests": 0, "requests_total": 0,
-    "store_bytes": 0, "store_entries": 0}]}
+EDGES = {
+    "edges": [
+        {
+            "id": "fra-1",
+            "name": "fra-1",
+            "region": "fra",
+            "city": "",
+            "location": [50, 8],
+            "url": f"http://{LOCAL}:1",
+            "admin": f"http://{LOCAL}:1",
+            "state": "healthy",
+            "intent": "active",
+            "heard_ms_ago": 0,
+            "active_requests": 0,
+            "requests_total": 0,
+            "store_bytes": 0,
+            "store_entries": 0,
+        }
+    ]
+}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -72,12 +89,14 @@ class Case:
 
 def list_cases():
     both = ["down", "up"]
-    groups = [(["client-edge", "edge-origin"], CURL_VERSIONS, ["h1", "h2"], both),
-              (["edge-origin"], ["h2"], ["http"], both),
-              (["edge-origin"], ["h2"], ["h1", "h2"], ["miss", "range"]),
-              (["client-front"], CURL_VERSIONS, ["http"], both),
-              (["front-edge"], ["h2"], ["http"], both),
-              (["edge-shield"], ["h2"], ["http"], ["miss"])]
+    groups = [
+        (["client-edge", "edge-origin"], CURL_VERSIONS, ["h1", "h2"], both),
+        (["edge-origin"], ["h2"], ["http"], both),
+        (["edge-origin"], ["h2"], ["h1", "h2"], ["miss", "range"]),
+        (["client-front"], CURL_VERSIONS, ["http"], both),
+        (["front-edge"], ["h2"], ["http"], both),
+        (["edge-shield"], ["h2"], ["http"], ["miss"]),
+    ]
     return [Case(*values) for group in groups for values in itertools.product(*group)]
 
 
@@ -92,7 +111,9 @@ class Servers(contextlib.ExitStack):
         folder = pathlib.Path(tempfile.mkdtemp(dir=self.home))
         (folder / "config").write_text(config)
         with (folder / "log").open("w") as log:
-            process = subprocess.Popen([*command, folder / "config"], cwd=folder, env={"HOME": folder}, stdout=log, stderr=log)
+            process = subprocess.Popen(
+                [*command, folder / "config"], cwd=folder, env={"HOME": folder}, stdout=log, stderr=log
+            )
         self.callback(process.wait)
         self.callback(process.kill)
         try:
@@ -106,23 +127,33 @@ class Servers(contextlib.ExitStack):
 
     def launch_node(self, program, role, config):
         port = next(PORTS)
-        return self.launch([program, role, "--config"], config + f"""
+        return self.launch(
+            [program, role, "--config"],
+            config
+            + f"""
 admin = "{LOCAL}:0"
 tls = {{ listen = "0.0.0.0:{port}", http3 = true }}
 certificate = [{{ chain = "../chain.pem", key = "../key.pem" }}]
-""", port)
+""",
+            port,
+        )
 
     def start_nginx(self, host, protocol):
         port = next(PORTS)
-        return self.launch_nginx(f"""
+        return self.launch_nginx(
+            f"""
 upstream origin {{ server {host}:{ORIGIN_PORTS[protocol]}; keepalive 4; }}
 server {{ listen {port} ssl; location / {{
   proxy_pass {"http" if protocol == "http" else "https"}://origin; proxy_http_version {2 if protocol == "h2" else 1.1};
-}} }}""", port)
+}} }}""",
+            port,
+        )
 
     def start_caddy(self, host, protocol):
         port = next(PORTS)
-        return self.launch([PEERS["Caddy"].locate(), "run", "--adapter", "caddyfile", "--config"], f"""{{
+        return self.launch(
+            [PEERS["Caddy"].locate(), "run", "--adapter", "caddyfile", "--config"],
+            f"""{{
 admin off
 auto_https off
 }}
@@ -134,15 +165,24 @@ versions {2 if protocol == "h2" else 1.1}
 {"" if protocol == "http" else "tls_trust_pool file ../chain.pem"}
 }}
 }}
-}}""", port)
+}}""",
+            port,
+        )
 
     def start_meridian(self, program, case, far):
         def find_host(hop):
             return far if case.hop == hop else LOCAL
 
         def launch_edge(name, port, more="", shield=""):
-            tls = "" if case.origin == "http" else f', tls = {{ roots = "../chain.pem", http2 = {json.dumps(case.origin == "h2")} }}'
-            return self.launch_node(program, "edge", f"""
+            tls = (
+                ""
+                if case.origin == "http"
+                else f', tls = {{ roots = "../chain.pem", http2 = {json.dumps(case.origin == "h2")} }}'
+            )
+            return self.launch_node(
+                program,
+                "edge",
+                f"""
 name = "{name}"
 region = "fra"
 listen = "0.0.0.0:{port}"
@@ -150,23 +190,33 @@ cores = 1
 peers.origin-1 = "{find_host("edge-origin")}:{ORIGIN_PORTS[case.origin]}"
 origin = [{{ name = "origin-1"{tls} }}, {shield}]
 site = [{{ name = "default", default = true, origins = ["origin-1"] }}]
-{more}""")
+{more}""",
+            )
 
         inner = next(PORTS)
         if case.hop == "edge-shield":
             secret = 'shield.secret_file = "../secret"'
             launch_edge("fra-2", inner, secret)
-            return launch_edge("fra-1", next(PORTS), f'{secret}\nshield.nodes = ["fra-2"]\npeers.fra-2 = "{far}:{inner}"', '{ name = "fra-2" }')
+            return launch_edge(
+                "fra-1",
+                next(PORTS),
+                f'{secret}\nshield.nodes = ["fra-2"]\npeers.fra-2 = "{far}:{inner}"',
+                '{ name = "fra-2" }',
+            )
         edge = launch_edge("fra-1", inner)
         if "front" not in case.hop:
             return edge
-        return self.launch_node(program, "front", f"""
+        return self.launch_node(
+            program,
+            "front",
+            f"""
 name = "front-1"
 listen = "{LOCAL}:0"
 site = "0.0.0.0:{next(PORTS)}"
 replicas = ["control-1"]
 peers = {{ control-1 = "{LOCAL}:8000", fra-1 = "{find_host("front-edge")}:{inner}" }}
-""")
+""",
+        )
 
 
 def time_transfers(home, case, address):
@@ -189,8 +239,16 @@ def time_transfers(home, case, address):
                 curl.setopt(option.POSTFIELDSIZE, len(BODY))
             started = time.monotonic()
             curl.perform()
-            found = curl.getinfo(info.RESPONSE_CODE), curl.getinfo(info.HTTP_VERSION), sum(lengths) + curl.getinfo(info.SIZE_UPLOAD_T)
-            if found != (206 if kind == "range" else 200, CURL_VERSIONS[case.client], 0 if kind == "small" else len(BODY)):
+            found = (
+                curl.getinfo(info.RESPONSE_CODE),
+                curl.getinfo(info.HTTP_VERSION),
+                sum(lengths) + curl.getinfo(info.SIZE_UPLOAD_T),
+            )
+            if found != (
+                206 if kind == "range" else 200,
+                CURL_VERSIONS[case.client],
+                0 if kind == "small" else len(BODY),
+            ):
                 raise Failed(f"status, version and bytes are {found}")
             return time.monotonic() - started
 
@@ -203,9 +261,11 @@ def measure_case(home, program, case, links):
     far = links.get()
     # A peer is one proxy, with the link on the same side.
     host, upstream = (far, LOCAL) if case.hop.startswith("client") else (LOCAL, far)
-    starts = {"Meridian": lambda servers: servers.start_meridian(program, case, far),
-              "nginx": lambda servers: servers.start_nginx(upstream, case.origin),
-              "Caddy": lambda servers: servers.start_caddy(upstream, case.origin)}
+    starts = {
+        "Meridian": lambda servers: servers.start_meridian(program, case, far),
+        "nginx": lambda servers: servers.start_nginx(upstream, case.origin),
+        "Caddy": lambda servers: servers.start_caddy(upstream, case.origin),
+    }
     if case.client == "h3":
         del starts["nginx"]  # this build has no HTTP/3
     times = {}
@@ -248,13 +308,35 @@ def write_files(home, addresses):
     (home / "secret").write_text("only-for-this-benchmark")
     (home / "secret").chmod(0o600)
     run("openssl", "ecparam", "-genkey", "-noout", "-name", "prime256v1", "-out", home / "key.pem")
-    run("openssl", "req", "-x509", "-subj", "/CN=bench", "-key", home / "key.pem", "-out", home / "chain.pem",
-        "-addext", "basicConstraints=critical,CA:FALSE", "-addext", "subjectAltName=" + ",".join(f"IP:{one}" for one in addresses))
+    run(
+        "openssl",
+        "req",
+        "-x509",
+        "-subj",
+        "/CN=bench",
+        "-key",
+        home / "key.pem",
+        "-out",
+        home / "chain.pem",
+        "-addext",
+        "basicConstraints=critical,CA:FALSE",
+        "-addext",
+        "subjectAltName=" + ",".join(f"IP:{one}" for one in addresses),
+    )
 
 
 def install():
     if missing := [PEERS[name].package for name in ("nginx", "Caddy") if not PEERS[name].locate()]:
-        run("micromamba", "install" if CONDA_PREFIX.exists() else "create", "--yes", "--prefix", CONDA_PREFIX, "--channel", "conda-forge", *missing)
+        run(
+            "micromamba",
+            "install" if CONDA_PREFIX.exists() else "create",
+            "--yes",
+            "--prefix",
+            CONDA_PREFIX,
+            "--channel",
+            "conda-forge",
+            *missing,
+        )
     if not CLIENT_LIBRARY.exists():
         run(sys.executable, "-m", "pip", "install", "--target", CLIENT_LIBRARY, "curl_cffi==0.18.*")
 
@@ -262,7 +344,9 @@ def install():
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("program", type=pathlib.Path)
-    parser.add_argument("--install", action="store_true", help="install the peers and the client, with micromamba and pip")
+    parser.add_argument(
+        "--install", action="store_true", help="install the peers and the client, with micromamba and pip"
+    )
     parser.add_argument("--only", default="", metavar="REGEX", help="the rows that match")
     parser.add_argument("--jobs", type=int, default=3, help="concurrent cases, each with its own link (3)")
     options = parser.parse_args()
@@ -280,13 +364,23 @@ def main():
         write_files(servers.home, [LOCAL, *links.queue])
         servers.launch_nginx(ORIGIN, ORIGIN_PORTS["http"])
         pool = servers.enter_context(concurrent.futures.ThreadPoolExecutor(options.jobs))
-        print("| long hop | client | origin | transfer | Meridian | nginx | Caddy | ratio |\n" + "| --- " * 4 + "| ---: " * 4 + "|")
+        print(
+            "| long hop | client | origin | transfer | Meridian | nginx | Caddy | ratio |\n"
+            + "| --- " * 4
+            + "| ---: " * 4
+            + "|"
+        )
         results = pool.map(lambda case: measure_case(servers.home, options.program.resolve(), case, links), cases)
         for case, times in zip(cases, results, strict=True):
             ratios = [ours / min(others) for ours, *others in zip(*times.values(), strict=True)]
             missed += not all(0 < ratio <= GOAL for ratio in ratios)
             cells = [times["Meridian"], times.get("nginx", []), times["Caddy"], ratios]
-            print(f"| {case} |", " | ".join("; ".join(f"{value:.2f}" for value in cell) for cell in cells), "|", flush=True)
+            print(
+                f"| {case} |",
+                " | ".join("; ".join(f"{value:.2f}" for value in cell) for cell in cells),
+                "|",
+                flush=True,
+            )
     if missed:
         raise Failed(f"{missed} of {len(cases)} rows failed, or exceed {GOAL} times the best peer")
 

@@ -3,11 +3,12 @@
 
     tests/bench/slow_clients.py target/release/meridian [NODE:PROTOCOL:FILES...]
 
-NODE is front or edge. PROTOCOL is http1, https1, https2, or streams for 100 downloads on each connection of HTTP/2. FILES is
-same, distinct or chunked. Needs curl, nginx, openssl, ss and unshare.
+NODE is front or edge. PROTOCOL is http1, https1, https2, or streams for 100 downloads on each connection of HTTP/2.
+FILES is same, distinct or chunked. Needs curl, nginx, openssl, ss and unshare.
 
-Cgroup version 2 charges socket buffers, but not every machine has it. So the node sees a directory of this script as its cgroup,
-with the socket memory that `ss` reports. Nothing enforces the limit; the script fails if the peak exceeds it.
+Cgroup version 2 charges socket buffers, but not every machine has it. So the node sees a directory of this script as
+its cgroup, with the socket memory that `ss` reports. Nothing enforces the limit; the script fails if the peak exceeds
+it.
 """
 
 import asyncio
@@ -29,8 +30,17 @@ DOWNLOADS = 2000
 RATE = 8 << 10
 SECONDS = 10
 LIMITS = {"front": 256 << 20, "edge": 768 << 20}
-CASES = ["front:http1:same", "front:https1:same", "front:https2:same", "front:streams:same", "front:http1:chunked",
-         "edge:https2:same", "edge:http1:distinct", "edge:https2:distinct", "edge:streams:distinct"]
+CASES = [
+    "front:http1:same",
+    "front:https1:same",
+    "front:https2:same",
+    "front:streams:same",
+    "front:http1:chunked",
+    "edge:https2:same",
+    "edge:http1:distinct",
+    "edge:https2:distinct",
+    "edge:streams:distinct",
+]
 LISTENERS = """
 admin = "127.0.0.1:{admin}"
 tls = {{ listen = "127.0.0.1:{tls}", handshake_timeout = "5m" }}
@@ -84,9 +94,13 @@ async def read_http1(reader, writer, paths, outcomes):
 
 async def read_http2(reader, writer, paths, outcomes):
     window = (1 << 30).to_bytes(4, "big")
-    writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + build_frame(4, 0, 0, b"\0\4" + window) + build_frame(8, 0, 0, window))
+    writer.write(
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + build_frame(4, 0, 0, b"\0\4" + window) + build_frame(8, 0, 0, window)
+    )
     for number, path in enumerate(paths):
-        writer.write(build_frame(1, 5, 2 * number + 1, b"\x82\x87\x01\x09localhost\x04" + bytes([len(path)]) + path.encode()))
+        writer.write(
+            build_frame(1, 5, 2 * number + 1, b"\x82\x87\x01\x09localhost\x04" + bytes([len(path)]) + path.encode())
+        )
     left = len(paths)
     while left:
         head = await reader.readexactly(9)
@@ -109,7 +123,9 @@ async def download(ports, protocol, paths, outcomes):
     client.setblocking(False)
     try:
         await asyncio.get_running_loop().sock_connect(client, ("127.0.0.1", ports["tls" if tls else "plain"]))
-        reader, writer = await asyncio.open_connection(sock=client, ssl=tls, server_hostname=tls and "localhost", limit=RATE)
+        reader, writer = await asyncio.open_connection(
+            sock=client, ssl=tls, server_hostname=tls and "localhost", limit=RATE
+        )
         if tls:
             writer.transport.set_read_buffer_limits(4 * RATE)
         try:
@@ -129,14 +145,19 @@ def measure_memory(home, ports, pid):
     (home / "stat").write_text(f"sock {sockets}\n")
     (home / "stat").replace(home / "cgroup/memory.stat")
     heap = int(re.search(r"RssAnon:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())[1]) << 10
-    files = subprocess.run(["find", f"/proc/{pid}/fd", "-lname", "/memfd:*", "-exec", "stat", "-Lc%b", "{}", "+"],
-                           capture_output=True, check=False)
+    files = subprocess.run(
+        ["find", f"/proc/{pid}/fd", "-lname", "/memfd:*", "-exec", "stat", "-Lc%b", "{}", "+"],
+        capture_output=True,
+        check=False,
+    )
     return heap + 512 * sum(map(int, files.stdout.split())), sockets
 
 
 async def run_clients(home, ports, pid, protocol, files):
     outcomes = collections.Counter()
-    paths = [{"same": "/file", "distinct": f"/file?{number}", "chunked": "/chunked"}[files] for number in range(DOWNLOADS)]
+    paths = [
+        {"same": "/file", "distinct": f"/file?{number}", "chunked": "/chunked"}[files] for number in range(DOWNLOADS)
+    ]
     each = 100 if protocol == "streams" else 1
     tasks = []
     samples = []
@@ -148,7 +169,7 @@ async def run_clients(home, ports, pid, protocol, files):
 
     sampler = asyncio.create_task(sample())
     for first in range(0, DOWNLOADS, each):
-        tasks.append(asyncio.create_task(download(ports, protocol, paths[first:first + each], outcomes)))
+        tasks.append(asyncio.create_task(download(ports, protocol, paths[first : first + each], outcomes)))
         if first % 200 == 0:
             await asyncio.sleep(0.2)
     answered = None
@@ -163,24 +184,53 @@ def run_case(program, home, case):
     role, protocol, files = case.split(":")
     ports = {name: free_port() for name in ("plain", "tls", "admin", "nginx")}
     url = f"http://127.0.0.1:{ports['nginx']}"
-    edge = {"id": "fra-1", "name": "fra-1", "region": "fra", "city": "", "location": [50, 8], "url": url, "admin": url,
-            "state": "healthy", "intent": "active", "heard_ms_ago": 0, "active_requests": 0, "requests_total": 0,
-            "store_bytes": 0, "store_entries": 0}
+    edge = {
+        "id": "fra-1",
+        "name": "fra-1",
+        "region": "fra",
+        "city": "",
+        "location": [50, 8],
+        "url": url,
+        "admin": url,
+        "state": "healthy",
+        "intent": "active",
+        "heard_ms_ago": 0,
+        "active_requests": 0,
+        "requests_total": 0,
+        "store_bytes": 0,
+        "store_entries": 0,
+    }
     (home / "edges").write_text(json.dumps({"edges": [edge]}))
     (home / "nginx.conf").write_text(NGINX.format(**ports))
     (home / "node.toml").write_text((CONFIGS[role] + LISTENERS).format(**ports))
     (home / "cgroup/memory.max").write_text(str(LIMITS[role]))
     (home / "cgroup/memory.stat").write_text("sock 0\n")
-    in_cgroup = ["unshare", "--map-root-user", "--mount", "sh", "-c", 'mount --bind cgroup /sys/fs/cgroup && exec "$@"', "sh"]
+    in_cgroup = [
+        "unshare",
+        "--map-root-user",
+        "--mount",
+        "sh",
+        "-c",
+        'mount --bind cgroup /sys/fs/cgroup && exec "$@"',
+        "sh",
+    ]
     ready = ["curl", "--fail", f"http://127.0.0.1:{ports['admin']}/readyz"]
     with contextlib.ExitStack() as stack:
         log = stack.enter_context((home / "log").open("w"))
-        for command in (["nginx", "-p", home, "-c", "nginx.conf", "-e", "stderr"], [*in_cgroup, program, role, "--config", "node.toml"]):
+        for command in (
+            ["nginx", "-p", home, "-c", "nginx.conf", "-e", "stderr"],
+            [*in_cgroup, program, role, "--config", "node.toml"],
+        ):
             process = stack.enter_context(subprocess.Popen(command, cwd=home, stdout=log, stderr=log))
             stack.callback(process.kill)
-        wait_until("the node is ready", lambda: subprocess.run(ready, capture_output=True, check=False).returncode == 0, 60)
+        wait_until(
+            "the node is ready", lambda: subprocess.run(ready, capture_output=True, check=False).returncode == 0, 60
+        )
         outcomes, (heap, sockets) = asyncio.run(run_clients(home, ports, process.pid, protocol, files))
-    print(f"{case:22} peak {heap >> 20} + {sockets >> 20} MiB in sockets, of {LIMITS[role] >> 20}: {dict(outcomes)}", flush=True)
+    print(
+        f"{case:22} peak {heap >> 20} + {sockets >> 20} MiB in sockets, of {LIMITS[role] >> 20}: {dict(outcomes)}",
+        flush=True,
+    )
     return heap + sockets < LIMITS[role] and outcomes["served"] > 256 and not outcomes["failed"]
 
 
@@ -193,9 +243,29 @@ def main():
         home = pathlib.Path(folder)
         (home / "cgroup").mkdir()
         (home / "file").write_bytes(bytes(30_000_000))
-        subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=localhost",
-                        "-addext", "subjectAltName=DNS:localhost", "-keyout", "key.pem", "-out", "chain.pem"],
-                       cwd=home, check=True, capture_output=True)
+        subprocess.run(
+            [
+                "openssl",
+                "req",
+                "-x509",
+                "-newkey",
+                "ec",
+                "-pkeyopt",
+                "ec_paramgen_curve:P-256",
+                "-nodes",
+                "-subj",
+                "/CN=localhost",
+                "-addext",
+                "subjectAltName=DNS:localhost",
+                "-keyout",
+                "key.pem",
+                "-out",
+                "chain.pem",
+            ],
+            cwd=home,
+            check=True,
+            capture_output=True,
+        )
         for name, context in TLS.items():
             context.load_verify_locations(home / "chain.pem")
             context.set_alpn_protocols([name])
