@@ -27,7 +27,7 @@ def wrk(server, seconds, path, *mode, over_tls=False, threads=1, core=CLIENT_COR
     said = on_client_core("wrk", f"-t{threads}", f"-c{CONNECTIONS}", f"-d{seconds}s", "-s", HERE / "ask.lua",
                           f"{base}{path}", "--", *mode, core=core, **more)
     found = json.loads(said.splitlines()[-1])
-    if found.pop("errors"):
+    if found.pop("errors") or not found["requests"]:
         raise Failed(f"{server.name}: {said}")
     return found
 
