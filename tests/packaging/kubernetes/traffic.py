@@ -66,7 +66,9 @@ def check_response(response, path, pause=lambda: None):
     body = origin.build_body(path)
     for offset in range(0, len(body), CHUNK):
         chunk = response.read(CHUNK)
-        assert chunk == body[offset:offset + CHUNK], f"{described}: cut or wrong at byte {offset}: {chunk[:30]}"
+        expected = body[offset:offset + CHUNK]
+        assert expected.startswith(chunk), f"{described}: wrong at byte {offset}: {chunk[:30]}"
+        assert chunk == expected, f"{described}: cut at byte {offset + len(chunk)}"
         pause()
     assert not response.read(), f"{described}: too long"
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_control_node::sys::{self, TcpStream};
+use meridian_control_node::sys::{self, TcpStream, platform};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -12,10 +12,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub const MIN_CONNECTIONS: usize = 256;
 /// The idle timeout while there are no file descriptors for new connections.
 const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_secs(1);
-/// Bounds on the unsent bytes that the kernel buffers for a connection. Linux allows the max by
-/// default.
+/// Bounds on the unsent bytes that the kernel buffers for a connection. A blocked write continues
+/// when half of them are sent. With Linux's megabytes, a slow client would look stalled until then.
 const MIN_UNSENT: u32 = 32 << 10;
-const MAX_UNSENT: u32 = 4 << 20;
+const MAX_UNSENT: u32 = 128 << 10;
+/// Where the limit applies to the whole send buffer, it also limits the rate, so only memory lowers it.
+const MAX_SEND_BUFFER: u32 = 4 << 20;
 
 #[derive(Debug)]
 pub struct ConnectionSlots {
@@ -60,8 +62,12 @@ impl ConnectionSlots {
     /// to the node, and slow clients fill them, so all connections share a part of the memory limit.
     pub fn limit_unsent(&self, stream: &TcpStream) {
         let share = self.memory_limit / 32 / self.count_taken().max(1) as u64;
-        if let Ok(share @ ..MAX_UNSENT) = u32::try_from(share) {
-            drop(sys::limit_unsent(stream, share.max(MIN_UNSENT))); // best effort: it only saves memory
+        let max = if platform::HAS_UNSENT_LIMIT { MAX_UNSENT } else { MAX_SEND_BUFFER };
+        let limit = u32::try_from(share).unwrap_or(max).clamp(MIN_UNSENT, max);
+        if limit < MAX_SEND_BUFFER
+            && let Err(error) = sys::limit_unsent(stream, limit)
+        {
+            tracing::debug!(%error, "could not limit the kernel's send buffer");
         }
     }
 
@@ -81,5 +87,52 @@ impl ConnectionSlots {
         let surplus = u32::try_from(surplus).unwrap_or(u32::MAX);
         *withheld = Arc::clone(&self.permits).try_acquire_many_owned(surplus).ok();
         withheld.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    /// How much a client must read until a blocked write continues.
+    async fn measure_step(slots: Option<&ConnectionSlots>) -> usize {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(16 << 10).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(1).unwrap();
+        let writer = sys::connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        let mut reader = listener.accept().await.unwrap().0;
+        if let Some(slots) = slots {
+            slots.limit_unsent(&writer);
+        }
+        let mut chunk = [0; 4096];
+        let mut max = 0;
+        for _ in 0..8 {
+            let mut step = 0;
+            while writer.try_write(&chunk).is_err() {
+                tokio::select! {
+                    biased;
+                    _ = writer.writable() => {}
+                    read = reader.read(&mut chunk) => step += read.unwrap(),
+                }
+                tokio::task::yield_now().await;
+            }
+            max = max.max(step);
+            while writer.try_write(&chunk).is_ok() {}
+        }
+        max
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_unblocks_writes_early() {
+        if !platform::HAS_UNSENT_LIMIT {
+            return;
+        }
+        let limited = measure_step(Some(&ConnectionSlots::new(10, 10, u64::MAX))).await;
+        let unlimited = measure_step(None).await;
+        assert!(limited < 192 << 10 && limited < unlimited, "{limited} and {unlimited} bytes");
     }
 }

@@ -149,6 +149,9 @@ pub fn send_file(
     }
 }
 
+/// Whether [`limit_unsent`] leaves the bytes in transit unlimited.
+pub const HAS_UNSENT_LIMIT: bool = true;
+
 /// Limits the unsent bytes in the kernel.
 pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
     SockRef::from(stream).set_tcp_notsent_lowat(bytes)

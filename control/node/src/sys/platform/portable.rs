@@ -151,6 +151,9 @@ pub fn send_file(
     SockRef::from(stream).send(&buffer)
 }
 
+/// Whether [`limit_unsent`] leaves the bytes in transit unlimited.
+pub const HAS_UNSENT_LIMIT: bool = false;
+
 /// Limits the whole send buffer, as POSIX has no limit for its unsent part. This also limits the rate.
 pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
     SockRef::from(stream).set_send_buffer_size((bytes as usize).max(128 << 10))
