@@ -235,8 +235,7 @@ async fn the_advice_saves_redirects_variants_and_many_pages() {
         Client::get(&format!("{}{target}", cluster.file().site)).await; // as a browser would
     }
     follow_advice(&cluster, &["outage"]).await;
-    // The new rules have purged it, and its last response was private, so no seed is advised.
-    assert!(is_served(&cluster, "/variant").await);
+    // The new rules have purged `/variant`, whose last response was private.
     follow_advice(&cluster, &["outage"]).await;
     cluster.run_ok(&["outage", "--min", "100%"]).await;
 

@@ -43,6 +43,8 @@ pub struct NotStoredEntry {
     pub at: Instant,
     /// The response status, if the head was the reason.
     pub status: Option<StatusCode>,
+    /// The request had cookies, so an anonymous client may get another response.
+    pub had_cookies: bool,
 }
 
 /// Reasons by key hash, in two generations; the newer one first.
@@ -52,7 +54,7 @@ pub struct NotStoredLog(Mutex<[HashMap<u64, NotStoredEntry, RandomState>; 2]>);
 impl NotStoredLog {
     /// Records why a response for `key` was not stored.
     pub fn record_reason(&self, key: &CacheKey, reason: NotStoredReason, at: Instant) {
-        self.record(key, NotStoredEntry { reason, at, status: None });
+        self.record(key, NotStoredEntry { reason, at, status: None, had_cookies: false });
     }
 
     pub fn record(&self, key: &CacheKey, entry: NotStoredEntry) {

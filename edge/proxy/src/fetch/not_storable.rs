@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::{Response, StatusCode};
+use http::{Response, StatusCode, header};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::not_stored::{NotStoredEntry, NotStoredReason};
 use meridian_edge_semantics::time::Now;
@@ -64,6 +64,7 @@ pub(super) fn deliver_validated(
 
 fn record_reason(task: &Fetch, reason: NotStoredReason, status: StatusCode, received: Now) {
     let _first = task.leader.flight.not_stored.set(reason);
-    let entry = NotStoredEntry { reason, at: received.mono, status: Some(status) };
+    let had_cookies = task.context.client.headers.contains_key(header::COOKIE);
+    let entry = NotStoredEntry { reason, at: received.mono, status: Some(status), had_cookies };
     task.context.core.edge.not_stored.record(&task.key, entry);
 }

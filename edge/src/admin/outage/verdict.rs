@@ -366,6 +366,8 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         RemovalCause::Purged => "purged",
     });
     let not_stored = edge.not_stored.last(&CacheKey::from(resolved.key.as_str()));
+    // A page that was cached can be seeded again, whatever a logged-in client got.
+    let not_stored = not_stored.filter(|entry| removal.is_none() || !entry.had_cookies);
     let status = not_stored.and_then(|not_stored| not_stored.status);
     let rules = &resolved.site.config.rule;
     let mut matching = resolved.matched.indices().filter_map(|index| rules.get(index));
