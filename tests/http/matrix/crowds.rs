@@ -11,7 +11,7 @@ use meridian_tests::variant::{keep_clients_on_http, keep_origins_direct};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
-use crate::matrix::nodes::FrontDoor;
+use crate::matrix::nodes::start_front;
 use crate::proxy::limit_messages::list_reached_limits;
 
 async fn start_slow_origin(gate: &Gate) -> ScriptedOrigin {
@@ -68,7 +68,7 @@ async fn hundreds_of_slow_posts_pass_every_hop() {
         edge.shield = Some(toml::from_str(&table).unwrap());
     })
     .await;
-    let front = FrontDoor::start(&edge, &secret, "max_connections = 400").await;
+    let front = start_front(&edge, &secret, "limits.max_connections = 400").await;
     let clients = send_crowd(&origin, &front.site, "/a", 400).await;
     assert_eq!(shield.metric("edge_upstream_in_flight").await, 400.0);
     assert!(list_reached_limits(edge.admin()).await.is_empty());

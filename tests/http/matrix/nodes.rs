@@ -7,12 +7,10 @@ use meridian_config::edge::Edge;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::address;
 use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
+use meridian_tests::front::FrontProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
-use meridian_tests::process::Process;
 use meridian_tests::replica::{Replica, wait_for_members};
-use meridian_tests::tls;
 use meridian_tests::traffic::{check_causes, read_trial, start_trial};
-use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 use socket2::Socket;
 use tempfile::TempDir;
@@ -157,7 +155,7 @@ impl Route {
 #[derive(Debug)]
 pub(super) struct Nodes {
     /// In the order of `edges`.
-    fronts: [FrontDoor; 2],
+    fronts: [FrontProcess; 2],
     /// The edge at the origin, and one that uses it as its shield.
     edges: [EdgeProcess; 2],
     /// In the order of `edges`. They are drained, so the other edge of their region owns all URLs.
@@ -213,10 +211,8 @@ impl Nodes {
         // A trial must not change any exchange. Only one edge has it, so both ways are compared.
         let proposed = json!({ "default": true, "origins": ["origin-1"], "default_ttl": "1h" });
         start_trial(child.admin(), "default", &proposed).await;
-        let fronts = [
-            FrontDoor::start(&shield, &secret, "").await,
-            FrontDoor::start(&child, &secret, "").await,
-        ];
+        let fronts =
+            [start_front(&shield, &secret, "").await, start_front(&child, &secret, "").await];
         let edges = [shield, child];
         Self { fronts, edges, peers, _replica: replica, _auth: auth, _closed: closed, _home: home }
     }
@@ -297,63 +293,9 @@ fn join_region(
 }
 
 /// A front door with one edge. Its control plane is scripted, so the edge stays healthy during stalls.
-#[derive(Debug)]
-pub(super) struct FrontDoor {
-    pub(super) site: String,
-    pub(super) admin: String,
-    https: String,
-    _process: Process,
-    _control: ScriptedOrigin,
-    _ports: [Socket; 4],
-    _home: TempDir,
-}
-
-impl FrontDoor {
-    /// `limits` are further keys of `[limits]`.
-    pub(super) async fn start(edge: &EdgeProcess, secret: &Path, limits: &str) -> Self {
-        let edges = json!({ "edges": [{
-            "id": "fra-1", "name": "fra-1", "region": "fra", "city": "Frankfurt",
-            "location": [50.03, 8.57], "url": edge.url(), "admin": edge.admin(),
-            "state": "healthy", "intent": "active", "heard_ms_ago": 0,
-            "active_requests": 0, "requests_total": 0, "store_bytes": 0, "store_entries": 0,
-        }] });
-        let control = ScriptedOrigin::start().await;
-        control.script("/v1/edges?etag=steering", ok(edges.to_string()));
-        let (home, ports) = (
-            tempfile::tempdir().unwrap(),
-            [reserve_port(), reserve_port(), reserve_port(), reserve_port()],
-        );
-        let [listen, admin, site, https] = ports.each_ref().map(bound_address);
-        let (chain, key) = tls::save_certificate(home.path(), "site", &[HOST]);
-        let replica = control.address();
-        let config = format!(
-            "name = 'front-1'\nlisten = '{listen}'\nadmin = '{admin}'\nsite = '{site}'\n\
-             secret_file = {secret:?}\nreplicas = ['control-1']\npoll = '1s'\nprobe_timeout = '5m'\n\
-             [peers]\ncontrol-1 = '{replica}'\n\
-             [tls]\nlisten = '{https}'\nhttp3 = true\nhandshake_timeout = '5m'\n\
-             [[certificate]]\nchain = {chain:?}\nkey = {key:?}\n\
-             [limits]\nheader_timeout = '5m'\ncall_timeout = '5m'\ndrain_timeout = '100ms'\n{limits}"
-        );
-        let file = home.path().join("front.toml");
-        std::fs::write(&file, config).unwrap();
-        let mut process =
-            Process::start(home.path(), &["front", "--config", file.to_str().unwrap()]);
-        let ready = format!("http://{admin}/readyz?edges=1");
-        eventually("the front door is ready", WAIT_TIMEOUT, async || {
-            assert!(process.is_running(), "the front door has ended:\n{}", process.stderr());
-            Client::try_get(&ready).await.ok().filter(|reply| reply.status == 200)
-        })
-        .await;
-        let (site, https) = (format!("http://{site}"), format!("https://{https}"));
-        let admin = format!("http://{admin}");
-        Self {
-            site,
-            admin,
-            https,
-            _process: process,
-            _control: control,
-            _ports: ports,
-            _home: home,
-        }
-    }
+pub(super) async fn start_front(edge: &EdgeProcess, secret: &Path, settings: &str) -> FrontProcess {
+    let settings = format!(
+        "secret_file = {secret:?}\npoll = '1s'\nlimits.drain_timeout = '100ms'\n{settings}"
+    );
+    FrontProcess::start(&[edge], HOST, &settings).await
 }
