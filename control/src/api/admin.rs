@@ -96,6 +96,8 @@ fn membership_error(error: &MembershipError) -> ApiError {
             ErrorCode::BadRequest
         }
         MembershipError::Unreachable(_) => ErrorCode::UpstreamUnreachable,
+        MembershipError::NoMajority(_) => ErrorCode::NotReady,
+        MembershipError::LastVoter(_) => ErrorCode::InvalidValue,
         MembershipError::InProgress => ErrorCode::Overloaded,
         MembershipError::NotLeader => ErrorCode::NoQuorum,
         MembershipError::Failed(_) => ErrorCode::OutcomeUnknown,

@@ -72,6 +72,20 @@ async fn a_replica_joins_leads_and_leaves() {
 }
 
 #[tokio::test]
+async fn a_removal_just_after_a_failure_keeps_the_majority() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let failed = (leader + 1) % 3;
+    cluster.stop(failed).await;
+    let refused = members(&cluster, leader, &json!({"remove": name((leader + 2) % 3)})).await;
+    assert_eq!((refused.status, refused.code().as_str()), (503, "not_ready"));
+    assert_eq!(cluster.purge(leader, "after").send().await.status, 202);
+    let removed = members(&cluster, leader, &json!({"remove": name(failed)})).await;
+    assert!(matches!(removed.status, 200 | 202), "{removed:?}");
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
 async fn rejects_invalid_membership_changes() {
     let cluster = Cluster::start(3).await;
     let rows = [

@@ -25,6 +25,7 @@ pub(crate) async fn retry_call<T>(
 ) -> Result<T, ClientError> {
     let deadline = sys::now() + RETRY_TIMEOUT;
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+    let mut uncertain = None;
     loop {
         match call().await {
             // A failed TLS handshake.
@@ -41,9 +42,38 @@ pub(crate) async fn retry_call<T>(
                         error_chain(&error)
                     ));
                 }
+                if error.may_have_applied() {
+                    uncertain = Some(error);
+                }
                 sleep(sys::jittered(backoff)).await;
             }
+            // "Nothing was changed" is true of this attempt only.
+            Err(error) if error.is_no_quorum() => return Err(uncertain.unwrap_or(error)),
             outcome => return outcome,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::StatusCode;
+    use meridian_control_tls::node_role::NodeRole;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_quorum_does_not_hide_an_unknown_outcome() {
+        let mut first = Some("outcome_unknown");
+        let call = async || {
+            Err::<(), _>(ClientError::Rejected {
+                url: String::new(),
+                role: NodeRole::Control,
+                status: StatusCode::SERVICE_UNAVAILABLE,
+                code: Some(first.take().unwrap_or("no_quorum").to_owned()),
+                detail: String::new(),
+                violations: Vec::new(),
+            })
+        };
+        assert!(retry_call(call).await.unwrap_err().may_have_applied());
     }
 }

@@ -250,6 +250,11 @@ impl Replication {
         }
     }
 
+    /// Checks that a majority would remain without `name`, and returns one of its replicas.
+    pub async fn check_removal(&self, name: &NodeName) -> Result<NodeName, MembershipError> {
+        members::check_removal(&self.raft, &self.client, name).await
+    }
+
     /// Transfers leadership to `to`.
     pub async fn transfer_leadership(&self, to: &NodeName) -> Result<(), MembershipError> {
         let node = {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use meridian_config::units::NodeName;
 use meridian_control_node::replica_names::replace_node_ids;
 use meridian_control_node::sys;
@@ -48,6 +49,10 @@ pub enum MembershipError {
     NotMember(NodeName),
     #[error("{0} still has its disk and is still a member")]
     DiskIntact(NodeName),
+    #[error("without {0}, no majority of the replicas would be reachable")]
+    NoMajority(NodeName),
+    #[error("without {0}, no majority would remain: it is the only replica")]
+    LastVoter(NodeName),
     #[error("another membership change is in progress")]
     InProgress,
     #[error("{0} already belongs to a cluster: remove its folder `data` to let it join this one")]
@@ -234,6 +239,7 @@ pub(crate) async fn apply_change(
             if nodes.is_empty() {
                 return Err(MembershipError::NotMember(name.clone()));
             }
+            check_removal(raft, client, name).await?;
             remove_nodes(raft, nodes, &voters).await
         }
         MemberChange::Replace(name) => {
@@ -252,6 +258,33 @@ pub(crate) async fn apply_change(
             remove_nodes(raft, removed, &BTreeSet::new()).await
         }
     }
+}
+
+/// Checks that most of the voters other than `name` respond, and returns one of them. Heartbeats
+/// would miss a replica that has just died.
+pub(crate) async fn check_removal(
+    raft: &Raft,
+    client: &PeerClient,
+    name: &NodeName,
+) -> Result<NodeName, MembershipError> {
+    let mut voters = list_members(raft);
+    voters.retain(|member| member.voter && member.name != *name);
+    if voters.is_empty() {
+        return Err(MembershipError::LastVoter(name.clone()));
+    }
+    let probes: Vec<_> = voters.iter().map(|voter| probe_member(client, voter)).collect();
+    let reachable: Vec<NodeName> = join_all(probes).await.into_iter().flatten().collect();
+    match reachable.first() {
+        Some(first) if reachable.len() * 2 > voters.len() => Ok(first.clone()),
+        _ => Err(MembershipError::NoMajority(name.clone())),
+    }
+}
+
+/// The name of `member`, if it responds and still has its disk.
+async fn probe_member(client: &PeerClient, member: &Member) -> Option<NodeName> {
+    let responds = member.node == format_node_id(client.node)
+        || member.node == format_node_id(fetch_identity(client, &member.name).await?.node);
+    responds.then(|| member.name.clone())
 }
 
 /// Adds `name` as a learner, waits until it has caught up, and returns its node ID.

@@ -218,20 +218,10 @@ async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
 /// Rejects a removal that would leave no majority. If the leader itself is removed, it transfers
 /// the leadership first, and the client retries.
 async fn prepare_removal(raft: &Replication, name: &NodeName) -> Result<(), ApiError> {
-    let view = raft.view();
-    let voters = || view.peers.iter().filter(|peer| peer.name != *name && peer.role != "learner");
-    let reachable: Vec<_> = voters().filter(|peer| peer.reachable == Some(true)).collect();
-    let Some(successor) = reachable.first().filter(|_| reachable.len() * 2 > voters().count())
-    else {
-        let detail = format!("without {name}, no majority of the replicas would be reachable");
-        // A new leader has not reached all others yet, so the client may retry.
-        let code =
-            if voters().count() == 0 { ErrorCode::InvalidValue } else { ErrorCode::NotReady };
-        return Err(ApiError::new(code, detail));
-    };
-    if view.leader.as_ref() != Some(name) {
+    let successor = raft.check_removal(name).await.map_err(|error| membership_error(&error))?;
+    if raft.view().leader.as_ref() != Some(name) {
         return Ok(());
     }
-    raft.transfer_leadership(&successor.name).await.map_err(|error| membership_error(&error))?;
+    raft.transfer_leadership(&successor).await.map_err(|error| membership_error(&error))?;
     Err(store_error(OperationError::NotLeader))
 }
