@@ -90,6 +90,7 @@ impl std::error::Error for DecodeError {}
 fn describe_expected(expected: &dyn Expected) -> String {
     let text = expected.to_string();
     match text.as_str() {
+        "a nonzero u8" => "a whole number from 1 to 255".to_owned(),
         "a nonzero u16" => "a whole number from 1 to 65535".to_owned(),
         "a nonzero u32" => "a whole number from 1 to 4294967295".to_owned(),
         "u8" => "a whole number from 0 to 255".to_owned(),
