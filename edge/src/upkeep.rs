@@ -57,6 +57,9 @@ pub(crate) async fn run_maintenance(
     if edge.disk.is_some() {
         tasks.spawn(stop.clone().run_until_cancelled_owned(rewrite_popular(Arc::clone(&edge))));
     }
+    if edge.disk.is_some() && edge.shield_protocol.is_some() {
+        tasks.spawn(stop.clone().run_until_cancelled_owned(save_tombstones(Arc::clone(&edge))));
+    }
     let mut is_watching = false;
     health_checks.sync_with(&edge, &edge.list_upstreams());
     while stop.run_until_cancelled(sleep(TICK_INTERVAL)).await.is_some() {
@@ -133,6 +136,17 @@ pub(crate) async fn try_acquire_disk(edge: &Arc<Edge>) {
     };
     if let Err(error) = sys::blocking(acquire).await {
         tracing::error!(%error, "cannot check the disk cache folder");
+    }
+}
+
+/// Periodically writes the tombstones, so that a crash loses only the last ones.
+async fn save_tombstones(edge: Arc<Edge>) -> Option<Infallible> {
+    loop {
+        sleep(TICK_INTERVAL).await;
+        let disk = Arc::clone(edge.disk.as_ref()?);
+        if let Err(error) = sys::blocking(move || disk.save_tombstones()).await {
+            tracing::error!(%error, "cannot write the list of withdrawn pages");
+        }
     }
 }
 

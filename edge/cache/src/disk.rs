@@ -5,6 +5,7 @@
 //!   [`write_queue`] the write path
 //! - [`pending_reads`] collapsed reads · [`recent_keys`] use counts · [`open_bodies`]
 //! - [`sweep`] removes invalidated records · [`upgrade`] passes the disk to a new process
+//! - [`tombstone_files`] keeps tombstones across restarts
 //!
 //! The package `meridian_edge_disk` manages the files, and [`crate::purge`] decides which records
 //! may be used.
@@ -25,6 +26,7 @@ mod record;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod tombstone_files;
 pub mod upgrade;
 mod write_queue;
 mod writes;
@@ -57,6 +59,7 @@ use crate::disk::open_bodies::OpenBodies;
 use crate::disk::pending_reads::{PendingRead, PendingReads};
 use crate::disk::recent_keys::RecentKeys;
 use crate::disk::record::Timestamp;
+use crate::disk::tombstone_files::TombstoneFiles;
 use crate::disk::write_queue::{PendingWrite, WriteFn, WriteOutcome, WriteQueue};
 use crate::purge::disk_validity::{DiskUsability, DiskValidity};
 use crate::purge::epochs::{DiskHold, EpochLimits, Epochs, PurgeState};
@@ -116,6 +119,7 @@ pub struct Disk {
     acquiring: Mutex<()>,
     /// Set once the directory goes to a new process.
     relay: OnceLock<Relay>,
+    tombstone_files: TombstoneFiles,
     pub counters: Counters,
 }
 
@@ -242,6 +246,7 @@ impl Disk {
             missed: Mutex::new(MissedKeys::new(dir.handover())),
             admission: DiskAdmission::new(dir.capacity()),
             is_stalled: AtomicBool::new(false),
+            tombstone_files: TombstoneFiles::new(&dir.config.folder),
             dir,
             clock: Arc::clone(clock),
             epochs: Arc::clone(epochs),
@@ -311,6 +316,8 @@ impl Disk {
             );
         }
         self.clock_went_back.store(clock_went_back, Ordering::Relaxed);
+        // Even without the content: they are about the copies at other edges.
+        self.tombstone_files.load(&self.timestamp());
         let path = self.dir.config.folder.display();
         let starts = dir.starts();
         info!(folder = %path, starts, kept = keep_content, "disk cache enabled");
@@ -362,11 +369,21 @@ impl Disk {
     /// Writes queued responses until [`Disk::close`]. Runs on its own thread.
     pub fn run_writer(&self) {
         self.write_queue.run(|| self.clock.mono(), |key, pending| self.prepare_write(key, pending));
+        if !self.is_waiting() {
+            self.tombstone_files.close(|| self.timestamp());
+        }
         if self.relay.get().is_some() {
             // Running requests still read from it.
             self.content.load_full().iter().for_each(|content| content.stop_writing());
         } else if let Some(content) = self.content.swap(None) {
             content.close();
+        }
+    }
+
+    /// Writes the tombstones if they have changed. Call it regularly. Blocks.
+    pub fn save_tombstones(&self) {
+        if !self.is_waiting() {
+            self.tombstone_files.save_due(|| self.timestamp());
         }
     }
 

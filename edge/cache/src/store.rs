@@ -156,7 +156,7 @@ pub struct Store {
     pub replaced: AtomicU64,
     /// Records why recent keys left the cache.
     history: KeyHistory,
-    pub tombstones: Tombstones,
+    pub tombstones: Arc<Tombstones>,
 }
 
 impl Store {
@@ -182,7 +182,7 @@ impl Store {
             min_uses,
             replaced,
             history,
-            tombstones: Tombstones::default(),
+            tombstones: Arc::default(),
         }
     }
 
@@ -198,7 +198,8 @@ impl Store {
     ) -> Self {
         let Some(lower_tier) = lower_tier else { return self };
         let lower_tier: Arc<dyn LowerTier<CacheObject>> = Arc::<B>::clone(lower_tier);
-        Self { min_uses: lower_tier.min_uses(), lower_tier: Some(lower_tier), ..self }
+        let tombstones = lower_tier.share_tombstones();
+        Self { min_uses: lower_tier.min_uses(), lower_tier: Some(lower_tier), tombstones, ..self }
     }
 
     /// The response that `request` selects: absent after a hard purge, stale after a soft one.

@@ -403,7 +403,9 @@ fn is_cache_file(name: &str) -> bool {
     let is_numbered = |(stem, kind): (&str, &str)| {
         stem.parse::<u64>().is_ok() && ["segment", "list", "journal"].contains(&kind)
     };
-    [IDENTITY, CLEARED].contains(&name) || name.rsplit_once('.').is_some_and(is_numbered)
+    [IDENTITY, CLEARED].contains(&name)
+        || name.ends_with(".tombstones")
+        || name.rsplit_once('.').is_some_and(is_numbered)
 }
 
 /// Moves the disk cache's files to a new subdirectory, and returns its path.

@@ -94,7 +94,8 @@ pub(super) async fn take_over(
         let gets_disk = predecessor.is_some();
         let following = async {
             if let Some(old) = predecessor
-                && let Err(error) = old.apply_changes(&edge.journal, &edge.store, &stop).await
+                && let Err(error) =
+                    old.apply_changes(&edge.journal, &edge.store, &edge.clock, &stop).await
             {
                 warn!(%error, "cannot receive the last purges of the old process");
             }

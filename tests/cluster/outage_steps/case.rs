@@ -67,6 +67,8 @@ pub(super) enum Step {
     SoftPurge,
     /// The origin refuses the expired pages of a group, once each, to a client of this edge.
     Withdraw(Id, usize),
+    /// A client of this edge deletes the same pages. Their copies at other edges have expired.
+    Delete(Id, usize),
     /// Successful POSTs to more URLs than `purge.max_selectors`.
     FloodWithPosts(Id),
     /// Requests all pages.
@@ -121,7 +123,8 @@ fn draw_other_step(rng: &mut StdRng, edges: &Tier, is_answering: bool) -> Option
     let group = rng.random_range(0..GROUPS);
     match rng.random_range(0..24) {
         0..4 => is_answering.then_some(Step::StopOrigin),
-        4..9 => is_answering.then_some(Step::Withdraw(edge, group)),
+        4..7 => is_answering.then_some(Step::Withdraw(edge, group)),
+        7..9 => is_answering.then_some(Step::Delete(edge, group)),
         // Rare, because it costs as much as the rest of a case.
         9 => (is_answering && group < 2).then_some(Step::FloodWithPosts(edge)),
         10..14 => Some(Step::Purge(group)),

@@ -172,6 +172,7 @@ impl Player {
                 control.purge_everywhere(&json!({"prefix": "/", "soft": true})).await;
             }
             Step::Withdraw(id, group) => self.withdraw_group(id, group).await,
+            Step::Delete(id, group) => self.delete_group(id, group).await,
             Step::FloodWithPosts(id) => send_posts(&self.nodes.edges[&id].url).await,
             Step::Visit(id) => self.visit_edge(id, |_| true).await,
         }
@@ -209,15 +210,42 @@ impl Player {
         wait_for_exits(&[old]).await;
     }
 
-    async fn withdraw_group(&self, id: Id, group: usize) {
-        let origin = self.origin.as_ref().unwrap();
-        let url = &self.nodes.edges[&id].url;
+    /// Returns the available pages of `group` whose requests now go to the origin.
+    async fn expire_group(&self, group: usize) -> Vec<&Page> {
         // Fresh pages have copies at other members, but must expire to reach the origin.
         let expire = json!({"url": format!("{HOST}/Fresh/{group}"), "soft": true});
         self.nodes.replica.control().purge_everywhere(&expire).await;
-        let refusal = [403, 404, 410][group % 3];
         let pages = self.pages.all.iter().filter(|page| page.group == group && page.is_available());
-        for page in pages.filter(|page| page.is_expired() || page.kind == Kind::Fresh) {
+        pages.filter(|page| page.is_expired() || page.kind == Kind::Fresh).collect()
+    }
+
+    async fn delete_group(&self, id: Id, group: usize) {
+        let origin = self.origin.as_ref().unwrap();
+        let mut client = Client::http1(&self.nodes.edges[&id].url).await.unwrap();
+        for page in self.expire_group(group).await {
+            page.state.set(State::Leaving);
+            origin.script_fn(&page.path, |request| {
+                status(if request.method == "DELETE" { 204 } else { 500 })
+            });
+            let request = Request::delete(&page.path).header("host", HOST);
+            let reply = client.send(request.body(Bytes::new()).unwrap()).await.unwrap();
+            assert_eq!(reply.status, 204, "{reply:?}");
+            // For `failure_ttl` after the client's last request, an edge does not ask the owner.
+            for (_, url) in self.nodes.list_entrances().into_iter().filter(|_| page.is_busy()) {
+                eventually(format!("{} is gone", page.path), WAIT_TIMEOUT, async || {
+                    page.request(&url).await.ok().filter(|reply| reply.status != 200)
+                })
+                .await;
+            }
+            page.state.set(State::Withdrawn);
+        }
+    }
+
+    async fn withdraw_group(&self, id: Id, group: usize) {
+        let origin = self.origin.as_ref().unwrap();
+        let url = &self.nodes.edges[&id].url;
+        let refusal = [403, 404, 410][group % 3];
+        for page in self.expire_group(group).await {
             page.state.set(State::Leaving);
             origin.script(&page.path, status(refusal));
             // An edge remembers the last failure for `failure_ttl`.

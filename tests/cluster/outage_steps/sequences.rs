@@ -8,8 +8,8 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::outage_steps::case::Id::{Edge, Shield};
 use crate::outage_steps::case::Step::{
-    Drain, FloodWithPosts, Purge, Restore, ShowMaintenance, SoftPurge, Start, Stop, StopOrigin,
-    ToggleBotRule, Upgrade, Withdraw,
+    Delete, Drain, FloodWithPosts, Purge, Restore, ShowMaintenance, SoftPurge, Start, Stop,
+    StopOrigin, ToggleBotRule, Upgrade, Withdraw,
 };
 use crate::outage_steps::case::{Case, Setup, Step};
 use crate::outage_steps::pages::{Pages, RULES, SITE};
@@ -101,6 +101,12 @@ async fn posts_to_many_urls_keep_every_page() {
 #[tokio::test]
 async fn a_withdrawn_page_returns_at_no_member() {
     let steps = [Withdraw(Edge(1), 0), Withdraw(Edge(2), 1), StopOrigin, Stop(Edge(1))];
+    assert_safe(Setup { edges: 3, ..ONE_EDGE }, &steps).await;
+}
+
+#[tokio::test]
+async fn a_deleted_page_returns_at_no_member() {
+    let steps = [Delete(Edge(1), 0), Delete(Edge(2), 1)];
     assert_safe(Setup { edges: 3, ..ONE_EDGE }, &steps).await;
 }
 

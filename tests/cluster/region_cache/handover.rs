@@ -239,3 +239,28 @@ async fn the_error_of_a_shield_reports_a_withdrawal() {
         assert_eq!(child.get(&path).await.status, 500, "{path}");
     }
 }
+
+#[tokio::test]
+async fn a_hot_copy_made_after_a_post_in_another_region_replaces_no_error() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(public("page"));
+    let url = origin.url();
+    let cluster =
+        Cluster::start(&[&url, "--regions", "iad,fra", "--edges", "2", "--shield", "iad"]).await;
+    let edges = cluster.file().edges;
+    for edge in &edges {
+        let has_peer = async || (metric(edge.admin(), "edge_peers").await == 2.0).then_some(());
+        eventually("the edge knows its region", WAIT_TIMEOUT, has_peer).await;
+    }
+    cluster.edge("fra").get("/page").await;
+    post(&cluster.edge("iad"), "/page").await;
+    origin.script_default(status(503));
+    for edge in edges.iter().filter(|edge| edge.name.starts_with("fra")) {
+        make_hot_copy(edge, "/page").await;
+    }
+    Control::for_cluster(&cluster).purge_everywhere(&json!({"prefix": "/", "soft": true})).await;
+    for edge in &edges {
+        let reply = edge.get("/page").await;
+        assert_eq!(reply.status, 503, "{reply:?}");
+    }
+}

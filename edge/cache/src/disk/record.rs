@@ -11,7 +11,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
 use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
@@ -53,6 +53,26 @@ pub(super) struct Timestamp {
     pub(super) boot: [u8; 16],
     /// The wall clock is earlier than the modification time of files from before the reboot.
     pub(super) clock_went_back: bool,
+}
+
+impl Timestamp {
+    /// Milliseconds since 1970, and since boot.
+    pub(super) fn encode_instant(&self, at: Instant) -> [u64; 2] {
+        let elapsed = self.now.mono.saturating_duration_since(at);
+        let wall = self.now.wall.duration_since(UNIX_EPOCH).unwrap_or_default();
+        [wall, self.since_boot].map(|clock| millis(clock.saturating_sub(elapsed)))
+    }
+
+    /// How long ago an encoded instant was. `None` if the clock has gone back since.
+    pub(super) fn elapsed_since(&self, at: [u64; 2], boot: [u8; 16]) -> Option<Duration> {
+        let [wall, since_boot] = at.map(Duration::from_millis);
+        // Zero is any time before that boot.
+        if boot == self.boot && !since_boot.is_zero() {
+            return Some(self.since_boot.saturating_sub(since_boot));
+        }
+        let now = self.now.wall.duration_since(UNIX_EPOCH).unwrap_or_default();
+        now.checked_sub(wall).filter(|_| !self.clock_went_back)
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -160,14 +180,11 @@ fn encode_variant(
         coded.push((u8::try_from(number?).ok()?, encoded.digest));
         bodies.push(encoded.body.load()?.into_owned());
     }
-    let resident = timestamp.now.mono.saturating_duration_since(head.arrived);
-    let wall = timestamp.now.wall.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let arrived = [wall, timestamp.since_boot].map(|clock| millis(clock.saturating_sub(resident)));
     Some(VariantRecord {
         head: record,
         fields: head.headers.to_lines().into(),
         surrogate: head.headers.surrogate_bytes().to_vec().into(),
-        arrived,
+        arrived: timestamp.encode_instant(head.arrived),
         shape,
         has_forms: stored.encodings().is_some(),
         coded,
@@ -257,7 +274,7 @@ impl RecordDecoder<'_> {
         bodies: &mut impl Iterator<Item = RecordBody>,
     ) -> Option<CacheObject> {
         let now = self.timestamp.now;
-        let elapsed = self.elapsed_since(record.arrived, boot);
+        let elapsed = self.timestamp.elapsed_since(record.arrived, boot);
         let mut head = self.decode_head(record, elapsed.unwrap_or_default())?;
         let tags = self.hash_tags(&head);
         head.last_resort = Duration::from_millis(last_resort.limit_millis).into();
@@ -275,16 +292,6 @@ impl RecordDecoder<'_> {
         let stored = CacheObject::from_parts(head, body, mark).with_encodings(encodings);
         stored.set_copy_state(CopyState::Current);
         Some(if elapsed.is_none() { stored.to_outdated(now) } else { stored })
-    }
-
-    /// How long ago a response arrived. `None` if the clock has gone back since.
-    fn elapsed_since(&self, arrived: [u64; 2], boot: [u8; 16]) -> Option<Duration> {
-        let [wall, since_boot] = arrived.map(Duration::from_millis);
-        if boot == self.timestamp.boot {
-            return Some(self.timestamp.since_boot.saturating_sub(since_boot));
-        }
-        let now = self.timestamp.now.wall.duration_since(UNIX_EPOCH).unwrap_or_default();
-        now.checked_sub(wall).filter(|_| !self.timestamp.clock_went_back)
     }
 
     async fn decode_body(

@@ -4,8 +4,8 @@
 //! 1. The new process sends [`PREPARE`]. The old one, still serving, writes what it has only in
 //!    memory, and answers with the seed of its selector hashes.
 //! 2. Once replaced, the old one stops writing, which unlocks the directory. It can still read.
-//! 3. It sends later purges and withdrawals as lines of JSON. The new one answers each line with
-//!    [`APPLIED`], and only then does the client of a POST get its response.
+//! 3. It sends later purges, withdrawals and tombstones as lines of JSON. The new one answers each
+//!    line with [`APPLIED`], and only then does the client of a POST get its response.
 //!
 //! # Invariants
 //! - Each purge of the old process is in its journal or confirmed by the new one. Otherwise a standby
@@ -13,9 +13,11 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream as StdStream;
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use meridian_edge_base::sys::clock::SharedClock;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -27,6 +29,7 @@ use crate::purge::journal::{PurgeJournal, SYNC_TIMEOUT};
 use crate::purge::relay::{LateChange, Relay};
 use crate::purge::selector::{PurgeStrength, Selector};
 use crate::store::Store;
+use crate::store::tombstones::Tombstone;
 
 const PREPARE: u8 = b'p';
 const APPLIED: u8 = b'a';
@@ -96,6 +99,7 @@ impl Successor {
         let (relay, mut receiver) = Relay::open();
         journal.attach_relay(relay.clone());
         drop(disk.relay.set(relay.clone()));
+        store.tombstones.attach_relay(relay.clone(), Arc::clone(&disk.clock));
         store.persist_changed();
         disk.close();
         let sending = async {
@@ -156,6 +160,7 @@ impl Predecessor {
         self,
         journal: &PurgeJournal,
         store: &Store,
+        clock: &SharedClock,
         stop: &CancellationToken,
     ) -> io::Result<()> {
         self.link.set_nonblocking(true)?;
@@ -167,6 +172,10 @@ impl Predecessor {
             {
                 match change {
                     LateChange::Withdrawal(key) => store.repeat_withdrawal(&key),
+                    LateChange::Tombstone { name, age, spared, was_cached } => {
+                        let tombstone = Tombstone::from_age(clock.mono(), age, spared, was_cached);
+                        store.tombstones.record(&name.as_str().into(), tombstone);
+                    }
                     LateChange::Purge(purge) if self.seed == epochs.seed() => {
                         epochs.repeat_purges(&purge, 0)
                     }

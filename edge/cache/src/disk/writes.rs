@@ -1,6 +1,7 @@
 //! Queues stored responses for the disk, retries rejected writes, and slows large fills down to the
 //! disk's speed.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use crate::purge::epochs::PurgeState;
 use crate::purge::relay::LateChange;
 use crate::store::key::resource;
 use crate::store::lower_tier::{CopyState, LowerTier};
+use crate::store::tombstones::Tombstones;
 use crate::store::{CacheObject, Store};
 
 /// Cache fills and retries wait while more than this many bytes are queued. That leaves half of the
@@ -147,6 +149,10 @@ impl LowerTier<CacheObject> for Disk {
         if let Some(relay) = self.relay.get() {
             relay.send(LateChange::Withdrawal(key.to_owned()));
         }
+    }
+
+    fn share_tombstones(&self) -> Arc<Tombstones> {
+        Arc::clone(&self.tombstone_files.tombstones)
     }
 
     fn oldest_stamp(&self) -> Option<u64> {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -19,6 +20,13 @@ pub(crate) enum LateChange {
     Purge(PersistedEpochs),
     /// The origin has withdrawn the page with this cache key.
     Withdrawal(String),
+    /// For the copies at other edges.
+    Tombstone {
+        name: String,
+        age: Duration,
+        spared: Option<u16>,
+        was_cached: bool,
+    },
     /// Changes were lost.
     Unknown,
 }
@@ -28,7 +36,7 @@ enum Queued {
     Waiter(oneshot::Sender<()>),
 }
 
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(crate) struct Relay {
     queue: mpsc::Sender<Queued>,
     has_overflowed: Arc<AtomicBool>,

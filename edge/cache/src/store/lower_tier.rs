@@ -2,6 +2,9 @@
 //! popular, evicted and invalidated URLs.
 
 use std::fmt::Debug;
+use std::sync::Arc;
+
+use crate::store::tombstones::Tombstones;
 
 /// A tier that persists stored responses `S`.
 ///
@@ -25,6 +28,11 @@ pub trait LowerTier<S>: Debug + Send + Sync {
 
     /// Reports that the origin has withdrawn `key`. Unlike the others, it is called without the lock.
     fn report_withdrawal(&self, _key: &str) {}
+
+    /// The tombstones that this tier restores and saves.
+    fn share_tombstones(&self) -> Arc<Tombstones> {
+        Arc::default()
+    }
 
     /// A lower bound for the stamps in this tier. `None`: it is empty.
     fn oldest_stamp(&self) -> Option<u64>;

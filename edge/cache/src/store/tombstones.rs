@@ -9,12 +9,17 @@
 
 use std::collections::HashMap;
 use std::mem;
-use std::time::Instant;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 use http::StatusCode;
+use meridian_config::hex;
+use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_semantics::stored::StoredHead;
 use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
 
+use crate::purge::relay::{LateChange, Relay};
 use crate::purge::selector::Resource;
 use crate::store::key::{CacheKey, resource};
 
@@ -22,6 +27,8 @@ use crate::store::key::{CacheKey, resource};
 const MAX_BYTES: usize = 2 << 20;
 /// The memory of a tombstone in addition to its name.
 const OVERHEAD: usize = 96;
+/// By how much a hot copy may seem younger than its original: `Age` has whole seconds.
+pub const AGE_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// Voids the responses that arrived before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,9 +41,25 @@ pub struct Tombstone {
 }
 
 impl Tombstone {
-    pub fn covers<F>(&self, head: &StoredHead<F>) -> bool {
-        head.arrived <= self.at && self.spared != Some(head.status)
+    /// One that another process has recorded, `age` before `now`.
+    pub fn from_age(now: Instant, age: Duration, spared: Option<u16>, was_cached: bool) -> Self {
+        let spared = spared.and_then(|code| StatusCode::from_u16(code).ok());
+        Self { at: now.checked_sub(age).unwrap_or(now), spared, was_cached }
     }
+
+    pub fn covers<F>(&self, head: &StoredHead<F>) -> bool {
+        find_first_arrival(head) <= self.at && self.spared != Some(head.status)
+    }
+}
+
+/// When a response may have reached the region. An owner that has missed an invalidation still
+/// hands out hot copies, so their own arrival proves nothing.
+pub fn find_first_arrival<F>(head: &StoredHead<F>) -> Instant {
+    if !head.is_hot_copy {
+        return head.arrived;
+    }
+    let age = head.initial_age.get().saturating_add(AGE_TOLERANCE);
+    head.arrived.checked_sub(age).unwrap_or(head.arrived)
 }
 
 /// The name of a tombstone for all keys of a URL. That of a withdrawal is the cache key itself.
@@ -49,9 +72,19 @@ pub fn name_group(url: &Resource<'_>, group: &str) -> CacheKey {
     format!("{} group {} {group}", url.site, url.host).as_str().into()
 }
 
+/// The name on disk, and so after a restart, of a key that has more than a URL. The rest may be a
+/// client's credential, and becomes a hash.
+pub(crate) fn redact_name(key: &str) -> Option<CacheKey> {
+    let (site, rest) = key.split_once(' ')?;
+    let (parts, url) = rest.split_once(' ').filter(|(parts, _)| parts.contains(';'))?;
+    let hash = hex::encode(Sha256::digest(parts).get(..12)?);
+    Some(format!("{site} #{hash} {url}").as_str().into())
+}
+
 /// The names of the tombstones that apply to `key`, apart from those of groups.
 pub fn list_names(key: &str) -> impl Iterator<Item = CacheKey> {
-    resource(key).split_targets().map(|url| name_url(&url)).chain([key.into()])
+    let urls = resource(key).split_targets().map(|url| name_url(&url));
+    urls.chain([key.into()]).chain(redact_name(key))
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +93,8 @@ struct Generations {
     older: HashMap<CacheKey, Tombstone>,
     newer_bytes: usize,
     forgotten_at: Option<Instant>,
+    /// Counts the changes.
+    revision: u64,
 }
 
 impl Generations {
@@ -67,7 +102,12 @@ impl Generations {
         self.newer.get(name).or_else(|| self.older.get(name)).copied()
     }
 
+    fn list(&self) -> impl Iterator<Item = (CacheKey, Tombstone)> {
+        self.older.iter().chain(&self.newer).map(|(name, tombstone)| (name.clone(), *tombstone))
+    }
+
     fn insert(&mut self, name: &CacheKey, tombstone: Tombstone) {
+        self.revision += 1;
         self.older.remove(name);
         if self.newer.insert(name.clone(), tombstone).is_none() {
             self.newer_bytes += name.as_str().len() + OVERHEAD;
@@ -80,6 +120,7 @@ impl Generations {
     }
 
     fn remove(&mut self, name: &str) {
+        self.revision += u64::from(self.get(name).is_some());
         self.older.remove(name);
         if self.newer.remove(name).is_some() {
             self.newer_bytes -= name.len() + OVERHEAD;
@@ -94,17 +135,25 @@ struct Tables {
 }
 
 impl Tables {
+    fn select(&self, was_cached: bool) -> &Generations {
+        if was_cached { &self.cached } else { &self.uncached }
+    }
+
     fn get(&self, name: &str) -> Option<Tombstone> {
         self.cached.get(name).or_else(|| self.uncached.get(name))
     }
 }
 
 #[derive(Debug, Default)]
-pub struct Tombstones(Mutex<Tables>);
+pub struct Tombstones {
+    tables: Mutex<Tables>,
+    /// Set once the disk goes to a new process.
+    successor: OnceLock<(Relay, SharedClock)>,
+}
 
 impl Tombstones {
     pub fn record(&self, name: &CacheKey, mut tombstone: Tombstone) {
-        let mut tables = self.0.lock();
+        let mut tables = self.tables.lock();
         if let Some(known) = tables.get(name.as_str()) {
             let was_cached = known.was_cached || tombstone.was_cached;
             if known.at > tombstone.at {
@@ -118,35 +167,60 @@ impl Tombstones {
         } else {
             tables.uncached.insert(name, tombstone);
         }
+        if let Some((relay, clock)) = self.successor.get() {
+            relay.send(LateChange::Tombstone {
+                name: name.to_string(),
+                age: clock.mono().saturating_duration_since(tombstone.at),
+                spared: tombstone.spared.map(u16::from),
+                was_cached: tombstone.was_cached,
+            });
+        }
+    }
+
+    pub(crate) fn attach_relay(&self, relay: Relay, clock: SharedClock) {
+        drop(self.successor.set((relay, clock)));
+    }
+
+    /// When `key` was last withdrawn, or its URL invalidated.
+    pub fn find_latest(&self, key: &str) -> Option<Instant> {
+        list_names(key).filter_map(|name| Some(self.get(name.as_str())?.at)).max()
     }
 
     pub fn get(&self, name: &str) -> Option<Tombstone> {
-        self.0.lock().get(name)
+        self.tables.lock().get(name)
     }
 
     pub fn remove(&self, name: &str) {
-        let mut tables = self.0.lock();
-        tables.cached.remove(name);
-        tables.uncached.remove(name);
+        let redacted = redact_name(name);
+        let mut tables = self.tables.lock();
+        for name in redacted.iter().map(CacheKey::as_str).chain([name]) {
+            tables.cached.remove(name);
+            tables.uncached.remove(name);
+        }
     }
 
     /// The time of the newest tombstone with this `was_cached` that was dropped for lack of memory.
     pub fn find_forgotten(&self, was_cached: bool) -> Option<Instant> {
-        let tables = self.0.lock();
-        if was_cached { tables.cached.forgotten_at } else { tables.uncached.forgotten_at }
+        self.tables.lock().select(was_cached).forgotten_at
     }
 
     pub fn list(&self) -> Vec<(CacheKey, Tombstone)> {
-        let Tables { cached, uncached } = &*self.0.lock();
-        let all = [&cached.older, &cached.newer, &uncached.older, &uncached.newer];
-        all.into_iter().flatten().map(|(name, tombstone)| (name.clone(), *tombstone)).collect()
+        let Tables { cached, uncached } = &*self.tables.lock();
+        cached.list().chain(uncached.list()).collect()
+    }
+
+    /// Changes whenever [`Self::list_table`] does.
+    pub(crate) fn read_revision(&self, was_cached: bool) -> u64 {
+        self.tables.lock().select(was_cached).revision
+    }
+
+    pub(crate) fn list_table(&self, was_cached: bool) -> Vec<(CacheKey, Tombstone)> {
+        self.tables.lock().select(was_cached).list().collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use meridian_edge_base::sys::clock::{Clock, SystemClock};
 
     use super::*;

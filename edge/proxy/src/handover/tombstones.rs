@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use http::StatusCode;
 use meridian_control_node::sys;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::tombstones::{Tombstone, list_names};
@@ -107,8 +106,7 @@ pub(crate) async fn apply(core: &Core, list: Vec<SentTombstone>, is_for_owner: b
     let mut received = HashMap::new();
     for SentTombstone { name, age, spared, was_cached } in list {
         let name = edge.sites.load().import_key(&name);
-        let spared = spared.and_then(|code| StatusCode::from_u16(code).ok());
-        let tombstone = Tombstone { at: now.checked_sub(age).unwrap_or(now), spared, was_cached };
+        let tombstone = Tombstone::from_age(now, age, spared, was_cached);
         // Other edges would not learn when the page is reinstated.
         if is_for_owner {
             edge.store.tombstones.record(&name, tombstone);

@@ -53,10 +53,12 @@ impl Invalidation<'_> {
         stamp
     }
 
-    /// Keeps older copies from moving to this edge. Call it before [`Self::apply`], which stops those
-    /// that are on their way.
+    /// Keeps older copies from moving to this edge, and from replacing its errors at a child. Call it
+    /// before [`Self::apply`], which stops those that are on their way.
     pub(super) fn record_tombstones(&self, edge: &Edge) {
-        let Some(own) = self.keys.first().filter(|_| edge.handover.is_enabled()) else { return };
+        let Some(own) = self.keys.first().filter(|_| edge.shield_protocol.is_some()) else {
+            return;
+        };
         let tombstone = Tombstone { at: edge.clock.mono(), spared: None, was_cached: true };
         for group in parse_groups(self.headers, &CACHE_GROUP_INVALIDATION) {
             edge.store.tombstones.record(&name_group(&own.resource(), &group), tombstone);
@@ -64,7 +66,10 @@ impl Invalidation<'_> {
         for key in &self.keys {
             // A child's message has the scheme `http` for both.
             let with_tls = key.as_str().replacen(" http ", " https ", 1);
-            let was_cached = [key.as_str(), &with_tls].iter().any(|key| edge.store.was_cached(key));
+            let was_cached = [key.as_str(), &with_tls].iter().any(|key| {
+                edge.store.was_cached(key)
+                    || edge.disk.as_ref().is_some_and(|disk| disk.may_contain(key))
+            });
             for url in key.resource().split_targets() {
                 edge.store
                     .tombstones

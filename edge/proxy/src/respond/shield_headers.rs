@@ -58,6 +58,13 @@ pub(crate) fn add_for_cached<B>(
         find_cursor(core, stored.mark().stamp())
     };
     mark_shared(cursor, stored.head(), &stored.surrogate(), response);
+    // The child would replace a cached error with its own copy, like any other.
+    if response.status().is_server_error()
+        && let Some(at) = core.edge.store.tombstones.find_latest(key)
+        && let Some(hop) = response.extensions_mut().get_mut::<HopResponse>()
+    {
+        hop.withdrawn = Some(core.mono().saturating_duration_since(at));
+    }
 }
 
 /// Describes the response of a shared fetch.

@@ -93,7 +93,7 @@ pub(crate) fn record_report(core: &Core, client: &ClientRequest, headers: &Heade
     *client.miss.lock() = cause.map(|cause| MissDetail::new(cause, detail.to_owned()));
 }
 
-/// Adds to an error for another edge that the origin has withdrawn the page, if it has.
+/// Adds to an error for another edge that the page was withdrawn or invalidated, if it was.
 pub(crate) fn report_withdrawal<B>(
     core: &Core,
     keys: &[CacheKey],
@@ -105,8 +105,8 @@ pub(crate) fn report_withdrawal<B>(
         let vary = &old.head().vary;
         old.is_withdrawn() && vary.has_credential() && vary.matches(&client.headers)
     };
-    let find_age = |key: &CacheKey| match store.tombstones.get(key.as_str()) {
-        Some(tombstone) => Some(core.mono().saturating_duration_since(tombstone.at)),
+    let find_age = |key: &CacheKey| match store.tombstones.find_latest(key.as_str()) {
+        Some(at) => Some(core.mono().saturating_duration_since(at)),
         // The variant of one client has no tombstone.
         None => store.variants(key.as_str()).iter().any(is_withdrawn).then_some(Duration::ZERO),
     };
@@ -118,9 +118,7 @@ pub(crate) fn report_withdrawal<B>(
 /// Drops this edge's copy of a page that was withdrawn at `parent`, `age` ago.
 pub(crate) fn accept_withdrawal(core: &Core, key: &CacheKey, parent: &Upstream, age: Duration) {
     let store = &core.edge.store;
-    let now = core.mono();
-    let at = now.checked_sub(age).unwrap_or(now);
-    let tombstone = Tombstone { at, spared: None, was_cached: store.was_cached(key.as_str()) };
+    let tombstone = Tombstone::from_age(core.mono(), age, None, store.was_cached(key.as_str()));
     // An owner passes on what its shield reports.
     if !parent.is_peer() {
         store.tombstones.record(key, tombstone);

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use meridian_control_wire::outage::{Sharing, Verdict};
 use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::tombstones::list_names;
+use meridian_edge_cache::store::tombstones::find_first_arrival;
 use meridian_edge_proxy::fetch::sibling::uses_siblings;
 use meridian_edge_proxy::handover::export::may_move;
 use meridian_edge_proxy::state::Edge;
@@ -34,15 +34,14 @@ pub(super) fn add_tiers(
         let sources = peers.siblings.list_sources(key, true, now.mono);
         siblings.extend(sources.iter().filter_map(|source| name_parent(&source.upstream, site)));
     }
-    let find_tombstone =
-        |name: &str| Some(to_unix_millis(edge.store.tombstones.get(name)?.at, now));
+    let voided_at = edge.store.tombstones.find_latest(key).map(|at| to_unix_millis(at, now));
     let sharing = Sharing {
         siblings,
         may_move: uses_siblings && stored.is_some_and(may_move),
         fresh_seconds: verdict.sharing.fresh_seconds,
-        cached_at: stored.map(|stored| to_unix_millis(stored.head().arrived, now)),
-        withdrawn_at: find_tombstone(key),
-        invalidated_at: list_names(key).filter_map(|name| find_tombstone(name.as_str())).max(),
+        cached_at: stored.map(|stored| to_unix_millis(find_first_arrival(stored.head()), now)),
+        withdrawn_at: voided_at,
+        invalidated_at: voided_at,
     };
     let origins = site.origins_for(*matched);
     Verdict {

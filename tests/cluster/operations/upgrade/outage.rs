@@ -4,7 +4,7 @@ use http::Method;
 use http_body_util::BodyExt as _;
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply, get};
-use meridian_tests::edge::EdgeProcess;
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::{Signal, is_meridian_process, send_signal, wait_for_exits};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
@@ -156,4 +156,58 @@ async fn an_invalidation_outlives_a_new_process_that_dies() {
     wait_for_exits(&[old]).await;
     start_again(&mut service).await;
     assert_eq!(service.edge.get("/posted").await.status, 503);
+}
+
+#[tokio::test]
+async fn the_tombstones_of_a_shield_outlast_its_process() {
+    let origin = ScriptedOrigin::start().await;
+    let home = tempfile::tempdir().unwrap();
+    let secret = home.path().join("secret");
+    std::fs::write(&secret, "a-secret-of-all-the-nodes").unwrap();
+    let table = format!("secret_file = {secret:?}");
+    let folder = home.path().join("disk");
+    let mut shield =
+        EdgeProcess::with_protocol(ClientProtocol::ClearText, &origin.address(), |edge| {
+            with_long_drain(edge);
+            edge.disk.as_mut().unwrap().folder.clone_from(&folder);
+            edge.name = "iad-1".parse().unwrap();
+            edge.shield = Some(toml::from_str(&table).unwrap());
+        })
+        .await;
+    let child = EdgeProcess::start(&origin, |edge| {
+        edge.site[0].serve_stale_after = Some(timer(30_000));
+        edge.peers.insert("iad-1".parse().unwrap(), shield.address().parse().unwrap());
+        edge.origin.push(toml::from_str("name = 'iad-1'\nconnect_timeout = '1m'").unwrap());
+        edge.shield = Some(toml::from_str(&format!("nodes = ['iad-1']\n{table}")).unwrap());
+    })
+    .await;
+    let paths = ["/crash", "/restart", "/upgrade", "/late", "/kept"];
+    origin.script_default(ok("page").header("cache-control", "max-age=0, stale-if-error=600"));
+    for path in paths {
+        assert_eq!(child.get(path).await.text(), "page");
+    }
+
+    origin.script_default(status(403));
+    shield.get("/crash").await;
+    let is_saved = async || folder.join("cached.tombstones").exists().then_some(());
+    eventually("the tombstone is on disk", WAIT_TIMEOUT, is_saved).await;
+    shield.restart(Signal::KILL).await;
+    shield.get("/restart").await;
+    shield.restart(Signal::TERM).await;
+    shield.get("/upgrade").await;
+    let deleted = Gate::closed();
+    origin.script_default(status(204).wait_for(&deleted));
+    let late = begin_request(&shield, &origin, Method::DELETE, "/late").await;
+    origin.script_default(status(500));
+    let mut service = Service::of(shield);
+    let old = service.begin_upgrade().await;
+    service.edge.get("/other").await; // answered once the new process has the disk
+    deleted.open();
+    assert_eq!(late.join_all().await[0].status, 204);
+    wait_for_exits(&[old]).await;
+
+    for path in paths {
+        let reply = child.get(path).await;
+        assert_eq!(reply.text() == "page", path == "/kept", "{path}: {reply:?}");
+    }
 }

@@ -21,7 +21,7 @@ use meridian_edge_cache::store::commit::{MergeAction, NewEntry};
 use meridian_edge_cache::store::key::{CacheKey, ERROR_PAGE, resource, split_subkey};
 use meridian_edge_cache::store::memory::Reservation;
 use meridian_edge_cache::store::ticket::Ticket;
-use meridian_edge_cache::store::tombstones::{list_names, name_group};
+use meridian_edge_cache::store::tombstones::{AGE_TOLERANCE, list_names, name_group};
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits};
@@ -45,8 +45,6 @@ use crate::state::Core;
 
 /// Max time for one response.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
-/// By how much a hot copy may seem younger than its original: `Age` has whole seconds.
-const AGE_TOLERANCE: Duration = Duration::from_secs(2);
 
 pub(crate) struct Import<'a> {
     pub(crate) core: &'a Arc<Core>,
