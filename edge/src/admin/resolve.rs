@@ -85,7 +85,12 @@ pub(super) async fn resolve_url<'s>(
     let mut routing = apply_rewrites(edge, site, probe);
     let (site, function) = follow_function(edge, sites, site, &client_target, probe, &mut routing)?;
     let sent = probe.headers.clone();
-    let matched = apply_header_rules(edge, site, probe);
+    let mut matched = apply_header_rules(edge, site, probe);
+    if routing.rewritten_to.as_deref().and_then(|to| to.split('?').next())
+        == Some(probe.target.path())
+    {
+        matched = site.rules.follow_rewrite(routing.client_rules, matched);
+    }
     let (key, variants) =
         find_key_and_variants(edge, site, probe, matched, routing.client_targets.as_deref());
     let mut resolved =

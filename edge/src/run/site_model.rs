@@ -71,6 +71,7 @@ impl SiteModel {
             rewrite_target(site, client_rules, SCHEME, &Destination::resolve(uri), headers, None);
         let (uri, matched) =
             rewritten.as_ref().map_or((uri, client_rules), |(to, _)| (to, find_rules(to)));
+        let matched = site.rules.follow_rewrite(client_rules, matched);
         let destination = Destination::resolve(uri);
         let client_targets = rewritten.as_ref().map(|(_, client_targets)| &**client_targets);
         let input = KeyInput {

@@ -4,7 +4,8 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
 
 use crate::access::fixtures::{
-    ANNA, NETWORKS, OFFICE, PASSWORDS, SIGNED, cacheable, function, get, rule, sign, site,
+    ANNA, NETWORKS, OFFICE, PASSWORDS, SIGNED, cacheable, echo_header, function, get, rule, sign,
+    site, start_shielded,
 };
 
 async fn start(text: &str) -> (ScriptedOrigin, EdgeProcess) {
@@ -102,4 +103,65 @@ async fn a_rewrite_after_a_function_leads_into_access_rules() {
     let (_origin, edge) = start(&text).await;
     assert_eq!(get(&edge, "/en/staff/pay", &[]).await.status, 401);
     assert_eq!(get(&edge, "/en/staff/pay", &[ANNA]).await.text(), "pay");
+}
+
+/// Whether Ben gets the response to Anna's request for `path`.
+async fn is_shared(edge: &EdgeProcess, path: &str) -> bool {
+    assert_eq!(get(edge, path, &[("cookie", "sid=anna")]).await.text(), "sid=anna", "{path}");
+    get(edge, path, &[("cookie", "sid=ben")]).await.text() != "sid=ben"
+}
+
+#[tokio::test]
+async fn a_personal_page_is_not_shared_under_another_url() {
+    let rows = [
+        ("bypass = true", false),
+        ("bypass = true\nwhen.cookie = ['sid']", false),
+        ("bypass = true\nwhen.status = ['200']", false),
+        ("key_cookies = ['sid']", false),
+        ("ttl = '0s'", false),
+        ("ttl = '1m'", true),
+        ("bypass = true\nwhen.method = ['POST']", true),
+    ];
+    let origin = ScriptedOrigin::start().await;
+    let (_file, function) = function("return fetch(request);");
+    let mut rules = vec![rule("/*", "ttl = '1h'")];
+    for (row, (setting, _)) in rows.iter().enumerate() {
+        rules.push(format!(
+            "[[rule]]\nname = 'row{row}'\nwhen.path = ['/me/{row}.html']\n{setting}\n"
+        ));
+        for area in ["me", "new"] {
+            echo_header(&origin, &format!("/{area}/{row}.html"), "cookie");
+        }
+    }
+    let rewrite = rule("/me/*", "rewrite = '/new/$1'");
+    let ways = [
+        ("/me/N.html", format!("{rewrite}{function}")),
+        ("/me/N.html", rewrite),
+        ("/api/N.html", rule("/api/*", "origin = 'origin-1'\nrewrite = '/me/$1'")),
+        ("/me/N", rule("/me/*", "try_files = ['$path.html']")),
+    ];
+    for (path, way) in ways {
+        let [edge, _shield] = start_shielded(&origin, &(rules.concat() + &way)).await;
+        for (row, (setting, want)) in rows.into_iter().enumerate() {
+            let path = path.replace('N', &row.to_string());
+            assert_eq!(is_shared(&edge, &path).await, want, "{setting} with {way}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_rewrite_is_cached_if_the_new_path_has_the_same_limits() {
+    let rules = [
+        // As in presets.
+        rule("*", "bypass = true"),
+        rule("/static/*", "request_remove = ['Cookie']"),
+        rule("/staff/*", "bypass = false\nkey_cookies = ['sid']"),
+        rule("/static/pay", "key_cookies = ['sid']"),
+        rule("/static/p*", "rewrite = '/staff/p$1'"),
+    ];
+    let (origin, edge) = start(&rules.concat()).await;
+    for _ in 0..2 {
+        assert_eq!(get(&edge, "/static/pay", &[("cookie", "sid=anna")]).await.text(), "pay");
+    }
+    assert_eq!(origin.all_requests().len(), 1);
 }

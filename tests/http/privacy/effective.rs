@@ -23,6 +23,8 @@ pub(super) struct Effective<'s> {
     pub(super) skips_after: Option<usize>,
     /// Those that match the last hop.
     pub(super) rules: Vec<&'s Rule>,
+    /// Those that match only the URL before its rewrite.
+    pub(super) other_rules: Vec<&'s Rule>,
     /// The headers that the site has changed or made part of the key, each with how it did.
     pub(super) keyed: Vec<(&'static str, &'static str)>,
 }
@@ -159,10 +161,15 @@ pub(super) fn compute_effective<'s>(
         hops.extend(rewritten.filter(|_| is_before_rewrite));
     }
     let rules = match_rules(site, hops.last().unwrap(), method, &headers);
+    let mut other_rules = match &hops[..] {
+        [.., old, new] if new.cause == "rewrite" => match_rules(site, old, method, &headers),
+        _ => Vec::new(),
+    };
+    other_rules.retain(|other| !rules.iter().any(|rule| std::ptr::eq(*rule, *other)));
     for rule in &rules {
         keyed.extend(change_headers(rule.action, &mut headers));
     }
-    Effective { hops, headers, skips_after, rules, keyed }
+    Effective { hops, headers, skips_after, rules, other_rules, keyed }
 }
 
 /// Returns the header that the action puts into the key, with how it does.

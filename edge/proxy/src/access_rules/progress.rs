@@ -53,6 +53,8 @@ pub(crate) struct AccessContext {
     pub(super) auth_aliases: AuthAliases,
     /// The function runs for the client's URL only, so the rewrite applies to its subrequests.
     pub(super) is_rewrite_deferred: bool,
+    /// The subrequest is for the function's own path, which has [`RuleSet::inherits_bypass`].
+    pub(crate) inherits_bypass: bool,
     pub(crate) check: AccessCheck,
 }
 

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use http::Request;
+use http::{Method, Request};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_http::client_body::ClientBody;
 
@@ -36,7 +36,16 @@ pub(super) fn apply_rewrite(
         progress.access.is_rewrite_deferred = true;
         return false;
     }
-    let matched = evaluate::match_rules(site, method, &destination, headers, &state.visitor);
+    let match_rules = |method: &Method, url: &Destination<'_>| {
+        evaluate::match_rules(site, method, url, headers, &state.visitor)
+    };
+    let mut matched =
+        site.rules.follow_rewrite(progress.matched, match_rules(method, &destination));
+    if method != Method::GET {
+        // A HEAD or POST can update the response to a GET.
+        let [client, own] = [target, &destination].map(|url| match_rules(&Method::GET, url));
+        matched = matched.inherit_bypass(site.rules.separates_clients(client, own));
+    }
     progress.follow_rewrite(mem::replace(request.uri_mut(), to), matched, client_targets);
     true
 }

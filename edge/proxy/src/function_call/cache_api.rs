@@ -60,6 +60,8 @@ pub(super) struct CacheClient<'a> {
     pub(super) admitted_to: Option<String>,
     /// The client's URL before it was rewritten to this one.
     pub(super) client_targets: Option<&'a ClientTargets>,
+    /// See [`RuleSet::inherits_bypass`].
+    pub(super) inherits_bypass: bool,
 }
 
 impl CacheSlot<'_> {
@@ -81,7 +83,7 @@ impl CacheSlot<'_> {
             function_part: Some(&part),
             ..KeyInput::new(site, scheme, &destination, client.headers, matched)
         };
-        (build_key(site, &input), matched)
+        (build_key(site, &input), matched.inherit_bypass(client.inherits_bypass))
     }
 
     /// `cache.match()`. An entry cannot be revalidated, so only a fresh one is used.
@@ -188,6 +190,7 @@ impl CacheSlot<'_> {
             guards: RuleSet::NONE,
             admitted_to: None,
             client_targets: None,
+            inherits_bypass: false,
         };
         let mut existed = false;
         for (key, _) in [&self.client, &public].map(|client| self.build_key(client)) {

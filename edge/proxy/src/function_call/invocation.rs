@@ -211,7 +211,9 @@ impl Invocation {
     ) -> AccessContext {
         let mut access = self.access.clone();
         let target = Destination::resolve(request.uri());
-        if self.target.split('?').next() != Some(target.path()) {
+        let is_own_path = self.target.split('?').next() == Some(target.path());
+        access.inherits_bypass = is_own_path && self.state.matched.inherits_bypass();
+        if !is_own_path {
             access.credentials.rewritten_from = None; // a signature for the pre-rewrite path does not cover other paths
         }
         let is_same = *request.method() == self.method
@@ -333,6 +335,7 @@ impl Invocation {
             guards: self.access.guards,
             admitted_to: self.find_admitted_url(),
             client_targets: self.state.client_targets.as_deref().filter(|_| is_own_path),
+            inherits_bypass: is_own_path && self.state.matched.inherits_bypass(),
         };
         let slot =
             CacheSlot { core, site, sources, name: call.name.as_deref(), url: &url, host, client };

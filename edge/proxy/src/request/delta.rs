@@ -187,7 +187,14 @@ fn build_key(lookup: &CacheLookup<'_>, anonymous: &HeaderMap) -> Option<String> 
     let matched = match_rules(&target)?;
     let rewritten = rewrite_target(site, matched, scheme, &target, anonymous, None);
     let target = rewritten.as_ref().map_or(target, |(to, _)| Destination::resolve(to));
-    let matched = if rewritten.is_some() { match_rules(&target)? } else { matched };
+    let matched = if rewritten.is_some() {
+        site.rules.follow_rewrite(matched, match_rules(&target)?)
+    } else {
+        matched
+    };
+    if site.rules.bypasses(matched) {
+        return None;
+    }
     let input = KeyInput {
         client_targets: rewritten.as_ref().map(|(_, client_targets)| &**client_targets),
         public_url: Some(&state.read_public_url(request.headers())),

@@ -128,6 +128,7 @@ pub(super) fn prepare_subrequest(
         &state.visitor,
     );
     **progress = Some(if is_own_site {
+        let matched = matched.inherit_bypass(access.inherits_bypass);
         AccessProgress::for_subrequest(matched, access, state.client_targets.clone())
     } else {
         AccessProgress::for_other_site(matched, &access)

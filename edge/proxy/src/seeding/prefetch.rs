@@ -437,7 +437,8 @@ impl Prefetcher<'_> {
         let (target, matched, client_targets) = match rewritten {
             None => (target.clone(), matched, None),
             Some((to, client_targets)) => {
-                let matched = match_rules(&Destination::resolve(&to));
+                let matched =
+                    site.rules.follow_rewrite(matched, match_rules(&Destination::resolve(&to)));
                 (to, matched, Some(client_targets))
             }
         };

@@ -31,7 +31,39 @@ pub fn match_rules(
     if site.rules.is_empty() {
         return RuleSet::NONE;
     }
-    site.rules.match_request(&rule_input(method, target, headers, visitor))
+    let input = rule_input(method, target, headers, visitor);
+    let matched = site.rules.match_request(&input);
+    if !site.routes.has_overlaps() {
+        return matched;
+    }
+    matched.inherit_bypass(has_personal_alias(site, matched, target, &input))
+}
+
+/// Whether another URL reads the same from a server, under rules that keep more clients apart.
+#[inline(never)]
+fn has_personal_alias(
+    site: &Site,
+    matched: RuleSet,
+    target: &Destination<'_>,
+    input: &RuleInput<'_>,
+) -> bool {
+    let rules = &site.rules;
+    let separating = rules.list_separating();
+    if separating.is_empty() || rules.bypasses(matched) {
+        return false;
+    }
+    let Resolved { aliases, is_unknown } =
+        Resolved::at_servers(site, matched, input.method, target, input.headers);
+    let match_url = |url: &Uri| {
+        let url = Destination::resolve(url);
+        rules.match_alias(&rule_input(input.method, &url, input.headers, input.visitor), input.path)
+    };
+    let is_personal = |alias: &Alias| {
+        let exempt = alias.whole_route.as_ref().map(match_url).unwrap_or_default();
+        rules.separates_clients(match_url(&alias.url).without(exempt), matched)
+    };
+    let may_apply = |index| rules.separates_clients(RuleSet::NONE.with(index), matched);
+    is_unknown && separating.indices().any(may_apply) || aliases.iter().any(is_personal)
 }
 
 pub(super) fn rule_input<'a>(
@@ -58,6 +90,11 @@ pub(crate) fn match_rules_by_url(site: &Site, target: &Destination<'_>) -> RuleS
 /// Whether any origin of `site` is a bucket.
 pub(crate) fn has_bucket(site: &Site) -> bool {
     site.origins.iter().any(|origin| origin.bucket.is_some())
+}
+
+/// Whether any origin of `site` is a bucket or a directory.
+pub(super) fn has_files(site: &Site) -> bool {
+    site.origins.iter().any(|origin| origin.has_only_files())
 }
 
 /// Whether only buckets serve these requests. They get neither queries nor cookies.
@@ -104,11 +141,7 @@ pub fn find_function<'s>(
         };
         is_unknown && function.may_guard() || aliases.iter().any(guards)
     };
-    let has_aliases = || {
-        site.routes.has_overlaps()
-            || site.has_try_files()
-            || site.origins.iter().any(|origin| origin.has_only_files())
-    };
+    let has_aliases = || site.routes.has_overlaps() || site.has_try_files() || has_files(site);
     (is_for(target) || has_aliases() && is_for_alias()).then_some(function)
 }
 

@@ -67,6 +67,38 @@ impl Resolved {
         resolved
     }
 
+    /// Only the URLs that overlap with the request at a server. Files are the same for all clients.
+    pub(super) fn at_servers(
+        site: &Site,
+        matched: RuleSet,
+        method: &Method,
+        target: &Destination<'_>,
+        headers: &HeaderMap,
+    ) -> Self {
+        let mut resolved = Self::default();
+        let route = site.find_route(matched);
+        for origin in site.list_reachable_origins(matched) {
+            if origin.has_only_files() || site.routes.list_overlaps(route, origin).is_empty() {
+                continue;
+            }
+            resolved.add_origin(site, matched, target, headers, origin);
+            for candidate in list_candidates(site, matched, method, target.path()) {
+                if let Some(url) =
+                    target.replace_target(&join_query(&candidate.path, target.query()))
+                {
+                    resolved.add_origin(
+                        site,
+                        matched,
+                        &Destination::resolve(&url),
+                        headers,
+                        origin,
+                    );
+                }
+            }
+        }
+        resolved
+    }
+
     /// Whether only the request's own URL has its content.
     pub(crate) const fn is_empty(&self) -> bool {
         self.aliases.is_empty() && !self.is_unknown

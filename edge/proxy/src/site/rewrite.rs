@@ -12,7 +12,8 @@ use crate::site::evaluate::request_url;
 use crate::site::rules::RuleSet;
 
 /// The rewritten target, which the cache key and the origin use, and the client-facing URL. `None`:
-/// no rule rewrites it. Caching follows the rules that match the new target.
+/// no rule rewrites it. Caching follows the rules that match the new target, after
+/// [`crate::site::rules::SiteRules::follow_rewrite`].
 pub fn rewrite_target(
     site: &Site,
     matched: RuleSet,

@@ -22,6 +22,7 @@ mod request_headers;
 mod response_effects;
 mod rule;
 mod rule_set;
+mod sharing;
 #[cfg(test)]
 mod tests;
 mod variables;
@@ -78,6 +79,10 @@ fn has_unrepeatable_limit(rule: &SiteRule) -> bool {
         })
 }
 
+fn depends_on_url(rule: &SiteRule) -> bool {
+    rule.unless.iter().chain([&rule.when]).any(|when| when.has_path() || !when.query.is_empty())
+}
+
 fn excludes_cookies(rule: &SiteRule) -> bool {
     let mut tests = rule.when.header.iter();
     tests.any(|test| test.present == Some(false) && test.name.eq_ignore_ascii_case("cookie"))
@@ -94,6 +99,7 @@ pub struct SiteRules {
     access_index: RuleIndex,
     /// The rules that give requests without cookies their own cache key, but no other content.
     cookieless: RuleSet,
+    separating: RuleSet,
     /// Whether a condition or variable needs a [`crate::site::visitor::Visitor`].
     uses_visitor: bool,
     filters_cookies: bool,
@@ -142,7 +148,11 @@ impl SiteRules {
         let is_cookieless = |(index, rule): &(usize, &CompiledRule)| {
             rule.in_key && rule.keeps_content() && config.get(*index).is_some_and(excludes_cookies)
         };
+        let is_separating = |(index, rule): &(usize, &CompiledRule)| {
+            rule.may_separate_clients() && config.get(*index).is_some_and(depends_on_url)
+        };
         Self {
+            separating: all().filter(is_separating).map(|(index, _)| index).collect(),
             cookieless: all().filter(is_cookieless).map(|(index, _)| index).collect(),
             index: RuleIndex::new(
                 all().map(|(index, rule)| (index, rule.when.list_anchors())).collect(),
@@ -202,12 +212,6 @@ impl SiteRules {
         self.has_try_files
     }
 
-    /// Whether the rules `other` keep clients from sharing a response in a way that `own` do not.
-    pub(crate) fn shares_less(&self, other: RuleSet, own: RuleSet) -> bool {
-        self.bypasses(other) && !self.bypasses(own)
-            || self.select(other.without(own)).any(CompiledRule::limits_sharing)
-    }
-
     /// Whether `stale_if_error` and `last_resort` also apply to responses of earlier rules.
     pub(super) const fn may_raise_limits(&self) -> bool {
         self.may_raise_limits
@@ -263,7 +267,8 @@ impl SiteRules {
     /// Whether the request bypasses the store.
     pub fn bypasses(&self, matched: RuleSet) -> bool {
         !matched.is_empty()
-            && self.request_rules(matched).rev().find_map(|rule| rule.bypass) == Some(true)
+            && (matched.inherits_bypass()
+                || self.request_rules(matched).rev().find_map(|rule| rule.bypass) == Some(true))
     }
 
     /// Whether a response to the request may get a `last_resort`.
@@ -390,9 +395,10 @@ impl SiteRules {
 
     /// Whether two sets of rules agree on the origin of a request, its headers, and which requests share its response.
     pub(crate) fn have_same_request_effects(&self, first: RuleSet, second: RuleSet) -> bool {
-        !self
-            .select(first.without(second).union(second.without(first)))
-            .any(CompiledRule::affects_request)
+        first.inherits_bypass() == second.inherits_bypass()
+            && !self
+                .select(first.without(second).union(second.without(first)))
+                .any(CompiledRule::affects_request)
     }
 
     /// Whether the origin, headers or sharing of a request depend on anything but its path and
@@ -444,6 +450,7 @@ impl SiteRules {
         for rule in cache_rules.filter(|rule| rule.matches_response(status, headers)) {
             rule.apply_to_response(&mut effects, status, headers);
         }
+        effects.policy.overrides.bypass |= matched.inherits_bypass();
         effects
     }
 

@@ -298,7 +298,10 @@ fn make_effective(
     let rewritten =
         rewrite_target(site, matched, scheme, &Destination::resolve(target), &headers, None);
     let (target, matched) = match &rewritten {
-        Some((target, _)) => (target, match_rules(site, request, target, &headers)),
+        Some((target, _)) => (
+            target,
+            site.rules.follow_rewrite(matched, match_rules(site, request, target, &headers)),
+        ),
         None => (target, matched),
     };
     let values =

@@ -18,6 +18,7 @@ pub(super) fn check(visit: &Visit<'_>, visits: &[Visit<'_>], verdict: &mut Verdi
     if visit.site.function.is_some()
         || visit.exchange.phase != Phase::Normal
         || visit.effective.has(Action::Bypass)
+        || may_inherit_bypass(visit)
         || !visit.effective.hops.iter().all(|hop| is_unambiguous(&hop.path))
         || visits.iter().any(|other| other.request.method == "POST")
     {
@@ -32,6 +33,19 @@ pub(super) fn check(visit: &Visit<'_>, visits: &[Visit<'_>], verdict: &mut Verdi
         check_outage(visit, &earlier, visits, verdict);
         check_failure_ttl(visit, &earlier, verdict);
     }
+}
+
+/// rules.md: a page is not cached if the rules for another of its URLs keep clients apart.
+fn may_inherit_bypass(visit: &Visit<'_>) -> bool {
+    let own = &visit.effective;
+    let is_routed = own.origin_path() != own.last_hop().path;
+    let behind_route = visit.site.rules.iter().filter(|rule| is_routed && rule.path != "/*");
+    own.other_rules.iter().copied().chain(behind_route).any(|rule| {
+        matches!(
+            rule.action,
+            Action::Bypass | Action::KeyCookie(_) | Action::KeyHeader(_) | Action::SendCountry(_)
+        )
+    })
 }
 
 /// A GET for a whole page that fits the cache, without a login or demands on the cache.

@@ -235,7 +235,7 @@ fn compare_declared_inputs(
             faults.push(format!("another value of {name} {how}"));
         }
     }
-    for rule in &declared.rules {
+    for rule in declared.rules.iter().chain(&declared.other_rules) {
         match rule.action {
             Action::KeyCookie(name) if own.headers.cookie(name) != fetch.headers.cookie(name) => {
                 faults.push(format!("other cookie {name} in the key"));

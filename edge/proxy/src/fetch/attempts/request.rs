@@ -117,7 +117,7 @@ impl<'a> Attempts<'a> {
     pub(super) fn skip_disagreeing_shields(&mut self) {
         let Self { site, client, purpose, .. } = *self;
         let Some(shield) = self.order.first().filter(|first| first.is_shield) else { return };
-        if !site.rules.has_conditional_request_effects() {
+        if !site.rules.has_conditional_request_effects() && !client.matched.inherits_bypass() {
             return;
         }
         // A shield that the shared fetches of a key skip does not see the origin withdraw the

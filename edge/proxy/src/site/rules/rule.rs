@@ -245,6 +245,15 @@ impl CompiledRule {
             || !self.key_cookies.is_empty()
     }
 
+    /// Whether the rule has a setting that keeps one client's response from others.
+    pub(super) fn may_separate_clients(&self) -> bool {
+        self.bypass == Some(true)
+            || self.overrides.lifetime == Some(Duration::ZERO)
+            || self.set_cookie == Some(SetCookie::Pass)
+            || !self.key_headers.is_empty()
+            || !self.key_cookies.is_empty()
+    }
+
     /// Whether the rule only decides how long a public page is cached, or strips its cookie.
     pub(super) fn keeps_content(&self) -> bool {
         !self.is_access_rule

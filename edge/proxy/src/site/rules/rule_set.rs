@@ -10,13 +10,24 @@ pub struct RuleSet {
     words: [u64; WORDS],
     /// One bit per non-zero word, so that iteration cost depends only on the rules in the set.
     used: u8,
+    /// The request bypasses the cache because of the rules for another URL of its page.
+    inherits_bypass: bool,
 }
 
 impl RuleSet {
-    pub const NONE: Self = Self { words: [0; WORDS], used: 0 };
+    pub const NONE: Self = Self { words: [0; WORDS], used: 0, inherits_bypass: false };
 
     pub(crate) const fn is_empty(&self) -> bool {
-        self.used == 0
+        self.used == 0 && !self.inherits_bypass
+    }
+
+    pub(crate) const fn inherits_bypass(&self) -> bool {
+        self.inherits_bypass
+    }
+
+    pub(crate) const fn inherit_bypass(mut self, bypass: bool) -> Self {
+        self.inherits_bypass |= bypass;
+        self
     }
 
     pub fn union(mut self, other: Self) -> Self {
@@ -29,7 +40,7 @@ impl RuleSet {
         if self.used & other.used != 0 {
             other.indices().for_each(|index| self.remove(index));
         }
-        self
+        Self { inherits_bypass: false, ..self }
     }
 
     /// The indices, in ascending order.

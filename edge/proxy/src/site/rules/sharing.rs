@@ -1,0 +1,81 @@
+//! Compares the rules for two URLs of one page. Only those of one URL make the cache key, so the
+//! page is not cached if those of the other keep clients apart.
+
+use std::time::Duration;
+
+use meridian_config::site_rule::SetCookie;
+
+use crate::site::rules::rule::CompiledRule;
+use crate::site::rules::{RuleInput, RuleSet, SiteRules, When};
+
+impl SiteRules {
+    /// The rules for a rewritten request: `client` match its old URL, and `own` the new one.
+    pub fn follow_rewrite(&self, client: RuleSet, own: RuleSet) -> RuleSet {
+        own.inherit_bypass(self.separates_clients(client, own))
+    }
+
+    /// Whether a candidate of `try_files` with the rules `other` may be personal under `own`.
+    pub(crate) fn shares_less(&self, other: RuleSet, own: RuleSet) -> bool {
+        self.bypasses(other) && !self.bypasses(own)
+            || self.select(other.without(own)).any(CompiledRule::limits_sharing)
+            || self.separates_clients(other, own)
+    }
+
+    /// Whether a rule that only `other` has keeps apart clients that share a response under `own`.
+    pub(crate) fn separates_clients(&self, other: RuleSet, own: RuleSet) -> bool {
+        let added = other.without(own);
+        if added.is_empty() || self.bypasses(own) {
+            return false;
+        }
+        let extends_key = |rule: &CompiledRule| {
+            rule.key_headers.iter().any(|name| !self.is_key_header(own, name))
+                || rule.key_cookies.iter().any(|name| !self.is_key_cookie(own, name.as_bytes()))
+        };
+        self.select(added).any(extends_key)
+            || self.adds_setting(other, own, |rule| rule.bypass)
+            || self
+                .adds_setting(other, own, |rule| Some(rule.overrides.lifetime? == Duration::ZERO))
+            || self.adds_setting(other, own, |rule| Some(rule.set_cookie? == SetCookie::Pass))
+    }
+
+    /// Whether a rule that only `other` has may turn on a setting that can be off under `own`.
+    fn adds_setting(
+        &self,
+        other: RuleSet,
+        own: RuleSet,
+        read: fn(&CompiledRule) -> Option<bool>,
+    ) -> bool {
+        // A rule that depends on the response may not apply, so it cancels nothing.
+        let find_last = |set, value| {
+            self.enumerate(set).rfind(|(_, rule)| read(rule) == Some(value)).map(|(index, _)| index)
+        };
+        let find_last_certain = |set, value| {
+            let mut certain = self.enumerate(set).filter(|(_, rule)| !rule.needs_response);
+            certain.rfind(|(_, rule)| read(rule) == Some(value)).map(|(index, _)| index)
+        };
+        find_last(other.without(own), true) > find_last_certain(other, false)
+            && find_last_certain(own, true) <= find_last(own, false)
+    }
+
+    /// The rules that may keep clients apart on some URLs, but not on others.
+    pub(crate) const fn list_separating(&self) -> RuleSet {
+        self.separating
+    }
+
+    /// The strictest rules that any client has for `alias`, which reads the same as `own_path`.
+    /// A new rule purges only its own paths, so it must hide older responses from all clients.
+    pub(crate) fn match_alias(&self, alias: &RuleInput<'_>, own_path: &str) -> RuleSet {
+        let exempts_only_own =
+            |unless: &When| unless.matches_path(own_path) && !unless.matches_path(alias.path);
+        let for_some_clients = self.enumerate(self.separating).filter(|(_, rule)| {
+            rule.affects_key
+                && rule.when.matches_path(alias.path)
+                && (!rule.when.matches_path(own_path)
+                    || rule.unless.as_ref().is_some_and(exempts_only_own))
+        });
+        let matching = self.enumerate(self.match_request(alias));
+        let matching =
+            matching.filter(|(_, rule)| !rule.affects_key || rule.may_separate_clients());
+        matching.chain(for_some_clients).map(|(index, _)| index).collect()
+    }
+}
