@@ -22,6 +22,7 @@ pub mod settings;
 pub mod signatures;
 pub mod stage;
 pub mod try_files;
+mod try_suffixes;
 pub mod verdict;
 pub mod visitor;
 

@@ -33,6 +33,7 @@ use tracing::warn;
 
 use crate::site::cache_key::list_purge_keys;
 use crate::site::signatures::without_signature;
+use crate::site::try_suffixes::{list_purged_paths, shorten_prefix};
 use crate::site::{Site, Sites, evaluate, try_files};
 
 /// The purge state of this edge.
@@ -120,7 +121,7 @@ impl KeySelector {
             let tags =
                 try_files::list_purged_tags(&site.config, |path| path.starts_with(prefix.as_str()));
             dependents.extend(tags.into_iter().map(|tag| Self::SiteTag(site.name.clone(), tag)));
-            if let Some(shorter) = try_files::shorten_prefix(&site.config, prefix) {
+            if let Some(shorter) = shorten_prefix(&site.config, prefix) {
                 dependents.push(Self::Prefix(Some(site.name.clone()), shorter.to_owned()));
             }
         }
@@ -311,7 +312,7 @@ fn translate_url(site: &Site, host: Option<&str>, url: &Uri) -> KeySelector {
     }
     let target = Destination::resolve(url);
     let mut all = vec![select(url)];
-    for path in try_files::list_purged_paths(&site.config, target.path()) {
+    for path in list_purged_paths(&site.config, target.path()) {
         all.extend(target.replace_target(&join_query(path, target.query())).as_ref().map(select));
     }
     let tags = try_files::list_purged_tags(&site.config, |path| path == target.path());

@@ -12,6 +12,7 @@ use meridian_config::site_rule::try_files::PATH_VARIABLE;
 
 use crate::site::Site;
 use crate::site::rules::RuleSet;
+use crate::site::try_suffixes::list_templates;
 
 /// Has a tag for each fixed candidate that a response depends on.
 pub(crate) const SURROGATE_FILES: HeaderName = HeaderName::from_static("surrogate-files");
@@ -65,11 +66,6 @@ fn expand_template(template: &str, path: &str) -> Option<String> {
     Some(format!("{path}{suffix}"))
 }
 
-fn list_templates(site: &SiteConfig) -> impl Iterator<Item = &str> {
-    let of_rules = site.rule.iter().flat_map(|rule| &rule.try_files).flatten();
-    site.try_files.iter().chain(of_rules).map(String::as_str)
-}
-
 fn is_fixed(template: &str) -> bool {
     template.starts_with('/')
 }
@@ -103,27 +99,4 @@ pub(super) fn list_purged_tags(
     covers: impl Fn(&str) -> bool,
 ) -> BTreeSet<String> {
     list_templates(site).filter(|path| is_fixed(path) && covers(path)).map(format_tag).collect()
-}
-
-fn list_suffixes(site: &SiteConfig) -> impl Iterator<Item = &str> {
-    list_templates(site).filter_map(|template| template.strip_prefix(PATH_VARIABLE))
-}
-
-/// The other paths from which a suffix leads to `path`.
-pub(super) fn list_purged_paths<'p>(site: &SiteConfig, path: &'p str) -> BTreeSet<&'p str> {
-    let mut paths = BTreeSet::new();
-    for suffix in list_suffixes(site).filter(|suffix| path.ends_with(suffix)) {
-        paths.extend(path.strip_suffix(suffix));
-        paths.extend(suffix.strip_prefix('/').and_then(|name| path.strip_suffix(name)));
-    }
-    paths.retain(|other| !other.is_empty() && *other != path);
-    paths
-}
-
-/// A shorter prefix, if `prefix` ends within a suffix: `/a` for `/a.ht`.
-pub(super) fn shorten_prefix<'p>(site: &SiteConfig, prefix: &'p str) -> Option<&'p str> {
-    let starts = list_suffixes(site)
-        .flat_map(|suffix| (1..=suffix.len()).filter_map(|end| suffix.get(..end)));
-    let shortest = starts.filter_map(|start| prefix.strip_suffix(start)).min()?;
-    Some(if shortest.is_empty() { "/" } else { shortest })
 }

@@ -9,7 +9,8 @@
 //! | retained | TTLs, headers for clients, how a body is stored | applies from the next fetch |
 //! | none | nothing that is cached | applies from the next request |
 //!
-//! The keys of a rule purge only the paths that it can match.
+//! The keys of a rule purge only the paths that it can match, and those that have them as
+//! candidates of `try_files`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -30,7 +31,7 @@ use meridian_edge_semantics::policy::Policy;
 use crate::site::fingerprint::change::ClassifiedSite;
 use crate::site::fingerprint::digest::{OriginDigest, SiteDigest};
 use crate::site::fingerprint::encoder::{Encoder, hash_text};
-use crate::site::fingerprint::paths::{RuleDigest, hash_paths, list_prefixes};
+use crate::site::fingerprint::paths::{RuleDigest, hash_paths, list_dependents, list_prefixes};
 use crate::site::policy::build_policy;
 use crate::site::rules::is_named_in_key;
 use crate::site::rules::labels::{answers_by_itself, parse_position};
@@ -237,12 +238,9 @@ impl Classifier<'_> {
             let mut cancels = Vec::from_iter(rule.ttl.map(|_| "override_no_store"));
             cancels.extend((rule.bypass == Some(false)).then_some("bypass"));
             cancels.retain(|key| digests.iter().any(|earlier| earlier.keys.contains_key(*key)));
-            if effects.is_empty() && cancels.is_empty() {
-                continue;
-            }
-            digests.push(RuleDigest {
+            let build_digest = |prefixes, effects: Encoder, cancels| RuleDigest {
                 name: rule.name.to_string(),
-                prefixes: list_prefixes(&rule.when),
+                prefixes,
                 conditions: [
                     hash_conditions(&rule.when),
                     rule.unless.as_ref().map_or(0, hash_conditions),
@@ -250,7 +248,23 @@ impl Classifier<'_> {
                 keys: effects.hash_keys(),
                 effects: (!effects.is_empty()).then(|| effects.finish()),
                 cancels,
-            });
+            };
+            let mut prefixes = list_prefixes(&rule.when);
+            if affects_sharing(rule)
+                || self.depth >= Depth::Visible && rule.ttl.is_some_and(|ttl| ttl.get().is_zero())
+            {
+                let dependents = list_dependents(self.site, &rule.when);
+                prefixes.extend(dependents.iter().cloned());
+                // A bypass by path does not hide a candidate that is cached under another URL.
+                if rule.bypass == Some(true) && !is_selective(rule) && !dependents.is_empty() {
+                    let mut bypass = Encoder::default();
+                    bypass.add_flag("bypass", true);
+                    digests.push(build_digest(dependents, bypass, Vec::new()));
+                }
+            }
+            if !effects.is_empty() || !cancels.is_empty() {
+                digests.push(build_digest(prefixes, effects, cancels));
+            }
         }
         digests
     }
@@ -323,8 +337,7 @@ impl Classifier<'_> {
         }
         // A bypass by path hides the responses that it would have prevented. Any other leaves them
         // to the remaining clients.
-        let is_selective = rule.affects_key() || rule.conditions().any(Condition::needs_response);
-        out.add("bypass", bypass.filter(|_| is_selective));
+        out.add("bypass", bypass.filter(|_| is_selective(rule)));
         out.add("set_cookie", set_cookie);
         out.add_flag("override_no_store", *override_no_store);
         if self.depth == Depth::All {
@@ -406,6 +419,22 @@ impl Classifier<'_> {
             is_bucket: upstream.is_some_and(|upstream| upstream.s3.is_some()),
         }
     }
+}
+
+/// Whether the rule depends on more than path and method.
+fn is_selective(rule: &SiteRule) -> bool {
+    rule.affects_key() || rule.conditions().any(Condition::needs_response)
+}
+
+/// Whether the rule has a part in who may share a candidate of `try_files`.
+fn affects_sharing(rule: &SiteRule) -> bool {
+    rule.bypass.is_some()
+        || rule.set_cookie.is_some()
+        || rule.cookies.is_some()
+        || !rule.key_headers.is_empty()
+        || !rule.key_cookies.is_empty()
+        || !rule.request_set.is_empty()
+        || !rule.request_remove.is_empty()
 }
 
 fn hash_upstream(upstream: &Upstream, is_of_site: bool) -> u64 {

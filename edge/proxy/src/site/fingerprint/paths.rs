@@ -7,11 +7,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_config::edge::Site;
 use meridian_config::site_rule::When;
+use meridian_config::site_rule::try_files::PATH_VARIABLE;
 use meridian_edge_base::message::destination::normalize_path;
 use meridian_edge_cache::store::key::normalize_prefix;
 
 use crate::site::fingerprint::encoder::{Encoder, KeyHashes};
+use crate::site::rules::When as Matcher;
+use crate::site::try_suffixes::shorten_prefix;
 
 /// The prefix that means a whole site.
 pub const ALL_PATHS: &str = "/";
@@ -46,6 +50,49 @@ pub(super) fn list_prefixes(when: &When) -> BTreeSet<String> {
     });
     let prefixes: BTreeSet<_> = prefixes.collect();
     if prefixes.is_empty() { [ALL_PATHS.to_owned()].into() } else { prefixes }
+}
+
+/// Each path that has a candidate of `try_files` that `when` matches starts with one of these.
+pub(super) fn list_dependents(site: &Site, when: &When) -> BTreeSet<String> {
+    let everywhere = When::default();
+    let of_rules = site.rule.iter().filter_map(|rule| Some((&rule.when, rule.try_files.as_ref()?)));
+    let mut dependents = BTreeSet::new();
+    for (scope, templates) in of_rules.chain([(&everywhere, &site.try_files)]) {
+        let scopes = list_prefixes(scope);
+        for source in templates.iter().flat_map(|template| list_sources(site, template, when)) {
+            if scopes.iter().any(|scope| source.starts_with(scope)) {
+                dependents.insert(source);
+            } else {
+                dependents
+                    .extend(scopes.iter().filter(|scope| scope.starts_with(&source)).cloned());
+            }
+        }
+    }
+    dependents
+}
+
+/// The prefixes from which `template` can lead to another path that `when` matches.
+fn list_sources(site: &Site, template: &str, when: &When) -> Vec<String> {
+    let Some(suffix) = template.strip_prefix(PATH_VARIABLE) else {
+        let matcher = Matcher::new(when, |text: &str| normalize_path(text).into_owned());
+        let is_match = matcher.matches_path(&normalize_path(template));
+        return Vec::from_iter(is_match.then(|| ALL_PATHS.to_owned()));
+    };
+    let suffix = suffix.to_ascii_lowercase();
+    let may_have_suffix = when.path.iter().any(|pattern| {
+        let pattern = normalize_path(pattern.as_str()).to_ascii_lowercase();
+        pattern.ends_with(&suffix)
+            || pattern.rsplit_once('*').is_some_and(|(_, end)| suffix.ends_with(end))
+    });
+    let has_only_globs = when.has_path() && when.path_regex.is_empty();
+    if suffix.is_empty() || has_only_globs && !may_have_suffix {
+        return Vec::new();
+    }
+    let prefixes = list_prefixes(when);
+    prefixes
+        .iter()
+        .map(|prefix| shorten_prefix(site, prefix).unwrap_or(prefix).to_owned())
+        .collect()
 }
 
 pub(super) fn hash_paths(rules: &[RuleDigest]) -> PathHashes {

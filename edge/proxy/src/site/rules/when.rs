@@ -153,7 +153,7 @@ impl When {
         !self.response.is_empty()
     }
 
-    pub(super) fn matches_path(&self, path: &str) -> bool {
+    pub(crate) fn matches_path(&self, path: &str) -> bool {
         self.path.as_ref().is_none_or(|matcher| matcher.matches_literal(path.as_bytes()))
     }
 

@@ -200,3 +200,24 @@ fn hashes_stay_the_same_across_releases() {
         journal.map(|(entry, hash)| (entry.to_owned(), hash))
     );
 }
+
+#[test]
+fn a_rule_for_a_candidate_purges_the_paths_that_lead_to_it() {
+    let before = "[[rule]]\nname = 'files'\nwhen.path = ['/t/*']\n\
+                  try_files = ['$path', '$path.html', '/app.html']\n";
+    let rows = [
+        ("/t/a.html", "bypass = true", "/t/a"),
+        ("/t/a.html", "key_cookies = ['sid']", "/t/a"),
+        ("/t/a.html", "when.cookie = ['sid']\nbypass = true", "/t/a"),
+        ("*.html", "bypass = true", "/t/"),
+        ("/app.html", "key_cookies = ['sid']", "/app.html /t/"),
+        ("*.php", "bypass = true", ""),
+        ("/other/*", "bypass = true", ""),
+    ];
+    for (path, setting, want) in rows {
+        let after = format!("{before}[[rule]]\nname = 'new'\nwhen.path = ['{path}']\n{setting}");
+        let outdated = build_fingerprint(before).find_outdated(&build_fingerprint(&after));
+        let prefixes = outdated.into_paths("a").map(|paths| paths.prefixes).unwrap_or_default();
+        assert_eq!(prefixes.join(" "), want, "{path}: {setting}");
+    }
+}
