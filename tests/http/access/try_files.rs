@@ -205,3 +205,29 @@ fn the_spa_preset_neither_hides_a_fallback_nor_closes_an_open_page() {
         assert_eq!(rules.iter().any(|rule| rule.try_files.is_some()), want, "{text}");
     }
 }
+
+#[tokio::test]
+async fn a_purge_covers_every_encoding_of_a_file_name() {
+    let origin = start_origin(&[]).await;
+    let directory = tempfile::tempdir().unwrap();
+    let rows = [
+        ("[id].js", "/%5Bid%5D.js", json!({"url": "/[id].js"})),
+        ("a@2x.png", "/a%402x.png?v=1", json!({"url": "/a@2x.png?v=1"})),
+        ("a,b.pdf", "/a,b.pdf", json!({"prefix": "/a%2C"})),
+        ("c,d.html", "/c%2Cd", json!({"url": "/c,d.html"})),
+    ];
+    for fallback in ["", "fallback_origin = 'origin-1'"] {
+        let setting = format!("origin = '{}'\n{FILES}{fallback}", directory.path().display());
+        let edge = EdgeProcess::start(&origin, site(&rule("/*", &setting))).await;
+        for (name, path, order) in &rows {
+            let file = directory.path().join(name);
+            std::fs::write(&file, "old").unwrap();
+            assert_eq!(edge.get(path).await.text(), "old");
+            std::fs::remove_file(file).unwrap();
+            assert_eq!(edge.get(path).await.text(), "old");
+            let url = format!("{}/v1/purges", edge.admin());
+            Client::request(Method::POST, &url, &[], order.to_string().into()).await;
+            assert_eq!(edge.get(path).await.status, 404, "{order} {fallback}");
+        }
+    }
+}

@@ -64,16 +64,23 @@ pub fn write_key(out: &mut String, site: &Site, input: &KeyInput<'_>) {
         path: input.destination.path(),
         query: input.destination.query(),
     };
-    if evaluate::is_for_bucket(site, input.matched) {
-        let path = &*fold_path(parts.path);
-        // Where rules treat differently encoded paths differently, these share purges but no
-        // response.
+    let origins = || site.list_reachable_origins(input.matched);
+    if evaluate::has_files(site) && origins().any(|origin| origin.has_only_files()) {
+        let is_for_bucket = evaluate::is_for_bucket(site, input.matched);
+        // Only a bucket reads an encoded slash as a slash.
+        let is_foldable = is_for_bucket || !parts.path.contains("%2F");
+        let folded = is_foldable.then(|| fold_path(parts.path));
+        let path = folded.as_deref().unwrap_or(parts.path);
+        // Where rules or a server may treat differently encoded paths differently, these share
+        // purges but no response.
         let literal_path = Some(parts.path).filter(|literal| {
             *literal != path
                 && (site.find_route(input.matched).is_some()
+                    || origins().any(|origin| !origin.has_only_files())
+                    || !is_for_bucket && path.contains("%25") // a directory rejects a bare `%`
                     || site.rules.separates_paths(literal, path))
         });
-        let parts = KeyParts { path, query: None, ..parts };
+        let parts = KeyParts { path, query: parts.query.filter(|_| !is_for_bucket), ..parts };
         write_parts(out, site, &parts, literal_path, input.headers, input.matched);
     } else {
         write_parts(out, site, &parts, None, input.headers, input.matched);
@@ -113,7 +120,7 @@ fn write_parts(
     });
 }
 
-/// The keys that a purge of `target` covers. A purge does not know whether a request went to a bucket.
+/// The keys that a purge of `target` covers. A purge does not know which origin a request went to.
 pub(crate) fn list_purge_keys(site: &Site, host: Option<&str>, target: &Uri) -> Vec<String> {
     let destination = Destination::resolve(target);
     let matched = evaluate::match_rules_by_url(site, &destination);
@@ -125,6 +132,9 @@ pub(crate) fn list_purge_keys(site: &Site, host: Option<&str>, target: &Uri) -> 
         key
     };
     let mut keys = vec![format_key(destination.path(), destination.query())];
+    if evaluate::has_files(site) {
+        keys.push(format_key(&fold_path(destination.path()), destination.query()));
+    }
     if evaluate::has_bucket(site) {
         keys.push(format_key(&fold_path(destination.path()), None));
     }

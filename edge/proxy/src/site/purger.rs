@@ -26,7 +26,7 @@ use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::epochs::Epochs;
 use meridian_edge_cache::purge::selector::{PurgeStrength, Selector};
 use meridian_edge_cache::store::key;
-use meridian_edge_upstream::s3::object_path::fold_prefix;
+use meridian_edge_upstream::s3::object_path::{fold_path, fold_prefix};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tracing::warn;
@@ -118,8 +118,10 @@ impl KeySelector {
             site.has_try_files() && name.as_ref().is_none_or(|name| *name == site.name)
         };
         for site in sites.all().iter().filter(|site| is_purged(site)) {
-            let tags =
-                try_files::list_purged_tags(&site.config, |path| path.starts_with(prefix.as_str()));
+            let tags = try_files::list_purged_tags(&site.config, |path| {
+                path.starts_with(prefix.as_str())
+                    || fold_prefix(path).starts_with(&fold_prefix(prefix))
+            });
             dependents.extend(tags.into_iter().map(|tag| Self::SiteTag(site.name.clone(), tag)));
             if let Some(shorter) = shorten_prefix(&site.config, prefix) {
                 dependents.push(Self::Prefix(Some(site.name.clone()), shorter.to_owned()));
@@ -128,8 +130,8 @@ impl KeySelector {
         dependents
     }
 
-    /// The prefix in the encoding of bucket cache keys, if that differs.
-    fn fold_for_buckets(&self, sites: &Sites) -> Option<Self> {
+    /// The prefix in the encoding of cache keys for buckets and directories, if that differs.
+    fn fold_for_files(&self, sites: &Sites) -> Option<Self> {
         let Self::Prefix(name, path) = self else { return None };
         let folded = fold_prefix(path);
         if folded == *path {
@@ -137,7 +139,7 @@ impl KeySelector {
         }
         let mut purged =
             sites.all().iter().filter(|site| name.as_ref().is_none_or(|name| *name == site.name));
-        purged.any(|site| evaluate::has_bucket(site)).then(|| Self::Prefix(name.clone(), folded))
+        purged.any(|site| evaluate::has_files(site)).then(|| Self::Prefix(name.clone(), folded))
     }
 }
 
@@ -213,7 +215,7 @@ impl Purger {
             translated.iter().flat_map(|entry| entry.list_dependents(sites)).collect();
         translated.extend(dependents);
         let folded: Vec<KeySelector> =
-            translated.iter().filter_map(|entry| entry.fold_for_buckets(sites)).collect();
+            translated.iter().filter_map(|entry| entry.fold_for_files(sites)).collect();
         let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
         let epoch = self.epochs.apply(
             translated.iter().chain(&folded).flat_map(KeySelector::list_selectors),
@@ -315,7 +317,9 @@ fn translate_url(site: &Site, host: Option<&str>, url: &Uri) -> KeySelector {
     for path in list_purged_paths(&site.config, target.path()) {
         all.extend(target.replace_target(&join_query(path, target.query())).as_ref().map(select));
     }
-    let tags = try_files::list_purged_tags(&site.config, |path| path == target.path());
+    let tags = try_files::list_purged_tags(&site.config, |path| {
+        fold_path(path) == fold_path(target.path())
+    });
     all.extend(tags.into_iter().map(|tag| KeySelector::SiteTag(site.name.clone(), tag)));
     KeySelector::Several(all)
 }
