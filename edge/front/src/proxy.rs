@@ -156,7 +156,8 @@ impl Proxy {
         let edge = Accept::default();
         Limits {
             idle_timeout: edge.idle_timeout.get(),
-            send_timeout: edge.send_timeout.get(),
+            // As in nginx. TCP reports progress in steps that take a slow client half a minute.
+            send_timeout: Duration::from_secs(60),
             ..listener_limits(&config.limits)
         }
     }
