@@ -4,7 +4,7 @@
 //! # Invariants
 //! - Each encoding of a response has its own strong validator (RFC 9110 §8.8.3): a derived tag
 //!   contains the coding and a digest of the encoded bytes, so that two edges never give different
-//!   bodies the same tag.
+//!   bodies the same tag. Uncached responses have no digest, and no ranges either.
 //! - A derived head has no header that describes only the unencoded content.
 //! - Validation uses the stored head, and a client's derived tag is forwarded as its original
 //!   ([`restore_origin_tags`]). Only the `If-Match` of a range stays, so that it fails at the

@@ -125,7 +125,8 @@ async fn uncacheable_responses_are_compressed_as_they_arrive() {
     let request = Request::get("/").header("accept-encoding", "gzip").body(Bytes::new()).unwrap();
     let (head, mut body) = client.send_streaming(request).await.unwrap().into_parts();
     assert_eq!(head.headers["content-encoding"], "gzip");
-    assert_eq!(head.headers["etag"], "W/\"a\"");
+    let tag = head.headers["etag"].to_str().unwrap();
+    assert_ne!(tag, "\"a\"");
     let (mut packed, mut unpacked) = (Vec::new(), Vec::new());
     // The first part is readable while the origin holds back the second.
     while unpacked.len() < text.len() {
@@ -140,6 +141,12 @@ async fn uncacheable_responses_are_compressed_as_they_arrive() {
     GzDecoder::new(&packed[..]).read_to_string(&mut whole).unwrap();
     assert_eq!(whole, format!("{text}end"));
     assert_eq!(get(&edge, "/", &[]).await.text(), whole);
+    assert_eq!(get(&edge, "/", &[("accept-encoding", "gzip")]).await.header("etag"), Some(tag));
+    let url = format!("{}/", edge.url());
+    for (method, name) in [(Method::PUT, "if-match"), (Method::GET, "if-none-match")] {
+        Client::request(method, &url, &[(name, tag)], Bytes::new()).await;
+        assert_eq!(origin.requests("/").pop().unwrap().header(name), Some("\"a\""));
+    }
 }
 
 #[tokio::test]

@@ -55,7 +55,7 @@ pub(super) async fn build_response(
     }
     let mut response = apply_conditions(&visit.method, &visit.headers.conditions, response);
     if may_compress {
-        gzip::compress_uncached(
+        gzip::compress_created(
             &visit.core,
             &visit.site,
             &visit.method,

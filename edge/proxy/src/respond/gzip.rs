@@ -24,14 +24,43 @@ pub(crate) fn compress_cacheable(core: &Core, site: &Site, response: &mut Respon
     });
 }
 
-/// Gzips the response if the site and the client allow it. It already varies by `Accept-Encoding`
-/// if it may be compressed: see [`crate::fetch::prepare_uncached`].
+/// Gzips an origin's response. A strong tag stays strong for `If-Match`, and is the same each time,
+/// since clients compare it to detect changes. No range is ever served for it.
 pub(crate) fn compress_uncached(
     core: &Core,
     site: &Site,
     method: &Method,
     request: &HeaderMap,
     response: &mut Response<Body>,
+) {
+    compress_if_allowed(core, site, method, request, response, |tag| {
+        if tag.weak { tag } else { derive_encoded_tag(&tag, Coding::Gzip, 0) }
+    });
+}
+
+/// Gzips a body that a function has created. The function would not recognise a derived tag.
+pub(crate) fn compress_created(
+    core: &Core,
+    site: &Site,
+    method: &Method,
+    request: &HeaderMap,
+    response: &mut Response<Body>,
+) {
+    compress_if_allowed(core, site, method, request, response, |tag| EntityTag {
+        weak: true,
+        ..tag
+    });
+}
+
+/// Gzips the response if the site and the client allow it. It already varies by `Accept-Encoding`
+/// if it may be compressed: see [`crate::fetch::prepare_uncached`].
+fn compress_if_allowed(
+    core: &Core,
+    site: &Site,
+    method: &Method,
+    request: &HeaderMap,
+    response: &mut Response<Body>,
+    change_tag: fn(EntityTag) -> EntityTag,
 ) {
     let Some(settings) = &site.compression else { return };
     let is_wanted = method != Method::HEAD
@@ -44,7 +73,7 @@ pub(crate) fn compress_uncached(
             response.body().size_hint().exact(),
         );
     if is_wanted {
-        compress_body(core, site, response, |tag| EntityTag { weak: true, ..tag });
+        compress_body(core, site, response, change_tag);
         if response.headers().contains_key(header::CONTENT_ENCODING) {
             response.headers_mut().remove(header::ACCEPT_RANGES);
         }
