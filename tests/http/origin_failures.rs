@@ -7,6 +7,7 @@ mod faulty_origin;
 mod health_checks;
 mod outage;
 mod restarts;
+mod shared_connections;
 mod slow_bodies;
 mod stale_timeouts;
 mod timeouts;

@@ -31,7 +31,7 @@ pub enum FetchError {
     TlsHandshake { upstream: String, source: HandshakeError },
     /// The connection or stream closed before the response head arrived. `is_unprocessed`: the next
     /// hop has certainly not taken the request.
-    #[error("{upstream} closed the connection before it answered")]
+    #[error("{upstream} closed the connection or stream before it answered: {source}")]
     ConnectionTerminated { upstream: String, source: io::Error, is_unprocessed: bool },
     /// The next hop stopped reading the request for longer than the limit.
     #[error("{upstream} did not read the request for {limit:?}")]
@@ -70,7 +70,7 @@ pub enum FetchError {
     /// The request body exceeded `accept.body_size` while it was forwarded.
     #[error("the request body is larger than {limit} bytes")]
     RequestTooLarge { limit: u64 },
-    /// The request cannot be written for the next hop.
+    /// The request cannot be written for the next hop, or exceeds its limits.
     #[error("the request cannot be forwarded: {reason}")]
     HttpRequestError { reason: &'static str },
     /// This request was collapsed with another one, whose fetch failed.

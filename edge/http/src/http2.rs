@@ -292,7 +292,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
                     .for_each(|(id, stream)| stream.schedule(*id, &mut self.queue));
             }
             Event::Priority(id, priority) => self.set_priority(id, priority),
-            Event::Response(..) | Event::Aborted(..) | Event::GoAway(_) => {} // only for clients
+            Event::Response(..) | Event::Aborted(..) | Event::GoAway(..) => {} // only for clients
         }
     }
 

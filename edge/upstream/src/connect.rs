@@ -54,11 +54,11 @@ pub(crate) async fn acquire_connection(
     upstream: &Upstream,
     pool: &Http2Pool,
     core: usize,
-    may_reuse: bool,
+    may_repeat: bool,
     deadline: Deadline,
 ) -> Result<AcquiredConnection, FetchError> {
     let Some(core) = pool.for_core(core) else { return Err(FetchError::ProxyInternalError) };
-    let find_open = || pool.find(core, may_reuse, upstream.clock.mono());
+    let find_open = || pool.find(core, may_repeat, upstream.always_reuse, upstream.clock.mono());
     if let Some(slot) = find_open() {
         return Ok(AcquiredConnection::Http2(slot, true));
     }
@@ -79,16 +79,28 @@ pub(crate) async fn acquire_connection(
             break;
         }
     }
+    let acquired = open_unshared(upstream, pool, deadline).await?;
+    if let AcquiredConnection::Http2(slot, _) = &acquired {
+        pool.insert(core, slot.connection().clone());
+    }
+    drop(permit); // waiting requests now find the connection
+    Ok(acquired)
+}
+
+/// Opens a connection that other requests do not find.
+pub(crate) async fn open_unshared(
+    upstream: &Upstream,
+    pool: &Http2Pool,
+    deadline: Deadline,
+) -> Result<AcquiredConnection, FetchError> {
     let connected = connect(upstream, AlpnOffer::Http2, deadline).await?;
     pool.set_prefers_http1(matches!(connected, NewConnection::Http1(_)));
-    let acquired_conn = match connected {
+    Ok(match connected {
         NewConnection::Http2(connection) => {
-            AcquiredConnection::Http2(pool.insert(core, connection), false)
+            AcquiredConnection::Http2(connection.reserve_stream(), false)
         }
         NewConnection::Http1(conn) => AcquiredConnection::Http1(conn),
-    };
-    drop(permit); // waiting requests now find the connection
-    Ok(acquired_conn)
+    })
 }
 
 /// Opens a new connection, within the connect timeout and the deadline.

@@ -18,12 +18,14 @@ use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::http1::client::OnInterim;
 use meridian_edge_http::http1::limits::{HeadLimits, ParseError};
 use meridian_edge_http::http1::pool::parse_keep_alive;
+use meridian_edge_http::http2::client::state::CloseReason;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
-use crate::connect::{AcquiredConnection, acquire_connection, connect_http1};
+use crate::connect::{AcquiredConnection, acquire_connection, connect_http1, open_unshared};
 use crate::directory::{FileBody, FileFuture, request_file};
 use crate::http1::{ExchangeError, Http1Connection};
+use crate::http2::head::may_end_connection;
 use crate::http2::pool::Http2Pool;
 use crate::http2::stream::{Http2Error, ResponseStream, send_http2_request};
 use crate::pinned::Reuse;
@@ -37,7 +39,8 @@ use crate::spare::request_spares;
 use crate::spare_body::{MAX_RECORDED_HTTP1, MAX_RECORDED_HTTP2, SpareBody};
 use crate::vanished::{clear_pools_if_vanished, guard_connection};
 
-/// Max replays of a request over HTTP/2 whose connection ended before the origin processed it.
+/// Max replays of a request over HTTP/2 whose connection ended before the origin processed it. The
+/// last has a connection of its own, whose requests others cannot use up.
 const MAX_REPLAYS: u32 = 3;
 /// The backoff after the first refused stream. It doubles with each, to spare a busy origin.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
@@ -429,13 +432,18 @@ async fn send_over_http2(
     let mut replays = 0;
     let mut backoff = INITIAL_BACKOFF;
     let may_reuse = may_repeat || upstream.always_reuse;
+    let is_risky = may_end_connection(request);
+    let mut may_share = !is_risky;
     loop {
         if pool.prefers_http1() && has_http1_connection(upstream, core, may_reuse) {
             return Ok(Http2Attempt::NeedsHttp1(None));
         }
-        let (slot, is_reused) = match acquire_connection(upstream, pool, core, may_reuse, deadline)
-            .await
-        {
+        let acquired = if may_share {
+            acquire_connection(upstream, pool, core, may_repeat, deadline).await
+        } else {
+            open_unshared(upstream, pool, deadline).await
+        };
+        let (slot, is_reused) = match acquired {
             Ok(AcquiredConnection::Http2(slot, is_reused)) => (slot, is_reused),
             Ok(AcquiredConnection::Http1(conn)) => return Ok(Http2Attempt::NeedsHttp1(Some(conn))),
             Err(error) => {
@@ -457,6 +465,19 @@ async fn send_over_http2(
             clear_pools_if_vanished(upstream, source);
         }
         let was_sent = !matches!(cause, Http2Error::Unprocessed(Some(_)));
+        let close_reason = connection.client().close_reason();
+        let is_rejected = close_reason == Some(CloseReason::Rejected);
+        if is_rejected && is_risky && was_sent {
+            // Like the 4xx of HTTP/1.1, this is no failure of the origin.
+            let reason = "the origin rejects its long URL, large headers or trailers";
+            return Err(FetchError::HttpRequestError { reason }.into());
+        }
+        let needs_http1 = close_reason == Some(CloseReason::NeedsHttp1);
+        let cause = match cause {
+            Http2Error::Unprocessed(unsent) if needs_http1 => Http2Error::NeedsHttp1(unsent),
+            _ if needs_http1 && may_repeat => Http2Error::NeedsHttp1(None),
+            other => other,
+        };
         let (body, should_replay) = match cause {
             Http2Error::NeedsHttp1(unsent) => {
                 let Some(body) = unsent.or_else(|| spare.recover()) else {
@@ -478,23 +499,19 @@ async fn send_over_http2(
                     && back_off(upstream, deadline, &mut backoff).await;
                 (body, should_replay)
             }
-            Http2Error::Exchange(ExchangeError::Closed(source)) if is_reused && may_repeat => {
+            Http2Error::Reset(_) | Http2Error::Exchange(ExchangeError::Closed(_))
+                if is_rejected && may_share && may_repeat =>
+            {
+                (spare.recover(), true)
+            }
+            Http2Error::Exchange(ExchangeError::Closed(_)) if is_reused && may_repeat => {
                 connection.drain();
-                if replays == MAX_REPLAYS {
-                    return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
-                }
                 replays += 1;
                 (spare.recover(), true)
             }
             // Left to the retry logic, which has a budget.
-            Http2Error::Reset(source) => {
-                return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
-            }
-            Http2Error::Exchange(exchange_error) => {
-                return Err(ExchangeFailure::new(
-                    map_exchange_error(upstream, exchange_error),
-                    spare,
-                ));
+            Http2Error::Reset(_) | Http2Error::Exchange(_) => {
+                return Err(ExchangeFailure::new(map_http2_error(upstream, cause), spare));
             }
         };
         request.body = match body {
@@ -503,6 +520,8 @@ async fn send_over_http2(
                 return Err(ExchangeFailure { error: refused_stream_error(upstream), unsent });
             }
         };
+        // After a rejection, this request may be the one that ends connections.
+        may_share &= !is_rejected && replays < MAX_REPLAYS;
         if was_sent {
             count_replay(upstream);
         }

@@ -31,6 +31,7 @@ const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 pub(super) const INTERNAL_ERROR: u32 = 2;
 pub(super) const REFUSED_STREAM: u32 = 7;
+pub(super) const ENHANCE_YOUR_CALM: u32 = 11;
 pub(super) const HTTP_1_1_REQUIRED: u32 = 13;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +76,10 @@ pub(super) enum Fault {
     GoAwayAndClose(u32),
     /// Resets the stream at the end of the request. With `INTERNAL_ERROR`, the request was taken.
     Reset(u32),
+    /// A `GOAWAY` with `HTTP_1_1_REQUIRED` that excludes the request. It spares HTTP/1.1.
+    RequireHttp1,
+    /// Begins a response of 30 MB, and resets later streams of the connection, as Node.js does.
+    Congest,
 }
 
 #[derive(Default)]
@@ -222,6 +227,7 @@ async fn serve_connection(
     }
     loop {
         let body = read_http1_request(&mut conn).await?;
+        state.lock().unwrap().faults.retain(|fault| *fault != Fault::RequireHttp1);
         match take_request(&state, body) {
             None => send(&mut conn, b"HTTP/1.1 204 \r\n\r\n").await?,
             Some(Fault::Timeout) => {
@@ -239,7 +245,12 @@ fn take_request(state: &Mutex<State>, body: Vec<u8>) -> Option<Fault> {
     let fault = state.faults.pop();
     if !matches!(
         fault,
-        Some(Fault::Timeout | Fault::GoAway(_) | Fault::Reset(REFUSED_STREAM | HTTP_1_1_REQUIRED))
+        Some(
+            Fault::Timeout
+                | Fault::RequireHttp1
+                | Fault::GoAway(_)
+                | Fault::Reset(REFUSED_STREAM | HTTP_1_1_REQUIRED)
+        )
     ) {
         state.taken.push(body);
     }
@@ -297,6 +308,7 @@ async fn serve_http2(mut conn: Connection, state: &Mutex<State>) -> io::Result<(
     read_bytes(&mut conn, 24).await?; // the preface
     send(&mut conn, &encode_frame(SETTINGS, 0, 0, &[])).await?;
     let mut body = Vec::new();
+    let mut is_congested = false;
     loop {
         let [a, b, c, kind] = conn.read_u32().await?.to_be_bytes();
         let is_end = conn.read_u8().await? & 1 == 1;
@@ -314,6 +326,11 @@ async fn serve_http2(mut conn: Connection, state: &Mutex<State>) -> io::Result<(
         if !is_due || kind > HEADERS {
             continue;
         }
+        if is_congested {
+            send(&mut conn, &encode_frame(RST_STREAM, 0, id, &ENHANCE_YOUR_CALM.to_be_bytes()))
+                .await?;
+            continue;
+        }
         match take_request(state, std::mem::take(&mut body)) {
             // END_STREAM and END_HEADERS, with `:status: 204`.
             None => send(&mut conn, &encode_frame(HEADERS, 5, id, &[0x89])).await?,
@@ -323,6 +340,16 @@ async fn serve_http2(mut conn: Connection, state: &Mutex<State>) -> io::Result<(
             Some(Fault::GoAway(_)) => {
                 send(&mut conn, &encode_goaway(id.saturating_sub(2), 0)).await?;
                 return copy(&mut conn, &mut sink()).await.map(drop);
+            }
+            Some(Fault::RequireHttp1) => {
+                send(&mut conn, &encode_goaway(id.saturating_sub(2), HTTP_1_1_REQUIRED)).await?;
+                return copy(&mut conn, &mut sink()).await.map(drop);
+            }
+            Some(Fault::Congest) => {
+                is_congested = true;
+                // `:status: 200` and `content-length`.
+                send(&mut conn, &encode_frame(HEADERS, 4, id, b"\x88\x0f\x0d\x0830000000")).await?;
+                send(&mut conn, &encode_frame(DATA, 0, id, b"start")).await?;
             }
             Some(Fault::GoAwayAndClose(code)) => {
                 return send(&mut conn, &encode_goaway(id, code)).await;

@@ -15,7 +15,7 @@ use meridian_tests::variant::{keep_clients_on_http, keep_origins_direct};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause};
 
 use crate::origin_failures::faulty_origin::{
-    Fault, FaultyOrigin, HTTP_1_1_REQUIRED, INTERNAL_ERROR, Link, REFUSED_STREAM,
+    ENHANCE_YOUR_CALM, Fault, FaultyOrigin, HTTP_1_1_REQUIRED, INTERNAL_ERROR, Link, REFUSED_STREAM,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +66,7 @@ const TABLE: &[Row] = &[
     (Failure::OnReused(Fault::Reset(REFUSED_STREAM)), HTTP2, RESENT, RESENT),
     (Failure::Always(Fault::Reset(REFUSED_STREAM)), HTTP2, FAILED_OVER, FAILED_OVER),
     (Failure::OnReused(Fault::Reset(HTTP_1_1_REQUIRED)), HTTP2, RESENT, RESENT),
+    (Failure::Always(Fault::RequireHttp1), HTTP2, RESENT, RESENT),
     // From here on, the edge cannot know whether the origin has taken the request.
     (Failure::OnReused(Fault::Timeout), HTTP1, RESENT, (408, 0, 0)),
     (Failure::OnNew(Fault::Close), &Link::ALL, RETRIED, NOT_REPEATED),
@@ -73,6 +74,8 @@ const TABLE: &[Row] = &[
     (Failure::OnReused(Fault::GoAwayAndClose(0)), HTTP2, REPEATED, NOT_REPEATED),
     (Failure::OnReused(Fault::GoAwayAndClose(INTERNAL_ERROR)), HTTP2, REPEATED, NOT_REPEATED),
     (Failure::OnReused(Fault::Reset(INTERNAL_ERROR)), HTTP2, RETRIED, NOT_REPEATED),
+    (Failure::OnReused(Fault::Reset(ENHANCE_YOUR_CALM)), HTTP2, REPEATED, NOT_REPEATED),
+    (Failure::OnNew(Fault::GoAwayAndClose(ENHANCE_YOUR_CALM)), HTTP2, REPEATED, NOT_REPEATED),
 ];
 
 /// One request, with a site and an origin of its own.

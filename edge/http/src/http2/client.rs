@@ -21,7 +21,7 @@ use meridian_edge_http2::Session;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 
-use crate::http2::client::state::{State, StreamError};
+use crate::http2::client::state::{CloseReason, State, StreamError};
 use crate::http2::client::stream::ResponseReader;
 
 /// Max concurrent streams per connection, even if the server allows more.
@@ -55,6 +55,15 @@ impl Client {
 
     pub fn has_free_stream(&self) -> bool {
         self.0.lock().session.has_free_stream()
+    }
+
+    /// Whether the server may have queued so much that it resets new streams.
+    pub fn is_congested(&self) -> bool {
+        self.0.lock().is_congested()
+    }
+
+    pub fn close_reason(&self) -> Option<CloseReason> {
+        self.0.lock().close_reason
     }
 
     /// Why the server rejected this node's certificate, if it did. That is only known after the

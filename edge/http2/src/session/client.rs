@@ -47,6 +47,16 @@ impl Session {
         self.streams.len() < self.limits.streams as usize
     }
 
+    /// The bytes of a response that may be queued at the server. Without a length, that is any
+    /// number once the reader falls behind.
+    pub fn estimate_backlog(&self, id: u32) -> u64 {
+        let Some(stream) = self.streams.get(&id).filter(|stream| stream.is_receiving) else {
+            return 0;
+        };
+        let is_behind = stream.recv_window.buffered() > stream.recv_window.target() / 2;
+        stream.left.unwrap_or(if is_behind { u64::MAX } else { 0 })
+    }
+
     /// The ID of the latest request.
     pub const fn last_id(&self) -> u32 {
         self.last_id
@@ -127,10 +137,10 @@ impl Session {
     }
 
     pub(super) fn handle_goaway<'b>(&mut self, frame: Frame<'_>) -> ReadResult<'b> {
-        let (&[a, b, c, d, ..], _) = frame.split_payload::<8>()?;
+        let (&[a, b, c, d, w, x, y, z], _) = frame.split_payload::<8>()?;
         let last_id = u32::from_be_bytes([a, b, c, d]) & frame::MAX_U31;
         self.shutdown = Shutdown::After(last_id);
         self.streams.retain(|id, _| *id <= last_id);
-        Ok(Some(Event::GoAway(last_id)))
+        Ok(Some(Event::GoAway(last_id, u32::from_be_bytes([w, x, y, z]))))
     }
 }

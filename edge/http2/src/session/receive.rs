@@ -56,8 +56,8 @@ pub enum Event<'b> {
     Response(u32, Response<()>, BodyInfo),
     /// The server has reset a stream, with this error code.
     Aborted(u32, u32),
-    /// The server will not process streams above this ID.
-    GoAway(u32),
+    /// The server will not process streams above this ID; and its error code.
+    GoAway(u32, u32),
 }
 
 /// Metadata of a new stream, apart from its request.

@@ -255,6 +255,8 @@ impl Waiter<'_> {
                 let upstream = upstream.to_string();
                 return Some(self.serve_error(&FetchError::SharedFailure { upstream, status }));
             }
+            // The leader's own request was at fault.
+            FetchResult::Failed(error) if error.is_client_error() && !self.is_leader => None,
             FetchResult::Failed(error) => {
                 return self.stale_for_error(&error).or_else(|| Some(self.serve_error(&error)));
             }

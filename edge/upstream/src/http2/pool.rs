@@ -80,31 +80,35 @@ impl Http2Pool {
         u32::try_from(permits).unwrap_or(1)
     }
 
-    /// Reserves a stream on a connection of `core`. A connection that has been idle for a while is
-    /// only for repeatable requests: the origin may be closing it.
+    /// Reserves a stream on a connection of `core`. A congested connection is only for repeatable
+    /// requests. Without `always_reuse`, so is one that has been idle for a while: the origin may
+    /// be closing it.
     pub(crate) fn find(
         &self,
         core: &CorePool,
         may_repeat: bool,
+        always_reuse: bool,
         now: Instant,
     ) -> Option<StreamSlot> {
         let mut open = core.lock_open();
         open.remove_closed(now);
-        let max_idle = if may_repeat { Duration::MAX } else { open.safe_time.limit(None) };
+        let max_idle =
+            if may_repeat || always_reuse { Duration::MAX } else { open.safe_time.limit(None) };
         let max_idle = max_idle.min(self.idle_timeout);
-        let is_usable =
-            |conn: &&Http2Connection| conn.has_free_stream() && conn.idle_time(now) < max_idle;
+        let is_usable = |conn: &&Http2Connection| {
+            conn.has_free_stream()
+                && conn.idle_time(now) < max_idle
+                && (may_repeat || !conn.client().is_congested())
+        };
         open.connections.iter().find(is_usable).map(Http2Connection::reserve_stream)
     }
 
-    /// Adds a new connection to the pool, unless that is full, and reserves its first stream.
-    pub(crate) fn insert(&self, core: &CorePool, connection: Http2Connection) -> StreamSlot {
-        let slot = connection.reserve_stream();
+    /// Adds a new connection to the pool, unless that is full.
+    pub(crate) fn insert(&self, core: &CorePool, connection: Http2Connection) {
         let mut open = core.lock_open();
         if open.connections.len() < self.max_connections {
             open.connections.push(connection);
         }
-        slot
     }
 
     /// Closes connections that were idle for too long, and drains old ones.

@@ -18,9 +18,7 @@ use http_body::{Body as _, Frame, SizeHint};
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_http::http1::head::parse_content_length;
 use meridian_edge_http::http1::limits::{HeadLimits, ParseError};
-use meridian_edge_http::http1::writer::{
-    encoded_len, list_trailers, set_content_length, split_lines,
-};
+use meridian_edge_http::http1::writer::{encoded_len, list_trailers, set_content_length};
 use meridian_edge_http::http2::client::state::StreamError;
 use meridian_edge_http::http2::client::stream::ResponseReader;
 use meridian_edge_http::trailers::is_grpc;
@@ -28,6 +26,7 @@ use tokio::select;
 
 use crate::http1::ExchangeError;
 use crate::http2::connection::{Http2Connection, StreamSlot};
+use crate::http2::head::list_headers;
 use crate::http2::upload::{Upload, UploadProgress};
 use crate::request::OriginRequest;
 use crate::resilience::deadline::Deadline;
@@ -127,7 +126,7 @@ fn start_request(
         (b":path", target.as_str().as_bytes()),
     ];
     let lines = request.headers.as_bytes();
-    let headers = pseudo.into_iter().chain(split_lines(lines).filter(|(name, _)| *name != b"host"));
+    let headers = pseudo.into_iter().chain(list_headers(lines));
     let has_body = !body.is_end_stream();
     // Some servers reject these methods without a length (RFC 9110 §8.6).
     let lacks_length = !has_body

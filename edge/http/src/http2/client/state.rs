@@ -21,6 +21,27 @@ use crate::http2::round_trip::RoundTrip;
 const FIRST_WINDOW: u32 = 256 << 10;
 const FIRST_WINDOW_PER_MILLISECOND: u128 = 20 << 10;
 const MAX_FIRST_WINDOW: u32 = 2 << 20;
+/// Node.js resets new streams while 10 MB of responses are queued for their connection, and counts
+/// cancelled ones for ever.
+const MAX_BACKLOG: u64 = 8 << 20;
+
+/// Why the server wants no more requests on a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CloseReason {
+    NeedsHttp1,
+    /// The connection, or any of its requests, has exceeded a limit of the server.
+    Rejected,
+}
+
+impl CloseReason {
+    fn from_goaway(code: u32) -> Option<Self> {
+        if code == Code::Http1Required as u32 {
+            return Some(Self::NeedsHttp1);
+        }
+        let rejections = [Code::Protocol, Code::Compression, Code::EnhanceYourCalm];
+        rejections.map(|known| known as u32).contains(&code).then_some(Self::Rejected)
+    }
+}
 
 /// Why a response is missing or incomplete.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -87,6 +108,9 @@ pub(super) struct State {
     /// No byte of later streams has left this node.
     pub(super) last_written: u32,
     pub(super) is_closed: bool,
+    pub(super) close_reason: Option<CloseReason>,
+    /// The backlog of cancelled responses.
+    abandoned: u64,
     pub(super) tls_error: Option<HandshakeError>,
 }
 
@@ -101,12 +125,22 @@ impl State {
             turns: 0,
             last_written: 0,
             is_closed: false,
+            close_reason: None,
+            abandoned: 0,
             tls_error: None,
         }
     }
 
     pub(super) fn is_open(&self) -> bool {
-        !self.is_closed && self.session.is_open()
+        !self.is_closed
+            && self.session.is_open()
+            && self.close_reason.is_none()
+            && self.abandoned < MAX_BACKLOG
+    }
+
+    pub(super) fn is_congested(&self) -> bool {
+        let backlogs = self.exchanges.keys().map(|id| self.session.estimate_backlog(*id));
+        backlogs.fold(self.abandoned, u64::saturating_add) >= MAX_BACKLOG
     }
 
     pub(super) fn open_stream<'h>(
@@ -183,6 +217,9 @@ impl State {
             }),
             Event::Reset(id) => self.update(id, |exchange| exchange.fail(StreamError::Malformed)),
             Event::Aborted(id, code) => {
+                if code == Code::EnhanceYourCalm as u32 {
+                    self.close_reason = Some(CloseReason::Rejected);
+                }
                 let error = match code {
                     _ if code == Code::Refused as u32 => StreamError::Refused,
                     _ if code == Code::Http1Required as u32 => StreamError::NeedsHttp1,
@@ -190,7 +227,10 @@ impl State {
                 };
                 self.update(id, |exchange| exchange.fail(error));
             }
-            Event::GoAway(last_id) => self.fail_after(last_id, &StreamError::Unprocessed),
+            Event::GoAway(last_id, code) => {
+                self.close_reason = self.close_reason.or(CloseReason::from_goaway(code));
+                self.fail_after(last_id, &StreamError::Unprocessed);
+            }
             // Blocked writers are woken after every read.
             Event::WindowUpdate(_)
             | Event::WindowUpdateAll
@@ -231,6 +271,7 @@ impl State {
 
     /// Resets a stream, unless it is complete in both directions.
     pub(super) fn cancel(&mut self, id: u32) {
+        self.abandoned = self.abandoned.saturating_add(self.session.estimate_backlog(id));
         self.session.reset(id, Code::Cancel);
         self.update(id, |exchange| exchange.fail(StreamError::Cancelled));
         self.flush();
