@@ -10,6 +10,7 @@
 mod commands;
 mod idle_traffic;
 mod metrics;
+mod outage;
 mod purges;
 mod removal;
 mod restore;

@@ -16,6 +16,8 @@ use sha2::{Digest, Sha256};
 pub(crate) struct PeerDirectory {
     regions: BTreeMap<Region, Group>,
     shields: Group,
+    /// The regions in which an edge has `region_cache`.
+    cache_regions: BTreeSet<Region>,
 }
 
 /// One list, and a hash of it.
@@ -51,6 +53,10 @@ impl PeerDirectory {
             let peer = || Peer { name: edge.name.clone(), url: url.clone() };
             let is_drained = drained.contains(edge.name.as_str());
             if edge.region_cache {
+                directory.cache_regions.insert(edge.region.clone());
+            }
+            // Front doors send a shield its share of the region's URLs, so it must own them too.
+            if edge.region_cache || edge.shield {
                 let region = directory.regions.entry(edge.region.clone()).or_default();
                 region.add("member", peer(), is_drained);
             }
@@ -63,7 +69,9 @@ impl PeerDirectory {
 
     /// The region cache of `edge`, and the shields.
     fn find_groups(&self, edge: &Registration) -> [Option<&Group>; 2] {
-        let members = self.regions.get(&edge.region).filter(|_| edge.region_cache);
+        let is_member =
+            edge.region_cache || edge.shield && self.cache_regions.contains(&edge.region);
+        let members = self.regions.get(&edge.region).filter(|_| is_member);
         let has_shields = !self.shields.edges.owners.is_empty();
         [members, has_shields.then_some(&self.shields)]
     }

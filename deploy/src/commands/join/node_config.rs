@@ -171,7 +171,7 @@ pub(crate) fn render_joined(
                 None => format!("http://{}", listeners.http),
             };
             let secret_file = "secrets/node-secret";
-            // A shield is no member: the owner of a URL would fetch it from the shield again.
+            // A shield asks no owner, which would fetch the URL from the shield again.
             let shield = if is_shield {
                 json!({"secret_file": secret_file, "announce": true})
             } else {

@@ -69,7 +69,9 @@ pub(super) fn order_upstreams<'a>(
     // One shield without a backlog is chosen for any key.
     let needs_key = shields.all().len() > 1 || !core.edge.peers.backlogs.is_empty();
     let key = if needs_key { client.build_key(site) } else { None };
-    let shields = rank_shields(&core.edge, shields, key.as_ref().map_or("", CacheKey::as_str));
+    let mut shields = rank_shields(&core.edge, shields, key.as_ref().map_or("", CacheKey::as_str));
+    // A shield that is the owner gets one attempt, or a request would wait twice when it hangs.
+    shields.retain(|shield| owner.is_none_or(|owner| owner.name != shield.name));
     owner.into_iter().chain(shields).chain(origins).collect()
 }
 

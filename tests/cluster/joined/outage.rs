@@ -1,0 +1,47 @@
+//! Operating a cluster from `init` while its origin is down loses no page.
+
+use meridian_tests::init_cluster::InitCluster;
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+
+/// Caches the pages through `edge`, and stops the origin.
+async fn start_outage(cluster: &InitCluster, edge: &str) {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    cluster.put_site(&origin.url(), "max_control_lag = '1h'").await;
+    assert_pages(cluster, edge).await;
+}
+
+async fn assert_pages(cluster: &InitCluster, edge: &str) {
+    for page in 0..12 {
+        let reply = cluster.node(edge).get(&format!("/{page}")).await;
+        assert_eq!(reply.text(), "page", "/{page} at {edge}");
+    }
+}
+
+async fn wait_for_text(cluster: &InitCluster, edge: &str, path: &str, text: &str) {
+    eventually(format!("{path} of {edge} has {text}"), WAIT_TIMEOUT, async || {
+        cluster.node(edge).get_admin(path).await.text().contains(text).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_new_shield_serves_the_pages_of_its_region() {
+    let mut cluster = InitCluster::start().await;
+    start_outage(&cluster, "fra-1").await;
+    cluster.add_with("edge", &["--region", "fra", "--shield"]).await;
+    assert_pages(&cluster, "fra-2").await;
+    assert_pages(&cluster, "fra-1").await;
+}
+
+#[tokio::test]
+async fn a_drained_shield_leaves_its_pages_to_its_region() {
+    let mut cluster = InitCluster::start().await;
+    cluster.add_with("edge", &["--region", "fra", "--shield"]).await;
+    wait_for_text(&cluster, "fra-1", "/metrics", "edge_shields 1").await;
+    start_outage(&cluster, "fra-2").await;
+    cluster.run_json(&["node", "drain", "fra-2"]).await;
+    wait_for_text(&cluster, "fra-1", "/metrics", "edge_shields 0").await;
+    assert_pages(&cluster, "fra-1").await;
+}
