@@ -514,6 +514,7 @@ impl EdgeTable {
             store_bytes: member.ping.store_bytes,
             store_entries: member.ping.store_entries,
             own_purges: member.ping.disk.map(|disk| disk.own_purges),
+            handed_over: member.ping.handed_over,
         }
     }
 

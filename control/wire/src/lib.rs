@@ -297,6 +297,9 @@ pub struct Ping {
     /// the registration before its upgrade has dropped them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing: Option<PeerListing>,
+    /// Whether it is drained and has moved its cache to other edges; absent if it cannot move it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handed_over: Option<bool>,
 }
 
 /// Whether routes of an edge are `fail_closed`.
@@ -397,6 +400,9 @@ pub struct EdgeView {
     /// Purges that only this edge has made, at its last heartbeat; absent if it has no disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_purges: Option<u64>,
+    /// As in its last heartbeat: whether it is drained and has moved its cache to other edges.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handed_over: Option<bool>,
 }
 
 impl EdgeView {

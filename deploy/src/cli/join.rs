@@ -153,7 +153,17 @@ pub(crate) enum NodeCommand {
     /// Undo a drain
     Undrain(NodeNameArgs),
     /// Remove a replica or an invitation, or revoke an edge or a front door
-    Remove(NodeNameArgs),
+    Remove(NodeRemoveArgs),
+}
+
+/// `meridian node remove`.
+#[derive(Debug, Args)]
+pub(crate) struct NodeRemoveArgs {
+    #[command(flatten)]
+    pub(crate) node: NodeNameArgs,
+    /// Revoke an edge at once, without waiting until its cache has moved
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 /// `meridian node drain|undrain|remove`.

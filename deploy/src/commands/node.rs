@@ -1,17 +1,28 @@
 //! `meridian node`: lists, drains and removes the nodes of a cluster.
 
-use meridian_control_wire::join::{NodeView, Nodes};
-use meridian_control_wire::{Intent, IntentRequest};
-use serde_json::json;
+use std::time::Duration;
 
-use crate::cli::join::{NodeCommand, NodeNameArgs, NodesArgs};
+use meridian_config::units::NodeName;
+use meridian_control_node::sys;
+use meridian_control_wire::join::{JoinRole, NodeView, Nodes};
+use meridian_control_wire::{EdgeState, EdgeView, Edges, Intent, IntentRequest};
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::cli::join::{NodeCommand, NodeNameArgs, NodeRemoveArgs, NodesArgs};
 use crate::cli::target::TargetArgs;
+use crate::client::Client;
+use crate::client::error::ClientError;
 use crate::client::retry::retry_call;
 use crate::commands::run::runtime;
 use crate::error::CommandError;
-use crate::output::{Format, write_result};
+use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
 use crate::target::Target;
+
+/// How long a removal waits for the cache of an edge to move.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) fn manage_nodes(args: &NodesArgs) -> Result<(), CommandError> {
     runtime(1)?.block_on(async {
@@ -45,9 +56,15 @@ async fn list_nodes(target: &TargetArgs) -> Result<(), CommandError> {
 async fn set_intent(args: &NodeNameArgs, state: Intent) -> Result<(), CommandError> {
     let control = Target::find(&args.target)?.control;
     let name = &args.name;
-    let path = format!("/v1/edges/{name}/intent");
-    let request = json!(IntentRequest { state });
-    retry_call(async || control.put(&path, &request).await).await?;
+    put_intent(&control, name, state).await?;
+    if state == Intent::Drained
+        && let Ok(edges) = list_edges(&control).await
+        && !edges.iter().any(|edge| edge.name != *name && edge.is_usable())
+    {
+        print_notice(&format!(
+            "warning: no active edge is left for clients. Undo this with `meridian node undrain {name}`"
+        ));
+    }
     write_result(
         &json!({"name": name, "intent": state}),
         Format::from_flag(args.target.json),
@@ -58,9 +75,64 @@ async fn set_intent(args: &NodeNameArgs, state: Intent) -> Result<(), CommandErr
     )
 }
 
-async fn remove_node(args: &NodeNameArgs) -> Result<(), CommandError> {
-    let control = Target::find(&args.target)?.control;
-    let name = &args.name;
+async fn put_intent(control: &Client, name: &NodeName, state: Intent) -> Result<(), ClientError> {
+    let path = format!("/v1/edges/{name}/intent");
+    let request = json!(IntentRequest { state });
+    retry_call(async || control.put(&path, &request).await).await.map(drop)
+}
+
+async fn list_edges(control: &Client) -> Result<Vec<EdgeView>, ClientError> {
+    let listed: Edges = retry_call(async || control.get_edge_state("/v1/edges").await).await?;
+    Ok(listed.edges)
+}
+
+/// The edge `name`, if it runs and another edge can take its cache.
+fn find_sender<'a>(edges: &'a [EdgeView], name: &NodeName) -> Option<&'a EdgeView> {
+    let edge = edges.iter().find(|edge| edge.name == *name && edge.state == EdgeState::Healthy)?;
+    let is_sibling = |other: &EdgeView| {
+        other.shield && edge.shield || other.region == edge.region && other.peer_url.is_some()
+    };
+    let has_successor = edges.iter().any(|it| it.name != *name && it.is_usable() && is_sibling(it));
+    (has_successor && edge.handed_over.is_some()).then_some(edge)
+}
+
+/// Drains `name` and waits until its cache has moved, because other edges refuse a revoked one.
+async fn move_cache(control: &Client, name: &NodeName) -> Result<(), CommandError> {
+    let Nodes { nodes } = retry_call(async || control.get("/v1/nodes").await).await?;
+    // Other clusters refuse the removal, which must not leave the edge drained.
+    let is_from_init = nodes.iter().any(|node| node.joined.is_some());
+    let is_edge = nodes.iter().any(|node| node.name == *name && node.role == JoinRole::Edge);
+    if !is_from_init || !is_edge || find_sender(&list_edges(control).await?, name).is_none() {
+        return Ok(());
+    }
+    put_intent(control, name, Intent::Drained).await?;
+    print_notice(&format!("{name} is drained: waiting until its cache has moved"));
+    let drained_at = sys::now();
+    loop {
+        let waited = sys::now().saturating_duration_since(drained_at);
+        let edges = list_edges(control).await?;
+        let Some(edge) = find_sender(&edges, name) else { return Ok(()) };
+        // An older heartbeat may be about an earlier drain.
+        let is_current = edge.heard_ms_ago.is_some_and(|ago| Duration::from_millis(ago) < waited);
+        if is_current && edge.handed_over == Some(true) {
+            return Ok(());
+        }
+        if waited > HANDOVER_TIMEOUT {
+            return Err(CommandError::Failed(format!(
+                "{name} is drained but not removed: its cache has not moved yet. See `meridian status` \
+                 and repeat the command, or add --force to lose those pages"
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn remove_node(args: &NodeRemoveArgs) -> Result<(), CommandError> {
+    let NodeNameArgs { name, target } = &args.node;
+    let control = Target::find(target)?.control;
+    if !args.force {
+        move_cache(&control, name).await?;
+    }
     let path = format!("/v1/nodes/{name}");
     let mut may_be_removed = false;
     let remove = async || match control.delete_if(&path, None).await {
@@ -69,7 +141,7 @@ async fn remove_node(args: &NodeNameArgs) -> Result<(), CommandError> {
         outcome => outcome.inspect_err(|error| may_be_removed |= error.may_have_applied()),
     };
     retry_call(remove).await?;
-    write_result(&json!({"removed": name}), Format::from_flag(args.target.json), |_| {
+    write_result(&json!({"removed": name}), Format::from_flag(target.json), |_| {
         format!(
             "removed {name}\nIf it is a node, stop it and delete its directory. It still has the \
              shared secrets: if it was compromised, see `meridian help start/cluster`."

@@ -18,6 +18,7 @@ mod sender;
 pub(crate) mod tombstones;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use meridian_control_node::backoff::Backoff;
@@ -56,6 +57,15 @@ pub async fn leave(edge: &Edge) {
     edge.peers.update(|roster| roster.is_leaving = true);
     let limit = edge.handover.timeout + REPORT_TIMEOUT;
     drop(timeout(limit, edge.handover.has_left.cancelled()).await);
+}
+
+/// Whether this edge is drained and has moved its cache. `None`: handovers are off here, or at all
+/// other owners.
+pub fn has_handed_over(edge: &Edge) -> Option<bool> {
+    let peers = edge.peers.load();
+    let mut owners = peers.siblings.siblings.iter().filter(|it| it.is_owner).peekable();
+    let is_refused = owners.peek().is_some() && owners.all(|it| it.contact.is_unsupported);
+    (edge.handover.is_enabled() && !is_refused).then(|| edge.handover.is_retired.load(Relaxed))
 }
 
 async fn send_cache(core: &Arc<Core>) {

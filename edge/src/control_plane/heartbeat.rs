@@ -21,6 +21,7 @@ use meridian_control_node::sys::{self, handover};
 use meridian_control_wire::Ping;
 use meridian_control_wire::limits::{LimitReport, LimitResponse};
 use meridian_control_wire::peers::PeerListing;
+use meridian_edge_proxy::handover::has_handed_over;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::counters::SiteCounters;
 use meridian_edge_upstream::resilience::breaker::BreakerPhase;
@@ -113,6 +114,7 @@ fn collect_load(edge: &Edge) -> Ping {
         store_capacity: settings.cache.capacity.get(),
         pin_capacity: settings.pin_capacity,
         disk: edge.journal.history(),
+        handed_over: has_handed_over(edge),
         ..Ping::default()
     }
 }

@@ -2,6 +2,7 @@
 
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::Signal;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// Caches the pages through `edge`, and stops the origin.
@@ -44,4 +45,25 @@ async fn a_drained_shield_leaves_its_pages_to_its_region() {
     cluster.run_json(&["node", "drain", "fra-2"]).await;
     wait_for_text(&cluster, "fra-1", "/metrics", "edge_shields 0").await;
     assert_pages(&cluster, "fra-1").await;
+}
+
+#[tokio::test]
+async fn a_removal_waits_until_the_cache_has_moved() {
+    let mut cluster = InitCluster::start().await;
+    cluster.add("edge", "fra").await;
+    start_outage(&cluster, "fra-1").await;
+    cluster.run_json(&["node", "remove", "fra-1"]).await;
+    cluster.node_mut("fra-1").stop(Signal::KILL).await;
+    wait_for_text(&cluster, "fra-2", "/metrics", "edge_peers 1").await;
+    assert_pages(&cluster, "fra-2").await;
+}
+
+#[tokio::test]
+async fn a_forced_removal_does_not_wait_and_the_last_drain_warns() {
+    let mut cluster = InitCluster::start().await;
+    cluster.add("edge", "fra").await;
+    let removed = cluster.run(&["node", "remove", "fra-1", "--force"]).await;
+    assert!(removed.status.success() && !removed.stderr.contains("waiting"), "{removed:?}");
+    let drained = cluster.run(&["node", "drain", "fra-2"]).await;
+    assert!(drained.status.success() && drained.stderr.contains("no active edge"), "{drained:?}");
 }

@@ -42,6 +42,7 @@ fn edge(name: &str, region: &str, at: (f64, f64), state: EdgeState, intent: Inte
         store_bytes: 0,
         store_entries: 0,
         own_purges: None,
+        handed_over: None,
     }
 }
 
