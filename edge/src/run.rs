@@ -344,12 +344,14 @@ impl BoundEdge {
         TestBench::new(&self.edge)
     }
 
-    /// A future that saves the cache before another process replaces this one. Without a disk, it
-    /// moves to the other edges, and returns from there.
+    /// A future that saves the cache before another process replaces this one. Without a working
+    /// disk, it moves to the other edges, and returns from there.
     pub fn prepare_upgrade(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let edge = Arc::downgrade(&self.edge);
         Box::pin(async move {
-            if let Some(edge) = edge.upgrade().filter(|edge| edge.disk.is_none()) {
+            if let Some(edge) = edge.upgrade()
+                && edge.disk.as_ref().is_none_or(|disk| disk.is_off())
+            {
                 leave(&edge).await;
             }
         })

@@ -91,7 +91,7 @@ fn parse_address(node: &str) -> Option<String> {
 }
 
 /// The configuration file in the directory of a single node.
-fn find_node_file(dir: &Path) -> Option<PathBuf> {
+pub(super) fn find_node_file(dir: &Path) -> Option<PathBuf> {
     let files =
         ["control.toml", "edge.toml", "front.toml", "origin.toml"].map(|name| dir.join(name));
     let mut files = files.into_iter().filter(|file| file.is_file());

@@ -1,7 +1,9 @@
 //! `meridian upgrade`: makes a running node hand over to a new process.
 
+use std::path::Path;
 use std::time::Duration;
 
+use meridian_config::load::{AnyRole, load_any};
 use meridian_control_node::sys;
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::upgrade::UpgradeReceipt;
@@ -12,7 +14,7 @@ use tokio::time::sleep;
 use crate::cli::upgrade::UpgradeArgs;
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::commands::reload::{NodeTarget, resolve_node};
+use crate::commands::reload::{NodeTarget, find_node_file, resolve_node};
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, write_result};
@@ -34,10 +36,10 @@ struct UpgradeResult {
 pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
     let runtime = runtime(1)?;
     let NodeTarget { name, client } = runtime.block_on(resolve_node(&args.node))?;
-    if runtime.block_on(would_lose_pages(&client)) {
+    if let Some(cause) = runtime.block_on(find_page_loss(&client, Path::new(&args.node))) {
         return Err(CommandError::Failed(format!(
-            "{name} was not upgraded: its origin is failing, and it has no disk or other edge for its \
-         cached pages. Wait for the origin, or send the process SIGUSR2 to upgrade and lose them"
+            "{name} was not upgraded: its origin is failing, and {cause}. Wait for the origin, or \
+             send the process SIGUSR2 to upgrade and lose them"
         )));
     }
     let waiting = client.clone().with_timeout(UPGRADE_TIMEOUT);
@@ -61,20 +63,33 @@ pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
     })
 }
 
-/// Whether the node is an edge whose memory has the only copies, while all origins in use fail.
-async fn would_lose_pages(client: &Client) -> bool {
-    let Ok(status) = client.get::<EdgeStatus>("/v1/status").await else { return false };
+/// Why an edge would lose its cached pages while all origins in use fail, if it would.
+async fn find_page_loss(client: &Client, node: &Path) -> Option<&'static str> {
+    let status: EdgeStatus = client.get("/v1/status").await.ok()?;
     let used: Vec<_> = status.origins.iter().filter(|origin| origin.requests > 0).collect();
     let is_outage = !used.is_empty()
         && used.iter().all(|origin| !origin.shield && origin.failing_since.is_some());
-    if !is_outage || status.disk.is_some() || status.store.urls == 0 {
-        return false;
+    if !is_outage
+        || status.store.urls == 0 && status.disk.as_ref().is_none_or(|disk| disk.urls == 0)
+    {
+        return None;
     }
-    let Ok(metrics) = client.get_bytes("/metrics").await else { return false };
+    if status.disk.as_ref().is_some_and(|disk| disk.state != "off") {
+        return lacks_disk_cache(node).then_some("disk.folder does not have its cached pages");
+    }
+    let metrics = client.get_bytes("/metrics").await.ok()?;
     let has_siblings = String::from_utf8_lossy(&metrics).lines().any(|line| {
         matches!(line.split_once(' '), Some(("edge_peers" | "edge_shields", count)) if !["0", "1"].contains(&count))
     });
-    !has_siblings
+    (!has_siblings).then_some("it has no disk or other edge that can take its cached pages")
+}
+
+/// Whether `node` is the file or directory of an edge whose next process would find no disk cache.
+fn lacks_disk_cache(node: &Path) -> bool {
+    let file = find_node_file(node);
+    let Ok(AnyRole::Edge(edge)) = load_any(file.as_deref().unwrap_or(node)) else { return false };
+    let Some(disk) = &edge.disk else { return true };
+    matches!(disk.folder.join("identity").try_exists(), Ok(false))
 }
 
 /// Waits until a restarted replica has caught up, so that the next one may restart.

@@ -44,7 +44,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_edge_base::sys::clock::{SharedClock, since_boot};
-use meridian_edge_disk::{DiskStats, DiskStore, Record, RecordBody, StoredRecord};
+use meridian_edge_disk::{DiskState, DiskStats, DiskStore, Record, RecordBody, StoredRecord};
 use meridian_edge_semantics::language::LanguagePolicy;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -350,6 +350,11 @@ impl Disk {
     /// Whether the edge is still waiting for the directory.
     pub fn is_waiting(&self) -> bool {
         self.content.load().is_none()
+    }
+
+    /// Whether responses cannot be written at present.
+    pub fn is_off(&self) -> bool {
+        self.totals().is_none_or(|totals| matches!(totals.state, DiskState::Off(_)))
     }
 
     /// Whether the index is still being loaded.

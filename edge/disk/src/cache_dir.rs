@@ -12,7 +12,7 @@
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -241,6 +241,15 @@ impl CacheDir {
         self.0.lock_state().lock.is_some()
     }
 
+    /// Fails if the directory was deleted or replaced. Writes to open files would still succeed,
+    /// but no later process could read them.
+    pub(crate) fn check_path(&self) -> io::Result<()> {
+        if self.0.lock_state().lock.as_ref().is_some_and(|lock| is_detached(lock, self.path())) {
+            return Err(io::Error::other("its folder was deleted or replaced: restart the edge"));
+        }
+        Ok(())
+    }
+
     /// Registers a writer. Each component must call this before it writes.
     pub(crate) fn begin_writing(&self) {
         self.0.lock_state().writers += 1;
@@ -274,7 +283,7 @@ impl Inner {
     /// Records a clean shutdown, if it was one, and releases the lock.
     fn unlock(&self, lock_state: &mut LockState) {
         let Some(lock) = lock_state.lock.take() else { return };
-        if lock_state.writers == 0 && !lock_state.has_unsynced {
+        if lock_state.writers == 0 && !lock_state.has_unsynced && !is_detached(&lock, &self.path) {
             let identity = DirIdentity { closed_cleanly: true, ..self.identity.clone() };
             if let Err(error) = identity.write(&*self.files, &self.path) {
                 info!(%error, folder = %self.path.display(), "could not record the shutdown of the disk cache");
@@ -287,6 +296,16 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.unlock(&mut self.lock_state());
+    }
+}
+
+/// Whether `lock` is no longer the lock file of `dir`, which another process may then hold.
+fn is_detached(lock: &File, dir: &Path) -> bool {
+    match fs::metadata(dir.join(LOCK)) {
+        Ok(found) => {
+            lock.metadata().is_ok_and(|own| own.dev() != found.dev() || own.ino() != found.ino())
+        }
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
 

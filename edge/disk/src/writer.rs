@@ -196,7 +196,10 @@ impl Writer {
     fn open_segment(&mut self) -> io::Result<&mut ActiveSegment> {
         match &mut self.active {
             Some(active) => Ok(active),
-            none => Ok(none.insert(ActiveSegment::create(&self.segments)?)),
+            none => {
+                self.segments.dir.check_path()?;
+                Ok(none.insert(ActiveSegment::create(&self.segments)?))
+            }
         }
     }
 
@@ -295,6 +298,9 @@ impl Writer {
     fn tick(&mut self, now: u64) {
         self.now = now;
         self.free = 0; // forces a new free-space check: other processes write, too
+        if let Err(error) = self.segments.dir.check_path() {
+            return self.handle_error(&error);
+        }
         let counters = &self.segments.counters;
         if !self.is_paused() {
             counters.is_off.store(false, Ordering::Relaxed);

@@ -1,8 +1,10 @@
 //! Operating a cluster from `init` while its origin is down loses no page.
 
+use std::fs;
+
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::Signal;
+use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// Caches the pages through `edge`, and stops the origin.
@@ -66,4 +68,25 @@ async fn a_forced_removal_does_not_wait_and_the_last_drain_warns() {
     assert!(removed.status.success() && !removed.stderr.contains("waiting"), "{removed:?}");
     let drained = cluster.run(&["node", "drain", "fra-2"]).await;
     assert!(drained.status.success() && drained.stderr.contains("no active edge"), "{drained:?}");
+}
+
+#[tokio::test]
+async fn an_upgrade_is_refused_if_the_disk_folder_is_changed_or_deleted() {
+    let cluster = InitCluster::start().await;
+    start_outage(&cluster, "fra-1").await;
+    let edge = cluster.node("fra-1");
+    assert_ne!(edge.get("/uncached").await.status, 200);
+    let upgrade = ["upgrade", edge.dir.to_str().unwrap()];
+
+    edge.edit_config("disk.folder = 'other'");
+    let refused = Process::run(&upgrade).await;
+    assert!(refused.stderr.contains("disk.folder does not have"), "{refused:?}");
+
+    edge.edit_config("disk.folder = 'disk'");
+    // Unlike a deletion, this cannot race with a new file.
+    fs::rename(edge.dir.join("disk"), edge.dir.join("deleted")).unwrap();
+    wait_for_text(&cluster, "fra-1", "/v1/status", "folder was deleted").await;
+    let refused = Process::run(&upgrade).await;
+    assert!(refused.stderr.contains("no disk or other edge"), "{refused:?}");
+    assert_pages(&cluster, "fra-1").await;
 }
