@@ -163,11 +163,12 @@ fn build_status(front: &FrontState, site: Option<&Proxy>) -> FrontStatus {
     if let Some(message) = front.memory.describe_problem() {
         problems.add("memory_pressure", "", message);
     }
-    for edge in &front.health.lock().refusing {
-        problems.add("edge_unreachable", edge.as_str(), "it refuses connections");
-    }
-    for edge in site.map(Proxy::list_hung_edges).unwrap_or_default() {
-        problems.add("edge_unreachable", edge.as_str(), "it does not answer probes");
+    for edge in &view.edges {
+        if front.health.lock().refusing.contains(&edge.name) {
+            problems.add("edge_unreachable", edge.name.as_str(), "it refuses connections");
+        } else if let Some(message) = site.and_then(|site| site.describe_edge_problem(edge)) {
+            problems.add("edge_unreachable", edge.name.as_str(), message);
+        }
     }
     for (key, message) in site.map(Proxy::list_reached_limits).unwrap_or_default() {
         problems.add("limit_reached", key, message);

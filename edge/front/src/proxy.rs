@@ -42,7 +42,6 @@ use hyper_util::rt::TokioIo;
 use meridian_config::control::Front;
 use meridian_config::edge::Accept;
 use meridian_config::network::ProxyProtocol;
-use meridian_config::units::NodeName;
 use meridian_control_client::liveness::resume::Remainder;
 use meridian_control_client::traces::span::Span;
 use meridian_control_client::traces::{mark_unsampled, tracer};
@@ -50,6 +49,7 @@ use meridian_control_node::reached_limits::ReachedLimits;
 use meridian_control_node::response::{self, without_body};
 use meridian_control_node::sys;
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::EdgeView;
 use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::plugin_purge::{METHODS, is_purge_link};
 use meridian_control_wire::problem::ErrorCode;
@@ -123,8 +123,15 @@ impl Proxy {
         }))
     }
 
-    pub(crate) fn list_hung_edges(&self) -> Vec<NodeName> {
-        self.0.failover.edges.list_hung()
+    pub(crate) fn describe_edge_problem(&self, edge: &EdgeView) -> Option<String> {
+        self.0.failover.edges.describe_problem(edge)
+    }
+
+    /// Retries failed connections to edges until `stop`.
+    pub(crate) async fn retry_failed(self, stop: CancellationToken) {
+        while stop.run_until_cancelled(sleep(Duration::from_secs(1))).await.is_some() {
+            stop.run_until_cancelled(self.0.failover.edges.retry_failed()).await;
+        }
     }
 
     /// See [`ReachedLimits::list_recent`].

@@ -319,6 +319,7 @@ impl ClientListeners {
         tasks.spawn(self.clone().serve(listener, limits, redirector, stop.clone()));
         if let Some((listeners, site)) = site {
             tasks.spawn(site.clone().close_idle(stop.clone()));
+            tasks.spawn(site.clone().retry_failed(stop.clone()));
             for listener in listeners {
                 let limits = site_limits.clone();
                 tasks.spawn(self.clone().serve(listener, limits, site.clone(), stop.clone()));

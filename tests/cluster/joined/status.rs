@@ -1,6 +1,7 @@
 //! `meridian status` and the log name the real cause, however many replicas are left.
 
 use meridian_tests::init_cluster::InitCluster;
+use meridian_tests::ports::{bound_address, reserve_port};
 use meridian_tests::process::{Process, ProcessOutput, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
@@ -38,6 +39,14 @@ impl Report {
 
 async fn check_directory(cluster: &InitCluster) -> Report {
     Report::parse(&cluster.run(&["status", "--check", "--json"]).await)
+}
+
+/// Waits until these are all problems.
+pub(super) async fn wait_for_problems(cluster: &InitCluster, want: &[&str]) {
+    eventually(format!("the problems are {want:?}"), WAIT_TIMEOUT, async || {
+        (check_directory(cluster).await.problems == want).then_some(())
+    })
+    .await;
 }
 
 /// Checks through `--control` with only the token for reads, and optionally the CA.
@@ -111,4 +120,28 @@ async fn names_a_lost_quorum_and_a_lost_control_plane() {
     let shown = cluster.run(&["status"]).await;
     assert!(!shown.status.success() && shown.stdout.contains("no replica answers"), "{shown:?}");
     assert_eq!(check_remotely(&cluster, true).await.problems, ["control node_down"]);
+}
+
+#[tokio::test]
+async fn a_front_door_reports_a_public_url_that_it_cannot_use() {
+    let mut cluster = InitCluster::start().await;
+    cluster.add("front", "fra").await;
+    let closed = reserve_port();
+    let unreachable = ["front-1 edge_unreachable fra-1"].as_slice();
+    let rows = [
+        (format!("http://{}", bound_address(&closed)), 502, unreachable),
+        (cluster.node("fra-1").url.clone(), 421, [].as_slice()),
+        (cluster.node("fra-1").https.clone(), 503, unreachable),
+    ];
+    for (url, status, problems) in rows {
+        let edge = cluster.node_mut("fra-1");
+        edge.stop(Signal::TERM).await;
+        edge.edit_config(&format!("public_url = '{url}'"));
+        edge.start().await;
+        eventually(format!("{url} gives {status} and {problems:?}"), WAIT_TIMEOUT, async || {
+            let has_status = cluster.node("front-1").get("/").await.status == status;
+            (has_status && check_directory(&cluster).await.problems == problems).then_some(())
+        })
+        .await;
+    }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue};
@@ -15,11 +15,13 @@ use meridian_control_client::liveness::{HUNG_EDGE, Liveness, ProbeTarget};
 use meridian_control_node::sys;
 use meridian_control_steering::nearest_edge::Candidate;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::EdgeState;
+use meridian_control_wire::base_url::BaseUrl;
+use meridian_control_wire::{EdgeState, EdgeView};
 use meridian_edge_http::http1::client::ClientConnection;
 use meridian_edge_http::http1::limits::{HeadLimits, MAX_HEADERS};
 use meridian_edge_http::http1::pool::Pools;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::proxy::upload::AttemptBody;
@@ -30,6 +32,9 @@ const MAX_REPORTED: usize = 4;
 
 /// Idle timeout of connections to edges: half of the edges' own timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Connections that fail for a shorter time are not reported: the edge may be restarting.
+const RESTART_TIME: Duration = Duration::from_secs(3);
 
 /// Max idle connections per edge.
 const MAX_IDLE: u32 = 1_024;
@@ -60,6 +65,8 @@ pub(super) struct UpstreamEdge {
     pub(super) authority: String,
     pub(super) liveness: Liveness,
     pub(super) pool: Pools<AttemptBody>,
+    /// Since when no connection has succeeded, and the first error.
+    failure: Mutex<Option<(Instant, String)>>,
 }
 
 impl UpstreamEdge {
@@ -74,7 +81,11 @@ impl UpstreamEdge {
         };
         // Boxed, or it would dominate the size of each request's future.
         let connecting = Box::pin(front.identity.connect_with(&address, NodeRole::Edge, dial));
-        let stream = timeout(front.config.limits.call_timeout.get(), connecting).await??;
+        let stream = timeout(front.config.limits.call_timeout.get(), connecting).await;
+        let stream = stream.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(|error| {
+            self.failure.lock().get_or_insert_with(|| (sys::now(), error.to_string()));
+        })?;
+        *self.failure.lock() = None;
         Ok(ClientConnection::new(stream, LIMITS, sys::now()))
     }
 }
@@ -95,8 +106,46 @@ impl EdgePool {
         self.edges.read().values().for_each(|edge| edge.pool.reap(sys::now()));
     }
 
+    /// Connects to the edges whose last connection failed, so that their problems clear without
+    /// traffic.
+    pub(super) async fn retry_failed(&self) {
+        let mut attempts = JoinSet::new();
+        for entry in self.edges.read().values().filter(|entry| entry.failure.lock().is_some()) {
+            let is_current = |edge: &EdgeView| {
+                edge.name == entry.name
+                    && edge.is_usable()
+                    && choose_authority(&self.front, &edge.name, &edge.url)
+                        == Some(&entry.authority)
+            };
+            if !self.front.view.load().edges.iter().any(is_current) {
+                *entry.failure.lock() = None;
+                continue;
+            }
+            let entry = Arc::clone(entry);
+            let front = Arc::clone(&self.front);
+            attempts.spawn(async move { drop(entry.connect(&front).await) });
+        }
+        while attempts.join_next().await.is_some() {}
+    }
+
+    /// Why requests cannot be proxied to `edge`, if so.
+    pub(super) fn describe_problem(&self, edge: &EdgeView) -> Option<String> {
+        let Some(authority) = choose_authority(&self.front, &edge.name, &edge.url) else {
+            let message = "its public_url uses HTTPS: add its address to the front door's [peers]";
+            return edge.is_usable().then(|| message.to_owned());
+        };
+        let edges = self.edges.read();
+        let entry = edges.get(&edge.name).filter(|entry| entry.authority == authority)?;
+        if entry.liveness.is_hung() {
+            return Some("it does not answer probes".to_owned());
+        }
+        let (since, error) = entry.failure.lock().clone()?;
+        (sys::now() >= since + RESTART_TIME)
+            .then(|| format!("cannot connect to {authority}: {error}; check its public_url"))
+    }
+
     /// The registered edges that hang.
-    pub(super) fn list_hung(&self) -> Vec<NodeName> {
+    fn list_hung(&self) -> Vec<NodeName> {
         let edges = self.edges.read();
         let view = self.front.view.load();
         let is_hung =
@@ -133,6 +182,7 @@ impl EdgePool {
                 authority: authority.to_owned(),
                 liveness: Liveness::new(self.describe_peer(name, authority)),
                 pool: Pools::new(1, MAX_IDLE, IDLE_TIMEOUT),
+                failure: Mutex::default(),
             });
             edges.insert(name.clone(), Arc::clone(&edge));
             Some(edge)
@@ -160,8 +210,16 @@ impl EdgePool {
 /// The authority to send requests for `edge` to: from `[peers]`, or else from its URL. `None`: the
 /// edge only has an HTTPS address.
 pub(super) fn find_authority<'a>(front: &'a FrontState, edge: &'a Candidate) -> Option<&'a str> {
-    let from_url = || (!edge.url.is_https()).then(|| edge.url.authority());
-    front.config.peers.get(&edge.name).map(Address::as_str).or_else(from_url)
+    choose_authority(front, &edge.name, &edge.url)
+}
+
+fn choose_authority<'a>(
+    front: &'a FrontState,
+    name: &NodeName,
+    url: &'a BaseUrl,
+) -> Option<&'a str> {
+    let from_url = || (!url.is_https()).then(|| url.authority());
+    front.config.peers.get(name).map(Address::as_str).or_else(from_url)
 }
 
 fn add_port(authority: &str) -> String {
