@@ -26,6 +26,7 @@ use tracing::{info, warn};
 
 use crate::problem::{self, ProblemBody};
 use crate::sys;
+use crate::tokens::read_secret;
 
 /// Max keys named in a log line; the response lists all.
 const MAX_LOGGED_KEYS: usize = 20;
@@ -58,6 +59,21 @@ struct State<C> {
     node: Option<ApplyFn<C>>,
     /// Applies process-wide settings that cannot fail, such as the log level.
     process: Option<fn(&C)>,
+    /// The node secret at startup.
+    secret: Option<String>,
+}
+
+impl<C: Role> State<C> {
+    fn new(running: C) -> Self {
+        let secret = running.node_secret_file().and_then(|(_, file)| read_secret(file).ok());
+        Self { running, node: None, process: None, secret }
+    }
+
+    /// The key of the node secret, if its file has changed since startup. Blocks.
+    fn find_changed_secret(&self) -> Option<String> {
+        let (key, file) = self.running.node_secret_file()?;
+        (read_secret(file).ok()? != *self.secret.as_ref()?).then(|| key.to_owned())
+    }
 }
 
 /// The keys that a reload changed: the response to `POST /v1/reload`.
@@ -99,8 +115,7 @@ impl<C> fmt::Debug for Reloader<C> {
 impl<C: Role + Clone + Send + 'static> Reloader<C> {
     /// Creates a reloader for a node that starts with `running`, read from `file` if it has one.
     pub fn new(running: C, file: Option<&Path>) -> Arc<Self> {
-        let state = State { running, node: None, process: None };
-        let state = Mutex::new(state);
+        let state = Mutex::new(State::new(running));
         let last = Mutex::default();
         Arc::new(Self { file: file.map(Path::to_owned), text: None, state, last })
     }
@@ -111,8 +126,7 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
     /// # Errors
     /// If the configuration is invalid.
     pub fn from_text(text: String, name: &Path) -> Result<Arc<Self>, Violations> {
-        let state = State { running: parse(&text, name)?, node: None, process: None };
-        let state = Mutex::new(state);
+        let state = Mutex::new(State::new(parse(&text, name)?));
         let last = Mutex::default();
         Ok(Arc::new(Self { file: Some(name.to_owned()), text: Some(text), state, last }))
     }
@@ -243,6 +257,7 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
                 &format!("{} without the changes that need a restart", file.display()),
             )?;
         }
+        restart.extend(state.find_changed_secret().filter(|key| !restart.contains(key)));
         let apply = state.node.as_ref().ok_or(ReloadError::NotRunning)?;
         let dropped = apply(&effective).map_err(ReloadError::Unusable)?;
         if let Some(process) = state.process {

@@ -56,6 +56,14 @@ pub fn is_internal(name: &HeaderName) -> bool {
     name.as_str().starts_with(INTERNAL)
 }
 
+/// Whether a request claims to be from a front door. [`ShieldProtocol::take_front_client`] removes
+/// a claim that it accepts.
+pub fn has_front_claim(headers: &HeaderMap) -> bool {
+    headers.contains_key(SECRET)
+        && !headers.contains_key(SITE)
+        && headers.contains_key(X_FORWARDED_FOR)
+}
+
 /// Removes the headers that only nodes of this CDN may send.
 pub fn remove_internal(headers: &mut HeaderMap) {
     let internal: Vec<HeaderName> =

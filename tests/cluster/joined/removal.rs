@@ -115,6 +115,7 @@ async fn shields_and_edges_refuse_removed_nodes_also_without_the_control_plane()
         std::fs::read_to_string(&saved).ok()?.contains("front-1").then_some(())
     })
     .await;
+    assert_eq!(front.get("/").await.status, 503, "it would hide its clients from access rules");
 
     cluster.node_mut("control-1").stop(Signal::KILL).await;
     for name in ["fra-1", "nrt-1"] {

@@ -1,6 +1,10 @@
 //! `meridian status` and the log name the real cause, however many replicas are left.
 
+use std::fs;
+
+use meridian_tests::client::Client;
 use meridian_tests::init_cluster::InitCluster;
+use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::ports::{bound_address, reserve_port};
 use meridian_tests::process::{Process, ProcessOutput, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -144,4 +148,31 @@ async fn a_front_door_reports_a_public_url_that_it_cannot_use() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn an_edge_refuses_and_reports_a_front_door_with_another_secret() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page"));
+    let mut cluster = InitCluster::start().await;
+    cluster.add("front", "fra").await;
+    cluster.put_site(&origin.url(), "").await;
+    let secret = "another-secret-of-the-nodes";
+    let edge = cluster.node("fra-1");
+    let claim = [("meridian-secret", secret), ("x-forwarded-for", "192.0.2.7")];
+    assert_eq!(Client::get_with(&edge.url, &claim).await.status, 503);
+    assert!(!edge.get_admin("/v1/status").await.text().contains("front_refused"));
+
+    for name in ["front-1", "fra-1"] {
+        let dir = &cluster.node(name).dir;
+        fs::write(dir.join("secrets/node-secret"), secret).unwrap();
+        let reloaded = Process::run(&["reload", dir.to_str().unwrap()]).await;
+        assert!(reloaded.stdout.contains("secret_file"), "{reloaded:?}");
+    }
+    let front = cluster.node_mut("front-1");
+    front.stop(Signal::TERM).await;
+    front.start().await;
+    assert_eq!(front.get("/").await.status, 503);
+    assert!(origin.requests("/").is_empty());
+    wait_for_problems(&cluster, &["fra-1 front_refused", "fra-1 restart_needed"]).await;
 }

@@ -68,6 +68,12 @@ const WORDINGS: &[Wording] = &[
         "No edge is in service",
         "Requests through a front door or DNS fail.",
     ),
+    critical(
+        "front_refused",
+        About::Reporter,
+        "A front door is rejected at {}",
+        "Its requests there fail.",
+    ),
     critical("origin_unhealthy", About::Origin, "Origin {} {failure}", ORIGIN_LOST),
     critical(
         "breaker_open",

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_node::reload::Reloader;
@@ -11,10 +11,14 @@ use parking_lot::Mutex;
 
 use crate::downstream::error_window::ErrorWindow;
 
+const EVENT_REPORT_TIME: Duration = Duration::from_secs(60);
+
 #[derive(Debug, Default)]
 pub struct ProblemTracker {
     /// Problems that events have raised: messages by code and subject.
     raised: Mutex<BTreeMap<&'static str, BTreeMap<String, String>>>,
+    /// The message and the last time of problems whose end cannot be observed, by code.
+    events: Mutex<BTreeMap<&'static str, (&'static str, Instant)>>,
     pub reloader: OnceLock<Arc<Reloader<EdgeConfig>>>,
     pub(crate) history: Mutex<ProblemHistory>,
     /// The problem list, cached for heartbeats, which are too frequent to scan every site.
@@ -55,6 +59,11 @@ impl ProblemTracker {
         };
     }
 
+    /// Raises a problem for the next minute.
+    pub fn record_event(&self, code: &'static str, message: &'static str, now: Instant) {
+        self.events.lock().insert(code, (message, now));
+    }
+
     /// Clears the problems of `code` whose subject does not satisfy `keep`.
     pub fn retain(&self, code: &'static str, keep: impl Fn(&str) -> bool) {
         self.raised.lock().entry(code).or_default().retain(|subject, _| keep(subject));
@@ -66,7 +75,12 @@ impl ProblemTracker {
     }
 
     /// Adds the raised problems to `problems`.
-    pub(crate) fn list_raised(&self, problems: &mut Problems) {
+    pub(crate) fn list_raised(&self, now: Instant, problems: &mut Problems) {
+        for (code, (message, time)) in &*self.events.lock() {
+            if now < *time + EVENT_REPORT_TIME {
+                problems.add(code, "", format_args!("in the last minute, {message}"));
+            }
+        }
         for (code, subjects) in &*self.raised.lock() {
             subjects.iter().for_each(|(subject, message)| problems.add(code, subject, message));
         }

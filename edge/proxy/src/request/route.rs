@@ -11,10 +11,10 @@ use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::message::host;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
-use meridian_edge_upstream::shield_protocol::{ChildEdge, ShieldProtocol};
+use meridian_edge_upstream::shield_protocol::{ChildEdge, ShieldProtocol, has_front_claim};
 
 use crate::downstream::body::Body;
-use crate::downstream::request_state::RequestState;
+use crate::downstream::request_state::{Peer, RequestState};
 use crate::request::session::MissingPurges;
 use crate::respond;
 use crate::site::settings::EdgeSettings;
@@ -44,6 +44,9 @@ pub(super) fn route_request<'s>(
     {
         peer.connection.is_from_node.store(true, Ordering::Relaxed);
         return route_edge_request(core, protocol, sites, request, state, child);
+    }
+    if core.edge.shield_protocol.is_some() && has_front_claim(request.headers()) {
+        return Route::Rejected(Box::new(reject_front_door(&core.edge, request.method(), peer)));
     }
     peer.check_trust(settings);
     match sites.route(|| host::host(request.uri(), request.headers())) {
@@ -165,6 +168,22 @@ pub(super) fn decline_request(method: &Method, child: &ChildEdge) -> Response<Bo
         child.write_response(&mut response);
     }
     response
+}
+
+/// The 503 for a front door that is not trusted. Served as a client, it would hide the real one from
+/// access rules.
+#[cold]
+fn reject_front_door(edge: &Edge, method: &Method, peer: &Peer<'_>) -> Response<Body> {
+    // Any client can send a wrong secret, so only a node certificate raises the problem.
+    let node = peer.connection.node().filter(|node| !node.peer_names.is_empty());
+    if node.is_some() && edge.certificate.is_authorized(node, &[NodeRole::Front]) {
+        let message = "it has refused a front door whose secret differs from shield.secret_file";
+        edge.counters.problems.record_event("front_refused", message, edge.clock.mono());
+    }
+    let error = "proxy_configuration_error";
+    let status = StatusCode::SERVICE_UNAVAILABLE;
+    let detail = "this edge does not accept the secret or the certificate of the front door";
+    respond::proxy_error(&edge.name, error, method, status, "front_refused", detail)
 }
 
 /// The 421 for a host that no site has (RFC 9110 §15.5.20).

@@ -38,7 +38,7 @@ pub fn list(edge: &Edge) -> Vec<NodeProblem> {
     let mut history = tracker.history.lock();
     let now = edge.clock.mono();
     check_control(edge, &mut history, now, &mut problems);
-    tracker.list_raised(&mut problems);
+    tracker.list_raised(now, &mut problems);
     for (code, message) in tracker.reloader.get().into_iter().flat_map(|reloads| reloads.problems())
     {
         problems.add(code, "", message);
