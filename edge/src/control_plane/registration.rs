@@ -17,7 +17,7 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use meridian_config::units::HumanDuration;
@@ -52,6 +52,11 @@ use crate::control_plane::unregister::unregister_edge;
 /// Backoff before trying the next replica.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 
+/// A registration that is replaced this often within [`CONFLICT_WINDOW`] is shared with another
+/// process. A delayed call of this process or a restored backup explains only one or two.
+const CONFLICT_REPLACEMENTS: usize = 5;
+const CONFLICT_WINDOW: Duration = Duration::from_secs(60);
+
 /// Runs all communication with the control plane.
 pub(crate) struct Registrar {
     edge: Arc<Edge>,
@@ -80,6 +85,8 @@ struct PingState {
     is_outage_logged: bool,
     /// Whether the disk has been compared with the history that a replica has recorded.
     has_checked_disk: bool,
+    /// When the registration was replaced, within [`CONFLICT_WINDOW`].
+    replacements: Vec<Instant>,
     peers: PeerUpdates,
 }
 
@@ -159,6 +166,7 @@ impl Registrar {
             has_succeeded: false,
             is_outage_logged: false,
             has_checked_disk: false,
+            replacements: Vec::new(),
             peers: PeerUpdates::default(),
         };
         loop {
@@ -326,6 +334,17 @@ impl Registrar {
         drop(sys::blocking(move || token.reread()).await);
     }
 
+    fn record_replacement(&self, state: &mut PingState) {
+        let now = self.edge.clock.mono();
+        state.replacements.retain(|time| now < *time + CONFLICT_WINDOW);
+        state.replacements.push(now);
+        if state.replacements.len() >= CONFLICT_REPLACEMENTS {
+            let message =
+                "another edge has used its name, and purges wait for only one: stop the copy";
+            self.edge.counters.problems.record_event("name_conflict", message, now);
+        }
+    }
+
     /// Drops everything cached before the start if the disk lacks purges that only this edge had
     /// applied. That happens if the disk was restored from an older copy, or the edge has run
     /// without it.
@@ -400,6 +419,7 @@ impl Registrar {
                     // Another registration has replaced this one: by another process of this name,
                     // or by this process in a call whose response was lost. Two processes would
                     // keep replacing each other, so back off first.
+                    self.record_replacement(state);
                     self.identity.send_replace(None);
                     return Err(ReplicaError::Rejected { status, body: body_excerpt(&body) });
                 }

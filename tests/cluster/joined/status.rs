@@ -176,3 +176,17 @@ async fn an_edge_refuses_and_reports_a_front_door_with_another_secret() {
     assert!(origin.requests("/").is_empty());
     wait_for_problems(&cluster, &["fra-1 front_refused", "fra-1 restart_needed"]).await;
 }
+
+#[tokio::test]
+async fn reports_two_edges_with_one_name() {
+    let mut cluster = InitCluster::start().await;
+    cluster.add("edge", "fra").await;
+    let copy = cluster.node_mut("fra-2");
+    copy.stop(Signal::TERM).await;
+    copy.edit_config("name = 'fra-1'\ndisk.folder = 'other-disk'");
+    copy.spawn().await;
+    eventually("the conflict is reported", WAIT_TIMEOUT, async || {
+        check_directory(&cluster).await.has("fra-1 name_conflict").then_some(())
+    })
+    .await;
+}

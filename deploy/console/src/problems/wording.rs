@@ -204,6 +204,12 @@ const WORDINGS: &[Wording] = &[
         "It gets no visitors, purges or site changes.",
     ),
     warning(
+        "name_conflict",
+        About::Reporter,
+        "Several edges have the name {}",
+        "They may lose their caches, and get purges late.",
+    ),
+    warning(
         "edge_not_registered",
         About::Reporter,
         "No registration for {}",
