@@ -80,6 +80,11 @@ pub(crate) struct Joins {
     pub(crate) membership: watch::Sender<Replicas>,
     /// The revision of the revocations in `membership`.
     revoked_revision: Mutex<Option<u64>>,
+    /// Front doors that have called this replica, with the issue time of their certificates, until
+    /// they are found in the roster or revoked.
+    pub(crate) seen_fronts: Mutex<BTreeMap<NodeName, u64>>,
+    /// Those that the roster lacks: they joined after the backup that this cluster is restored from.
+    pub(crate) unlisted_fronts: Mutex<Vec<NodeName>>,
     /// Ends the requests that wait for a change of `membership`.
     pub(crate) stopping: CancellationToken,
 }
@@ -128,6 +133,8 @@ impl Joins {
             update_lock: tokio::sync::Mutex::default(),
             membership: watch::Sender::default(),
             revoked_revision: Mutex::default(),
+            seen_fronts: Mutex::default(),
+            unlisted_fronts: Mutex::default(),
             stopping: CancellationToken::new(),
         })
     }

@@ -68,6 +68,8 @@ struct ReplicaList {
     /// The revision of the roster that `joined` is from.
     revision: Option<u64>,
     joined: Peers,
+    /// The joined nodes of all roles.
+    names: BTreeSet<NodeName>,
     saved: Peers,
 }
 
@@ -83,8 +85,10 @@ impl ReplicaList {
         let stored = store.register(ROSTER).await?;
         let revision = stored.as_ref().map(|stored| stored.seq);
         if revision != self.revision {
-            (self.joined, self.revision) =
-                (joins.decode::<Roster>(stored.as_deref())?.list_replicas(), revision);
+            let roster: Roster = joins.decode(stored.as_deref())?;
+            self.joined = roster.list_replicas();
+            self.names = roster.nodes.into_keys().collect();
+            self.revision = revision;
             context.peers.add_addresses(self.joined.clone());
             let mut for_raft = self.joined.clone();
             for_raft.extend(context.config.raft.peers.clone());
@@ -95,6 +99,7 @@ impl ReplicaList {
         {
             return Ok(());
         }
+        update_unlisted_fronts(joins, &self.names);
         let voters = members.iter().filter(|member| member.voter);
         context.registry.set_replicas(voters.map(|member| member.name.clone()).collect());
         let mut replicas = self.joined.clone();
@@ -113,6 +118,16 @@ impl ReplicaList {
         }
         Ok(())
     }
+}
+
+/// A front door stays on the list when it stops calling, or its failure would clear the problem.
+fn update_unlisted_fronts(joins: &Joins, joined: &BTreeSet<NodeName>) {
+    let membership = joins.membership.borrow();
+    let mut seen = joins.seen_fronts.lock();
+    seen.retain(|name, issued| {
+        !joined.contains(name) && membership.revoked.get(name).is_none_or(|until| *issued > *until)
+    });
+    *joins.unlisted_fronts.lock() = seen.keys().cloned().collect();
 }
 
 /// While this replica is the leader, adds the joined replicas that are running as voters.

@@ -65,6 +65,17 @@ pub(super) async fn check_revocation(
     checked.map_err(|error| ApiError::new(ErrorCode::Forbidden, error.to_string()))
 }
 
+/// Records a caller that is a front door, since those do not register.
+pub(super) fn record_front_door(context: &Context, connection: &Connection) {
+    if let (Some(joins), Some(handshake)) = (&context.joins, connection.handshake())
+        && NodeRole::from_names(&handshake.peer_names) == Some(NodeRole::Front)
+        && let Some(name) = handshake.peer_names.iter().find(|name| *name != NodeRole::Front.name())
+        && let Ok(name) = name.parse()
+    {
+        joins.seen_fronts.lock().insert(name, handshake.peer_issued);
+    }
+}
+
 /// The node roles that may use an endpoint. `None`: it is not limited to nodes, since operators and
 /// their tools use it too.
 fn allowed_roles(access: &[Access]) -> Option<&'static [NodeRole]> {

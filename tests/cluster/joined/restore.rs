@@ -13,6 +13,7 @@ use meridian_tests::process::{Process, ProcessOutput, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::joined::removal::wait_until_revoked;
+use crate::joined::status::wait_for_problems;
 
 fn write_key(file: &Path, key: &str) {
     fs::write(file, key).unwrap();
@@ -147,6 +148,28 @@ async fn a_restore_in_an_outage_loses_only_purged_pages() {
             assert!(edge.get(path).await.status.is_server_error(), "{path}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_front_door_that_the_backup_lacks_is_reported_until_it_is_removed() {
+    let mut cluster = InitCluster::start().await;
+    cluster.add("front", "fra").await;
+    let backup = cluster.home().join("backup.json");
+    cluster.run_json(&["backup", backup.to_str().unwrap()]).await;
+    let key = cluster.home().join("key");
+    write_key(&key, &cluster.node("control-1").read_secret("encryption-key"));
+    cluster.add("front", "fra").await;
+
+    let replica = cluster.node_mut("control-1");
+    lose_replica(replica).await;
+    assert!(restore(replica, &backup, &key, &[]).await.status.success());
+    replica.start().await;
+    let unlisted = ["control-1 front_not_joined front-2"];
+    wait_for_problems(&cluster, &unlisted).await;
+    cluster.node_mut("front-2").stop(Signal::KILL).await;
+    wait_for_problems(&cluster, &unlisted).await;
+    cluster.run_json(&["node", "remove", "front-2"]).await;
+    wait_for_problems(&cluster, &[]).await;
 }
 
 #[tokio::test]

@@ -30,6 +30,7 @@ use crate::api::admin::membership_error;
 use crate::api::consistency::store_error;
 use crate::api::input::{query_param, read_json};
 use crate::api::route::{Call, Route};
+use crate::api::status::problems::is_unlisted_front;
 use crate::context::Context;
 use crate::joins::directory::hash_hex;
 use crate::joins::roster::{Roster, revoke};
@@ -175,6 +176,7 @@ async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     store.barrier(ReadLevel::Linearizable).await.map_err(store_error)?;
     let joined = joins.read::<Roster>(store).await?.nodes.remove(&name);
     let is_registered = context.registry.table().member(name.as_str()).is_some();
+    let is_unlisted = is_unlisted_front(context, &name);
     let raft = context
         .raft
         .as_deref()
@@ -183,7 +185,10 @@ async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         prepare_removal(raft, &name).await?;
     }
     // A replica has the CA's key, so revoking its certificate would achieve nothing.
-    if is_registered || joined.as_ref().is_some_and(|node| node.role != JoinRole::Control) {
+    if is_registered
+        || is_unlisted
+        || joined.as_ref().is_some_and(|node| node.role != JoinRole::Control)
+    {
         // Revoke first, or a running edge would register again.
         let until = sys::wall().as_secs().max(joined.map_or(0, |node| node.issued));
         joins.update(store, &by, |revoked: &mut Revocations| revoke(revoked, &name, until)).await?;
@@ -207,7 +212,7 @@ async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         let removed = context.registry.remove_edge(health, name.clone()).await;
         let was_registered = removed.map_err(store_error)?.is_some();
         let was_drained = write_intent(context, name.as_str(), Intent::Active, &by).await?;
-        if !was_listed && !was_registered && !was_drained {
+        if !was_listed && !was_registered && !was_drained && !is_unlisted {
             return Err(unknown_node_error(name.as_str()));
         }
     }

@@ -18,6 +18,7 @@ use crate::disk_histories::PREFIX as DISKS;
 const MAX_LAG: u64 = 1_000;
 /// Max nodes whose problems are listed in the status.
 const MAX_REPORTING_NODES: usize = 200;
+const FRONT_NOT_JOINED: &str = "front_not_joined";
 
 /// The problems that only this replica can detect. Cheap enough to compute for every
 /// `/v1/observations` request.
@@ -43,7 +44,19 @@ pub(crate) fn list_local(context: &Context) -> Problems {
         let message = "its registration is refused, so it gets no purges: check its token";
         problems.add("edge_refused", edge.as_str(), message);
     }
+    for front in context.joins.iter().flat_map(|joins| joins.unlisted_fronts.lock().clone()) {
+        let message = "it is not in the list of nodes, so it is not monitored and may be down: \
+                       remove it, and let it join again";
+        problems.add(FRONT_NOT_JOINED, front.as_str(), message);
+    }
     problems
+}
+
+/// Whether any replica reports `name` as a front door that the roster lacks.
+pub(crate) fn is_unlisted_front(context: &Context, name: &NodeName) -> bool {
+    let (own, reported) = list_all(context, &[]);
+    let mut all = own.iter().chain(reported.values().flatten());
+    all.any(|problem| problem.code == FRONT_NOT_JOINED && problem.subject == name.as_str())
 }
 
 /// All problems of this replica, and those that other nodes have reported to it.

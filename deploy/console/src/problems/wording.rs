@@ -210,6 +210,12 @@ const WORDINGS: &[Wording] = &[
         "They may lose their caches, and get purges late.",
     ),
     warning(
+        "front_not_joined",
+        About::Peer,
+        "Front door {} must join again",
+        "It is not monitored, and cannot renew its certificate.",
+    ),
+    warning(
         "edge_not_registered",
         About::Reporter,
         "No registration for {}",
