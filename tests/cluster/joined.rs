@@ -3,11 +3,12 @@
 //! - [`commands`] every command, with and without a quorum · [`status`] diagnosis
 //! - [`tokens`] which credential goes where · [`secrets`] sites with secrets
 //! - [`restore`] a new control plane from a backup · [`removal`] revoked nodes
-//! - [`purges`] an edge that restarts without the control plane
+//! - [`purges`] an edge that restarts without the control plane · [`front_restarts`] a front door
 //! - [`shields`] invited shields, and the members of a region
 //! - [`metrics`] scrape targets and common series · [`idle_traffic`] traffic without clients
 
 mod commands;
+mod front_restarts;
 mod idle_traffic;
 mod metrics;
 mod outage;

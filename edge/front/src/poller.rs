@@ -18,7 +18,7 @@ use meridian_control_client::client::pool::Pool;
 use meridian_control_client::client::request::CONSISTENCY;
 use meridian_control_client::client::{ApiClient, CallError};
 use meridian_control_node::error::NodeError;
-use meridian_control_node::sys;
+use meridian_control_node::sys::{self, handover};
 use meridian_control_node::tokens::{format_bearer, read_secret};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::Edges;
@@ -28,6 +28,7 @@ use meridian_control_wire::steering::MAX_POLICIES_SIZE;
 use meridian_edge_url::key_targets::KeyTargets;
 use tokio_util::sync::CancellationToken;
 
+use crate::saved_edges::{load_edges, save_edges};
 use crate::state::FrontState;
 
 /// The local state of a replica is enough: a quorum read might wait for an election.
@@ -110,6 +111,8 @@ struct Poller {
     successes: u32,
     /// The last list of edges and its `ETag`, so that an unchanged one is not sent again.
     last_edges: Option<(HeaderValue, Edges)>,
+    /// The `ETag` of the edges in the `state` directory.
+    saved_etag: Option<HeaderValue>,
     /// The `ETag` of the last response with certificates.
     tls_etag: Option<HeaderValue>,
     /// The log position (incarnation, sequence number) of the last response with certificates.
@@ -138,6 +141,7 @@ impl Poller {
                 Ok(edges) if is_authoritative(&edges) => {
                     self.on_success(front, name, edges);
                     if !self.stop.is_cancelled() {
+                        self.save_changed_edges(front).await;
                         self.sync_certificates(front, address).await;
                         self.sync_local_hosts(front, address).await;
                     }
@@ -158,11 +162,26 @@ impl Poller {
             return;
         }
         front.metrics.poll_failures.inc();
+        // In an upgrade the old process continues instead: the new configuration may be at fault.
+        if self.failures == 0
+            && front.view.load().updated_at.is_none()
+            && !handover::has_predecessor()
+        {
+            load_edges(front).await;
+        }
         if let Some(error) = last_error.filter(|_| self.failures == 0) {
             tracing::warn!(%error, "no replica answers; continuing with the last known edges");
         }
         self.failures = self.failures.saturating_add(1);
         (self.doublings, self.successes) = ((self.doublings + 1).min(MAX_DOUBLINGS), 0);
+    }
+
+    async fn save_changed_edges(&mut self, front: &FrontState) {
+        let etag = self.last_edges.as_ref().map(|(etag, _)| etag);
+        if etag != self.saved_etag.as_ref() && !handover::is_preparing() {
+            self.saved_etag = etag.cloned();
+            save_edges(front).await;
+        }
     }
 
     fn on_success(&mut self, front: &FrontState, name: &NodeName, edges: Edges) {

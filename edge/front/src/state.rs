@@ -119,6 +119,11 @@ impl FrontState {
 
     /// Applies the report of a replica.
     pub(crate) fn update_edges(&self, reported: Edges) {
+        self.apply_edges(reported, Some(sys::now()));
+    }
+
+    /// `updated_at` is `None` for a report from before the start.
+    pub(crate) fn apply_edges(&self, reported: Edges, updated_at: Option<Instant>) {
         let mut health = self.lock_health();
         let previous = self.view.load();
         let edges = merge_edges(&previous.edges, reported);
@@ -130,7 +135,7 @@ impl FrontState {
         if !edges.iter().map(endpoint).eq(previous.edges.iter().map(endpoint)) {
             self.edges_changed.notify_one();
         }
-        self.publish_view(edges, &health, Some(sys::now()));
+        self.publish_view(edges, &health, updated_at);
     }
 
     fn lock_health(&self) -> MutexGuard<'_, LocalHealth> {
