@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use meridian_config::control::Front;
+use meridian_config::edge::Accept;
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Signal;
@@ -26,4 +28,13 @@ async fn uses_its_last_edges_while_no_replica_answers() {
     front.start().await;
     assert_eq!(front.get("/").await.text(), "page");
     assert!(front.get_admin("/v1/status").await.text().contains("control_unreachable"));
+}
+
+#[tokio::test]
+async fn gives_requests_as_long_to_finish_as_an_edge() {
+    let mut cluster = InitCluster::start().await;
+    cluster.add("front", "fra").await;
+    let text = fs::read_to_string(cluster.node("front-1").config()).unwrap();
+    let front: Front = toml::from_str(&text).unwrap();
+    assert_eq!(front.limits.drain_timeout, Accept::default().drain_timeout);
 }

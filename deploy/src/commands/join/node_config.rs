@@ -201,6 +201,7 @@ pub(crate) fn render_joined(
                 "listen": "127.0.0.1:0", // the redirecting listener is required, but not used
                 "site": listeners.http,
                 "default_from": region,
+                "limits": {"drain_timeout": "10s"}, // as at edges; the default is for API calls
                 "replicas": names,
                 "secret_file": "secrets/node-secret",
                 "encryption_key_file": ENCRYPTION_KEY,
