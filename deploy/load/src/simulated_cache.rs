@@ -124,6 +124,21 @@ impl<'a> SimulatedCache<'a> {
         self.upscale_hits(self.replay(policy, self.trace.scaled(capacity), reuse))
     }
 
+    /// Like `count_hits_with`, if the origin sends the body of each expired response again.
+    pub(crate) fn count_hits_without_validators(
+        &self,
+        policy: Policy,
+        capacity: u64,
+        reuse: &[Freshness],
+    ) -> Traffic {
+        let outcomes = self.list_outcomes(policy, self.trace.scaled(capacity), reuse);
+        self.upscale_hits(Traffic::sum(outcomes.map(|(result, object, read)| {
+            let is_expired = matches!(result.outcome, CacheOutcome::Stale | CacheOutcome::Expired);
+            let outcome = if is_expired { CacheOutcome::Evicted } else { result.outcome };
+            read.count_saved(outcome, self.size(object))
+        })))
+    }
+
     fn upscale_hits(&self, hits: Traffic) -> Traffic {
         if self.trace.sample_shift == 0 {
             return hits;

@@ -46,13 +46,16 @@ pub fn render_input(lines: &[String]) -> String {
     text + "\n"
 }
 
+pub(crate) const NEEDS_VALIDATORS: &str = "The upper limit for bytes needs ETag or Last-Modified on all responses, which a log does not show.";
+
 /// The main result of a replay, in sentences.
 pub(crate) fn describe_real_pace(report: &Report) -> Vec<String> {
     let Some(pace) = report.real_pace else { return Vec::new() };
+    let up_to = if pace.models_expiry { "up to " } else { "" };
     let bytes = pace
         .ratios
         .byte_hit_ratio
-        .map(|share| format!(" ({} of the bytes)", format_ratio(Some(share))));
+        .map(|share| format!(" ({up_to}{} of the bytes)", format_ratio(Some(share))));
     let mut lines = vec![format!(
         "At the log's own pace, the edges will have a hit ratio of {}{}{}.",
         if pace.models_expiry { "" } else { "at most " },
@@ -65,6 +68,9 @@ pub(crate) fn describe_real_pace(report: &Report) -> Vec<String> {
         "but no response had a TTL"
     };
     lines.push(format!("This is simulated with the times and POSTs of the log, {ttls}."));
+    if pace.models_expiry && pace.ratios.byte_hit_ratio.is_some() {
+        lines.push(NEEDS_VALIDATORS.to_owned());
+    }
     let speed = pace.duration_seconds / report.duration_seconds;
     if speed >= 1.1 && !report.stopped {
         lines.push(format!(

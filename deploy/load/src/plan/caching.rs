@@ -92,9 +92,7 @@ impl<'a> TtlSources<'a> {
                 "where the site sets no TTL, a URL is cached as long as its hits in the log show"
                     .to_owned()
             }
-            (None, Some(_)) => {
-                "the origin sends no TTL or validator (set a TTL with --ttl)".to_owned()
-            }
+            (None, Some(_)) => "the origin sends no TTL (set one with --ttl)".to_owned(),
             (None, None) => "nothing expires (set TTLs with --ttl or --site)".to_owned(),
         };
         let mut lines = vec![match self.with_ttl {
@@ -109,7 +107,7 @@ impl<'a> TtlSources<'a> {
             lines.push("the trace has no times, so only a TTL of 0 can expire".to_owned());
         }
         if self.has_any() {
-            let text = "an expired response is revalidated: a miss, but no body is transferred (that needs an ETag)";
+            let text = "an expired response is a miss; the tables count its bytes as saved, as after a 304";
             lines.push(text.to_owned());
         }
         let site_lines: &[&str] = match self.site {

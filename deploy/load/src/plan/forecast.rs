@@ -38,12 +38,15 @@ impl Forecaster<'_> {
             .filter(|memory| *memory > self.memory)
             .map(|memory| Point { memory, ratios: self.simulate(memory, reuse) })
             .find(|point| is_better(&point.ratios));
+        let worst = self.simulate_worst_case();
+        let has_logged_misses = !self.simulation.requests.never_hit.is_empty();
         Forecast {
             policy: self.policy.to_string(),
             memory: self.memory,
             ratios,
             models_expiry: self.has_ttls && self.has_times,
-            min_hit_ratio: self.simulate_logged_misses(),
+            min_hit_ratio: has_logged_misses.then_some(worst.hit_ratio),
+            min_byte_hit_ratio: worst.byte_hit_ratio,
             misses: self.count_misses(),
             longer_ttl,
             more_memory,
@@ -53,16 +56,17 @@ impl Forecaster<'_> {
     }
 
     /// A log does not show whether a URL lacked only a TTL, or its headers forbid caching.
-    fn simulate_logged_misses(&self) -> Option<f64> {
+    /// Nor does it show whether a response has a validator.
+    fn simulate_worst_case(&self) -> HitRatios {
         let trace = self.simulation.requests;
-        if trace.never_hit.is_empty() {
-            return None;
-        }
         let mut reuse = trace.reuse.clone();
         for (object, reuse) in (0..).zip(&mut reuse) {
             reuse.is_cacheable &= !trace.never_hit.contains(&reuse.file.unwrap_or(object));
         }
-        Some(self.simulate(self.memory, &reuse).hit_ratio)
+        let caches = self.simulation.caches.iter();
+        let hits = caches
+            .map(|cache| cache.count_hits_without_validators(self.policy, self.memory, &reuse));
+        self.simulation.ratios(Traffic::sum(hits), trace.total())
     }
 
     /// The candidate TTLs that would change the result.

@@ -57,6 +57,10 @@ pub struct Forecast {
     /// shows no such URL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_hit_ratio: Option<f64>,
+    /// The byte hit ratio if, in addition, the origin never answers a revalidation with 304. All
+    /// other byte hit ratios assume that it always does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_byte_hit_ratio: Option<f64>,
     /// Causes of the misses.
     pub misses: Misses,
     /// The first of `other_ttls` that gains at least one percentage point.

@@ -250,7 +250,8 @@ fn no_policy_hits_if_every_response_has_expired() {
     assert!(found.goal.needs.iter().all(|need| need.memory.is_none()), "{:?}", found.goal);
     let mut tiers = found.shield.iter().flat_map(|all| &all.curves).flat_map(|one| &one.points);
     assert!(tiers.all(|point| point.edges.hit_ratio + point.shield.hit_ratio == 0.0));
-    let want = "You will get a hit ratio of 0.00 % (99.00 % of the bytes) with 256.0MiB of memory.\n\
+    let want = "You will get a hit ratio of 0.00 % (0.00 % to 99.00 % of the bytes) with 256.0MiB of memory.\n\
+                The upper limit for bytes needs ETag or Last-Modified on all responses, which a log does not show.\n\
                 A TTL of at least 10m gives 83.00 %.\n\
                 More memory gains less than one point.\n\
                 The rest reaches the origin: 99.00 % expired, 1.00 % first requests.\n";

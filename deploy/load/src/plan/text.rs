@@ -8,7 +8,7 @@ use crate::plan::results::{
     ShieldResult, SimulationResult, TtlPoint, Unit,
 };
 use crate::sizes::format_bytes;
-use crate::table::{align_rows, format_ratio, placeholder, render_input};
+use crate::table::{NEEDS_VALIDATORS, align_rows, format_ratio, placeholder, render_input};
 
 /// Renders the plan for only the forecast's policy, ending with a line break.
 pub fn render_forecast(plan: &Plan) -> String {
@@ -55,7 +55,8 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
     };
     let by_bytes = forecast.ratios.byte_hit_ratio;
     let min = forecast.min_hit_ratio.filter(|min| min + 0.005 < forecast.ratios.hit_ratio);
-    let up_to = if min.is_some() { "up to " } else { "" };
+    let min_bytes = find_min_bytes(plan);
+    let from = min_bytes.map(|min| format!("{} to ", format_ratio(Some(min)))).unwrap_or_default();
     let bound = match min {
         Some(_) => format!("{} to ", format_ratio(min)),
         None if forecast.models_expiry => String::new(),
@@ -65,7 +66,7 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         "You will get a hit ratio of {bound}{}{} with {}{}{}{}.",
         percent(&forecast.ratios),
         by_bytes
-            .map(|share| format!(" ({up_to}{} of the bytes)", format_ratio(Some(share))))
+            .map(|share| format!(" ({from}{} of the bytes)", format_ratio(Some(share))))
             .unwrap_or_default(),
         size(forecast.memory),
         plan.region_cache
@@ -75,6 +76,9 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         if plan.regions.is_empty() { "" } else { " in each region" },
         if forecast.models_expiry { "" } else { ", if nothing expires" },
     )];
+    if min_bytes.is_some() && forecast.misses.expired + forecast.misses.served_stale > 0.0 {
+        lines.push(NEEDS_VALIDATORS.to_owned());
+    }
     let mut gives = "gives";
     if forecast.min_hit_ratio.is_some() {
         gives = "gives at most";
@@ -113,6 +117,12 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
     lines
 }
 
+/// The lower limit of the byte hit ratio, unless it is close to the upper one.
+fn find_min_bytes(plan: &Plan) -> Option<f64> {
+    let max = plan.forecast.ratios.byte_hit_ratio?;
+    plan.forecast.min_byte_hit_ratio.filter(|min| min + 0.005 < max)
+}
+
 fn describe_misses(misses: Misses) -> String {
     let Misses { first, expired, served_stale, evicted, uncacheable, invalidated } = misses;
     let mut causes = [
@@ -148,7 +158,8 @@ pub(super) fn list_ttl_rows(plan: &Plan) -> Vec<Vec<String>> {
     let forecast = &plan.forecast;
     let is_sized = plan.unit == Unit::Bytes;
     let mut header = vec!["memory".to_owned(), "requests".to_owned()];
-    header.extend(is_sized.then(|| "bytes".to_owned()));
+    let bytes = if find_min_bytes(plan).is_some() { "max bytes" } else { "bytes" };
+    header.extend(is_sized.then(|| bytes.to_owned()));
     let ttls = forecast.by_ttl.iter();
     header.extend(ttls.map(|curve| format!("TTL {}", format_ttl(curve.ttl_seconds))));
     let row = |(index, point): (usize, &Point)| {
@@ -212,7 +223,9 @@ pub(super) fn summarize_plan(plan: &Plan) -> [String; 2] {
     };
     let comma = if plan.unit == Unit::Bytes { "" } else { "," };
     let by_bytes = total.unlimited.byte_hit_ratio;
-    let by_bytes = by_bytes.map(|bytes| format!(", {} of the bytes", format_ratio(Some(bytes))));
+    let up_to = if find_min_bytes(plan).is_some() { "up to " } else { "" };
+    let by_bytes =
+        by_bytes.map(|bytes| format!(", {up_to}{} of the bytes", format_ratio(Some(bytes))));
     [
         format!("{} requests for {} objects{comma} {size}", total.requests, total.objects),
         format!(
