@@ -1,5 +1,5 @@
 //! The cookies and parameters of analytics and advertising services, as the presets list them.
-//! Scripts in the browser read those, not the origin.
+//! Scripts in the browser read those, not the origin. Also the opposite: cookies that origins need.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -22,4 +22,13 @@ pub fn is_tracking_cookie(name: &str) -> bool {
 /// Whether the query parameter with this name belongs to such a service.
 pub fn is_tracking_parameter(name: &str) -> bool {
     PRESET.iter().flat_map(|site| &site.query.drop).any(|pattern| glob_match(pattern, name))
+}
+
+/// Whether the name suggests a session, a login or a CSRF token.
+pub fn is_session_cookie(name: &str) -> bool {
+    const PARTS: [&str; 9] =
+        ["sess", "csrf", "xsrf", "forgery", "token", "nonce", "auth", "login", "logged"];
+    let lower = name.to_ascii_lowercase();
+    (lower.ends_with("sid") || PARTS.iter().any(|part| lower.contains(part)))
+        && !is_tracking_cookie(name)
 }

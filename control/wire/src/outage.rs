@@ -27,6 +27,8 @@ pub const AT_SHIELD: &str = "at-shield";
 pub const REDIRECT: &str = "redirect";
 /// A reason: a redirect is served, but its target is not.
 pub const REDIRECT_TARGET: &str = "redirect-target";
+/// A reason: the cache key has a parameter such as a click id, so that no copy fits the next visit.
+pub const TRACKING_PARAMETER: &str = "tracking-parameter";
 
 /// Whether `reason` means that the result is unknown, rather than a failure.
 pub fn is_unknown(reason: &str) -> bool {

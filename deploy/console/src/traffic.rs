@@ -138,6 +138,27 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
     }
 }
 
+/// The TOML, if any, and the hint for leaving `inputs` out of the cache key of one site.
+pub(crate) fn advise_on_parameters(
+    edges: &[EdgeTraffic],
+    inputs: String,
+) -> (Option<String>, String) {
+    let row = Detail { cause: Cause::Query, detail: inputs, requests: 0, prefix: String::new() };
+    let mut all = sum::add_edges(edges);
+    all.details.push(row.clone());
+    all.evidence.clear(); // of other parameters
+    match Advisor::new(&all, &[]).advise(&row) {
+        Advice::None => (None, String::new()),
+        Advice::Withheld(reason) => {
+            (None, format!("No advice: {reason}. meridian traffic misses examines that further."))
+        }
+        Advice::Change { toml, hint, .. } => (
+            toml,
+            format!("{hint} The change empties the cache, so make it first. Then check again."),
+        ),
+    }
+}
+
 /// `part` as a fraction of `total`; 0 if `total` is 0.
 pub fn compute_share(part: u64, total: u64) -> f64 {
     if total == 0 { 0.0 } else { part as f64 / total as f64 }

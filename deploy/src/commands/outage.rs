@@ -100,7 +100,10 @@ async fn fetch_report(args: &OutageArgs, deployment: &Deployment) -> Result<Repo
 async fn describe_edit(report: &Report, args: &OutageArgs, target: Option<&Target>) -> String {
     let source = &args.source;
     let Some(target) = target else { return String::new() };
-    let mut rules = report.failures.iter().filter(|it| it.fix.is_some_and(|fix| fix != Fix::Seed));
+    let mut rules = report
+        .failures
+        .iter()
+        .filter(|it| it.fix.map_or(it.advice.is_some(), |fix| fix != Fix::Seed));
     let Some(site) = rules.find_map(|it| it.site.as_ref()).filter(|_| !source.target.json) else {
         return String::new();
     };

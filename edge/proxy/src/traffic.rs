@@ -5,6 +5,7 @@
 //!   counts over time
 //! - [`inputs`], [`recent_paths`]: how two requests for one path differ
 //! - [`tracking`]: the cookies and parameters of analytics services
+//! - [`set_cookies`]: the cookies that responses set
 //! - [`top_lists`], [`tails`]: URLs and clients, aggregated and live
 //! - [`targets`]: the requests behind a row of the top list, for outage reports
 //!
@@ -21,6 +22,7 @@ pub(crate) mod inputs;
 pub mod outcome;
 pub(crate) mod recent_paths;
 pub mod response_counters;
+pub(crate) mod set_cookies;
 pub mod site_traffic;
 pub(crate) mod tails;
 pub mod targets;

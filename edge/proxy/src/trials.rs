@@ -12,13 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use meridian_control_wire::traffic::OTHER_NAME;
+use meridian_control_wire::traffic::{OTHER_NAME, PARAMETER};
 use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
 use meridian_edge_base::message::host;
+use meridian_edge_semantics::last_resort::is_redirect;
 use parking_lot::{Mutex, RwLock};
 
 use crate::site::Site;
 use crate::traffic::findings::Suspect;
+use crate::traffic::inputs::RequestInputs;
+use crate::traffic::set_cookies::{list_needed_cookies, list_set_cookies};
 use crate::trials::shadow::{ResponseSource, ShadowQueue, ShadowRequest, ShadowResponse};
 use crate::trials::simulation::{CacheResult, CurrentIds, SimulatedOutcome, Simulation};
 
@@ -60,9 +63,9 @@ struct Replay {
     report: TrialReport,
     /// A URL for each example that has not been checked yet.
     suspects: Vec<Suspect>,
-    /// A private response would go to another request. Its credential may be anywhere, even in its
-    /// path. Whether pages are stable is then irrelevant.
-    shares_private: bool,
+    /// A client would lose its session cookie, or get the private response of another, whose
+    /// credential may even be in its path. Whether pages are stable is then irrelevant.
+    is_unsafe: bool,
     /// In all conflicts, the requests differed only in analytics cookies and parameters.
     is_analytics_only: bool,
 }
@@ -107,7 +110,7 @@ impl Trials {
             proposed: Simulation::new(proposed),
             report: TrialReport { id: id.clone(), ..TrialReport::default() },
             suspects: Vec::new(),
-            shares_private: false,
+            is_unsafe: false,
             is_analytics_only: true,
         });
         let trial = Arc::new(Trial { id, ends_at: now + duration, queue: Arc::default(), replay });
@@ -168,7 +171,7 @@ impl Trial {
         mut report: TrialReport,
     ) -> TrialReport {
         let mut replay = self.replay.lock();
-        if replay.shares_private {
+        if replay.is_unsafe {
             return report;
         }
         for example in replay.report.examples.iter_mut().chain(&mut report.examples) {
@@ -186,7 +189,9 @@ impl Trial {
 
 impl Replay {
     fn add_request(&mut self, request: &ShadowRequest, response: Option<&ShadowResponse>) {
-        let current = self.current.replay(request, response, None);
+        let inputs = response
+            .map_or(RequestInputs::NONE, |response| self.current.collect_inputs(request, response));
+        let current = self.current.replay(request, response, inputs, None);
         let current_id = match &current {
             SimulatedOutcome::Cached(cached) => cached.id,
             SimulatedOutcome::Rejected
@@ -196,13 +201,22 @@ impl Replay {
         let untracked =
             response.and_then(|response| self.current.hash_untracked(request, response));
         let ids = CurrentIds { id: current_id, untracked };
-        let proposed = self.proposed.replay(request, response, Some((&self.current.site, ids)));
+        let proposed =
+            self.proposed.replay(request, response, inputs, Some((&self.current.site, ids)));
         self.report.requests += 1;
         count_outcome(&mut self.report.current, &current);
         count_outcome(&mut self.report.proposed, &proposed);
-        let SimulatedOutcome::Cached(CacheResult {
-            hit: Some(entry), inputs, loses_cookies, ..
-        }) = &proposed
+        let stripped = response.filter(|response| {
+            self.proposed.strips_cookies(request, response)
+                && !self.current.strips_cookies(request, response)
+        });
+        let needed = stripped.map(|response| list_needed_cookies(&response.headers));
+        if let Some(needed) = needed.filter(|names| !names.is_empty()) {
+            self.mark_unsafe();
+            return self.add_conflict(request, &needed);
+        }
+        let SimulatedOutcome::Cached(CacheResult { hit: Some(entry), loses_cookies, .. }) =
+            &proposed
         else {
             return;
         };
@@ -211,6 +225,7 @@ impl Replay {
         // If the two requests share a response today, the content has only changed over time.
         if differs && (current_id.is_none() || current_id != entry.current.id) {
             let inputs = inputs.describe_difference(&entry.inputs);
+            let cookies = stripped.map(|response| list_set_cookies(&response.headers));
             let is_private = response.is_some_and(ShadowResponse::is_private);
             // Some applications make a page private for any cookie. Without its analytics cookies,
             // the request gets what the current site gives to all new visitors.
@@ -219,14 +234,27 @@ impl Replay {
                 && entry.current.id.is_some()
                 && !entry.is_private
                 && (!is_private || *loses_cookies);
+            // A redirect repeats the query, which does not show that the origin uses a click id.
+            let has_redirect = is_redirect(entry.head.status)
+                || response.is_some_and(|response| is_redirect(response.status));
+            if is_analytics
+                && has_redirect
+                && inputs.split(' ').any(|input| input.starts_with(PARAMETER))
+            {
+                return;
+            }
             self.is_analytics_only &= is_analytics;
             if entry.is_private || is_private && !is_analytics {
-                self.shares_private = true;
-                self.suspects.clear();
-                self.report.examples.iter_mut().for_each(|example| example.difference = None);
+                self.mark_unsafe();
             }
-            self.add_conflict(request, &inputs);
+            self.add_conflict(request, &format!("{inputs} {}", cookies.unwrap_or_default()));
         }
+    }
+
+    fn mark_unsafe(&mut self) {
+        self.is_unsafe = true;
+        self.suspects.clear();
+        self.report.examples.iter_mut().for_each(|example| example.difference = None);
     }
 
     fn add_conflict(&mut self, request: &ShadowRequest, inputs: &str) {
@@ -240,7 +268,7 @@ impl Replay {
         let url = format!("{host}{}", request.target.path());
         if examples.len() < MAX_EXAMPLES && examples.iter().all(|example| example.url != url) {
             let inputs = inputs.split_whitespace().map(str::to_owned).collect();
-            let full_url = format_url(request).filter(|_| !self.shares_private);
+            let full_url = format_url(request).filter(|_| !self.is_unsafe);
             self.suspects.extend(full_url.and_then(|full_url| Suspect::new(&url, full_url)));
             examples.push(Conflict { url, inputs, difference: None });
         }

@@ -38,7 +38,7 @@ use crate::admin::handlers::{Admin, AsyncCall, add_header, auth_error_response, 
 use crate::admin::outage::assets::list_assets;
 use crate::admin::outage::parts::{PathRequests, judge_parts};
 use crate::admin::outage::paths::CachedPaths;
-use crate::admin::outage::verdict::{failure_verdict, judge_url, resolve_get};
+use crate::admin::outage::verdict::{blame_tracking, failure_verdict, judge_url, resolve_get};
 use crate::admin::purges::read_json;
 use crate::admin::traffic::{AdminError, bad_request, find_site, into_response};
 
@@ -182,6 +182,9 @@ impl OutageContext<'_> {
         let (mut verdict, page) = judge_url(edge, &resolved, &probe, headers.is_empty());
         if let Some(page) = page.filter(|_| query.assets) {
             verdict.assets = list_assets(edge, site, &target, page).await;
+        }
+        if !by_query {
+            blame_tracking(&mut verdict, &resolved.key);
         }
         verdict.location.take_if(|_| by_query); // it may repeat a client's query
         verdict.is_html = verdict.is_html.max(note.and_then(|note| note.is_html));

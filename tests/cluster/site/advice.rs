@@ -218,6 +218,19 @@ async fn no_setting_is_advised_where_it_would_not_help() {
 }
 
 #[tokio::test]
+async fn no_report_advises_stripping_a_csrf_token() {
+    let cluster = Cluster::start(&[]).await;
+    let site = Site::add(&cluster, "parameter").await;
+    for _ in 0..REQUESTS {
+        site.get("/form").await;
+    }
+    for command in [&["outage"][..], &["traffic", "misses"]] {
+        let text = cluster.run_ok(command).await;
+        assert!(text.contains("CSRF token") && !text.contains("[[rule]]"), "{text}");
+    }
+}
+
+#[tokio::test]
 async fn advice_for_the_edges_removes_its_cause() {
     for (remedy, size, urls) in EDGE_CASES {
         let origin = ScriptedOrigin::start().await;

@@ -261,3 +261,20 @@ async fn the_advice_saves_redirects_variants_and_many_pages() {
         assert!(is_served(&cluster, path).await, "{path}");
     }
 }
+
+#[tokio::test]
+async fn the_advice_saves_visits_with_a_new_click_id() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page"));
+    let cluster = Cluster::start(&[&origin.url(), "--console", "off"]).await;
+    append_to_site(&cluster, &format!("default = true\norigin = '{}'", origin.url())).await;
+    assert!(is_served(&cluster, "/page?fbclid=1").await);
+    let report = cluster.run_ok(&["outage", "--url", "/page?fbclid=2"]).await;
+    assert!(report.contains("drop = [\"fbclid\"]") && !report.contains("Run:"), "{report}");
+    let report = cluster.run_ok(&["outage"]).await;
+    append_to_site(&cluster, &list_blocks(&report, "Add to the end").concat()).await;
+    assert!(is_served(&cluster, "/page?fbclid=2").await);
+    follow_advice(&cluster, &["outage"]).await;
+    drop(origin);
+    assert!(is_served(&cluster, "/page?fbclid=3").await);
+}

@@ -233,6 +233,32 @@ async fn a_page_that_always_differs_leaves_a_trial_undecided_unless_it_is_privat
 }
 
 #[tokio::test]
+async fn a_trial_names_stripped_cookies_and_no_parameter_that_is_dropped_already() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", |seen| {
+        let page = ok(rand::random::<u64>().to_string()).header("cache-control", "max-age=60");
+        page.header("set-cookie", &format!("{}=1", &seen.path[1..]))
+    });
+    let edge =
+        EdgeProcess::start(&origin, |edge| edge.site[0].query.drop.push("fbclid".to_owned())).await;
+    let file = edge.home().join("proposed.toml");
+    let rule = "query.drop = ['fbclid']\n[[rule]]\nset_cookie = 'strip'";
+    fs::write(&file, format!("origin = '{}'\n{rule}", origin.url())).unwrap();
+    for (cookie, verdict) in [("csrftoken", "do not apply"), ("lang", "cannot decide")] {
+        let file = file.to_str().unwrap();
+        let words = ["site", "try", "default", file, "--requests", "2", "--edge", edge.admin()];
+        let logs = tempfile::tempdir().unwrap();
+        let mut trial = Process::start(logs.path(), &words);
+        wait_for_notice(&trial, "on live traffic").await;
+        edge.get(&format!("/{cookie}")).await;
+        edge.get(&format!("/{cookie}?fbclid=1")).await;
+        let ProcessOutput { stdout, stderr, .. } = trial.wait().await;
+        assert!(stdout.contains(&format!("strips the cookie {cookie}")), "{stdout}");
+        assert!(stderr.contains(verdict) && !stdout.contains("fbclid"), "{stdout}{stderr}");
+    }
+}
+
+#[tokio::test]
 async fn analytics_cookies_excuse_no_other_conflict() {
     let (origin, _unused) = start_wiki().await;
     origin.script_fn("/bucket", |seen| {
@@ -277,8 +303,15 @@ async fn pages_without_caching_headers_get_the_settings_by_name() {
     let set_ttl = |edge: &mut Edge| edge.site[0].default_ttl = Some("5m".parse().unwrap());
     let edge = EdgeProcess::start(&origin, set_ttl).await;
     send_visitors(&edge, "PHPSESSID=secret; _ga").await;
+    wait_for_misses(&edge, "No advice: the cookie PHPSESSID may be a session").await;
+    send_visitors(&edge, "theme=secret; _ga").await;
     let text = wait_for_misses(&edge, "cookies.remove = [\"_ga\"]").await;
-    assert!(text.contains("login cookie: PHPSESSID.") && !text.contains("secret"), "{text}");
+    assert!(text.contains("login cookie: theme.") && !text.contains("secret"), "{text}");
+
+    origin.script_default(ok("page").header("vary", "Accept-Language, Cookie"));
+    send_visitors(&edge, "theme").await;
+    let text = wait_for_misses(&edge, "No advice: with Vary: Cookie").await;
+    assert!(!text.contains("harmless_cookies"), "{text}");
 }
 
 #[tokio::test]

@@ -107,3 +107,39 @@ async fn a_seed_that_got_a_cookie_is_not_advised_again() {
         assert_eq!(report.contains("set_cookie = \"strip\""), can_be_copy, "{report}");
     }
 }
+
+#[tokio::test]
+async fn no_rule_is_advised_if_anonymous_clients_would_leave_no_copy() {
+    let origin = ScriptedOrigin::start().await;
+    let redirect = || status(302).header("location", "/");
+    origin.script("/no-cache", redirect().header("cache-control", "no-cache"));
+    for path in ["/page", "/moved"] {
+        origin.script_fn(path, move |request| {
+            let script = if path == "/page" { ok("page") } else { redirect() };
+            if request.header("cookie").is_some() {
+                return script;
+            }
+            script.header("set-cookie", "session=1")
+        });
+    }
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let edge = cluster.edge("fra");
+    let session = &[("cookie", "session=1")][..];
+    for (path, headers, reason) in [
+        ("/no-cache", &[][..], "no-cache"),
+        ("/page", session, "cookie"),
+        ("/page", &[], "set-cookie"),
+        ("/page", session, "set-cookie"),
+        ("/moved", &[("cookie", "_ga=1")], "cookie"),
+        ("/moved", &[], "set-cookie"),
+        ("/moved", session, "set-cookie"),
+    ] {
+        Client::get_with(&format!("{}{path}", edge.url), headers).await;
+        let report = cluster.run_ok(&["outage", "--url", path]).await;
+        assert!(
+            report.contains(&format!("\n{reason}: ")) && !report.contains("[[rule]]"),
+            "{report}"
+        );
+        assert_eq!(report.contains("meridian seed"), reason == "cookie", "{report}");
+    }
+}

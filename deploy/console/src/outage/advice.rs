@@ -4,9 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_config::tracking::is_tracking_parameter;
 use meridian_control_wire::outage::{
-    AT_SHIELD, Fix, FixDetail, NEW_QUERIES, REDIRECT, REDIRECT_TARGET, UNRECORDED,
+    AT_SHIELD, Fix, FixDetail, NEW_QUERIES, REDIRECT, REDIRECT_TARGET, TRACKING_PARAMETER,
+    UNRECORDED,
 };
+use meridian_control_wire::traffic::PARAMETER;
 
 use crate::outage::Options;
 use crate::outage::steering::find_path;
@@ -95,6 +98,13 @@ pub(super) fn summarize_failure(
             "The URL is cached, but not for the headers or cookies of these requests. \
              meridian traffic misses shows which of them the cache key could omit"
         }
+        "set-cookie" if fix.is_none() => {
+            "The response sets a cookie, which meridian traffic misses names. \
+             No advice: it may be a session or CSRF token, without which forms and logins fail"
+        }
+        TRACKING_PARAMETER => {
+            "A tracking parameter is in the cache key, so each new value needs the origin"
+        }
         REDIRECT => "The origin redirects without a TTL",
         REDIRECT_TARGET => {
             "A redirect is served, but leads to these URLs, which are not. \
@@ -127,12 +137,15 @@ pub(super) fn summarize_failure(
             " With last_resort, clients with cookies get the anonymous page in an outage."
         }
         Some(Fix::CacheRedirect) => {
-            " Cache it only if all anonymous clients get the same redirect, and it has no no-cache."
+            " Cache it only if all anonymous clients get the same redirect."
         }
         Some(Fix::LastResort) => {
             " If it is the same for all clients, last_resort keeps a copy for outages."
         }
         Some(Fix::Seed) if is_in_outage => "",
+        Some(Fix::Seed) if reason == "cookie" => {
+            " It is unknown whether a copy is possible. To find out, request it without cookies, or seed it."
+        }
         Some(Fix::Seed) => " Request it once without cookies, or seed it.",
         Some(Fix::StripCookie) => {
             " Strip the cookie only if the page is public and works without it."
@@ -144,10 +157,23 @@ pub(super) fn summarize_failure(
         Some(_) if is_in_outage => " No rule or seed helps until the origin is back.",
         None => "",
         // The edge may have seen only the responses to clients with cookies.
-        Some(Fix::Seed) => " Then check again: that response may need a rule, as for Set-Cookie.",
+        Some(Fix::Seed) => " Then check again: that response may need a rule, or allow no copy.",
         Some(_) => " The rule applies from the next fetch without cookies. Then check again.",
     };
     format!("{cause}.{remedy}{timing}")
+}
+
+/// Whether dropping a parameter may fix the requests with this reason.
+pub(super) fn is_due_to_query(reason: &str) -> bool {
+    [TRACKING_PARAMETER, NEW_QUERIES].contains(&reason)
+}
+
+/// The tracking parameters of `urls`, as inputs that are separated by spaces.
+pub(super) fn list_tracking_inputs(urls: &[&str]) -> String {
+    let parameters = urls.iter().flat_map(|url| url.split(['?', '&']).skip(1));
+    let names: BTreeSet<_> = parameters.filter_map(|one| one.split('=').next()).collect();
+    let tracking = names.into_iter().filter(|name| is_tracking_parameter(name));
+    tracking.map(|name| format!("{PARAMETER}{name}")).collect::<Vec<_>>().join(" ")
 }
 
 /// The rule or the command for `urls`, which are sorted by weight.

@@ -8,14 +8,16 @@ use meridian_control_wire::outage::{
     Fix, Part, REDIRECT, REDIRECT_TARGET, UNRECORDED, Verdict, is_unknown,
 };
 
-use crate::outage::advice::{RuleNeeds, build_advice, summarize_failure};
+use crate::outage::advice::{
+    RuleNeeds, build_advice, is_due_to_query, list_tracking_inputs, summarize_failure,
+};
 use crate::outage::steering::find_path;
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
 use crate::outage::{
     Edge, EdgeApi, Failure, IncompletePage, Options, PageSummary, RegionRow, Report, UrlRow,
     WeightedUrl,
 };
-use crate::traffic::compute_share;
+use crate::traffic::{advise_on_parameters, compute_share};
 
 const MAX_EXAMPLES: usize = 5;
 
@@ -190,7 +192,7 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
     let mut failures: Vec<Failure> = totals
         .groups
         .iter()
-        .map(|(cause, group)| build_failure(cause, group, &totals, options))
+        .map(|(cause, group)| build_failure(cause, group, &totals, &findings, options))
         .collect();
     failures.sort_by(|one, other| other.share.total_cmp(&one.share));
     let drained = options.registry.iter().filter(|edge| edge.intent == Intent::Drained);
@@ -285,6 +287,7 @@ fn build_failure(
     cause: &Cause<'_>,
     group: &Group<'_>,
     totals: &Totals<'_>,
+    findings: &Findings,
     options: &Options,
 ) -> Failure {
     let share = compute_share(group.urls.values().sum(), count_checked(&totals.requests));
@@ -304,6 +307,18 @@ fn build_failure(
         }
         summary.extend(needs.describe_raise(fix, &urls));
     }
+    // Not in an outage, because another cache key loses the copies.
+    let may_drop =
+        is_due_to_query(&cause.reason) && !is_in_outage && !list_tracking_inputs(&urls).is_empty();
+    if may_drop && let Some(traffic) = cause.site.and_then(|site| findings.traffic.get(site)) {
+        let all = totals.groups.iter();
+        let alike =
+            all.filter(|(other, _)| other.site == cause.site && is_due_to_query(&other.reason));
+        let inputs = list_tracking_inputs(&rank_urls(alike.map(|(_, group)| &group.urls)));
+        let (toml, hint) = advise_on_parameters(traffic, inputs);
+        advice = toml;
+        summary = format!("{summary} {hint}");
+    }
     Failure {
         site: cause.site.map(str::to_owned),
         reason: cause.reason.clone(),
@@ -316,7 +331,7 @@ fn build_failure(
         examples: urls.iter().take(MAX_EXAMPLES).map(|url| (*url).to_owned()).collect(),
         fix: cause.fix,
         advice,
-        needs_origin: cause.needs_origin,
+        needs_origin: cause.needs_origin || may_drop,
     }
 }
 

@@ -14,6 +14,7 @@ use meridian_edge_url::key_targets::KeyTargets;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::task::JoinSet;
 
+use crate::outage::advice::is_due_to_query;
 use crate::outage::steering::{Steering, select_edge, split_assets, split_urls};
 use crate::outage::tiers::combine_verdicts;
 use crate::outage::{Edge, EdgeApi, Options, UrlList, WeightedUrl};
@@ -40,6 +41,8 @@ pub(super) struct Findings {
     pub(super) edges: Vec<EdgeFindings>,
     pub(super) unreachable: Vec<Unreachable>,
     pub(super) unchecked_shields: BTreeSet<String>,
+    /// The traffic at each edge, for the sites that may get advice on their query.
+    pub(super) traffic: BTreeMap<String, Vec<EdgeTraffic>>,
 }
 
 /// The verdicts of one edge, combined with those of owners, shields and siblings.
@@ -72,7 +75,12 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
     let query = OutageQuery { site, headers, any_query, ..OutageQuery::default() };
     // Even without rows, this finds an unknown site, and dead edges that get none of the URLs.
     let rows = if any_query { MAX_TOP_ROWS } else { 0 };
-    let top_lists = survey.fetch_top_lists(options.site.as_deref(), rows).await;
+    let top_lists = survey
+        .fetch_traffic(options.site.as_deref(), rows)
+        .await
+        .iter()
+        .map(read_top_list)
+        .collect::<Vec<_>>();
     let failed = survey.errors.keys().filter_map(|index| edges.get(*index));
     let unreachable = failed.map(|edge| &*edge.name).collect();
     let steering = &Steering {
@@ -103,8 +111,14 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
     survey.follow_requests(&mut assets, &query, steering).await;
     survey.follow_redirects(&mut assets, &query, steering).await;
 
+    let mut traffic = BTreeMap::new();
+    for site in list_query_sites(&verdicts) {
+        let edges = survey.fetch_site_traffic(&site).await;
+        traffic.insert(site, edges);
+    }
+
     let mut findings =
-        Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
+        Findings { unchecked_shields: survey.unchecked_shields, traffic, ..Findings::default() };
     let results = lists.into_iter().zip(verdicts).zip(pages.into_iter().zip(assets));
     for ((index, edge), ((list, verdicts), (pages, assets))) in
         edges.iter().enumerate().zip(results)
@@ -145,16 +159,24 @@ impl<A: EdgeApi> Survey<'_, A> {
         (0..self.edges.len()).map(take_result).collect()
     }
 
-    async fn fetch_top_lists(&mut self, site: Option<&str>, rows: usize) -> Vec<UrlList> {
+    async fn fetch_traffic(&mut self, site: Option<&str>, rows: usize) -> Vec<EdgeTraffic> {
         let site =
             site.map(|site| format!("&site={}", utf8_percent_encode(site, NON_ALPHANUMERIC)));
         let target = format!("/v1/traffic?top={rows}&minutes=0{}", site.unwrap_or_default());
         let calls = self.edges.iter().map(|edge| {
             let api = edge.api.clone();
             let target = target.clone();
-            async move { Ok(read_top_list(&api.get_traffic(&target).await?)) }
+            async move { api.get_traffic(&target).await }
         });
         self.run_calls(calls.collect()).await
+    }
+
+    /// An edge that lacks the site has not failed.
+    async fn fetch_site_traffic(&mut self, site: &str) -> Vec<EdgeTraffic> {
+        let errors = self.errors.clone();
+        let traffic = self.fetch_traffic(Some(site), 0).await;
+        self.errors = errors;
+        traffic
     }
 
     /// The query policies of the first edge that reports them. Older edges do not, and then front
@@ -388,6 +410,14 @@ fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
         }
     });
     UrlList { urls: urls.collect(), requests: traffic.totals.requests }
+}
+
+fn list_query_sites(verdicts: &[Vec<Verdict>]) -> BTreeSet<String> {
+    let affected = verdicts.iter().flatten().filter(|verdict| {
+        is_due_to_query(&verdict.reason)
+            || verdict.parts.iter().any(|part| is_due_to_query(&part.reason))
+    });
+    affected.filter_map(|verdict| verdict.site.clone()).collect()
 }
 
 fn list_pages(verdicts: &[Verdict], after_seconds: u64) -> Vec<String> {

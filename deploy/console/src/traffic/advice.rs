@@ -12,7 +12,7 @@ use meridian_config::load::parse_site_with_warnings;
 use meridian_config::pattern::glob_match;
 use meridian_config::preset::Preset;
 use meridian_config::query::Query;
-use meridian_config::tracking::{is_tracking_cookie, is_tracking_parameter};
+use meridian_config::tracking::{is_session_cookie, is_tracking_cookie, is_tracking_parameter};
 use meridian_control_wire::traffic::{
     COOKIE, Cause, Detail, EdgeTraffic, Evidence, HEADER, PARAMETER, SET_COOKIE, UNCHANGED,
 };
@@ -66,8 +66,17 @@ const BYPASS_STREAMS: &str = r#"when.response_header = [
 ]
 bypass = true"#;
 
+const VARY_COOKIE: &str = "vary-cookie";
+
 /// Max cookies in a hint.
 const MAX_COOKIES: usize = 10;
+
+const ORIGIN_TTL: &str = "For pages that are the same for all clients, make the origin send \
+                          Cache-Control: max-age=60 in place of its caching headers.";
+
+/// Conditions see the client's original headers.
+const COOKIES_EXCLUDED: &str = "A rule for requests without cookies does not help visitors with \
+                                analytics cookies, even if another rule removes those.";
 
 /// Max entries that `cookies.remove` accepts.
 const MAX_REMOVED: usize = 64;
@@ -160,6 +169,9 @@ impl<'t> Advisor<'t> {
                         true => Err(format!(
                             "cannot tell whether {name} matters, as pages differ at every fetch"
                         )),
+                        false if input.starts_with(SET_COOKIE) => Err(format!(
+                            "pages or forms may need {name}, as a session or CSRF token"
+                        )),
                         false => Err(format!("responses differed with {name}")),
                     };
                     // An unstable page does not outweigh a real difference.
@@ -190,13 +202,15 @@ impl<'t> Advisor<'t> {
                 self.advise_on_inputs(inputs)
             }
             (Cause::NotStored, "analytics-cookies") => self.advise_on_analytics(),
-            (Cause::NotStored, "cookie") => self.advise_on_cookies(),
+            (Cause::NotStored, "cookie" | VARY_COOKIE) => self.advise_on_cookies(row),
             (Cause::NotStored | Cause::Expired, "no-lifetime") => self.advise_default_ttl(),
             (Cause::Expired, UNCHANGED) => self.advise_on_expiry(row),
             (Cause::Expired, "no-cache" | "max-age-0") => self.advise_on_revalidation(row),
-            (Cause::Expired, "no-ttl" | "credentials") | (Cause::NotStored, "no-validator") => {
-                advise_origin_ttl()
+            (Cause::Expired, "credentials") => {
+                let hint = format!("{ORIGIN_TTL} {COOKIES_EXCLUDED}");
+                Advice::Change { remedy: Remedy::OriginTtl, toml: None, hint }
             }
+            (Cause::Expired, "no-ttl") | (Cause::NotStored, "no-validator") => advise_origin_ttl(),
             (Cause::Expired, "must-revalidate") => Advice::Withheld(
                 "must-revalidate, s-maxage or stale_max forbids a refresh in the background".into(),
             ),
@@ -217,12 +231,27 @@ impl<'t> Advisor<'t> {
     }
 
     /// Only analytics cookies get a rule: any other may be a session.
-    fn advise_on_cookies(&self) -> Advice {
+    fn advise_on_cookies(&self, row: &Detail) -> Advice {
         let mut ranked = Vec::from_iter(&self.traffic.cookies);
         ranked.retain(|(name, _)| !is_tracking_cookie(name));
         ranked.sort_by_key(|(_, requests)| Reverse(**requests));
+        // Requests that waited for another's fetch have the detail `cookie` whatever its `Vary`.
+        let varies = self.count_misses(VARY_COOKIE, &row.prefix) > 0;
+        let session = ranked.iter().map(|(name, _)| *name).find(|name| is_session_cookie(name));
+        ranked.retain(|(name, _)| !varies && !is_session_cookie(name));
         if ranked.is_empty() {
-            return self.advise_on_analytics();
+            if row.detail != VARY_COOKIE && self.format_tracking_rule().is_some() {
+                return self.advise_on_analytics();
+            }
+            if varies {
+                return Advice::Withheld(
+                    "with Vary: Cookie, visitors with different cookies cannot share a response"
+                        .into(),
+                );
+            }
+            return session.map_or(Advice::None, |name| {
+                Advice::Withheld(format!("the cookie {name} may be a session or CSRF token"))
+            });
         }
         let names: Vec<_> =
             ranked.iter().take(MAX_COOKIES).map(|(name, _)| name.as_str()).collect();
@@ -292,7 +321,8 @@ impl<'t> Advisor<'t> {
         }
         let hint = format!(
             "{} of {all} responses were unchanged. The rule caches them for a minute, for requests \
-             without cookies. Do not use it if the client's address or a custom header identifies users.",
+             without cookies. Do not use it if the client's address or a custom header identifies users. \
+             {COOKIES_EXCLUDED}",
             row.requests
         );
         Advice::Change { remedy, toml: Some(toml), hint }
@@ -422,9 +452,7 @@ pub(super) fn advise_on_edges(row: &Detail, traffic: &EdgeTraffic) -> Advice {
 
 /// For responses of which only the application knows whether they may be shared.
 fn advise_origin_ttl() -> Advice {
-    let hint = "For pages that are the same for all clients, make the origin send \
-                Cache-Control: max-age=60 in place of its caching headers.";
-    Advice::Change { remedy: Remedy::OriginTtl, toml: None, hint: hint.to_owned() }
+    Advice::Change { remedy: Remedy::OriginTtl, toml: None, hint: ORIGIN_TTL.to_owned() }
 }
 
 fn is_tracking(input: &str) -> bool {

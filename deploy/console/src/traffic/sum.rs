@@ -77,7 +77,7 @@ fn add_evidence(edges: &[EdgeTraffic]) -> Vec<Evidence> {
 /// The site's `query` setting, if it is identical at all edges that had requests for the site.
 fn find_common_query(edges: &[EdgeTraffic]) -> Option<serde_json::Value> {
     let mut settings = edges.iter().filter(|edge| edge.totals.requests > 0).map(|edge| &edge.query);
-    let first = settings.next()?;
+    let first = settings.next().or(edges.first().map(|edge| &edge.query))?;
     first.clone().filter(|_| settings.all(|other| other == first))
 }
 

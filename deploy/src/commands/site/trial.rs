@@ -12,6 +12,7 @@ use meridian_config::edge::site_json::without_defaults;
 use meridian_config::violation::KeyPath;
 use meridian_console::traffic::wording::describe_inputs;
 use meridian_console::traffic::{Unreachable, compute_share};
+use meridian_control_wire::traffic::SET_COOKIE;
 use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
 use serde::Serialize;
 use serde_json::json;
@@ -293,6 +294,14 @@ fn format_outcome(outcome: &TrialOutcome) -> String {
     if outcome.conflicts == 0 {
         return text + "No conflicts: each request would have received the same response.";
     }
+    let stripped = outcome.inputs.iter().filter(|input| input.starts_with(SET_COOKIE));
+    let stripped = Vec::from_iter(stripped.map(String::as_str)).join(" ");
+    if !stripped.is_empty() {
+        let cookies = escape_text(&describe_inputs(&stripped));
+        text += &format!(
+            "The file strips {cookies}. Forms and logins fail without a session or CSRF token.\n\n"
+        );
+    }
     if let Some(Conflict { url, difference: Some(difference), .. }) = outcome.examples.first() {
         return format!(
             "{text}{}\n\n{}",
@@ -308,7 +317,8 @@ fn format_outcome(outcome: &TrialOutcome) -> String {
         let note = if difference.is_some() { "undecided: differs at every fetch" } else { "" };
         table.add_row([escape_text(url), escape_text(&inputs), note.to_owned()]);
     }
-    format!("{text}{conflicts}: different responses would share a cache key.\n\n{table}")
+    let loss = if stripped.is_empty() { "" } else { "clients would lose a cookie, or " };
+    format!("{text}{conflicts}: {loss}different responses would share a cache key.\n\n{table}")
 }
 
 /// What the user must know about the application, since the trial cannot show it.

@@ -45,6 +45,12 @@ pub struct NotStoredEntry {
     pub status: Option<StatusCode>,
     /// The request had cookies, so an anonymous client may get another response.
     pub had_cookies: bool,
+    /// One of them is named like a session.
+    pub had_session: bool,
+    /// The reason is `Set-Cookie`, and nothing suggests that the application needs those cookies.
+    pub may_strip_cookies: bool,
+    /// A rule with `ttl` has no effect on such a redirect.
+    pub is_no_cache_redirect: bool,
 }
 
 /// Reasons by key hash, in two generations; the newer one first.
@@ -54,7 +60,16 @@ pub struct NotStoredLog(Mutex<[HashMap<u64, NotStoredEntry, RandomState>; 2]>);
 impl NotStoredLog {
     /// Records why a response for `key` was not stored.
     pub fn record_reason(&self, key: &CacheKey, reason: NotStoredReason, at: Instant) {
-        self.record(key, NotStoredEntry { reason, at, status: None, had_cookies: false });
+        let entry = NotStoredEntry {
+            reason,
+            at,
+            status: None,
+            had_cookies: false,
+            had_session: false,
+            may_strip_cookies: false,
+            is_no_cache_redirect: false,
+        };
+        self.record(key, entry);
     }
 
     pub fn record(&self, key: &CacheKey, entry: NotStoredEntry) {
@@ -64,11 +79,26 @@ impl NotStoredLog {
             std::mem::swap(newer, older);
             newer.clear();
         }
-        newer.insert(hash, entry);
+        let old = newer.insert(hash, entry);
+        // Advice depends on what anonymous clients get, so that entry moves to the inverted hash.
+        if let Some(old) =
+            old.filter(|old| entry.had_cookies && !old.had_cookies && newer.len() < MAX_KEYS)
+        {
+            newer.insert(!hash, old);
+        }
     }
 
     pub fn last(&self, key: &CacheKey) -> Option<NotStoredEntry> {
+        self.find(xxh3_64(key.as_str().as_bytes()))
+    }
+
+    /// The latest entry for a request without cookies.
+    pub fn find_anonymous(&self, key: &CacheKey) -> Option<NotStoredEntry> {
         let hash = xxh3_64(key.as_str().as_bytes());
+        self.find(hash).filter(|entry| !entry.had_cookies).or_else(|| self.find(!hash))
+    }
+
+    fn find(&self, hash: u64) -> Option<NotStoredEntry> {
         self.0.lock().iter().find_map(|generation| generation.get(&hash).copied())
     }
 }

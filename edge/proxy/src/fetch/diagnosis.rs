@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use http::{HeaderMap, Response, StatusCode, header};
-use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, SET_COOKIE, UNCHANGED};
+use meridian_config::tracking::is_session_cookie;
+use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, UNCHANGED};
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_base::message::event_stream::is_event_stream;
@@ -19,6 +20,7 @@ use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::freshness::LifetimeSource;
+use meridian_edge_semantics::last_resort::is_redirect;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::body::UpstreamBody;
@@ -30,16 +32,18 @@ use crate::traffic::findings::MissDetail;
 use crate::traffic::inputs::{RequestInputs, filter_name};
 use crate::traffic::outcome::Outcome;
 use crate::traffic::recent_paths::RecentFetch;
-use crate::traffic::tracking::is_anonymous_visitor;
+use crate::traffic::set_cookies::{list_needed_cookies, list_set_cookies};
+use crate::traffic::tracking::{has_tracking_parameter, is_anonymous_visitor};
 
-/// Max cookie names listed in the miss detail of one response.
-const MAX_COOKIES: usize = 4;
 /// Max cookie names recorded for one request.
 const MAX_REQUEST_COOKIES: usize = 16;
+/// Max names of needed cookies recorded for one site.
+const MAX_KEPT_COOKIES: usize = 32;
 
 // Details of misses.
 const NO_TTL: &str = "no-ttl";
 const EVENT_STREAM: NotStoredReason = NotStoredReason("event-stream");
+const VARY_COOKIE: NotStoredReason = NotStoredReason("vary-cookie");
 const ANALYTICS_COOKIES: NotStoredReason = NotStoredReason("analytics-cookies");
 
 /// Records whether the last response for `key` was evicted or purged. Call it before
@@ -169,9 +173,44 @@ pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReaso
         let cookies = list_cookies(&client.headers);
         let names = cookies.filter_map(|cookie| cookie.value.and(filter_name(cookie.name)));
         let blamed = names.filter(|name| is_analytics || !site.config.is_harmless_cookie(name));
+        let mut blamed: Vec<_> = blamed.take(MAX_REQUEST_COOKIES).collect();
+        // Advice on the other cookies would not help a request with a session.
+        if blamed.iter().any(|name| is_session_cookie(name)) {
+            blamed.retain(|name| is_session_cookie(name));
+        }
         let mut findings = site.traffic.findings.lock();
-        blamed.take(MAX_REQUEST_COOKIES).for_each(|name| findings.add_cookie(name));
+        blamed.iter().for_each(|name| findings.add_cookie(name));
     }
+}
+
+/// Separates the responses for which `harmless_cookies` would only give each visitor a variant.
+pub(super) fn refine_reason(
+    context: &RequestContext,
+    reason: NotStoredReason,
+    response: &HeaderMap,
+) -> NotStoredReason {
+    if reason.0 != NotStorable::Cookie.token() || is_anonymous_visitor(&context.client.headers) {
+        return reason;
+    }
+    let lines = response.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
+    let mut names = lines.flat_map(|line| line.split(','));
+    if names.any(|name| name.trim().eq_ignore_ascii_case("cookie")) { VARY_COOKIE } else { reason }
+}
+
+/// Decides for all reports whether the cookies of a response may be stripped. One that the
+/// application may need is recorded as a difference, which withholds that advice.
+pub(super) fn judge_set_cookies(context: &RequestContext, response: &HeaderMap) -> bool {
+    let all = list_set_cookies(response);
+    let needed = list_needed_cookies(response);
+    let mut findings = context.site.traffic.findings.lock();
+    for name in needed.split_whitespace() {
+        // Some names are random, and must not fill the table.
+        if findings.list_kept_cookies().count() < MAX_KEPT_COOKIES {
+            findings.add_differing(name, || None);
+        }
+    }
+    needed.is_empty()
+        && !findings.list_kept_cookies().any(|kept| all.split(' ').any(|name| name == kept))
 }
 
 /// Compares a response that will be stored with the last one for its path.
@@ -210,6 +249,10 @@ pub(super) fn compare_stored(
     if let Some(cause) = cause {
         context.client.miss.lock().get_or_insert_with(|| MissDetail::new(cause, names.clone()));
     }
+    // A redirect repeats the query, which does not show that the origin uses a click id.
+    if is_redirect(head.status) && has_tracking_parameter(key.as_str()) {
+        return;
+    }
     let earlier = previous.and_then(|previous| previous.digest);
     compare_bodies(context, body, digest, entry, earlier, move |context, is_equal| {
         if !names.is_empty() {
@@ -243,11 +286,14 @@ pub(super) fn examine_unstored(
         if is_due_to_analytics(context, key, forwarded, reason, response) {
             return record_not_stored(context, ANALYTICS_COOKIES);
         }
-        return record_not_stored(context, reason);
+        return record_not_stored(context, refine_reason(context, reason, response.headers()));
     }
     let names = list_set_cookies(response.headers());
     *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, names.clone()));
-    if !is_anonymous() || has_cookie_or_login(context) {
+    if !is_anonymous()
+        || has_cookie_or_login(context)
+        || !judge_set_cookies(context, response.headers())
+    {
         return;
     }
     let mut headers = response.headers().clone();
@@ -308,22 +354,6 @@ fn blame_parameters(context: &RequestContext, key: &CacheKey, response: &Respons
         // Without a URL: being private is a real difference, whatever else the page does.
         context.site.traffic.findings.lock().add_differing(&parameters.join(" "), || None);
     }
-}
-
-fn list_set_cookies(headers: &HeaderMap) -> String {
-    let names = headers.get_all(header::SET_COOKIE).iter().map(|line| {
-        let index = line.as_bytes().iter().position(|byte| *byte == b'=');
-        let name = index.and_then(|index| filter_name(line.as_bytes().get(..index)?.trim_ascii()));
-        format!("{SET_COOKIE}{}", name.unwrap_or(OTHER_NAME))
-    });
-    let mut names: Vec<String> = names.collect();
-    names.sort_unstable();
-    names.dedup();
-    if names.len() > MAX_COOKIES {
-        names.truncate(MAX_COOKIES);
-        names.push(format!("{SET_COOKIE}{OTHER_NAME}"));
-    }
-    names.join(" ")
 }
 
 /// Records this as the latest fetch of its path. Returns its entry and the previous one.

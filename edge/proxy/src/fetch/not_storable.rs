@@ -2,15 +2,21 @@
 
 use std::sync::Arc;
 
-use http::{Response, StatusCode, header};
+use http::{HeaderMap, Response, StatusCode, header};
+use meridian_config::tracking::is_session_cookie;
+use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::not_stored::{NotStoredEntry, NotStoredReason};
+use meridian_edge_semantics::cache_control::CacheControl;
+use meridian_edge_semantics::last_resort::is_redirect;
+use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::server::Upstream;
 
 use crate::collapse::flight::FetchResult;
-use crate::fetch::diagnosis::record_not_stored;
+use crate::fetch::diagnosis::{judge_set_cookies, record_not_stored, refine_reason};
 use crate::fetch::task::Fetch;
 
 /// Delivers a shield's response of unknown age to the leader only. The next one may have a known
@@ -34,7 +40,7 @@ pub(crate) fn deliver_to_leader(
 ) {
     let Fetch { context, key, leader, .. } = task;
     let status = response.status();
-    record_reason(task, reason, status, received);
+    record_reason(task, reason, status, response.headers(), received);
     task.remember_server_error(&response);
     leader.flight.set_private_response(response);
     // An error does not stop collapsing: a failing origin would get all requests at once.
@@ -56,15 +62,34 @@ pub(super) fn deliver_validated(
     received: Now,
 ) {
     let Fetch { context, key, leader, .. } = task;
-    record_reason(task, reason, personal.head().status, received);
-    record_not_stored(context, reason);
+    let headers = personal.head().headers.to_map();
+    record_reason(task, reason, personal.head().status, &headers, received);
+    record_not_stored(context, refine_reason(context, reason, &headers));
     context.core.edge.collapse.mark_uncacheable(key, received.mono);
     leader.flight.complete(FetchResult::ValidatedForLeader(personal));
 }
 
-fn record_reason(task: &Fetch, reason: NotStoredReason, status: StatusCode, received: Now) {
+fn record_reason(
+    task: &Fetch,
+    reason: NotStoredReason,
+    status: StatusCode,
+    headers: &HeaderMap,
+    received: Now,
+) {
     let _first = task.leader.flight.not_stored.set(reason);
     let had_cookies = task.context.client.headers.contains_key(header::COOKIE);
-    let entry = NotStoredEntry { reason, at: received.mono, status: Some(status), had_cookies };
+    let entry = NotStoredEntry {
+        reason,
+        at: received.mono,
+        status: Some(status),
+        had_cookies,
+        had_session: list_cookies(&task.context.client.headers)
+            .any(|cookie| str::from_utf8(cookie.name).is_ok_and(is_session_cookie)),
+        may_strip_cookies: reason.0 == NotStorable::SetCookie.token()
+            && headers.contains_key(header::SET_COOKIE)
+            && judge_set_cookies(&task.context, headers),
+        is_no_cache_redirect: is_redirect(status)
+            && CacheControl::from_headers(headers).no_cache.is_unqualified(),
+    };
     task.context.core.edge.not_stored.record(&task.key, entry);
 }

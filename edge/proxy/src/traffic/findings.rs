@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use meridian_control_wire::traffic::{
-    Cause, Detail, EdgeTraffic, Evidence, OTHER_NAME, UnstablePage,
+    Cause, Detail, EdgeTraffic, Evidence, OTHER_NAME, SET_COOKIE, UnstablePage,
 };
 
 const MAX_DETAILS: usize = 64;
@@ -119,6 +119,11 @@ impl Findings {
             self.differing.push(inputs.to_owned());
             self.suspects.extend(find_url().and_then(|url| Suspect::new(inputs, url)));
         }
+    }
+
+    /// The cookies, with their prefix, that responses have set and that must not be stripped.
+    pub fn list_kept_cookies(&self) -> impl Iterator<Item = &str> {
+        self.differing.iter().map(String::as_str).filter(|set| set.starts_with(SET_COOKIE))
     }
 
     /// Takes some suspects for a check, so that each is checked once.

@@ -20,3 +20,8 @@ pub(crate) fn is_anonymous_visitor(headers: &HeaderMap) -> bool {
 pub fn is_tracking_parameter(parameter: &str) -> bool {
     find_parameter_name(parameter).is_some_and(tracking::is_tracking_parameter)
 }
+
+/// Whether a query, a URL or a cache key has such a parameter.
+pub fn has_tracking_parameter(text: &str) -> bool {
+    text.split(['?', '&']).any(is_tracking_parameter)
+}

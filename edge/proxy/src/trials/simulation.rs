@@ -12,7 +12,7 @@ use meridian_edge_access::layers::Layers;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::digest::Digest;
 use meridian_edge_base::message::host;
-use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
 use meridian_edge_semantics::decide::{Decision, Lookup, decide};
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_semantics::reusable;
@@ -37,7 +37,7 @@ const MAX_VARIANTS: usize = 16;
 /// A cached response.
 #[derive(Debug, Clone)]
 pub(super) struct SimulatedEntry {
-    head: StoredHead<()>,
+    pub(super) head: StoredHead<()>,
     pub(super) digest: Option<Digest>,
     pub(super) inputs: RequestInputs,
     pub(super) current: CurrentIds,
@@ -78,7 +78,6 @@ pub(super) struct CacheResult {
     pub(super) hit: Option<Arc<SimulatedEntry>>,
     /// Equal for requests that share a response; `None`: its response is not stored.
     pub(super) id: Option<u64>,
-    pub(super) inputs: RequestInputs,
     /// Rules remove all cookies of the request.
     pub(super) loses_cookies: bool,
 }
@@ -130,12 +129,52 @@ impl Simulation {
         (!site.rules.bypasses(matched)).then(|| self.cache.hasher().hash_one((&key, values)))
     }
 
+    fn apply_rules(&self, request: &ShadowRequest) -> EffectiveRequest {
+        let mut headers = request.headers.clone();
+        self.site.languages.negotiate(&mut headers);
+        let matched = match_rules(&self.site, request, &request.target, &headers);
+        make_effective(&self.site, request, &request.target, headers, matched)
+    }
+
+    /// The inputs that reach the origin, and so may have made it respond differently.
+    pub(super) fn collect_inputs(
+        &self,
+        request: &ShadowRequest,
+        response: &ShadowResponse,
+    ) -> RequestInputs {
+        let EffectiveRequest { headers, matched, .. } = self.apply_rules(request);
+        let target = request.target.path_and_query().map_or("", |target| target.as_str());
+        let keyed = strip_unkeyed(target, evaluate::query_policy(&self.site, matched));
+        let sent =
+            keyed.as_deref().filter(|_| !self.site.rules.bypasses(matched)).unwrap_or(target);
+        let mut inputs = RequestInputs::NONE;
+        inputs.add_query(sent.split_once('?').map_or("", |(_, query)| query));
+        let names: Vec<_> =
+            list_varied(response).chain([header::AUTHORIZATION, header::COOKIE]).collect();
+        inputs.add_headers(names.iter(), &headers);
+        inputs
+    }
+
+    pub(super) fn strips_cookies(
+        &self,
+        request: &ShadowRequest,
+        response: &ShadowResponse,
+    ) -> bool {
+        let ShadowResponse { status, headers, .. } = response;
+        if !headers.contains_key(header::SET_COOKIE) {
+            return false;
+        }
+        let matched = self.apply_rules(request).matched;
+        self.site.rules.response_effects(matched, &self.site.policy, *status, headers).strips_cookie
+    }
+
     /// Simulates one request. `current`: set when simulating the proposed site, to the current site
     /// and its ids for this request.
     pub(super) fn replay(
         &mut self,
         request: &ShadowRequest,
         response: Option<&ShadowResponse>,
+        inputs: RequestInputs,
         current: Option<(&Site, CurrentIds)>,
     ) -> SimulatedOutcome {
         let site = Arc::clone(&self.site);
@@ -151,7 +190,7 @@ impl Simulation {
         match response.filter(|_| !site.rules.bypasses(effective.matched)) {
             Some(response) => {
                 let ids = current.map(|(_, ids)| ids).unwrap_or_default();
-                SimulatedOutcome::Cached(self.use_cache(request, &effective, response, ids))
+                SimulatedOutcome::Cached(self.use_cache(request, &effective, response, inputs, ids))
             }
             None => SimulatedOutcome::Uncached,
         }
@@ -162,6 +201,7 @@ impl Simulation {
         request: &ShadowRequest,
         effective: &EffectiveRequest,
         response: &ShadowResponse,
+        inputs: RequestInputs,
         current: CurrentIds,
     ) -> CacheResult {
         let EffectiveRequest { key, headers, matched } = effective;
@@ -183,7 +223,6 @@ impl Simulation {
             let values: Vec<_> = values.flat_map(|name| headers.get_all(name)).collect();
             self.cache.hasher().hash_one((hash, values))
         });
-        let inputs = collect_inputs(request, response);
         let stores = fetches && request.method == Method::GET;
         let loses_cookies =
             request.headers.contains_key(header::COOKIE) && !headers.contains_key(header::COOKIE);
@@ -202,7 +241,7 @@ impl Simulation {
             entry.head.arrived = request.at.mono;
             self.insert(hash, entry, headers);
         }
-        CacheResult { hit, id, inputs, loses_cookies }
+        CacheResult { hit, id, loses_cookies }
     }
 
     fn insert(&mut self, hash: u64, entry: SimulatedEntry, headers: &HeaderMap) {
@@ -334,16 +373,6 @@ fn build_head(
     let view = ResponseView { status: response.status, headers: &response.headers };
     let head = predict_head(site, matched, request, &view, &times).ok()?;
     Some(head.clone_with_headers(|_| ()))
-}
-
-/// The request inputs that may have made the origin respond differently.
-fn collect_inputs(request: &ShadowRequest, response: &ShadowResponse) -> RequestInputs {
-    let mut inputs = RequestInputs::NONE;
-    inputs.add_query(request.target.query().unwrap_or_default());
-    let names: Vec<_> =
-        list_varied(response).chain([header::AUTHORIZATION, header::COOKIE]).collect();
-    inputs.add_headers(names.iter(), &request.headers);
-    inputs
 }
 
 fn list_varied(response: &ShadowResponse) -> impl Iterator<Item = HeaderName> {

@@ -1,7 +1,7 @@
 //! Judges the requests behind one path of the top list: each query that was requested, and the
 //! misses with the cookies that they had. The site's current rules and cache decide.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use http::{HeaderMap, HeaderValue, header};
 use meridian_control_wire::outage::{AT_SHIELD, Fix, NEW_QUERIES, Part, UNRECORDED, Verdict};
@@ -10,11 +10,11 @@ use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::targets::{
     Handling, PathTargets, Target, format_parameter_names,
 };
-use meridian_edge_proxy::traffic::tracking::is_tracking_parameter;
+use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
 use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::parse_target;
-use crate::admin::outage::verdict::{failure_verdict, judge_url, resolve_get};
+use crate::admin::outage::verdict::{blame_tracking, failure_verdict, judge_url, resolve_get};
 
 /// With fewer cached queries, a path is assumed to have a fixed set of them, such as versions.
 const MIN_NEW_QUERIES: usize = 20;
@@ -40,7 +40,7 @@ pub(super) async fn judge_parts(
     let mut new_keys = HashSet::new();
     let mut new_requests = 0;
     let mut varying = HashSet::new();
-    let mut with_click_id = HashSet::new();
+    let mut with_click_id = HashMap::<&String, u64>::new();
     for target in &recorded.targets {
         consume_budget().await; // yield, since health checks share this thread
         let (mut verdict, key) = path.judge_target(target).await;
@@ -55,10 +55,11 @@ pub(super) async fn judge_parts(
                 _ => false,
             };
         // Known click ids need no count to show that they do not repeat.
-        if target.query.split('&').any(|one| is_tracking_parameter(one) && key.contains(one)) {
-            with_click_id.insert(&target.query);
+        if has_tracking_parameter(&key) {
+            *with_click_id.entry(&target.query).or_default() += target.requests;
         }
-        if target.handling == Handling::NewQuery && verdict.survives && new_keys.insert(key) {
+        if target.handling == Handling::NewQuery && verdict.survives && new_keys.insert(key.clone())
+        {
             new_requests += target.requests;
         }
         if verdict.reason == UNRECORDED && target.handling != Handling::Bypass {
@@ -67,8 +68,12 @@ pub(super) async fn judge_parts(
         if may_be_at_owner || has_shield && matches!(&*verdict.reason, "not-cached" | "evicted") {
             verdict = failure_verdict(AT_SHIELD, None);
         }
-        let query = format_parameter_names(&target.query);
-        // A seed needs the values of the parameters.
+        blame_tracking(&mut verdict, &key);
+        let mut query = format_parameter_names(&target.query);
+        // A seed needs the values of the parameters, unless the site drops them all.
+        if verdict.fix == Some(Fix::Seed) && !key.contains('?') {
+            query.clear();
+        }
         let fix = verdict.fix.filter(|fix| query.is_empty() || *fix != Fix::Seed);
         let requests = if is_like_path { 0 } else { target.requests };
         parts.push(Part { query, fix, ..Part::new(requests, &verdict) });
@@ -79,7 +84,10 @@ pub(super) async fn judge_parts(
     let are_queries_new = new_keys.len() >= MIN_NEW_QUERIES && 2 * new_requests > all_requests;
     for (part, target) in parts.iter_mut().zip(&recorded.targets) {
         let reason = match target.handling {
-            Handling::NewQuery if are_queries_new || with_click_id.contains(&target.query) => {
+            Handling::NewQuery if are_queries_new || with_click_id.contains_key(&target.query) => {
+                NEW_QUERIES
+            }
+            _ if with_click_id.get(&target.query) == Some(&1) && part.reason != "rule" => {
                 NEW_QUERIES
             }
             // Each visitor has a variant, and the next visitor will have none.

@@ -6,12 +6,15 @@ use std::time::Duration;
 use http::{HeaderMap, Method, Uri, header};
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::site_rule::SiteRule;
-use meridian_control_wire::outage::{Fix, FixDetail, REDIRECT, Sharing, Verdict};
+use meridian_control_wire::outage::{
+    Fix, FixDetail, REDIRECT, Sharing, TRACKING_PARAMETER, Verdict,
+};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
+use meridian_edge_cache::store::not_stored::NotStoredEntry;
 use meridian_edge_proxy::range::slices::has_all_slices;
 use meridian_edge_proxy::site::fallback::{
     Fallback, find_current_stale_limit, find_last_resort_time, follows_last_resort_rules,
@@ -20,6 +23,7 @@ use meridian_edge_proxy::site::fallback::{
 use meridian_edge_proxy::site::{Site, Sites, evaluate};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::targets::is_html_page;
+use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
 use meridian_edge_semantics::decide::{Decision, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
@@ -34,6 +38,15 @@ use crate::admin::resolve::{
 
 pub(super) fn failure_verdict(reason: &str, fix: Option<Fix>) -> Verdict {
     Verdict { seconds_left: Some(0), reason: reason.to_owned(), fix, ..Verdict::default() }
+}
+
+/// Removes a fix that would save only one value of a click id.
+pub(super) fn blame_tracking(verdict: &mut Verdict, key: &str) {
+    let has_fix = verdict.fix.is_some() || verdict.reason == REDIRECT;
+    if !verdict.survives && has_fix && has_tracking_parameter(key) {
+        verdict.fix = None;
+        TRACKING_PARAMETER.clone_into(&mut verdict.reason);
+    }
 }
 
 fn survival_verdict(reason: &str, remaining: Duration, fix: Option<Fix>) -> Verdict {
@@ -112,10 +125,13 @@ fn complete_verdict(
     stored: Option<CacheObject>,
 ) -> (Verdict, Option<CacheObject>) {
     // The variants of visitors with cookies may hide why there is no anonymous one.
-    if verdict.fix == Some(Fix::Seed) && !verdict.survives && stored.is_some() {
+    if verdict.fix.is_some()
+        && stored.as_ref().is_some_and(|stored| !stored.head().may_be_last_resort())
+    {
         let absence = explain_absence(edge, resolved);
-        if absence.fix == Some(Fix::StripCookie) {
-            verdict = absence;
+        if absence.reason == "set-cookie" {
+            verdict =
+                if verdict.survives { Verdict { fix: absence.fix, ..verdict } } else { absence };
         }
     }
     // A seed has no cookies, so it would fill another key.
@@ -357,6 +373,20 @@ fn suggest_last_resort(resolved: &ResolvedUrl<'_>) -> Option<Fix> {
     Some(if site.rules.has_last_resort(*matched) { Fix::Seed } else { Fix::LastResort })
 }
 
+/// Why the URL was not stored. A copy needs an anonymous request, so its reason replaces one that
+/// would lead to advice.
+fn find_not_stored(edge: &Edge, key: &str) -> Option<NotStoredEntry> {
+    let key = CacheKey::from(key);
+    let last = edge.not_stored.last(&key)?;
+    if !matches!(last.reason.0, "cookie" | "set-cookie" | "status" | "no-lifetime" | "no-validator")
+    {
+        return Some(last);
+    }
+    let is_lasting =
+        |entry: &NotStoredEntry| entry.status.is_some_and(|status| !status.is_server_error());
+    edge.not_stored.find_anonymous(&key).filter(is_lasting).or(Some(last))
+}
+
 fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
     if resolved.variants.iter().any(CacheObject::is_withdrawn) {
         return failure_verdict("withdrawn", None);
@@ -365,7 +395,7 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         RemovalCause::Evicted => "evicted",
         RemovalCause::Purged => "purged",
     });
-    let not_stored = edge.not_stored.last(&CacheKey::from(resolved.key.as_str()));
+    let not_stored = find_not_stored(edge, &resolved.key);
     // A page that was cached can be seeded again, whatever a logged-in client got.
     let not_stored = not_stored.filter(|entry| removal.is_none() || !entry.had_cookies);
     let status = not_stored.and_then(|not_stored| not_stored.status);
@@ -376,7 +406,22 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
     let can_be_copy = status.is_some_and(|status| is_last_resort_status(status, has_ttl));
     let is_redirect =
         status.is_some_and(|status| is_redirect(status) && !is_last_resort_status(status, false));
+    // An application with sessions may start one for each client without cookies.
+    let has_sessions =
+        || resolved.site.traffic.findings.lock().list_kept_cookies().next().is_some();
+    let may_start_session =
+        not_stored.is_some_and(|entry| entry.had_session || entry.had_cookies && has_sessions());
     match not_stored.map(|not_stored| not_stored.reason.0) {
+        Some("status" | "no-lifetime")
+            if is_redirect && not_stored.is_some_and(|entry| entry.is_no_cache_redirect) =>
+        {
+            failure_verdict("no-cache", None)
+        }
+        Some("status" | "no-lifetime" | "no-validator")
+            if may_start_session && (can_be_copy || is_redirect) =>
+        {
+            failure_verdict("cookie", suggest_last_resort(resolved).and(Some(Fix::Seed)))
+        }
         Some("status" | "no-lifetime")
             if is_redirect && !has_ttl && suggest_last_resort(resolved).is_some() =>
         {
@@ -398,7 +443,8 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
             failure_verdict("error-status", None)
         }
         Some(reason @ "set-cookie") => {
-            failure_verdict(reason, can_be_copy.then_some(Fix::StripCookie))
+            let may_strip = not_stored.is_some_and(|entry| entry.may_strip_cookies);
+            failure_verdict(reason, (can_be_copy && may_strip).then_some(Fix::StripCookie))
         }
         Some(reason @ ("cookie" | "identity-header" | "no-room" | "incomplete")) => {
             failure_verdict(reason, Some(Fix::Seed))

@@ -30,6 +30,7 @@ pub(super) const CASES: &[Case] = &[
         site: "[[rule]]\nwhen.path = ['/*']\nquery.drop = ['a']",
         ..case("second-parameter", "extend-query", &["/page?a=#&click=#"])
     },
+    case("redirect", "drop-parameters", &["/page?fbclid=#", "/moved?fbclid=#"]),
     case("campaign", "drop-parameters", &["/table?utm_source=#"]),
     Case {
         site: "[[rule]]\nwhen.path = ['/blog/*']\nquery.drop = ['a']",
@@ -102,6 +103,10 @@ pub(super) fn answer(seen: &ReceivedRequest) -> Script {
     match seen.path.split('?').next().unwrap() {
         "/vary" => page(FRESH).header("vary", "Cookie, X-Device"),
         "/welcome" => page(FRESH).header("set-cookie", "seen=1"),
+        "/form" => page(FRESH).header("set-cookie", "csrftoken=1"),
+        "/moved" => status(308)
+            .header("cache-control", FRESH)
+            .header("location", &seen.path.replace("/moved", "/page")),
         "/plain" => ok("page"),
         "/etag" => tagged,
         "/old" => tagged.header("cache-control", "max-age=60").header("age", "61"),
