@@ -94,6 +94,12 @@ impl<F> StoredHead<F> {
         }
     }
 
+    /// The `ttl` of `Cache-Status`. A response with `no-cache` is never fresh, whatever its lifetime.
+    pub fn report_ttl(&self, age: Duration) -> i64 {
+        let ttl = self.ttl_at(age);
+        if self.no_cache { ttl.min(0) } else { ttl }
+    }
+
     /// Evaluates the request's conditions against this response (§4.3.2).
     pub fn precondition(&self, request: &RequestView<'_>) -> Precondition {
         if !self.status.is_success() {
@@ -340,6 +346,10 @@ mod tests {
 
     #[test]
     fn ttl_is_positive_only_while_fresh() {
+        assert_eq!(
+            stored("Cache-Control: no-cache, max-age=60\nETag: \"a\"").report_ttl(Duration::ZERO),
+            0
+        );
         let head = stored("Cache-Control: max-age=60");
         let after = |millis| {
             let Now { wall, mono } = at(0);

@@ -286,7 +286,7 @@ impl Waiter<'_> {
         let now = self.context.core.now();
         let status = CacheStatus {
             fwd_status: Some(StatusCode::NOT_MODIFIED),
-            ttl: is_stored.then(|| stored.head().ttl(now)),
+            ttl: is_stored.then(|| stored.head().report_ttl(stored.head().current_age(now))),
             stored: is_stored, // also for followers: they got this response
             detail: flight.not_stored.get().map(|reason| reason.0).or(self.lag_policy.detail()),
             ..self.cache_status()
@@ -319,7 +319,7 @@ impl Waiter<'_> {
                 Some(_) => StatusCode::PARTIAL_CONTENT,
                 None => arriving.head.status,
             }),
-            ttl: Some(arriving.head.ttl(now)),
+            ttl: Some(arriving.head.report_ttl(arriving.head.current_age(now))),
             stored: !flight.is_transient(), // also for followers: they got this response
             ..self.cache_status()
         };
@@ -364,7 +364,7 @@ impl Waiter<'_> {
             shadow.set_stored(stored);
         }
         let age = head.current_age(core.now());
-        let ttl = Some(head.ttl_at(age));
+        let ttl = Some(head.report_ttl(age));
         let status = CacheStatus {
             fwd_status: Some(head.status),
             ttl,
