@@ -522,6 +522,14 @@ impl Sites {
         matching.or(self.default.as_ref())
     }
 
+    /// The sites that also match `host`, which is in lower case, but that [`Self::route`] passes over.
+    pub(crate) fn list_shadowed(&self, host: &str) -> Vec<&Arc<Site>> {
+        let Some(serving) = self.route(|| Some(host)) else { return Vec::new() };
+        let parents = list_parents(host).take_while(|_| self.has_wildcards);
+        let wildcards = parents.filter_map(|parent| self.by_host.get(&format!("*{parent}")));
+        wildcards.chain(&self.default).filter(|site| site.name != serving.name).collect()
+    }
+
     /// The site that lists exactly `host`, which is in lower case.
     pub fn by_host(&self, host: &str) -> Option<&Arc<Site>> {
         self.by_host.get(host.trim_end_matches('.'))

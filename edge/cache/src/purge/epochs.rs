@@ -503,11 +503,8 @@ impl Epochs {
         let hashes = &self.table.hashes;
         let this_site = hashes.site(Some(resource.site));
         let any_site = hashes.site(None);
-        let mut all = vec![
-            hashes.url(resource),
-            hashes.url(&Resource { host: "", ..*resource }),
-            hashes.prefix(this_site, 0, 0),
-        ];
+        let mut all = vec![hashes.prefix(this_site, 0, 0)];
+        all.extend(resource.list_covering().map(|url| hashes.url(&url)));
         let mut rolled = 0;
         for (length, byte) in (1..).zip(resource.path().bytes()) {
             rolled = hashes.roll(rolled, &[byte]);

@@ -4,6 +4,8 @@
 //! `meridian_edge_proxy::site::purger` converts selectors from the wire; [`crate::purge::epochs`]
 //! matches them.
 
+use meridian_edge_base::message::host::without_port;
+
 /// Separates the targets of a resource. No target contains it.
 pub const TARGET_SEPARATOR: char = ' ';
 
@@ -14,7 +16,7 @@ pub enum Selector<'a> {
     All,
     /// One site.
     Site(&'a str),
-    /// One URL of a site, with all variants; without a host, at every host of the site.
+    /// One URL of a site, with all variants; see [`Resource::list_covering`].
     Url(Resource<'a>),
     /// Every path with this prefix, on one site or on all.
     Prefix {
@@ -62,6 +64,21 @@ impl<'a> Resource<'a> {
     pub fn split_targets(&self) -> impl Iterator<Item = Self> + use<'a> {
         let all = *self;
         self.target.split(TARGET_SEPARATOR).map(move |target| Self { target, ..all })
+    }
+
+    /// All URLs of `site` at the host `name`, with any port. No request has this target.
+    pub fn for_host(site: &'a str, name: &'a str) -> Self {
+        Self { site, host: name, target: "" }
+    }
+
+    /// The URLs whose purges match this one: itself, without its port, without its host, and its
+    /// whole host.
+    pub(crate) fn list_covering(&self) -> impl Iterator<Item = Self> + use<'a> {
+        let name = without_port(self.host);
+        let any_port = name.filter(|name| *name != self.host).map(|host| Self { host, ..*self });
+        let any_host = (!self.host.is_empty()).then_some(Self { host: "", ..*self });
+        let whole_host = name.map(|name| Self::for_host(self.site, name));
+        [Some(*self), any_port, any_host, whole_host].into_iter().flatten()
     }
 
     /// The path without the query.

@@ -224,9 +224,8 @@ impl SelectorTable {
             newest.raise(self.find(SelectorHashes::site_tag(resource.site, *tag)));
         }
         for resource in resource.split_targets() {
-            newest.raise(self.find(self.hashes.url(&resource)));
-            if !resource.host.is_empty() {
-                newest.raise(self.find(self.hashes.url(&Resource { host: "", ..resource })));
+            for url in resource.list_covering() {
+                newest.raise(self.find(self.hashes.url(&url)));
             }
             self.for_each_prefix(&resource, |_, found| newest.raise(found));
         }

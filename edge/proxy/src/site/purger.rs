@@ -19,12 +19,13 @@ use meridian_config::signed_path::strip_token;
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector as WireSelector;
+use meridian_control_wire::site_purge::find_host;
 use meridian_edge_access::target::join_query;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::epochs::Epochs;
-use meridian_edge_cache::purge::selector::{PurgeStrength, Selector};
+use meridian_edge_cache::purge::selector::{PurgeStrength, Resource, Selector};
 use meridian_edge_cache::store::key;
 use meridian_edge_upstream::s3::object_path::{fold_path, fold_prefix};
 use parking_lot::Mutex;
@@ -86,6 +87,8 @@ impl AppliedOperation {
 enum KeySelector {
     All,
     Site(String),
+    /// One host of a site.
+    Host(String, String),
     Url(Vec<String>),
     /// A URL, and what has it as a candidate of `try_files`.
     Several(Vec<Self>),
@@ -99,6 +102,7 @@ impl KeySelector {
         let selector = match self {
             Self::All => Selector::All,
             Self::Site(site) => Selector::Site(site),
+            Self::Host(site, name) => Selector::Url(Resource::for_host(site, name)),
             Self::Url(keys) => {
                 return keys.iter().map(|key| Selector::Url(key::resource(key))).collect();
             }
@@ -204,6 +208,7 @@ impl Purger {
                 continue;
             }
             translated.extend(self.translate_or_warn(sites, selector));
+            translated.extend(select_shadowed(sites, selector));
             // Sites without a `signed` rule cache a signed link under its full path: purge that too.
             if let WireSelector::Prefix { host: None, path } = selector
                 && strip_token(path) != path
@@ -268,6 +273,14 @@ pub fn has_site(sites: &Sites, selector: &WireSelector) -> bool {
     matches!(translate_selector(sites, selector), Ok(Some(_)))
 }
 
+/// What other sites have cached for the host of `selector` before its site took that host. They would
+/// serve it again if the host returned. One selector for the whole host keeps the table small.
+fn select_shadowed(sites: &Sites, selector: &WireSelector) -> Vec<KeySelector> {
+    let Some(name) = find_host(selector) else { return Vec::new() };
+    let shadowed = sites.list_shadowed(&name).into_iter().filter(|site| site.preserve_host);
+    shadowed.map(|site| KeySelector::Host(site.name.clone(), name.clone())).collect()
+}
+
 /// Translates `selector`; `None`: no site has its host.
 fn translate_selector(
     sites: &Sites,
@@ -300,6 +313,8 @@ fn translate_selector(
                 // An IP address is only one of several that reach a site, so the purge covers the
                 // URL at all of them.
                 let authority = authority.filter(|host| !is_address(host));
+                // Clients omit the default port of HTTPS. A URL without a port covers all ports.
+                let authority = authority.map(|host| host.strip_suffix(":443").unwrap_or(host));
                 let uri = &without_signature(site, &uri).unwrap_or_else(|| uri.clone());
                 translate_url(site, authority, uri)
             })
@@ -329,7 +344,6 @@ mod tests {
     use meridian_config::edge::Site as SiteConfig;
     use meridian_config::query::Query;
     use meridian_edge_cache::purge::epochs::EpochLimits;
-    use meridian_edge_cache::purge::selector::Resource;
     use meridian_edge_cache::purge::selector_table::NewestEpochs;
     use meridian_edge_cache::store::key::{KeyParts, write_key};
 
@@ -351,7 +365,7 @@ mod tests {
             stage: None,
             retired: std::sync::OnceLock::new(),
             client_roots: None,
-            preserve_host: config.preserve_host,
+            preserve_host: config.preserves_host(),
             default_host: None,
             routes: Default::default(),
             upgrade: Vec::new(),
@@ -460,6 +474,55 @@ mod tests {
                 assert_eq!((newest(host, "/a"), newest(host, "/ab")), (1, 0), "{url} at {host}");
             }
         }
+    }
+
+    /// Whether a purge of `selector` matches `/a` of `site` at `host`.
+    fn is_purged(sites: &Sites, selector: &str, site: &str, host: &str) -> bool {
+        let purges = purges(10);
+        purges.apply(sites, &operation("x", selector));
+        let tags = meridian_edge_cache::purge::epochs::Tags::default();
+        purges.epochs.newest(&Resource { site, host, target: "/a" }, &tags).hard > 0
+    }
+
+    #[test]
+    fn a_url_with_a_default_port_covers_every_port() {
+        let sites = sites();
+        let cached = ["many.example", "many.example:443", "many.example:8080", "other.example"];
+        for (url, want) in [
+            ("many.example", [true, true, true, false]),
+            ("http://many.example:80", [true, true, true, false]),
+            ("https://Many.example.:443", [true, true, true, false]),
+            ("many.example:8080", [false, false, true, false]),
+        ] {
+            let selector = format!(r#"{{"url":"{url}/a"}}"#);
+            assert_eq!(
+                cached.map(|host| is_purged(&sites, &selector, "many", host)),
+                want,
+                "{url}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_purge_covers_its_host_at_the_sites_that_may_get_it_back() {
+        let sites = Sites::new(vec![
+            site("name = 'default'\ndefault = true\npreserve_host = true\norigins = []"),
+            site("name = 'wide'\nhosts = ['*.shop.test']\norigins = []"),
+            site("name = 'narrow'\nhosts = ['*.eu.shop.test']\norigins = []"),
+            site("name = 'exact'\nhosts = ['a.eu.shop.test']\norigins = []"),
+        ]);
+        let cached = ["a.eu.shop.test", "a.eu.shop.test:8080", "b.eu.shop.test", ""];
+        for selector in [
+            r#"{"url":"https://a.eu.shop.test/a"}"#,
+            r#"{"prefix":"a.eu.shop.test/"}"#,
+            r#"{"host":"A.eu.shop.test"}"#,
+        ] {
+            for site in ["default", "wide", "narrow"] {
+                let purged = cached.map(|host| is_purged(&sites, selector, site, host));
+                assert_eq!(purged, [true, true, false, false], "{selector} at {site}");
+            }
+        }
+        assert!(!is_purged(&sites, r#"{"url":"b.shop.test/other"}"#, "wide", "b.shop.test"));
     }
 
     #[test]
