@@ -198,7 +198,21 @@ pub(super) async fn handle_heartbeat(call: Call<'_>) -> Result<ApiResponse, ApiE
     let secret = parse_bearer(request.headers())?.to_owned();
     let ping: Ping = read_json(context, request).await?;
     record_signal(context, id, &secret, EdgeSignal::Heartbeat, ping)?;
-    Ok(empty(StatusCode::NO_CONTENT))
+    let store = context.ap_store(DataClass::Purges);
+    let Some(store) = store.filter(|store| store.exchange.has_unreachable_peer()) else {
+        return Ok(empty(StatusCode::NO_CONTENT));
+    };
+    // The edge may follow that peer, which does not know what it lacks.
+    let pong = Pong {
+        cursor: store.cursor(store.state().last),
+        lease: None,
+        stale_ms: u64::MAX,
+        seeds: false,
+        counted: false,
+        leader: None,
+        peers: None,
+    };
+    Ok(json(StatusCode::OK, &pong))
 }
 
 /// Records a heartbeat or ping, and counts it. Returns `false` for a late duplicate.

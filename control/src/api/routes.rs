@@ -430,7 +430,8 @@ pub(super) static ROUTES: &[Route] = &[
             "Records a heartbeat of an edge",
         )
         .takes::<Ping>()
-        .statuses(&[204]),
+        .returns::<Pong>()
+        .statuses(&[200, 204]),
         resource: "beat",
         data: RouteData::Health,
         served_by: ServedBy::Any,

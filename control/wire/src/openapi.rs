@@ -77,7 +77,9 @@ impl Schemas {
         let mut responses: Map<String, Value> = Map::new();
         for status in endpoint.statuses {
             let mut response = json!({"description": describe_status(*status)});
-            if let (Some(content), Some(response)) = (&success, response.as_object_mut()) {
+            if let (Some(content), Some(response)) = (&success, response.as_object_mut())
+                && *status != 204
+            {
                 response.insert("content".to_owned(), content.clone());
             }
             responses.insert(status.to_string(), response);

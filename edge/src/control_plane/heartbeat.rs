@@ -1,9 +1,12 @@
 //! Heartbeats: the edge sends them to every control replica, so each replica has its own evidence.
 //!
-//! Their responses are ignored: the edge learns from pings (`register`) whether it must register
+//! Their errors are ignored: the edge learns from pings (`register`) whether it must register
 //! again and how stale it may be. A replica that does not know the edge yet soon learns of it from
 //! the others. The replica that gets the pings needs no heartbeats, since a ping has the same
 //! content.
+//!
+//! An AP replica that cannot reach another one responds with its position. A stream that does not
+//! get there moves to the next replica.
 //!
 //! # Invariants
 //! - An unresponsive replica does not delay the heartbeats to the others.
@@ -20,6 +23,7 @@ use bytes::Bytes;
 use meridian_control_node::sys::{self, handover};
 use meridian_control_wire::Ping;
 use meridian_control_wire::limits::{LimitReport, LimitResponse};
+use meridian_control_wire::operation::Pong;
 use meridian_control_wire::peers::PeerListing;
 use meridian_edge_proxy::handover::has_handed_over;
 use meridian_edge_proxy::state::Edge;
@@ -161,6 +165,7 @@ impl Heartbeats {
         let mut due = sys::now();
         let mut was_catching_up = true;
         let mut count = 0;
+        let mut has_position = false;
         loop {
             let current = self.identity.borrow_and_update().clone();
             let Some(identity) = current else {
@@ -181,6 +186,13 @@ impl Heartbeats {
                     replica,
                     Contact { is_reachable: sent.is_ok(), covered_until: None },
                 );
+                let pong = sent.as_ref().ok().and_then(Option::as_ref);
+                if let Some(pong) = pong {
+                    self.edge.staleness().on_replica_position(&pong.cursor, self.edge.clock.mono());
+                } else if has_position {
+                    self.edge.staleness().forget_replica_position();
+                }
+                has_position = pong.is_some();
                 if let Err(error) = sent {
                     debug!(replica = replica.name, %error, "heartbeat failed");
                 }
@@ -228,10 +240,11 @@ impl Heartbeats {
         identity: &Identity,
         connection: &mut Option<ReplicaConnection>,
         count: u64,
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<Option<Pong>, ReplicaError> {
         let report = self.build_report(self.sequence.fetch_add(1, Ordering::Relaxed) + 1, count);
         let report = serde_json::to_vec(&report).map_err(invalid_json)?;
-        post_report(replica, identity, connection, "beat", report).await.map(drop)
+        let body = post_report(replica, identity, connection, "beat", report).await?;
+        Ok(serde_json::from_slice(&body).ok())
     }
 
     /// Sends this edge's rate limit counts to a replica, and receives those of the other edges.

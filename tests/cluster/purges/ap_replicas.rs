@@ -86,3 +86,17 @@ async fn a_partitioned_replica_does_not_claim_to_know_all_edges() {
         assert!(ended.status.success(), "{classes}: {ended:?}");
     }
 }
+
+#[tokio::test]
+async fn an_edge_gets_purges_from_both_sides_of_a_partition() {
+    let cluster = Cluster::with_default_timeouts(&["--replicas", "2", "--consistency", "ap"]).await;
+    let replicas = Control::all(&cluster);
+    for replica in &replicas {
+        replica.purge_everywhere(&json!({"tag": "before"})).await;
+    }
+    cluster.net(&["cut", "control-1", "control-2"]).await;
+    // Twice, because the edge's stream and pings may start at different replicas.
+    for replica in replicas.iter().chain(&replicas) {
+        replica.purge_everywhere(&json!({"tag": "during"})).await;
+    }
+}

@@ -154,6 +154,11 @@ impl Exchange {
         self.peer_table.lock()
     }
 
+    /// Whether the last exchange with any other replica has failed.
+    pub fn has_unreachable_peer(&self) -> bool {
+        self.peer_table().peers().any(|(_, peer)| peer.reachable == Some(false))
+    }
+
     /// The newest format version that each replica can read.
     pub(crate) fn member_versions(&self) -> MemberVersions {
         let peer_table = self.peer_table();

@@ -75,6 +75,11 @@ impl Staleness {
         }
     }
 
+    /// Call it when a replica stops reporting its position: it may be gone with its last changes.
+    pub fn forget_replica_position(&mut self) {
+        self.missing = None;
+    }
+
     fn has_passed(&self, cursor: &Cursor) -> bool {
         self.passed.iter().rev().any(|passed| passed == cursor)
             || self.passed.back().is_some_and(|newest| newest.covers_vector(cursor))
