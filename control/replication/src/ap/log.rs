@@ -31,6 +31,7 @@ use crate::ap::rows::{self, LogEntry, Mismatch, ReplicaData};
 use crate::ap::siblings::Register;
 use crate::ap::vector::{Dot, Vector, replica_disk_id};
 use crate::command::{EdgeRecord, StateLimits};
+use crate::disk::copy_marker::{AP_MARKERS, CopyMarker};
 use crate::disk::space::DiskSpace;
 use crate::disk::write_error::{WriteEffect, WriteError};
 use crate::disk::{Disk, MemoryDisk};
@@ -105,7 +106,8 @@ pub(crate) enum Outcome {
 
 impl Log {
     /// Opens or creates the log of an `engine` on `disk`, and reports the edges to `watcher`. A
-    /// disk without an id, or with that of another replica, gets `id`. Blocks.
+    /// disk without an id, or with that of another replica, gets `id`. So does a copy, which would
+    /// reuse sequence numbers. Blocks.
     pub(crate) fn open(
         disk: &dyn Disk,
         engine: Engine,
@@ -117,10 +119,15 @@ impl Log {
         let tables = Tables::open(disk, engine)?;
         let space = DiskSpace::new(disk);
         let (mut data, arrivals) = tables.read(rows::load)?;
-        if !is_own_id(&data.id) {
+        let file_error = |source| StoreError::File { file: disk.dir().to_owned(), source };
+        let marker =
+            CopyMarker::create(disk, AP_MARKERS, tables.read_marker()?).map_err(file_error)?;
+        if marker.is_copy || !is_own_id(&data.id) {
             tables.write(Durability::Immediate, |disk| Ok((disk.put_replica_id(id)?, true)))?;
             data.id = id.to_owned();
         }
+        tables.put_marker(marker.created_ns)?;
+        marker.remove_previous(disk).map_err(file_error)?;
         watcher.on_restore(data.edges_snapshot());
         let last = watch::Sender::new(data.marks.last);
         let recent = FrameCache::default();

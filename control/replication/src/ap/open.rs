@@ -72,7 +72,7 @@ pub async fn open(
         config.ap.clone(),
         secret.as_ref(),
     );
-    Ok((Arc::new(ApStore { log, exchange: Arc::new(exchange) }), writer))
+    Ok((Arc::new(ApStore { first_id: log.id(), log, exchange: Arc::new(exchange) }), writer))
 }
 
 #[cfg(test)]
