@@ -6,11 +6,13 @@
 //! cache is empty then, and the stream starts at the head of the log.
 //!
 //! The edge switches replicas when the stream fails, times out, or ends with a request to leave. It
-//! also does so if the stream lacks changes that a ping has reported: the replica may be
-//! partitioned from the others without knowing it.
+//! also does so if the stream lacks changes that a ping or heartbeat has reported: the replica may
+//! be partitioned from the others without knowing it.
 //!
 //! # Invariants
 //! - A cursor is stored and acknowledged only after every change up to it has been applied.
+//! - After an upgrade, nothing new is acknowledged while the old process, which gets no purges,
+//!   still takes requests.
 //! - Until the stream first catches up, the edge may have missed purges of earlier fetches. It
 //!   drops all of these fetches at that point.
 //! - The wire format limits the memory of a frame, and `meridian_edge_cache::purge::staleness` that of the
@@ -32,6 +34,7 @@ use http_body_util::BodyExt;
 use meridian_config::units::NodeName;
 use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
+use meridian_control_node::sys::handover::{self, Step};
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::{Bye, ByeReason, Frame, FrameDecoder, Mode};
 use meridian_control_wire::operation::{Ack, Pong};
@@ -285,6 +288,9 @@ impl ChangeStream {
     ) -> Result<Bye, ReplicaError> {
         let Identity { id, secret, .. } = session.identity;
         drop(self.applying.lock().await); // the previous stream may have left a batch running
+        if self.edge.counters.streams.load(Ordering::Relaxed) > 0 {
+            handover::wait_for(Step::OldClosed).await; // resuming acknowledges the cursor
+        }
         let mut connection = ReplicaConnection::open(session.replica).await?;
         let cursor = self.cursor();
         let mut body = connection
@@ -517,6 +523,7 @@ impl ChangeStream {
         let mut connection = None;
         let mut backoff = Backoff::new(MIN_PAUSE * 2, MAX_PAUSE);
         let mut acked_count = self.edge.purger.applied_count();
+        handover::wait_for(Step::OldClosed).await;
         loop {
             if ack_receiver.changed().await.is_err() {
                 return pending().await; // the stream has ended, and this task ends with it

@@ -379,7 +379,8 @@ impl Registrar {
             state.sequence += 1;
             let declaration = self.stream.next_declaration();
             let ping = Ping {
-                cursor: self.stream.cursor(),
+                // It acknowledges purges, which the old process of an upgrade does not get.
+                cursor: self.stream.cursor().filter(|_| handover::has_reached(Step::OldClosed)),
                 fail_closed: declaration.fail_closed,
                 lease_by: state.lease_by,
                 ..heartbeats.build_report(state.sequence, state.sequence)

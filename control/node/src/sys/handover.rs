@@ -8,7 +8,9 @@
 //!    ([`AnnounceGuard`]). Connections that neither has accepted wait in the shared sockets.
 //! 3. The new one reaches [`Step::OldStopped`]. Once it has the current state, it reaches
 //!    [`Step::Accepting`].
-//! 4. The old one finishes its requests in flight, and exits. Only now does the new one reach
+//! 4. The old one takes a last request on each open connection ([`RequestGuard`]). The new one then
+//!    reaches [`Step::OldClosed`].
+//! 5. The old one finishes its requests in flight, and exits. Only now does the new one reach
 //!    [`Step::OldExited`], and may use what two processes cannot share: the datagrams of QUIC
 //!    connections.
 //!
@@ -45,6 +47,8 @@ static TAKEOVER: OnceLock<Takeover> = OnceLock::new();
 static REPLACED: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
 /// Tracks the tasks that announce this node.
 static ANNOUNCERS: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
+/// Tracks the listeners whose connections may get new requests.
+static LISTENERS: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
 /// The links to the old and to the new process, until the role takes them.
 static PREDECESSOR_LINK: Mutex<Option<UnixStream>> = Mutex::new(None);
 static SUCCESSOR_LINK: Mutex<Option<UnixStream>> = Mutex::new(None);
@@ -59,6 +63,8 @@ pub enum Step {
     OldStopped,
     /// Listeners may accept.
     Accepting,
+    /// The old process takes no more requests.
+    OldClosed,
     /// The old process has exited.
     OldExited,
 }
@@ -67,16 +73,17 @@ pub enum Step {
 #[derive(Debug, Default)]
 struct Takeover {
     sockets: Mutex<Inherited>,
-    steps: [CancellationToken; 4],
+    steps: [CancellationToken; 5],
 }
 
 impl Takeover {
     fn step(&self, step: Step) -> &CancellationToken {
-        let [ready, old_stopped, accepting, old_exited] = &self.steps;
+        let [ready, old_stopped, accepting, old_closed, old_exited] = &self.steps;
         match step {
             Step::Ready => ready,
             Step::OldStopped => old_stopped,
             Step::Accepting => accepting,
+            Step::OldClosed => old_closed,
             Step::OldExited => old_exited,
         }
     }
@@ -197,7 +204,12 @@ pub fn has_predecessor() -> bool {
 
 /// Whether the old process still does all the work.
 pub fn is_preparing() -> bool {
-    TAKEOVER.get().is_some_and(|takeover| !takeover.step(Step::Ready).is_cancelled())
+    !has_reached(Step::Ready)
+}
+
+/// Whether [`wait_for`] would complete immediately.
+pub fn has_reached(step: Step) -> bool {
+    TAKEOVER.get().is_none_or(|takeover| takeover.step(step).is_cancelled())
 }
 
 /// The number of listeners that the old process has at `address`; 0 once this process is ready.
@@ -278,6 +290,24 @@ impl AnnounceGuard {
 pub async fn wait_for_announcers() {
     ANNOUNCERS.close();
     ANNOUNCERS.wait().await;
+}
+
+/// Held while the connections of a listener may get new requests.
+#[derive(Debug)]
+pub struct RequestGuard {
+    _token: TaskTrackerToken,
+}
+
+impl RequestGuard {
+    pub fn acquire() -> Self {
+        Self { _token: LISTENERS.token() }
+    }
+}
+
+/// Completes when this process takes no more requests.
+pub async fn wait_for_last_requests() {
+    LISTENERS.close();
+    LISTENERS.wait().await;
 }
 
 #[cfg(test)]

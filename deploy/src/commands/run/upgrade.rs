@@ -60,6 +60,8 @@ const MSG_LINK: u8 = b'l';
 const MSG_READY: u8 = b'r';
 /// The old process has stopped accepting connections, and the new one may start.
 const MSG_ACCEPT: u8 = b'e';
+/// The old process takes no more requests on its open connections.
+const MSG_CLOSED: u8 = b'c';
 
 /// Timeout for receiving the sockets, which are sent before the new process starts.
 const SOCKETS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -108,6 +110,8 @@ impl Predecessor {
         tracing::info!(
             "the old process has stopped accepting connections; this one accepts them now"
         );
+        let _closed = channel.read_u8().await; // `MSG_CLOSED`, or EOF from releases up to 0.4.0
+        handover::advance_to(Step::OldClosed);
         let _end = channel.read_u8().await; // waits for EOF; no further messages follow
         handover::advance_to(Step::OldExited);
         tracing::info!("the old process has exited");
@@ -156,7 +160,7 @@ impl Upgrader {
             tracing::error!(%error, "the old process did not hand over; exiting");
             process::exit(1);
         }
-        let _successor = loop {
+        let mut successor = loop {
             let UpgradeRequest { by, outcome } = self.next_request().await;
             if let Some(file) = &self.replica_file {
                 let restarting = begin_restart(&by, file, stop).await;
@@ -171,6 +175,11 @@ impl Upgrader {
             }
         };
         drop(self.requests);
+        // A release without a link would take the message for the exit.
+        if successor.has_link {
+            handover::wait_for_last_requests().await;
+            drop(successor.channel.write_all(&[MSG_CLOSED]).await);
+        }
         pending().await
     }
 
@@ -275,6 +284,7 @@ enum UpgradeError {
 struct Successor {
     child: Child,
     channel: UnixStream,
+    has_link: bool,
 }
 
 impl Successor {
@@ -287,7 +297,7 @@ impl Successor {
         let mut child = spawn_successor(theirs)?;
         let ready = wait_until_ready(&channel);
         let error = tokio::select! {
-            true = ready => return Ok(Self { child, channel }),
+            Some(has_link) = ready => return Ok(Self { child, channel, has_link }),
             status = child.wait() => return Err(UpgradeError::Exited(status?)),
             () = sleep(START_TIMEOUT) => UpgradeError::Timeout,
             () = stop.cancelled() => UpgradeError::Stopping,
@@ -317,15 +327,20 @@ impl Successor {
     }
 }
 
-/// Reads the messages of the new process. `false`: it has closed the channel before it was ready.
-async fn wait_until_ready(channel: &UnixStream) -> bool {
+/// Reads the messages of the new process, and returns whether it has sent a link. `None`: it has
+/// closed the channel before it was ready.
+async fn wait_until_ready(channel: &UnixStream) -> Option<bool> {
+    let mut has_link = false;
     loop {
         let mut tag = [0];
         let received = channel.async_io(Interest::READABLE, || receive_sockets(channel, &mut tag));
-        let Ok((_, mut sockets)) = received.await else { return false };
+        let (_, mut sockets) = received.await.ok()?;
         match sockets.pop() {
-            Some(link) if tag == [MSG_LINK] => handover::set_successor_link(link.into()),
-            _ => return tag == [MSG_READY],
+            Some(link) if tag == [MSG_LINK] => {
+                handover::set_successor_link(link.into());
+                has_link = true;
+            }
+            _ => return (tag == [MSG_READY]).then_some(has_link),
         }
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use meridian_config::edge::Accept;
 use meridian_config::network::ProxyProtocol;
+use meridian_control_node::sys::handover::RequestGuard;
 use meridian_control_node::sys::{ReservedListener, TcpStream, handover, millis};
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::sys::clock::SharedClock;
@@ -80,6 +81,7 @@ impl<H: Handler> Listener<H> {
     /// # Errors
     /// If the poller of idle connections fails. The connections are drained then, too.
     pub async fn run(self, socket: ReservedListener, stop: CancellationToken) -> io::Result<()> {
+        let requests = RequestGuard::acquire();
         let socket = socket.open().await?;
         let open: OpenConnections = Arc::default();
         let mut tasks = JoinSet::new();
@@ -134,12 +136,17 @@ impl<H: Handler> Listener<H> {
             }
         }
         yield_now().await;
-        self.drain(&open, tasks).await;
+        self.drain(&open, tasks, requests).await;
         outcome
     }
 
     /// Lets each connection finish its current requests, within `drain_timeout`.
-    async fn drain(&self, open: &OpenConnections, mut tasks: JoinSet<Option<ParkedConnection>>) {
+    async fn drain(
+        &self,
+        open: &OpenConnections,
+        mut tasks: JoinSet<Option<ParkedConnection>>,
+        requests: RequestGuard,
+    ) {
         let mut limit = self.limits().drain_timeout.get();
         if handover::is_replaced() {
             await_last_requests(open, &mut tasks).await;
@@ -147,6 +154,7 @@ impl<H: Handler> Listener<H> {
             limit = limit.saturating_sub(HANDOVER_GRACE).max(limit.min(HANDOVER_GRACE));
         }
         shutdown_all(open);
+        drop(requests);
         let drained = timeout(limit, async { while tasks.join_next().await.is_some() {} });
         if drained.await.is_err() {
             warn!(connections = tasks.len(), "drain timeout exceeded; connections cut");

@@ -211,3 +211,22 @@ async fn the_tombstones_of_a_shield_outlast_its_process() {
         assert_eq!(reply.text() == "page", path == "/kept", "{path}: {reply:?}");
     }
 }
+
+#[tokio::test]
+async fn an_old_connection_gets_no_page_after_its_purge_is_effective() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(build_page());
+    let (_replica, control, edge, _home) = cluster(&origin, with_long_drain).await;
+    let mut service = Service::of(edge);
+    let mut client = Client::http1(service.edge.url()).await.unwrap();
+    assert_eq!(client.get_path("/page").await.status, 200);
+    origin.script_default(status(503));
+    let old = service.begin_upgrade().await;
+    control.purge_everywhere(&json!({"url": "/page"})).await;
+    // The old process may have closed the idle connection.
+    if let Ok(reply) = client.send(get("/page")).await {
+        assert_eq!(reply.status, 503, "{reply:?}");
+    }
+    assert_eq!(service.edge.get("/page").await.status, 503);
+    wait_for_exits(&[old]).await;
+}
