@@ -424,6 +424,21 @@ async fn a_fast_replay_leads_with_the_real_pace() {
 }
 
 #[tokio::test]
+async fn uncached_pages_are_no_hits_at_the_real_pace() {
+    let (origin, cluster, home) = start_own_server("").await;
+    let mut rows = "t,key\n".to_owned();
+    for directive in ["max-age=600", "private", "no-store", "no-cache, max-age=600"] {
+        let path = format!("/{}", directive.len());
+        origin.script(&path, ok("page").header("cache-control", directive).header("etag", "\"a\""));
+        rows.extend((0..5).map(|at| format!("{at},{path}\n")));
+    }
+    let file = write_input(&home, "trace.csv", &rows);
+    let dir = cluster.dir().to_str().unwrap();
+    let ended = Process::run(&["load", "--trace", &file, "--dir", dir]).await;
+    assert!(ended.stdout.contains("will have a hit ratio of 20.00 %"), "{ended:?}");
+}
+
+#[tokio::test]
 async fn follows_redirects_of_sitemaps_and_explains_missing_objects() {
     let (origin, cluster, _home) = start_own_server("").await;
     let dir = cluster.dir().to_str().unwrap();

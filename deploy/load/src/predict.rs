@@ -251,6 +251,8 @@ fn collect_requests(
         if let Some(logged) = job.logged.filter(|_| is_real_pace) {
             time = logged.time.unwrap_or(time);
             reuse.ttl = observed.ttls.get(&key).map_or(reuse.ttl, |ttl| f64::from(*ttl));
+            // A cache that reports TTLs omits them only for what it does not cache.
+            reuse.is_cacheable = observed.ttls.is_empty() || observed.ttls.contains_key(&key);
             if logged.follows_write {
                 builder.add_write(arrival.cache, key, time);
             }
