@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use http::StatusCode;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::join::{JoinRole, NodeView, Nodes};
@@ -102,7 +103,15 @@ async fn move_cache(control: &Client, name: &NodeName) -> Result<(), CommandErro
     // Other clusters refuse the removal, which must not leave the edge drained.
     let is_from_init = nodes.iter().any(|node| node.joined.is_some());
     let is_edge = nodes.iter().any(|node| node.name == *name && node.role == JoinRole::Edge);
-    if !is_from_init || !is_edge || find_sender(&list_edges(control).await?, name).is_none() {
+    if !is_from_init || !is_edge {
+        return Ok(());
+    }
+    let edges = list_edges(control).await;
+    if let Err(ClientError::Rejected { status: StatusCode::FORBIDDEN, .. }) = edges {
+        print_notice("warning: the token lacks the scope read, so the cache is not moved");
+        return Ok(());
+    }
+    if find_sender(&edges?, name).is_none() {
         return Ok(());
     }
     put_intent(control, name, Intent::Drained).await?;
