@@ -143,3 +143,35 @@ async fn no_rule_is_advised_if_anonymous_clients_would_leave_no_copy() {
         assert_eq!(report.contains("meridian seed"), reason == "cookie", "{report}");
     }
 }
+
+#[tokio::test]
+async fn reports_on_a_site_whose_visitors_all_have_sessions() {
+    let origin = ScriptedOrigin::start().await;
+    let asset = || ok("asset").header("vary", "cookie");
+    origin.script("/fresh", asset().header("cache-control", "max-age=600"));
+    origin.script(
+        "/versioned?v=1",
+        asset().header("cache-control", "no-cache").header("etag", "\"a\""),
+    );
+    origin.script("/no-ttl", asset());
+    origin.script("/page", ok("page").header("set-cookie", "session=1"));
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("site.toml");
+    save(&file, &format!("origin = '{}'\n{LAST_RESORT}when.path = ['/versioned']", origin.url()));
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let edge = cluster.edge("fra");
+    edge.get("/page").await;
+    for path in ["/fresh", "/versioned?v=1", "/no-ttl"].repeat(20) {
+        Client::get_with(&format!("{}{path}", edge.url), &[("cookie", "session=1")]).await;
+    }
+    let report = cluster.run(&["outage", "--url", "/fresh", "--min", "1%"]).await;
+    assert!(!report.status.success() && report.stdout.contains("\nvariant: "), "{report:?}");
+    let report = cluster.run_ok(&["outage", "--url", "/page?fbclid=1"]).await;
+    assert!(report.contains("\nset-cookie: ") && !report.contains("drop ="), "{report}");
+    let report = cluster.run_ok(&["outage"]).await;
+    assert!(report.contains("\nno-copy: "), "{report}");
+    let report = cluster.run_ok(&["traffic", "misses"]).await;
+    assert!(report.contains("Vary: Cookie") && !report.contains("default_ttl"), "{report}");
+    drop(origin);
+    assert!(edge.get("/fresh").await.status.is_server_error());
+}

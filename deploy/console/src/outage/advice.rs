@@ -115,6 +115,10 @@ pub(super) fn summarize_failure(
             "A rule on cookies gives these requests their own cache key, which has no copy. Seeds and \
              clients without cookies do not fill it"
         }
+        "no-copy" => {
+            "Only a request without cookies can make a copy. Seed these URLs \
+             with their queries: meridian outage --trace LOG prints the command"
+        }
         "method" => "Requests such as POST always need the origin",
         NEW_QUERIES => "These queries are cached but rarely repeat, and a new query would fail",
         AT_SHIELD => {

@@ -48,6 +48,11 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         }
     }
     lines.extend([String::new(), format!("{checked}.")]);
+    if args.headers.is_empty() && (!has_weights || args.trace.is_some()) {
+        let note =
+            "The figures are for clients without cookies. For others, add --header 'Cookie: a=1'.";
+        lines.push(note.to_owned());
+    }
     if args.after.is_none() && report.regions.iter().any(|row| row.after_1d < row.now) {
         lines.push("To see what fails later, add --after 1d.".to_owned());
     }

@@ -183,13 +183,18 @@ pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReaso
     }
 }
 
-/// Separates the responses for which `harmless_cookies` would only give each visitor a variant.
+/// Separates the responses for which a TTL or `harmless_cookies` would only give each visitor a
+/// variant.
 pub(super) fn refine_reason(
     context: &RequestContext,
     reason: NotStoredReason,
     response: &HeaderMap,
 ) -> NotStoredReason {
-    if reason.0 != NotStorable::Cookie.token() || is_anonymous_visitor(&context.client.headers) {
+    let request = &context.client.headers;
+    if !matches!(reason.0, "cookie" | "no-lifetime")
+        || !request.contains_key(header::COOKIE)
+        || is_anonymous_visitor(request)
+    {
         return reason;
     }
     let lines = response.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());

@@ -75,6 +75,11 @@ pub(super) async fn judge_parts(
             query.clear();
         }
         let fix = verdict.fix.filter(|fix| query.is_empty() || *fix != Fix::Seed);
+        let lacks_copy =
+            matches!(&*verdict.reason, "cookie" | "no-cache" | "must-revalidate" | "expired");
+        if lacks_copy && fix != verdict.fix {
+            "no-copy".clone_into(&mut verdict.reason);
+        }
         let requests = if is_like_path { 0 } else { target.requests };
         parts.push(Part { query, fix, ..Part::new(requests, &verdict) });
     }
@@ -116,9 +121,12 @@ impl PathRequests<'_> {
             // The rule has been removed, or depends on a header or on the value of a cookie.
             (true, Handling::Bypass) if verdict.reason != "rule" => UNRECORDED,
             (true, _) => return (verdict, key),
+            (false, Handling::HitWithCookies) if verdict.reason == "variant" => UNRECORDED,
             _ if target.cookies.is_empty() || verdict.reason == "bypass" => return (verdict, key),
             (false, handling) => match self.judge_request(target, &[]).await {
-                (anonymous, _) if !anonymous.survives => return (anonymous, key),
+                (anonymous, _) if !anonymous.survives && anonymous.reason != "variant" => {
+                    return (anonymous, key);
+                }
                 _ if handling == Handling::NotStored => "variant",
                 // These clients may have variants of their own.
                 _ => UNRECORDED,

@@ -80,7 +80,7 @@ pub(super) async fn resolve_get<'s>(
 }
 
 /// Returns the verdict for a URL, and the cached response if it is an HTML page that survives the
-/// outage. `any_variant`: ignore `Vary`, except that the probe's cookies match no cached ones.
+/// outage. `any_variant`: ignore `Vary`, except for cookies and other credentials.
 pub(in crate::admin) fn judge_url(
     edge: &Edge,
     resolved: &ResolvedUrl<'_>,
@@ -184,9 +184,16 @@ fn judge_best_variant(
     if fitting.is_empty() && !others.is_empty() {
         return (failure_verdict("variant", None), None);
     }
-    let judge =
-        |stored| (judge_response(edge, resolved, &probe.headers, &stored, now), Some(stored));
-    let best = fitting.into_iter().map(judge).max_by_key(|(verdict, _)| verdict.seconds_left);
+    let judge = |stored: CacheObject| {
+        let verdict = judge_response(edge, resolved, &probe.headers, &stored, now);
+        // The variant of one session serves no other client.
+        if verdict.survives && stored.head().vary.has_credential() {
+            return (failure_verdict("variant", explain_absence(edge, resolved).fix), None);
+        }
+        (verdict, Some(stored))
+    };
+    let judged = fitting.into_iter().map(judge);
+    let best = judged.max_by_key(|(verdict, stored)| (verdict.seconds_left, stored.is_some()));
     best.unwrap_or_else(|| (explain_absence(edge, resolved), None))
 }
 
@@ -376,14 +383,20 @@ fn suggest_last_resort(resolved: &ResolvedUrl<'_>) -> Option<Fix> {
 /// Why the URL was not stored. A copy needs an anonymous request, so its reason replaces one that
 /// would lead to advice.
 fn find_not_stored(edge: &Edge, key: &str) -> Option<NotStoredEntry> {
+    let without_query = key.split_once('?').filter(|_| has_tracking_parameter(key));
     let key = CacheKey::from(key);
-    let last = edge.not_stored.last(&key)?;
+    let is_lasting =
+        |entry: &NotStoredEntry| entry.status.is_some_and(|status| !status.is_server_error());
+    let last = edge.not_stored.last(&key);
+    // A click id that the origin has not answered would fare like its page.
+    if let Some((page, _)) = without_query.filter(|_| last.filter(is_lasting).is_none()) {
+        return find_not_stored(edge, page);
+    }
+    let last = last?;
     if !matches!(last.reason.0, "cookie" | "set-cookie" | "status" | "no-lifetime" | "no-validator")
     {
         return Some(last);
     }
-    let is_lasting =
-        |entry: &NotStoredEntry| entry.status.is_some_and(|status| !status.is_server_error());
     edge.not_stored.find_anonymous(&key).filter(is_lasting).or(Some(last))
 }
 
