@@ -279,6 +279,14 @@ fn check_seed(view: &SeedView) -> Result<(), CommandError> {
     match view.state {
         SeedState::Done | SeedState::Running => Ok(()),
         SeedState::Cancelled => Err(CommandError::Failed("the seed was cancelled".to_owned())),
+        SeedState::Incomplete
+            if !view.differing.is_empty()
+                && view.edges.iter().all(|edge| edge.left == 0 && edge.failed == 0) =>
+        {
+            let text = "all URLs are cached, but the edges have different content. That is normal \
+                        for pages with a time or a nonce; otherwise purge them and seed again";
+            Err(CommandError::Failed(text.to_owned()))
+        }
         SeedState::Incomplete => Err(incomplete_error()),
     }
 }
