@@ -10,6 +10,7 @@ use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::site::advice::assert_no_warning;
+use crate::site::files::SMALL;
 
 const RULES: &str = "
 [[rule]]
@@ -277,4 +278,41 @@ async fn the_advice_saves_visits_with_a_new_click_id() {
     follow_advice(&cluster, &["outage"]).await;
     drop(origin);
     assert!(is_served(&cluster, "/page?fbclid=3").await);
+}
+
+#[tokio::test]
+async fn a_copy_serves_every_client_that_can_decode_it() {
+    let origin = ScriptedOrigin::start().await;
+    let page = |vary| ok("page").header("vary", vary);
+    origin.script("/plain", page("accept-encoding"));
+    origin.script("/gzip", page("accept-encoding").header("content-encoding", "gzip"));
+    origin.script(
+        "/personal",
+        page("accept-encoding, cookie").header("cache-control", "max-age=600"),
+    );
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let site = format!(
+        "default = true\norigin = '{}'\npreserve_host = true\n[[rule]]\nlast_resort = '1d'",
+        origin.url()
+    );
+    append_to_site(&cluster, &site).await;
+    let url = |path: &str| format!("{}{path}", cluster.file().site);
+    Client::get(&url("/plain")).await;
+    Client::get_with(&url("/gzip"), &[("accept-encoding", "gzip, br, zstd")]).await;
+    Client::get_with(&url("/personal"), &[("cookie", "session=ann")]).await;
+    drop(origin);
+    for (path, codings, survives) in [
+        ("/plain", "gzip, br, zstd", true),
+        ("/gzip", "gzip, br", true),
+        ("/gzip", "identity", false),
+        ("/personal", "gzip", false),
+    ] {
+        let reply = Client::get_with(&url(path), &[("accept-encoding", codings)]).await;
+        assert_eq!(reply.status == 200, survives, "{path} for {codings}");
+        let header = format!("Accept-Encoding: {codings}");
+        let report = cluster
+            .run(&["outage", "--url", &url(path), "--header", &header, "--min", "100%"])
+            .await;
+        assert_eq!(report.status.success(), survives, "{report:?}");
+    }
 }

@@ -150,7 +150,7 @@ pub(super) fn summarize_failure(
         Some(Fix::Seed) if reason == "cookie" => {
             " It is unknown whether a copy is possible. To find out, request it without cookies, or seed it."
         }
-        Some(Fix::Seed) => " Request it once without cookies, or seed it.",
+        Some(Fix::Seed) => " Seed it, or request it once without cookies and Accept-Encoding.",
         Some(Fix::StripCookie) => {
             " Strip the cookie only if the page is public and works without it."
         }

@@ -53,6 +53,11 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
             "The figures are for clients without cookies. For others, add --header 'Cookie: a=1'.";
         lines.push(note.to_owned());
     }
+    if args.headers.is_empty() {
+        let note =
+            "Any cached language or encoding counts, so clients that need another may get less.";
+        lines.push(note.to_owned());
+    }
     if args.after.is_none() && report.regions.iter().any(|row| row.after_1d < row.now) {
         lines.push("To see what fails later, add --after 1d.".to_owned());
     }

@@ -4,13 +4,13 @@ use http::HeaderMap;
 use http::header::COOKIE;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::decide::{Decision, Forward};
+use meridian_edge_semantics::decide::{Decision, Forward, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
 
 use crate::fetch::sibling::is_absent;
 use crate::site::evaluate;
-use crate::site::fallback::{Fallback, remove_cookies};
+use crate::site::fallback::{Fallback, remove_cookies, select_fallback};
 use crate::site::rules::RuleSet;
 use crate::state::request_context::RequestContext;
 
@@ -25,7 +25,7 @@ pub(crate) fn find_fallback(
     if let Some(own) = find_own_variant(context, key, forward, failure) {
         return Some(own);
     }
-    // A sibling may have supplied one since the lookup.
+    // A sibling may have supplied one since the lookup, or another encoding may fit.
     if failure != FallbackCause::Slow
         && is_absent(forward)
         && let Some(moved) = look_up(context, key, client.matched, &client.headers)
@@ -93,7 +93,12 @@ fn look_up(
 ) -> Option<CacheObject> {
     let RequestContext { core, site, client, .. } = context;
     let now = core.now();
-    let found = core.edge.store.lookup(key.as_str(), headers, now);
+    let store = &core.edge.store;
+    let key = key.as_str();
+    let found = match store.lookup(key, headers, now) {
+        Lookup::VaryMiss => select_fallback(store, key, &store.variants(key), headers, now),
+        found => found,
+    };
     let request = RequestView { method: &client.method, headers };
     match evaluate::decide_cache(site, matched, &request, found, now) {
         Decision::Serve { stored, .. } => Some(stored),

@@ -18,7 +18,7 @@ use meridian_edge_cache::store::not_stored::NotStoredEntry;
 use meridian_edge_proxy::range::slices::has_all_slices;
 use meridian_edge_proxy::site::fallback::{
     Fallback, find_current_stale_limit, find_last_resort_time, follows_last_resort_rules,
-    remove_cookies,
+    remove_cookies, select_fallback,
 };
 use meridian_edge_proxy::site::{Site, Sites, evaluate};
 use meridian_edge_proxy::state::Edge;
@@ -204,7 +204,7 @@ fn judge_own_variant(
     now: Now,
 ) -> (Verdict, Option<CacheObject>) {
     let ResolvedUrl { key, variants, .. } = resolved;
-    match edge.store.select(key, variants, headers, now) {
+    match select_fallback(&edge.store, key, variants, headers, now) {
         Lookup::Found(stored) => {
             (judge_response(edge, resolved, headers, &stored, now), Some(stored))
         }
