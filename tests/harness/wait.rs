@@ -71,6 +71,9 @@ pub fn poll_blocking(deadline: Duration, mut condition: impl FnMut() -> bool) ->
 /// Lets `time` pass, for scripted servers that are slow on purpose; never use it to wait for
 /// something.
 pub async fn pause(time: Duration) {
+    if time.is_zero() {
+        return;
+    }
     let mut pace = interval(time);
     pace.tick().await; // the first comes at once
     pace.tick().await;
