@@ -78,7 +78,7 @@ async fn closes_silent_connections() {
 async fn closes_connections_of_clients_that_do_not_read() {
     let replica = Replica::start_with(|config| config.limits.header_timeout = ms(300)).await;
     let mut greedy = TcpStream::connect(replica.address).await.unwrap();
-    let requests = b"GET /metrics HTTP/1.1\r\nHost: [::1]\r\n\r\n".repeat(100);
+    let requests = b"GET /healthz HTTP/1.1\r\nHost: [::1]\r\n\r\n".repeat(100);
     // The client sends requests but never reads: first the responses block, then the connection is
     // closed.
     let mut asked = 0.0;
@@ -92,8 +92,8 @@ async fn closes_connections_of_clients_that_do_not_read() {
         None
     };
     eventually("the connection is cut", gone).await;
-    let answered = replica.metric(r#"control_requests_total{resource="metrics"}"#).await;
-    assert!(answered > 1.0 && answered < asked, "{answered} of {asked} answered");
+    let answered = replica.metric(r#"control_requests_total{resource="healthz"}"#).await;
+    assert!(answered > 100.0 && answered < asked, "{answered} of {asked} answered");
     replica.stop().await;
 }
 
