@@ -2,7 +2,7 @@
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
 release_parts=(tests tls acme etcd interop profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 from-68695bb8
-    applications deployments kubernetes kubernetes-upgrades kubernetes-options seed-{2..6} simulation-{1..4} platforms)
+    applications deployments kubernetes kubernetes-upgrades kubernetes-options seed-{2..6} simulation-{1..4} soak platforms)
 
 build_release() { # COMMIT
     local source=$target/released/$1
@@ -175,6 +175,10 @@ run_release_part() { # PART
         simulation-*)
             step "simulation, part ${1#simulation-}" run_simulations 264 72 "${1#simulation-}"
             step "broken simulations, part ${1#simulation-}" run_broken_simulations "${consistency_modes[${1#simulation-} - 1]}"
+            ;;
+        soak)
+            require_build 'build the optimised program' cargo build --locked --release -p meridian
+            step 'an hour of traffic' tests/bench/soak.py "$target/release/meridian"
             ;;
         # Last: it replaces the program by the portable one.
         platforms) step 'platforms' tests/packaging/platforms/run --install ;;
