@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use meridian_config::tracking::{is_tracking_cookie, is_tracking_parameter};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +30,17 @@ pub const SERVER_ERROR: &str = "server-error";
 /// Detail of [`Cause::Failed`]: the client got a stale response instead.
 pub const SERVED_STALE: &str = "served-stale";
 
+/// Ends the sample of a page that differs only where it repeats the query of its request.
+pub const REPEATED_QUERY: &str = "[query]";
+
 /// Min length of a text response that its origin should compress.
 pub const LARGE_TEXT: u64 = 8 << 10;
+
+/// Whether `input` is a cookie or parameter of an analytics service.
+pub fn is_tracking_input(input: &str) -> bool {
+    input.strip_prefix(COOKIE).is_some_and(is_tracking_cookie)
+        || input.strip_prefix(PARAMETER).is_some_and(is_tracking_parameter)
+}
 
 /// Why a request was not a hit. Each such request has exactly one.
 #[derive(

@@ -17,7 +17,7 @@ function drawResult(reports) {
   if (requests === 0) return [h("p", {}, "No requests.")];
   const all = reports.flatMap((one) => one.examples), examples = new Map(all.map(({ url, inputs }) => [url, inputs.join(" ")]));
   const verdict = all.length > 0 && all.every((one) => one.difference)
-    ? h("p", { class: "miss" }, `Cannot decide: these pages differ even between identical requests, first at ${all[0].difference}`)
+    ? h("p", { class: "miss" }, `Cannot decide: these pages differ even between identical requests or repeat their query, first at ${all[0].difference}`)
     : h("p", { class: "fail" }, `✕ Do not apply this file: ${many(conflicts, "request")} would have received a wrong response.`);
   return [
     drawTable([many(requests, "request"), "Hit ratio", "Denied", "Redirected"], /** @type {const} */ (["current", "proposed"]).map((key) =>

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use meridian_control_wire::traffic::{OTHER_NAME, PARAMETER};
+use meridian_control_wire::traffic::{OTHER_NAME, PARAMETER, REPEATED_QUERY};
 use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
 use meridian_edge_base::message::host;
 use meridian_edge_semantics::last_resort::is_redirect;
@@ -68,6 +68,9 @@ struct Replay {
     is_unsafe: bool,
     /// In all conflicts, the requests differed only in analytics cookies and parameters.
     is_analytics_only: bool,
+    /// In all conflicts, they differed in analytics only, and in a parameter. Unlike
+    /// `is_analytics_only`, this includes pages that the current site does not cache.
+    is_click_id_only: bool,
 }
 
 impl fmt::Debug for Trial {
@@ -112,6 +115,7 @@ impl Trials {
             suspects: Vec::new(),
             is_unsafe: false,
             is_analytics_only: true,
+            is_click_id_only: true,
         });
         let trial = Arc::new(Trial { id, ends_at: now + duration, queue: Arc::default(), replay });
         trials.insert(name, Arc::clone(&trial));
@@ -179,7 +183,10 @@ impl Trial {
                 example.difference = Some(sample.clone());
             }
         }
-        if replay.is_analytics_only && report.examples.iter().all(|one| one.difference.is_some()) {
+        let is_excused = |sample: &str| {
+            replay.is_analytics_only || replay.is_click_id_only && sample.ends_with(REPEATED_QUERY)
+        };
+        if report.examples.iter().all(|one| one.difference.as_deref().is_some_and(is_excused)) {
             report.conflicts = 0;
             report.examples.clear();
         }
@@ -227,24 +234,25 @@ impl Replay {
             let inputs = inputs.describe_difference(&entry.inputs);
             let cookies = stripped.map(|response| list_set_cookies(&response.headers));
             let is_private = response.is_some_and(ShadowResponse::is_private);
+            let is_same_visit = untracked.is_some() && untracked == entry.current.untracked;
+            let is_click_id =
+                is_same_visit && inputs.split(' ').any(|input| input.starts_with(PARAMETER));
             // Some applications make a page private for any cookie. Without its analytics cookies,
             // the request gets what the current site gives to all new visitors.
-            let is_analytics = untracked.is_some()
-                && untracked == entry.current.untracked
+            let is_analytics = is_same_visit
                 && entry.current.id.is_some()
                 && !entry.is_private
                 && (!is_private || *loses_cookies);
             // A redirect repeats the query, which does not show that the origin uses a click id.
             let has_redirect = is_redirect(entry.head.status)
                 || response.is_some_and(|response| is_redirect(response.status));
-            if is_analytics
-                && has_redirect
-                && inputs.split(' ').any(|input| input.starts_with(PARAMETER))
-            {
+            let is_public = is_analytics || !is_private && !entry.is_private;
+            if is_click_id && has_redirect && is_public {
                 return;
             }
             self.is_analytics_only &= is_analytics;
-            if entry.is_private || is_private && !is_analytics {
+            self.is_click_id_only &= is_click_id;
+            if !is_public {
                 self.mark_unsafe();
             }
             self.add_conflict(request, &format!("{inputs} {}", cookies.unwrap_or_default()));
@@ -267,9 +275,10 @@ impl Replay {
         let host = host::host(&request.target, &request.headers).unwrap_or_default();
         let url = format!("{host}{}", request.target.path());
         if examples.len() < MAX_EXAMPLES && examples.iter().all(|example| example.url != url) {
-            let inputs = inputs.split_whitespace().map(str::to_owned).collect();
             let full_url = format_url(request).filter(|_| !self.is_unsafe);
-            self.suspects.extend(full_url.and_then(|full_url| Suspect::new(&url, full_url)));
+            self.suspects
+                .extend(full_url.and_then(|full_url| Suspect::new(&url, inputs, full_url)));
+            let inputs = inputs.split_whitespace().map(str::to_owned).collect();
             examples.push(Conflict { url, inputs, difference: None });
         }
     }

@@ -292,6 +292,34 @@ async fn analytics_cookies_excuse_no_other_conflict() {
 }
 
 #[tokio::test]
+async fn a_trial_accepts_a_page_that_only_repeats_a_click_id() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", |seen| {
+        let offer = if seen.path.starts_with("/offer?") { "cheap" } else { "normal" };
+        ok(format!("<a href='/login?next={}'>{offer}</a>", seen.path.replace('=', "%3D")))
+    });
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let file = edge.home().join("proposed.toml");
+    let settings = "preset = 'django'\nquery.drop = ['id']";
+    fs::write(&file, format!("origin = '{}'\n{settings}", origin.url())).unwrap();
+    for (path, name, is_safe) in
+        [("/page", "fbclid", true), ("/page", "id", false), ("/offer", "fbclid", false)]
+    {
+        let file = file.to_str().unwrap();
+        let words = ["site", "try", "default", file, "--requests", "2", "--edge", edge.admin()];
+        let logs = tempfile::tempdir().unwrap();
+        let mut trial = Process::start(logs.path(), &words);
+        wait_for_notice(&trial, "on live traffic").await;
+        edge.get(path).await;
+        edge.get(&format!("{path}?{name}=secret")).await;
+        let ended = trial.wait().await;
+        assert_eq!(ended.status.success(), is_safe, "{ended:?}");
+        assert_eq!(ended.stdout.contains("bypass = true"), !is_safe, "{ended:?}");
+    }
+    assert_eq!(origin.all_requests().iter().filter(|seen| seen.path.contains("secret")).count(), 3);
+}
+
+#[tokio::test]
 async fn pages_without_caching_headers_get_the_settings_by_name() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page"));

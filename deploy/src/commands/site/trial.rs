@@ -288,7 +288,7 @@ fn format_outcome(outcome: &TrialOutcome) -> String {
     text += &format!("\n\n{table}\nBoth are simulated, starting with an empty cache.\n\n");
     if outcome.conflicts == 0 && !outcome.inputs.is_empty() {
         return text
-            + "No conflicts. Some pages differ at every fetch, so they could not be compared.\n\
+            + "No conflicts. Some pages differ at every fetch, or repeat their query in a link.\n\
                For those, the file ignores only analytics cookies and parameters.";
     }
     if outcome.conflicts == 0 {
@@ -318,7 +318,15 @@ fn format_outcome(outcome: &TrialOutcome) -> String {
         table.add_row([escape_text(url), escape_text(&inputs), note.to_owned()]);
     }
     let loss = if stripped.is_empty() { "" } else { "clients would lose a cookie, or " };
-    format!("{text}{conflicts}: {loss}different responses would share a cache key.\n\n{table}")
+    let step = if stripped.is_empty() {
+        "To see a difference, send both requests to the origin and compare the responses.\n\
+         Keep what changes a page in the cache key, or give its path a rule with bypass = true."
+    } else {
+        "Exclude these paths from the rule with set_cookie = \"strip\"."
+    };
+    format!(
+        "{text}{conflicts}: {loss}different responses would share a cache key.\n\n{table}\n{step}"
+    )
 }
 
 /// What the user must know about the application, since the trial cannot show it.

@@ -1,5 +1,6 @@
 //! Output of text that clients and origins control, such as URLs and user agents.
 
+use meridian_control_wire::traffic::REPEATED_QUERY;
 use serde::Serialize;
 
 use crate::error::CommandError;
@@ -10,10 +11,15 @@ pub(crate) fn escape_text(text: &str) -> String {
     escape_except(text, &[])
 }
 
-/// Explains that the page at `url` differs between identical requests.
+/// Explains that the page at `url` differs between identical requests, or repeats its query.
 pub(crate) fn format_unstable(url: &str, difference: &str) -> String {
+    let finding = if difference.ends_with(REPEATED_QUERY) {
+        "repeats the query of its request"
+    } else {
+        "differs even between two identical requests"
+    };
     format!(
-        "{} differs even between two identical requests, first here:\n  {}\n\
+        "{} {finding}, first here:\n  {}\n\
          So comparing responses cannot show whether a cookie or parameter changes such pages.",
         escape_text(url),
         escape_text(difference),

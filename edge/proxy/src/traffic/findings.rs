@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use meridian_control_wire::traffic::{
-    Cause, Detail, EdgeTraffic, Evidence, OTHER_NAME, SET_COOKIE, UnstablePage,
+    Cause, Detail, EdgeTraffic, Evidence, OTHER_NAME, PARAMETER, SET_COOKIE, UnstablePage,
+    is_tracking_input,
 };
 
 const MAX_DETAILS: usize = 64;
@@ -23,14 +24,23 @@ pub struct Suspect {
     pub name: String,
     /// Without a query, which may be a visitor's credential or work only once.
     pub url: String,
+    /// The name of a parameter in which the requests differed, if they did only in analytics.
+    pub parameter: Option<String>,
 }
 
 impl Suspect {
-    pub(crate) fn new(name: &str, mut url: String) -> Option<Self> {
+    pub(crate) fn new(name: &str, inputs: &str, mut url: String) -> Option<Self> {
         // Servlet containers put the session after a `;`.
         url.truncate(url.find(['?', ';']).unwrap_or(url.len()));
-        (url.len() <= MAX_URL).then(|| Self { name: name.to_owned(), url })
+        let parameter = find_tracking_parameter(inputs).map(str::to_owned);
+        (url.len() <= MAX_URL).then(|| Self { name: name.to_owned(), url, parameter })
     }
+}
+
+/// The first parameter of `inputs`, if all of them belong to analytics services.
+fn find_tracking_parameter(inputs: &str) -> Option<&str> {
+    let name = inputs.split_whitespace().find_map(|input| input.strip_prefix(PARAMETER))?;
+    inputs.split_whitespace().all(is_tracking_input).then_some(name)
 }
 
 /// The cause of one miss.
@@ -117,7 +127,7 @@ impl Findings {
             self.differing_is_full = true;
         } else {
             self.differing.push(inputs.to_owned());
-            self.suspects.extend(find_url().and_then(|url| Suspect::new(inputs, url)));
+            self.suspects.extend(find_url().and_then(|url| Suspect::new(inputs, inputs, url)));
         }
     }
 

@@ -1,5 +1,6 @@
 //! Finds pages that differ between identical requests, for example by a request id. For those, a
-//! difference between two other requests proves nothing.
+//! difference between two other requests proves nothing. The same applies to a page that only
+//! repeats an analytics parameter, as in a login link with `?next=`.
 //!
 //! # Invariants
 //! - A sample is from a public response to a request without credentials or a query, and omits the
@@ -8,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_control_wire::traffic::REPEATED_QUERY;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::findings::Suspect;
 use tokio::join;
@@ -21,7 +23,11 @@ const MAX_CONTEXT: usize = 32;
 /// A longer word may be a token.
 const MAX_WORD: usize = 16;
 
-/// Fetches each suspect twice. Returns those whose responses differed, with a sample.
+/// Replaces a visitor's value of a parameter. No encoding changes it.
+const PROBE_VALUE: &str = "meridiancompare";
+const DIFFERS: &str = "[differs]";
+
+/// Fetches each suspect again. Returns those whose difference proves nothing, with a sample.
 pub(super) async fn find_unstable(
     edge: &Arc<Edge>,
     suspects: Vec<Suspect>,
@@ -29,16 +35,37 @@ pub(super) async fn find_unstable(
     let checks = suspects.into_iter().map(|suspect| {
         let edge = Arc::clone(edge);
         async move {
-            let download = async |delay| {
+            let download = async |delay, url| {
                 sleep(delay).await;
-                edge.seed_queue.download(suspect.url.clone()).await
+                edge.seed_queue.download(url).await
             };
-            let (first, second) = join!(download(Duration::ZERO), download(PAUSE));
-            let difference = sample_difference(&first?, &second?)?;
+            let Suspect { url, parameter, .. } = &suspect;
+            let probe = async {
+                let url = format!("{url}?{}={PROBE_VALUE}", parameter.as_ref()?);
+                download(Duration::ZERO, url).await
+            };
+            let (first, second, probed) =
+                join!(download(Duration::ZERO, url.clone()), download(PAUSE, url.clone()), probe);
+            let first = first?;
+            let difference = sample_difference(&first, &second?)
+                .or_else(|| sample_repetition(&first, &probed?, parameter.as_ref()?))?;
             Some((suspect, difference))
         }
     });
     checks.collect::<JoinSet<_>>().join_all().await.into_iter().flatten().collect()
+}
+
+/// A sample, if `probed` differs from `plain` only in URLs that have the parameter and its value.
+fn sample_repetition(plain: &[u8], probed: &[u8], parameter: &str) -> Option<String> {
+    let ends_url = |byte: &u8| byte.is_ascii_whitespace() || b"\"'<>".contains(byte);
+    let has_query = |text: &str| text.contains(parameter) && text.contains(PROBE_VALUE);
+    let mut pairs = plain.split(ends_url).zip(probed.split(ends_url));
+    if plain.split(ends_url).count() != probed.split(ends_url).count()
+        || !pairs.all(|(own, other)| own == other || str::from_utf8(other).is_ok_and(has_query))
+    {
+        return None;
+    }
+    Some(sample_difference(plain, probed)?.replace(DIFFERS, REPEATED_QUERY))
 }
 
 /// The text before the first word that differs. `None` if the bodies are equal.
@@ -61,7 +88,7 @@ fn sample_difference(one: &[u8], other: &[u8]) -> Option<String> {
         pieces.push(word);
     }
     pieces.reverse();
-    Some(format!("{}[differs]", String::from_utf8_lossy(&pieces.concat()).trim_start()))
+    Some(format!("{}{DIFFERS}", String::from_utf8_lossy(&pieces.concat()).trim_start()))
 }
 
 fn mask_word(word: &[u8]) -> &[u8] {
