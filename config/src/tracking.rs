@@ -19,6 +19,11 @@ pub fn is_tracking_cookie(name: &str) -> bool {
     PRESET.as_ref().is_some_and(|site| site.is_harmless_cookie(name))
 }
 
+/// The patterns for the names of such cookies.
+pub fn list_tracking_cookies() -> &'static [String] {
+    PRESET.as_ref().map_or(&[], |site| &site.harmless_cookies)
+}
+
 /// Whether the query parameter with this name belongs to such a service.
 pub fn is_tracking_parameter(name: &str) -> bool {
     PRESET.iter().flat_map(|site| &site.query.drop).any(|pattern| glob_match(pattern, name))

@@ -12,9 +12,10 @@ use meridian_config::load::parse_site_with_warnings;
 use meridian_config::pattern::glob_match;
 use meridian_config::preset::Preset;
 use meridian_config::query::Query;
-use meridian_config::tracking::{is_session_cookie, is_tracking_cookie, is_tracking_parameter};
+use meridian_config::tracking::{is_session_cookie, is_tracking_cookie, list_tracking_cookies};
 use meridian_control_wire::traffic::{
     COOKIE, Cause, Detail, EdgeTraffic, Evidence, HEADER, PARAMETER, SET_COOKIE, UNCHANGED,
+    is_tracking_input,
 };
 use serde_json::Value;
 
@@ -74,10 +75,6 @@ const MAX_COOKIES: usize = 10;
 const ORIGIN_TTL: &str = "For pages that are the same for all clients, make the origin send \
                           Cache-Control: max-age=60 in place of its caching headers.";
 
-/// Conditions see the client's original headers.
-const COOKIES_EXCLUDED: &str = "A rule for requests without cookies does not help visitors with \
-                                analytics cookies, even if another rule removes those.";
-
 /// Max entries that `cookies.remove` accepts.
 const MAX_REMOVED: usize = 64;
 
@@ -123,14 +120,15 @@ impl<'t> Advisor<'t> {
     fn accept_tracking_cookies(&mut self) {
         let rows = self.traffic.details.iter();
         let inputs = rows.flat_map(|row| row.detail.split(' '));
-        let cookies = inputs.filter(|input| input.starts_with(COOKIE) && is_tracking(input));
+        let cookies = inputs.filter(|input| input.starts_with(COOKIE) && is_tracking_input(input));
         self.verdicts.extend(cookies.map(|input| (input, Ok(TRACKING))));
     }
 
     /// They need no comparisons, so that all `utm_` parameters are advised at once.
     fn accept_tracking_parameters(&mut self) {
         let inputs = self.traffic.details.iter().flat_map(|row| row.detail.split(' '));
-        for input in inputs.filter(|input| input.starts_with(PARAMETER) && is_tracking(input)) {
+        for input in inputs.filter(|input| input.starts_with(PARAMETER) && is_tracking_input(input))
+        {
             if is_expressible(input, ROOT) && !matches!(self.verdicts.get(input), Some(Ok(_))) {
                 self.verdicts.insert(input, Ok(TRACKING));
             }
@@ -165,7 +163,7 @@ impl<'t> Advisor<'t> {
                 for input in set {
                     let name = describe_input(input);
                     let verdict = match is_unstable {
-                        true if is_tracking(input) => Ok(TRACKING),
+                        true if is_tracking_input(input) => Ok(TRACKING),
                         true => Err(format!(
                             "cannot tell whether {name} matters, as pages differ at every fetch"
                         )),
@@ -205,12 +203,13 @@ impl<'t> Advisor<'t> {
             (Cause::NotStored, "cookie" | VARY_COOKIE) => self.advise_on_cookies(row),
             (Cause::NotStored | Cause::Expired, "no-lifetime") => self.advise_default_ttl(),
             (Cause::Expired, UNCHANGED) => self.advise_on_expiry(row),
-            (Cause::Expired, "no-cache" | "max-age-0") => self.advise_on_revalidation(row),
-            (Cause::Expired, "credentials") => {
-                let hint = format!("{ORIGIN_TTL} {COOKIES_EXCLUDED}");
-                Advice::Change { remedy: Remedy::OriginTtl, toml: None, hint }
+            (
+                Cause::Expired,
+                "no-cache" | "max-age-0" | "analytics-no-cache" | "analytics-max-age-0",
+            ) => self.advise_on_revalidation(row),
+            (Cause::Expired, "no-ttl" | "credentials") | (Cause::NotStored, "no-validator") => {
+                advise_origin_ttl()
             }
-            (Cause::Expired, "no-ttl") | (Cause::NotStored, "no-validator") => advise_origin_ttl(),
             (Cause::Expired, "must-revalidate") => Advice::Withheld(
                 "must-revalidate, s-maxage or stale_max forbids a refresh in the background".into(),
             ),
@@ -299,20 +298,35 @@ impl<'t> Advisor<'t> {
     fn advise_on_revalidation(&self, row: &Detail) -> Advice {
         let Some(scope) = find_scope(&row.prefix) else { return advise_origin_ttl() };
         let (remedy, directive, lift) = match row.detail.as_str() {
-            "no-cache" => (Remedy::OverrideNoCache, "no-cache", "\noverride_no_store = true"),
+            "no-cache" | "analytics-no-cache" => {
+                (Remedy::OverrideNoCache, "no-cache", "\noverride_no_store = true")
+            }
             _ => (Remedy::OverrideTtl, "max-?age=0", ""),
         };
+        let has_cookies = row.detail.starts_with("analytics-");
+        let (clients, description) = if has_cookies {
+            (format_analytics_only(), "with only analytics cookies")
+        } else {
+            (WITHOUT_CREDENTIALS.to_owned(), "without cookies")
+        };
         let when = PUBLIC_REVALIDATIONS.replace("DIRECTIVE", directive);
-        let settings = format!(
-            "{READS_ONLY}{WITHOUT_CREDENTIALS}{when}ttl = \"1m\"\nbrowser_ttl = \"0s\"{lift}"
-        );
+        let settings =
+            format!("{READS_ONLY}{clients}{when}ttl = \"1m\"\nbrowser_ttl = \"0s\"{lift}");
         // Event streams often have the directive, too. Naming it keeps this rule distinct from that
         // of other advice: a site must not have the same rule twice.
         let test = format!(
             "[\n    {{ name = \"Cache-Control\", regex = \"{directive}\", ignore_case = true }},"
         );
-        let streams = format_rule(scope, &BYPASS_STREAMS.replacen('[', &test, 1));
-        let toml = format!("{}\n\n{streams}", format_rule(scope, &settings));
+        let mut streams = BYPASS_STREAMS.replacen('[', &test, 1);
+        let mut rules = vec![format_rule(scope, &settings)];
+        if has_cookies {
+            streams.insert_str(0, READS_ONLY);
+            // The condition accepts any one Cookie line, and another may have a session.
+            let removal = format!("{READS_ONLY}{clients}request_remove = [\"Cookie\"]");
+            rules.push(format_rule(scope, &removal));
+        }
+        rules.push(format_rule(scope, &streams));
+        let toml = rules.join("\n\n");
         let all = row.requests + self.count_misses("no-ttl", scope);
         // The rule cannot exclude every header that may identify a user.
         let has_users = self.count_misses("identity-header", scope) > 0;
@@ -321,8 +335,7 @@ impl<'t> Advisor<'t> {
         }
         let hint = format!(
             "{} of {all} responses were unchanged. The rule caches them for a minute, for requests \
-             without cookies. Do not use it if the client's address or a custom header identifies users. \
-             {COOKIES_EXCLUDED}",
+             {description}. Do not use it if the client's address or a custom header identifies users.",
             row.requests
         );
         Advice::Change { remedy, toml: Some(toml), hint }
@@ -455,9 +468,12 @@ fn advise_origin_ttl() -> Advice {
     Advice::Change { remedy: Remedy::OriginTtl, toml: None, hint: ORIGIN_TTL.to_owned() }
 }
 
-fn is_tracking(input: &str) -> bool {
-    input.strip_prefix(COOKIE).is_some_and(is_tracking_cookie)
-        || input.strip_prefix(PARAMETER).is_some_and(is_tracking_parameter)
+/// Like [`WITHOUT_CREDENTIALS`], for requests that have only analytics cookies. They need rules of
+/// their own, because conditions also see the cookies that another rule removes.
+fn format_analytics_only() -> String {
+    let names = list_tracking_cookies().join("|").replace('*', r"[\w.-]*");
+    let test = format!("regex = '^(({names})=[^;]*(; *|$))+$'");
+    WITHOUT_CREDENTIALS.replacen("present = false", &test, 1)
 }
 
 fn choose_remedy(inputs: &[&str]) -> Remedy {
@@ -465,7 +481,7 @@ fn choose_remedy(inputs: &[&str]) -> Remedy {
         input if input.starts_with(PARAMETER) => Remedy::DropParameters,
         input if input.starts_with(HEADER) => Remedy::RemoveHeaders,
         input if input.starts_with(SET_COOKIE) => Remedy::StripSetCookie,
-        input if is_tracking(input) => Remedy::RemoveAnalytics,
+        input if is_tracking_input(input) => Remedy::RemoveAnalytics,
         _ => Remedy::RemoveCookies,
     }
 }
@@ -485,7 +501,9 @@ fn judge_evidence<'t>(
 ) -> Result<IgnorableInput<'t>, String> {
     let input = evidence.input.as_str();
     let header = input.strip_prefix(HEADER).unwrap_or_default();
-    if CREDENTIALS.iter().any(|name| name.eq_ignore_ascii_case(header)) {
+    if CREDENTIALS.iter().any(|name| name.eq_ignore_ascii_case(header))
+        || input.strip_prefix(COOKIE).is_some_and(is_session_cookie)
+    {
         return Err(format!("{} may identify a user", describe_input(input)));
     }
     if evidence.equal < MIN_PAIRS {

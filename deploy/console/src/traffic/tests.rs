@@ -174,7 +174,8 @@ fn never_ignores_all_inputs_of_a_differing_set() {
 #[test]
 fn never_advises_on_wildcards_credentials_or_reserved_names() {
     let inputs = "?* ?a* ?a|b ?é cookie:* header:* set-cookie:* header:cookie \
-                  header:authorization header:accept-encoding header:host";
+                  header:authorization header:accept-encoding header:host \
+                  cookie:sessionid cookie:csrftoken";
     for input in inputs.split(' ') {
         assert_eq!(find_advice(&make_edge(&[(input, 500, "/")]), input), None, "{input}");
     }

@@ -26,6 +26,9 @@ pub fn summarize_cause(row: &Detail) -> String {
         (Cause::Expired, "max-age-0") => {
             "The response has max-age=0, so each request revalidates it".to_owned()
         }
+        (Cause::Expired, "analytics-no-cache" | "analytics-max-age-0") => {
+            "The response has no TTL, and the request had only analytics cookies".to_owned()
+        }
         (Cause::Expired, "credentials" | "identity-header") => {
             "The response has no TTL, and the request had cookies or credentials".to_owned()
         }

@@ -93,18 +93,27 @@ fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails
     if !head.no_cache && head.lifetime_source == LifetimeSource::Unspecified && !has_identity {
         return always(NotStorable::NoLifetime.token());
     }
-    if has_cookie_or_login(context) {
+    let has_credentials = has_cookie_or_login(context);
+    let has_only_analytics = has_credentials
+        && !context.identity().has_auth_user()
+        && is_anonymous_visitor(&context.withheld.restore(&context.client.headers));
+    if has_credentials && !has_only_analytics {
         return always("credentials");
     }
-    if has_identity {
+    if has_identity && !has_only_analytics {
         return always(NotStorable::IdentityHeader.token());
     }
     let is_plain = head.status == StatusCode::OK
         && !head.headers.contains_key("cdn-cache-control")
         && !head.headers.contains_key("surrogate-control");
+    let [no_cache, max_age_0] = if has_only_analytics {
+        ["analytics-no-cache", "analytics-max-age-0"]
+    } else {
+        ["no-cache", "max-age-0"]
+    };
     let if_unchanged = match head.lifetime_source {
-        _ if is_plain && head.no_cache => "no-cache",
-        LifetimeSource::MaxAge | LifetimeSource::SMaxage if is_plain => "max-age-0",
+        _ if is_plain && head.no_cache => no_cache,
+        LifetimeSource::MaxAge | LifetimeSource::SMaxage if is_plain => max_age_0,
         _ => NO_TTL,
     };
     ExpiryDetails { if_changed: NO_TTL, if_unchanged }

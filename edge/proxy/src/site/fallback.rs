@@ -118,7 +118,7 @@ pub fn remove_cookies(headers: &HeaderMap) -> HeaderMap {
 }
 
 /// The rules of the anonymous copy, if a rule for requests without cookies gives it another cache
-/// key. They include the client's own, so whatever else separates clients still does.
+/// key. They include the client's other rules, so whatever else separates clients still does.
 /// `sent`: the headers before any rule.
 pub fn match_cookieless(
     site: &Site,
@@ -133,7 +133,8 @@ pub fn match_cookieless(
     }
     let all = evaluate::match_rules(site, &Method::GET, target, &remove_cookies(sent), visitor);
     let added: RuleSet = candidates.indices().filter(|index| all.contains(*index)).collect();
-    (!added.is_empty()).then(|| matched.union(added))
+    let rules = matched.without(candidates).union(added).inherit_bypass(matched.inherits_bypass());
+    (rules != matched).then_some(rules)
 }
 
 /// For how much longer `stored` is a last-resort copy.

@@ -88,6 +88,19 @@ fn excludes_cookies(rule: &SiteRule) -> bool {
     tests.any(|test| test.present == Some(false) && test.name.eq_ignore_ascii_case("cookie"))
 }
 
+/// Whether the rule needs a `Cookie` header, and at most removes that or decides how long a public
+/// page is cached.
+fn keeps_anonymous_content(rule: &SiteRule) -> bool {
+    let is_cookie = |name: &String| name.eq_ignore_ascii_case("cookie");
+    if !rule.when.header.iter().any(|test| is_cookie(&test.name)) || excludes_cookies(rule) {
+        return false;
+    }
+    let mut rest = rule.clone();
+    rest.request_remove.retain(|name| !is_cookie(name));
+    let rest = CompiledRule::new(&rest, &[], str::to_owned);
+    rule.origin.is_none() && rest.keeps_content() && !rest.may_separate_clients()
+}
+
 /// The rules of one site.
 #[derive(Debug, Default)]
 pub struct SiteRules {
@@ -99,6 +112,8 @@ pub struct SiteRules {
     access_index: RuleIndex,
     /// The rules that give requests without cookies their own cache key, but no other content.
     cookieless: RuleSet,
+    /// See [`keeps_anonymous_content`].
+    anonymizing: RuleSet,
     separating: RuleSet,
     /// Whether a condition or variable needs a [`crate::site::visitor::Visitor`].
     uses_visitor: bool,
@@ -148,11 +163,15 @@ impl SiteRules {
         let is_cookieless = |(index, rule): &(usize, &CompiledRule)| {
             rule.in_key && rule.keeps_content() && config.get(*index).is_some_and(excludes_cookies)
         };
+        let is_anonymizing = |(index, rule): &(usize, &CompiledRule)| {
+            rule.in_key && config.get(*index).is_some_and(keeps_anonymous_content)
+        };
         let is_separating = |(index, rule): &(usize, &CompiledRule)| {
             rule.may_separate_clients() && config.get(*index).is_some_and(depends_on_url)
         };
         Self {
             separating: all().filter(is_separating).map(|(index, _)| index).collect(),
+            anonymizing: all().filter(is_anonymizing).map(|(index, _)| index).collect(),
             cookieless: all().filter(is_cookieless).map(|(index, _)| index).collect(),
             index: RuleIndex::new(
                 all().map(|(index, rule)| (index, rule.when.list_anchors())).collect(),
@@ -277,9 +296,14 @@ impl SiteRules {
             .any(|rule| rule.overrides.last_resort.is_some_and(|limit| !limit.is_zero()))
     }
 
-    /// The rules for requests without cookies that are not among `matched`.
+    /// The rules in which the anonymous copy may differ from `matched`: those for requests without
+    /// cookies, and those that treat this request like one.
     pub(crate) fn list_cookieless(&self, matched: RuleSet) -> RuleSet {
-        self.cookieless.without(matched)
+        let missing = self.cookieless.without(matched);
+        let own: RuleSet =
+            self.anonymizing.indices().filter(|index| matched.contains(*index)).collect();
+        let loses_cookies = self.select(own).any(|rule| !rule.request.is_empty());
+        if loses_cookies { missing.union(own) } else { missing }
     }
 
     /// Whether one of these rules caches responses despite `no-store` and `private`.

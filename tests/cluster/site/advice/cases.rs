@@ -91,8 +91,18 @@ pub(super) const CASES: &[Case] = &[
     },
     Case {
         site: "[[rule]]\ncookies.remove = ['_ga']",
-        ..case("removed-cookie", "origin-ttl", &["/no-cache cookie: _ga=#"])
+        ..case("removed-cookie", "override-no-cache", &["/no-cache cookie: _ga=#"])
     },
+    Case {
+        uncached: &[
+            "/zero cookie: _ga=1; id=1",
+            "/zero cookie: id=_ga=1",
+            "/private cookie: _ga=1",
+        ],
+        ..case("analytics-max-age-0", "override-ttl", &["/zero cookie: _ga=#; _ga_A1=#"])
+    },
+    case("session", "origin-ttl", &["/no-cache cookie: id=#"]),
+    case("repeated-query", "drop-parameters", &["/link?fbclid=#"]),
     case("no-validator", "origin-ttl", &["/no-validator"]),
 ];
 
@@ -107,6 +117,9 @@ pub(super) fn answer(seen: &ReceivedRequest) -> Script {
         "/moved" => status(308)
             .header("cache-control", FRESH)
             .header("location", &seen.path.replace("/moved", "/page")),
+        "/link" => {
+            ok(format!("<a href='/login?next={}'>", seen.path)).header("cache-control", FRESH)
+        }
         "/plain" => ok("page"),
         "/etag" => tagged,
         "/old" => tagged.header("cache-control", "max-age=60").header("age", "61"),

@@ -24,6 +24,14 @@ bypass = true
 when.path = ['/edited']
 when.header = [{ name = 'Cookie', present = false }]
 request_set = ['X-Trial: 1']
+[[rule]]
+when.path = ['/removed*']
+when.header = [{ name = 'Cookie', regex = '^id=' }]
+request_remove = ['Cookie']
+[[rule]]
+when.path = ['/removed-edited']
+when.header = [{ name = 'Cookie', regex = '^id=' }]
+request_set = ['X-Member: 1']
 ";
 
 const USER: Headers<'_> = &[("cookie", "id=anna")];
@@ -32,9 +40,14 @@ const USER: Headers<'_> = &[("cookie", "id=anna")];
 async fn the_copy_replaces_only_a_failure_and_crosses_no_other_rule() {
     let origin = ScriptedOrigin::start().await;
     let [shield, edge] = start_tiers(&origin, RULES).await;
-    for (path, is_shared) in
-        [("/", true), ("/keyed", false), ("/bypass", false), ("/edited", false)]
-    {
+    for (path, is_shared) in [
+        ("/", true),
+        ("/keyed", false),
+        ("/bypass", false),
+        ("/edited", false),
+        ("/removed", true),
+        ("/removed-edited", false),
+    ] {
         origin.script(path, page("public", &[("set-cookie", "id=ben")]));
         shield.get(path).await;
         origin.script(path, ok("anna"));
