@@ -8,6 +8,7 @@
 mod text;
 mod urls;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use meridian_console::outage::report::build_report;
@@ -21,12 +22,12 @@ use tokio::time::timeout;
 use crate::cli::outage::OutageArgs;
 use crate::cli::target::TargetArgs;
 use crate::client::Client;
-use crate::commands::outage::text::{format_report, format_share};
+use crate::commands::outage::text::{format_report, format_share, must_wait};
 use crate::commands::run::runtime;
 use crate::commands::traffic::edges::{
     Deployment, describe_error, find_deployment, no_response_error, warn_of_edges,
 };
-use crate::commands::traffic::steps::{Goal, format_steps};
+use crate::commands::traffic::steps::{Goal, SiteEdit, format_steps};
 use crate::commands::traffic::text::{escape_text, write_escaped};
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
@@ -100,14 +101,19 @@ async fn fetch_report(args: &OutageArgs, deployment: &Deployment) -> Result<Repo
 async fn describe_edit(report: &Report, args: &OutageArgs, target: Option<&Target>) -> String {
     let source = &args.source;
     let Some(target) = target else { return String::new() };
-    let mut rules = report
+    let rules = report
         .failures
         .iter()
         .filter(|it| it.fix.map_or(it.advice.is_some(), |fix| fix != Fix::Seed));
-    let Some(site) = rules.find_map(|it| it.site.as_ref()).filter(|_| !source.target.json) else {
+    let Some(site) = rules.clone().find_map(|it| it.site.as_ref()).filter(|_| !source.target.json)
+    else {
         return String::new();
     };
-    let steps = format_steps(Goal::Outage, site, Some(target), &source.single, &source.target);
+    let current = rules.filter(|it| it.site.as_ref() == Some(site) && !must_wait(report, it));
+    let blocks: BTreeSet<_> = current.filter_map(|it| it.advice.as_deref()).collect();
+    let edit = &SiteEdit { toml: Vec::from_iter(blocks).join("\n"), has_choices: false };
+    let steps =
+        format_steps(Goal::Outage, site, edit, Some(target), &source.single, &source.target);
     let Ok(steps) = timeout(CONTROL_TIMEOUT, steps).await else { return String::new() };
     format!("\n\n{}", steps.trim_end())
 }

@@ -134,7 +134,8 @@ impl<'c> Site<'c> {
 
     /// The arguments of the printed `meridian site VERB`.
     fn read_command<'t>(&'t self, text: &'t str, verb: &'t str) -> Vec<&'t str> {
-        let line = find_between(text, &format!("meridian site {verb} "), "\n").expect(text);
+        let (_, rest) = text.rsplit_once(&format!("meridian site {verb} ")).expect(text);
+        let line = rest.lines().next().unwrap();
         let words = line.trim_end_matches(" >site.toml").split(' ');
         let words = words.map(|word| if word == "site.toml" { &self.file } else { word });
         ["site", verb].into_iter().chain(words).collect()
@@ -158,8 +159,14 @@ impl<'c> Site<'c> {
         let mut trial = Process::start(logs.path(), &words);
         wait_for_output(&trial, "on live traffic", 1).await;
         self.send_requests(1).await;
-        for ended in [trial.wait().await, Process::run(&self.read_command(text, "put")).await] {
-            assert!(ended.status.success(), "{text}: {ended:?}");
+        let tried = trial.wait().await;
+        let put = Process::run(&self.read_command(text, "put")).await;
+        assert!(tried.status.success() && put.status.success(), "{text}: {tried:?} {put:?}");
+        if ["extend-query", "harmless-cookies", "default-ttl"].contains(&self.case.remedy) {
+            assert!(text.contains("--dry-run"), "{text}");
+        } else {
+            let warned = find_between(text, "this advice drops ", ", including");
+            assert_eq!(warned, find_between(&put.stdout, "dropped ", " of site"), "{text}");
         }
         assert_no_warning(&self.file);
     }

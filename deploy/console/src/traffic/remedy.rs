@@ -42,6 +42,11 @@ pub enum Remedy {
 }
 
 impl Remedy {
+    /// Whether the user decides on a part of the edit, which the TOML therefore lacks.
+    pub const fn leaves_choice(self) -> bool {
+        matches!(self, Self::ExtendQuery | Self::HarmlessCookies | Self::DefaultTtl)
+    }
+
     pub const fn edits_site(self) -> bool {
         !matches!(self, Self::OriginTtl | Self::RaiseCapacity | Self::RaiseMaxBody)
     }

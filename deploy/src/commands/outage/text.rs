@@ -161,7 +161,7 @@ fn format_failures(
 }
 
 /// Whether its advice needs an origin that is down.
-fn must_wait(report: &Report, failure: &Failure) -> bool {
+pub(super) fn must_wait(report: &Report, failure: &Failure) -> bool {
     failure.needs_origin
         && failure.site.as_ref().is_some_and(|site| report.sites_in_outage.contains(site))
 }
@@ -196,7 +196,7 @@ fn format_failure(
             (Some(Fix::Seed), true) => "  Once the origin is back, run:".to_owned(),
             (_, false) => format!("  Add to the end of the site file ({site}):"),
             (_, true) => {
-                format!("  For the next outage, add to the end of the site file ({site}):")
+                format!("  For the next outage, add to the end of the site file ({site}) when this one is over:")
             }
         });
         lines.extend(advice.lines().map(|line| format!("    {line}")));

@@ -16,7 +16,7 @@ use crate::cli::traffic::TrafficSource;
 use crate::commands::traffic::edges::{
     Deployment, Edge, fetch_report, find_deployment, run_calls, warn_of_edges,
 };
-use crate::commands::traffic::steps::{Goal, format_steps};
+use crate::commands::traffic::steps::{Goal, SiteEdit, format_steps};
 use crate::commands::traffic::text::{escape_text, format_unstable, write_escaped};
 use crate::commands::up::outage::confirm_outage;
 use crate::discovery::Search;
@@ -48,8 +48,20 @@ pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandErro
         steps = match describe_outage(&report, target.as_ref()).await {
             Some(warning) => warning,
             None => {
-                format_steps(Goal::HitRatio, site, target.as_ref(), &args.single, &args.target)
-                    .await
+                let mut remedies = report.causes.iter().filter_map(|row| row.remedy);
+                let edit = &SiteEdit {
+                    toml: list_advice(&report.causes).join("\n"),
+                    has_choices: remedies.any(Remedy::leaves_choice),
+                };
+                format_steps(
+                    Goal::HitRatio,
+                    site,
+                    edit,
+                    target.as_ref(),
+                    &args.single,
+                    &args.target,
+                )
+                .await
             }
         };
         steps.insert(0, '\n');

@@ -1,11 +1,30 @@
 //! The commands that get advice into a site. They depend on where the site comes from.
 
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+use tokio::time::timeout;
+
 use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 use crate::commands::config::fetch_value;
-use crate::commands::config::site::SITE_PREFIX;
+use crate::commands::config::site::{SITE_PREFIX, fetch_edge_site};
+use crate::commands::site::preview::{describe_prefixes, predict_dropped};
 use crate::commands::traffic::text::escape_text;
 use crate::commands::up::local_site::{find_source, find_watched_file};
 use crate::target::Target;
+
+/// A hung edge must not hold up the report.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(3);
+
+const MAY_DROP: &str = "A change can drop cached responses, including copies for outages.";
+
+/// The advised changes of a site.
+pub(crate) struct SiteEdit {
+    /// The tables for the end of the site file.
+    pub(crate) toml: String,
+    /// Other advice leaves a choice to the user, so its effect is unknown.
+    pub(crate) has_choices: bool,
+}
 
 /// What the advice is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,6 +38,7 @@ pub(crate) enum Goal {
 pub(crate) async fn format_steps(
     goal: Goal,
     site: &str,
+    edit: &SiteEdit,
     target: Option<&Target>,
     single: &SingleEdgeArgs,
     args: &TargetArgs,
@@ -32,20 +52,30 @@ pub(crate) async fn format_steps(
         Goal::Outage => String::new(),
     };
     let Some(target) = target else {
-        return format!("Edit a copy of the edge's site file.\n{}", test("COPY"));
+        return format!("Edit a copy of the edge's site file. {MAY_DROP}\n{}", test("COPY"));
     };
     let up = target.cluster.as_ref();
     let stored = fetch_value(&target.control, &format!("{SITE_PREFIX}{site}")).await;
-    let is_stored = matches!(stored, Ok(Some(_)));
+    let stored = stored.ok().flatten().map(|(value, _)| value);
+    let is_stored = stored.is_some();
+    let loss = timeout(PREVIEW_TIMEOUT, describe_loss(target, site, stored, &edit.toml)).await;
+    let warn = |file: &str| match &loss {
+        Ok(Some(loss)) if !edit.has_choices => loss.clone(),
+        _ => format!("{MAY_DROP}\nSee which: meridian site put {name} {file} --dry-run{flags}\n"),
+    };
     // After `site put`, saves of the watched file would have no effect.
     if let Some(file) = up.and_then(find_watched_file).filter(|_| !is_stored) {
         let file = escape_text(file);
-        return format!("The site file is {file}. meridian up applies it when you save it.\n");
+        return format!(
+            "The site file is {file}. meridian up applies it when you save it.\n{}",
+            warn("EDITED_COPY")
+        );
     }
     let mut text = format!(
-        "If you have no site file: meridian site get {name}{flags} >site.toml\n{}\
+        "If you have no site file: meridian site get {name}{flags} >site.toml\n{}{}\
          Apply it: meridian site put {name} site.toml{flags}\n",
-        test("site.toml")
+        test("site.toml"),
+        warn("site.toml")
     );
     if goal == Goal::HitRatio
         && !is_stored
@@ -56,6 +86,38 @@ pub(crate) async fn format_steps(
         );
     }
     text
+}
+
+/// A warning of what appending `toml` to the site drops: empty if nothing, `None` if unknown.
+async fn describe_loss(
+    target: &Target,
+    site: &str,
+    stored: Option<Value>,
+    toml: &str,
+) -> Option<String> {
+    if toml.is_empty() {
+        return Some(String::new());
+    }
+    let mut value = match stored {
+        Some(value) => value,
+        None => fetch_edge_site(target, &format!("{SITE_PREFIX}{site}"), "").await.ok()??.1,
+    };
+    for (key, added) in toml::from_str::<Map<String, Value>>(toml).ok()? {
+        match (value.as_object_mut()?.entry(key).or_insert(Value::Null), added) {
+            (Value::Array(rules), Value::Array(added)) => rules.extend(added),
+            (old, added) => *old = added,
+        }
+    }
+    let dropped = predict_dropped(target, &site.parse().ok()?, &value).await?;
+    let mut text = String::new();
+    for paths in dropped {
+        text += &format!(
+            "Warning: this advice drops {}, including copies for outages.\n\
+             Apply it while the origin works. Later requests or seeds fill the cache again.\n",
+            escape_text(&describe_prefixes(&paths.prefixes))
+        );
+    }
+    Some(text)
 }
 
 fn format_flags(target: Option<&Target>, single: &SingleEdgeArgs, args: &TargetArgs) -> String {
