@@ -290,7 +290,7 @@ impl Advisor {
         match application {
             Some(Application { name, preset: Some(preset), .. }) => {
                 let how = if self.has_site_file {
-                    format!("add preset = \"{}\" to the site file", preset.name())
+                    format!("add preset = \"{}\" at the top of the site file", preset.name())
                 } else {
                     format!("restart with --preset {}", preset.name())
                 };

@@ -36,7 +36,7 @@ fn format_hint(root: &Path, has_site_file: bool) -> Option<String> {
     let home = read_page(&root.join("index.html")).unwrap_or_default();
     if APP_PATTERNS.iter().any(|pattern| home.contains(pattern)) {
         let how = if has_site_file {
-            "add preset = \"spa\" to the site file"
+            "add preset = \"spa\" at the top of the site file"
         } else {
             "restart with --preset spa"
         };
@@ -52,8 +52,11 @@ fn format_hint(root: &Path, has_site_file: bool) -> Option<String> {
     } else {
         return None;
     };
-    let how =
-        if has_site_file { "add to the site file" } else { "run `meridian up site.toml` with" };
+    let how = if has_site_file {
+        "add to the site file, before any table"
+    } else {
+        "run `meridian up site.toml` with"
+    };
     let mut lines = vec![format!("hint: {finding}. To serve /about from about.html, {how}:")];
     if !has_site_file {
         lines.push(format!("origin = {}", toml::Value::from(root.to_str()?)));
