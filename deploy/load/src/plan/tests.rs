@@ -284,6 +284,16 @@ fn without_ttls_the_answer_is_an_upper_limit() {
 }
 
 #[test]
+fn explains_a_negative_lower_limit() {
+    // Without a validator, the origin sends 3,000 bytes for these 2,900.
+    let rows = "time,url,bytes,status\n1800000000,/a,1000,200\n1800000100,/a,900,206\n\
+                1800000200,/a,1000,200\n";
+    let plan = planned(rows, |options| options.ttl = Some(Duration::from_secs(1)));
+    let text = render_forecast(&plan);
+    assert!(text.contains("(-3.45 % to") && text.contains("Below 0 %"), "{text}");
+}
+
+#[test]
 fn advises_more_memory_if_objects_are_evicted() {
     let rows = "key,size\n".to_owned() + &"1,10\n2,10\n".repeat(5);
     let found = planned(&rows, |options| {

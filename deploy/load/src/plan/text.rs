@@ -79,6 +79,12 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
     if min_bytes.is_some() && forecast.misses.expired + forecast.misses.served_stale > 0.0 {
         lines.push(NEEDS_VALIDATORS.to_owned());
     }
+    if min_bytes.or(by_bytes).is_some_and(|share| share < 0.0) {
+        lines.push(
+            "Below 0 %, edges fetch more than clients read: a range needs a whole file or slice."
+                .to_owned(),
+        );
+    }
     let mut gives = "gives";
     if forecast.min_hit_ratio.is_some() {
         gives = "gives at most";
