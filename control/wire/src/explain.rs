@@ -80,6 +80,9 @@ pub struct DiskEntryInfo {
     pub in_memory: bool,
 }
 
+/// The effect of a rule that keeps clients apart for their URL, but not for the rewritten one.
+pub const INHERITED_BYPASS: &str = "bypass after the rewrite";
+
 /// A rule of the site that matches the request.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct MatchingRule {

@@ -10,7 +10,7 @@ use meridian_config::shared::Scope;
 use meridian_console::outage::tiers::combine_verdicts;
 use meridian_control_wire::explain::{
     AppliedRules, DiskEntryInfo, ExplainedBreaker, ExplainedFunction, ExplainedPurges, Explanation,
-    MatchingRule, RejectedTag, StoredVariant,
+    INHERITED_BYPASS, MatchingRule, RejectedTag, StoredVariant,
 };
 use meridian_control_wire::outage::{Verdict, is_unknown};
 use serde::Deserialize;
@@ -440,6 +440,12 @@ fn show_separators(key: &str) -> String {
 
 /// Says why the next request bypasses the cache. The last rule that sets `bypass` decides.
 fn describe_bypass(explanation: &Explanation) -> String {
+    let is_inherited = |rule: &&MatchingRule| rule.does.iter().any(|it| it == INHERITED_BYPASS);
+    if let Some(MatchingRule { name, .. }) = explanation.rules.iter().rfind(is_inherited) {
+        return format!(
+            "the rule {name} keeps clients apart, but does not match the rewritten path"
+        );
+    }
     let request_rules = explanation.rules.iter().filter(|rule| !rule.asks_response);
     let deciding = request_rules.rev().find_map(|rule| Some((&rule.name, find_bypass(rule)?)));
     let control = explanation.purges.control.as_ref();

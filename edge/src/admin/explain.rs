@@ -11,8 +11,8 @@ use http::{HeaderMap, Method};
 use meridian_config::site_rule::SiteRule;
 use meridian_control_wire::explain::{
     AppliedPurge, AppliedRules, ControlLoss, DiskEntryInfo, ExplainedBreaker, ExplainedOrigin,
-    ExplainedPurges, Explanation, MatchingRule, MatchingSelector, NextRequest, NotStored,
-    RejectedTag, StoredVariant,
+    ExplainedPurges, Explanation, INHERITED_BYPASS, MatchingRule, MatchingSelector, NextRequest,
+    NotStored, RejectedTag, StoredVariant,
 };
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::signed::is_signed;
@@ -208,7 +208,9 @@ fn explain_rules(site: &Site, client_rules: RuleSet, matched: RuleSet) -> Vec<Ma
         let cache_effects = matched.contains(index).then(|| site.rules.describe_effects(name));
         let limit_effects = access_effects.map(|_| limits::describe_rule(site, name));
         let access_effects = access_effects.map(describe_layers).into_iter().chain(limit_effects);
-        let effects = access_effects.chain(cache_effects).flatten().collect();
+        let inherited =
+            site.rules.passes_on_bypass(index, matched).then(|| INHERITED_BYPASS.to_owned());
+        let effects = access_effects.chain(cache_effects).flatten().chain(inherited).collect();
         MatchingRule { name: name.to_owned(), asks_response: needs_response, does: effects }
     });
     rules.collect()

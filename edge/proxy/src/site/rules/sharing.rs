@@ -14,6 +14,12 @@ impl SiteRules {
         own.inherit_bypass(self.separates_clients(client, own))
     }
 
+    /// Whether the rule at `index`, which matches the old URL, is why `own` inherits a bypass.
+    pub fn passes_on_bypass(&self, index: usize, own: RuleSet) -> bool {
+        own.inherits_bypass()
+            && self.separates_clients(RuleSet::NONE.with(index), own.indices().collect())
+    }
+
     /// Whether a candidate of `try_files` with the rules `other` may be personal under `own`.
     pub(crate) fn shares_less(&self, other: RuleSet, own: RuleSet) -> bool {
         self.bypasses(other) && !self.bypasses(own)
