@@ -25,7 +25,7 @@ pub const AT_SHIELD: &str = "at-shield";
 
 /// A reason: the origin redirects without a TTL. Its fix is [`Fix::CacheRedirect`].
 pub const REDIRECT: &str = "redirect";
-/// A reason: a redirect is served, but its target is not.
+/// A reason: the target of a redirect is not served.
 pub const REDIRECT_TARGET: &str = "redirect-target";
 /// A reason: the cache key has a parameter such as a click id, so that no copy fits the next visit.
 pub const TRACKING_PARAMETER: &str = "tracking-parameter";
@@ -97,7 +97,7 @@ pub struct Verdict {
     /// Whether it is an HTML page, even if it does not survive; `null` if the edge has seen no
     /// response for it.
     pub is_html: Option<bool>,
-    /// It survives as a redirect to this URL of the same site, in the form of `url`.
+    /// It redirects to this URL of the same site, in the form of `url`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,
     /// With `assets`: the styles and scripts that the page loads from its own host, in the form of `url`.
@@ -216,7 +216,7 @@ impl Verdict {
 pub enum Fix {
     /// Set `last_resort` in a rule, or raise it.
     LastResort,
-    /// Request it once without cookies, or seed it.
+    /// Seed it, or request it once without cookies and `Accept-Encoding`.
     Seed,
     /// Set `set_cookie = "strip"` in a rule, if the page is the same for all clients.
     StripCookie,

@@ -2,6 +2,7 @@
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
+use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -174,4 +175,46 @@ async fn reports_on_a_site_whose_visitors_all_have_sessions() {
     assert!(report.contains("Vary: Cookie") && !report.contains("default_ttl"), "{report}");
     drop(origin);
     assert!(edge.get("/fresh").await.status.is_server_error());
+}
+
+#[tokio::test]
+async fn a_redirect_to_a_login_form_gets_no_rule_and_no_seed() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/edit", status(302).header("location", "/login?next=/edit"));
+    origin.script("/login?next=/edit", ok("form").header("set-cookie", "sessionid=1"));
+    let cluster =
+        Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--console", "off"]).await;
+    for path in ["/edit", "/login?next=/edit"] {
+        cluster.edge("fra").get(path).await;
+    }
+    for (url, want) in [("/edit", "--url '/login?next=/edit'"), ("/login?next=/edit", "CSRF")] {
+        let report = cluster.run_ok(&["outage", "--url", url]).await;
+        assert!(report.contains(want), "{report}");
+        assert!(!report.contains("[[rule]]") && !report.contains("meridian seed"), "{report}");
+    }
+}
+
+#[tokio::test]
+async fn a_seed_does_not_call_differing_pages_uncached() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/nonce", |_| {
+        ok(rand::random::<u64>().to_string()).header("cache-control", "max-age=600")
+    });
+    let cluster =
+        Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--console", "off"]).await;
+    let ended = cluster.run(&["seed", "/nonce"]).await;
+    assert!(!ended.status.success() && ended.stderr.contains("all URLs are cached"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn explain_names_the_rule_behind_an_inherited_bypass() {
+    let origin = ScriptedOrigin::start().await;
+    let rules = [
+        "name = 'members'\nwhen.path = ['/me/*']\nkey_cookies = ['sid']",
+        "name = 'move'\nwhen.path = ['/me/*']\nrewrite = '/new/$1'",
+    ];
+    let rules = rules.map(|rule| toml::from_str(rule).unwrap());
+    let edge = EdgeProcess::start(&origin, |edge| edge.site[0].rule = rules.into()).await;
+    let ended = Process::run(&["explain", "/me/a", "--edge", edge.admin()]).await;
+    assert!(ended.stdout.contains("bypass: the rule members keeps clients apart"), "{ended:?}");
 }

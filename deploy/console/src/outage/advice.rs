@@ -106,10 +106,7 @@ pub(super) fn summarize_failure(
             "A tracking parameter is in the cache key, so each new value needs the origin"
         }
         REDIRECT => "The origin redirects without a TTL",
-        REDIRECT_TARGET => {
-            "A redirect is served, but leads to these URLs, which are not. \
-             meridian outage --url shows why"
-        }
+        REDIRECT_TARGET => "A redirect leads to these URLs, which are not served",
         "variant" => "The URL is cached, but not for the headers or cookies of these requests",
         "cookie-rule" => {
             "A rule on cookies gives these requests their own cache key, which has no copy. Seeds and \
@@ -270,6 +267,14 @@ fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
         0 => command,
         _ => format!("{command}\n# and {omitted} more, which meridian outage --json lists"),
     })
+}
+
+/// The command that reports on `url` itself, at the same cluster.
+pub(super) fn format_check(url: &str, options: &Options) -> String {
+    let flags = options.seed_command.iter().skip(2);
+    let arguments = options.site.iter().chain(flags).map(String::as_str);
+    let words = ["meridian", "outage"].into_iter().chain(arguments).chain(["--url", url]);
+    words.map(quote_word).collect::<Vec<_>>().join(" ")
 }
 
 /// Quotes `word` for a shell. Backslashes stay outside the quotes, where fish treats them like

@@ -9,7 +9,7 @@ use meridian_control_wire::outage::{
 };
 
 use crate::outage::advice::{
-    RuleNeeds, build_advice, is_due_to_query, list_tracking_inputs, summarize_failure,
+    RuleNeeds, build_advice, format_check, is_due_to_query, list_tracking_inputs, summarize_failure,
 };
 use crate::outage::steering::find_path;
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
@@ -306,6 +306,9 @@ fn build_failure(
             advice = build_advice(fix, &covered, needs, options);
         }
         summary.extend(needs.describe_raise(fix, &urls));
+    }
+    if let Some(target) = urls.first().filter(|_| cause.reason == REDIRECT_TARGET) {
+        summary = format!("{summary} To see why: {}", format_check(target, options));
     }
     // Not in an outage, because another cache key loses the copies.
     let may_drop =

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use meridian_control_wire::outage::{
-    AT_SHIELD, MAX_URLS, OutageQuery, Part, REDIRECT_TARGET, Verdict, is_unknown,
+    AT_SHIELD, MAX_URLS, OutageQuery, Part, REDIRECT, REDIRECT_TARGET, Verdict, is_unknown,
 };
 use meridian_control_wire::traffic::{EdgeTraffic, TopList};
 use meridian_edge_url::key_targets::KeyTargets;
@@ -238,6 +238,7 @@ impl<A: EdgeApi> Survey<'_, A> {
             let mut find = |name: &str| known.get(&(name.to_owned(), verdict.url.clone())).cloned();
             *verdict = combine_verdicts(verdict, &mut find);
         }
+        share_reasons(verdicts);
     }
 
     /// Limits the verdict of each redirect to that of its target.
@@ -248,7 +249,9 @@ impl<A: EdgeApi> Survey<'_, A> {
         steering: &Steering<'_>,
     ) {
         let query = &OutageQuery { any_query: false, ..query.clone() };
-        let find_next = |verdict: &Verdict| verdict.location.clone().filter(|_| verdict.survives);
+        let find_next = |verdict: &Verdict| {
+            verdict.location.clone().filter(|_| verdict.survives || verdict.reason == REDIRECT)
+        };
         let mut pending: Vec<Vec<(String, &mut Verdict)>> = Vec::new();
         for own in verdicts {
             pending.push(own.iter_mut().filter_map(|it| Some((find_next(it)?, it))).collect());
@@ -335,11 +338,37 @@ impl<A: EdgeApi> Survey<'_, A> {
     }
 }
 
+/// An edge that has not fetched a URL would advise a seed, of which another knows that it fails.
+fn share_reasons(verdicts: &mut [Vec<Verdict>]) {
+    let is_uncacheable = |verdict: &&Verdict| {
+        [REDIRECT, "set-cookie", "no-lifetime", "no-validator"].contains(&&*verdict.reason)
+    };
+    let uncacheable = verdicts.iter().flatten().filter(is_uncacheable);
+    let mut known: BTreeMap<_, _> = uncacheable.map(|it| (it.url.clone(), it.clone())).collect();
+    for served in verdicts.iter().flatten().filter(|it| it.survives) {
+        known.remove(&served.url);
+    }
+    for verdict in verdicts.iter_mut().flatten().filter(|it| it.reason == "not-cached") {
+        let Some(other) = known.get(&verdict.url) else { continue };
+        verdict.reason.clone_from(&other.reason);
+        verdict.fix = other.fix;
+        verdict.fix_detail.clone_from(&other.fix_detail);
+        verdict.location.clone_from(&other.location);
+        verdict.is_html = verdict.is_html.max(other.is_html);
+    }
+}
+
 /// Gives `redirect` the result of `target`, if that fails first. Its `location` is then that URL.
 fn limit_to_target(redirect: &mut Verdict, target: &Verdict) {
     let Some(end) = Part::new(0, target).seconds_left else { return };
     let reason = if is_unknown(&target.reason) { &target.reason } else { REDIRECT_TARGET };
-    for part in redirect.parts.iter_mut().filter(|it| it.is_redirect && it.survives_after(end)) {
+    // A rule for an uncached redirect is useless if nothing can save its target.
+    let is_lost = !target.survives
+        && target.fix.is_none()
+        && target.reason != REDIRECT
+        && !is_unknown(&target.reason);
+    let is_limited = |part: &Part| part.survives_after(end) || is_lost && part.reason == REDIRECT;
+    for part in redirect.parts.iter_mut().filter(|it| it.is_redirect && is_limited(it)) {
         let limited = Part::new(part.requests, target);
         *part = Part {
             query: take(&mut part.query),
@@ -348,7 +377,7 @@ fn limit_to_target(redirect: &mut Verdict, target: &Verdict) {
             ..limited
         };
     }
-    if redirect.survives_after(end) {
+    if is_limited(&Part::new(0, redirect)) {
         redirect.survives = target.survives;
         redirect.seconds_left = Some(end);
         reason.clone_into(&mut redirect.reason);

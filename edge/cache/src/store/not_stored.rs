@@ -3,6 +3,7 @@
 //! It keeps hashes of keys in two generations, and forgets the older one when the newer one is full.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use foldhash::fast::RandomState;
@@ -12,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::store::key::CacheKey;
 
-/// Max keys per generation, which fit in a table of 0.8 MB.
+/// Max keys per generation, which fit in a table of 1.1 MB, apart from the targets of redirects.
 const MAX_KEYS: usize = 14_336;
 
 /// A reason that `NotStorable` does not cover, for `Cache-Status` and `explain`.
@@ -37,7 +38,7 @@ impl NotStoredReason {
 }
 
 /// The latest response for a key that was not stored.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct NotStoredEntry {
     pub reason: NotStoredReason,
     pub at: Instant,
@@ -51,6 +52,8 @@ pub struct NotStoredEntry {
     pub may_strip_cookies: bool,
     /// A rule with `ttl` has no effect on such a redirect.
     pub is_no_cache_redirect: bool,
+    /// The target of a redirect that lacked only a TTL, for a request without credentials.
+    pub location: Option<Arc<str>>,
 }
 
 /// Reasons by key hash, in two generations; the newer one first.
@@ -68,6 +71,7 @@ impl NotStoredLog {
             had_session: false,
             may_strip_cookies: false,
             is_no_cache_redirect: false,
+            location: None,
         };
         self.record(key, entry);
     }
@@ -79,10 +83,11 @@ impl NotStoredLog {
             std::mem::swap(newer, older);
             newer.clear();
         }
+        let had_cookies = entry.had_cookies;
         let old = newer.insert(hash, entry);
         // Advice depends on what anonymous clients get, so that entry moves to the inverted hash.
         if let Some(old) =
-            old.filter(|old| entry.had_cookies && !old.had_cookies && newer.len() < MAX_KEYS)
+            old.filter(|old| had_cookies && !old.had_cookies && newer.len() < MAX_KEYS)
         {
             newer.insert(!hash, old);
         }
@@ -99,7 +104,7 @@ impl NotStoredLog {
     }
 
     fn find(&self, hash: u64) -> Option<NotStoredEntry> {
-        self.0.lock().iter().find_map(|generation| generation.get(&hash).copied())
+        self.0.lock().iter().find_map(|generation| generation.get(&hash).cloned())
     }
 }
 

@@ -19,6 +19,9 @@ use crate::collapse::flight::FetchResult;
 use crate::fetch::diagnosis::{judge_set_cookies, record_not_stored, refine_reason};
 use crate::fetch::task::Fetch;
 
+/// Max length of a redirect's target that is recorded for outage reports.
+const MAX_LOCATION: usize = 128;
+
 /// Delivers a shield's response of unknown age to the leader only. The next one may have a known
 /// age, so later requests still share fetches.
 pub(crate) fn deliver_unknown_age(task: &Fetch, response: Response<UpstreamBody>, received: Now) {
@@ -78,6 +81,11 @@ fn record_reason(
 ) {
     let _first = task.leader.flight.not_stored.set(reason);
     let had_cookies = task.context.client.headers.contains_key(header::COOKIE);
+    let is_public_redirect = is_redirect(status)
+        && matches!(reason.0, "status" | "no-lifetime")
+        && task.context.identity().is_empty();
+    let location =
+        headers.get(header::LOCATION).filter(|to| is_public_redirect && to.len() <= MAX_LOCATION);
     let entry = NotStoredEntry {
         reason,
         at: received.mono,
@@ -90,6 +98,7 @@ fn record_reason(
             && judge_set_cookies(&task.context, headers),
         is_no_cache_redirect: is_redirect(status)
             && CacheControl::from_headers(headers).no_cache.is_unqualified(),
+        location: location.and_then(|to| to.to_str().ok()).map(Arc::from),
     };
     task.context.core.edge.not_stored.record(&task.key, entry);
 }

@@ -147,7 +147,7 @@ fn complete_verdict(
     if verdict.fix.is_some() || verdict.reason == REDIRECT {
         verdict.fix_detail = describe_fix(resolved, probe, stored.as_ref(), edge.clock.now());
     }
-    if verdict.survives {
+    if verdict.survives || verdict.reason == REDIRECT {
         verdict.location = find_location(edge, resolved, stored.as_ref());
     }
     let verdict = add_tiers(edge, resolved, stored.as_ref(), verdict);
@@ -164,6 +164,9 @@ fn find_location(
     let resolve = |location: &str| resolve_location(edge, site, &routing.client_url, key, location);
     if let Some(location) = &routing.redirected_to {
         return resolve(location);
+    }
+    if stored.is_none() && resolved.find_rule_decision().is_none() {
+        return resolve(&find_not_stored(edge, key)?.location?);
     }
     let headers =
         stored.filter(|stored| is_redirect(stored.head().status))?.head().headers.to_map();
@@ -389,7 +392,7 @@ fn find_not_stored(edge: &Edge, key: &str) -> Option<NotStoredEntry> {
         |entry: &NotStoredEntry| entry.status.is_some_and(|status| !status.is_server_error());
     let last = edge.not_stored.last(&key);
     // A click id that the origin has not answered would fare like its page.
-    if let Some((page, _)) = without_query.filter(|_| last.filter(is_lasting).is_none()) {
+    if let Some((page, _)) = without_query.filter(|_| !last.as_ref().is_some_and(is_lasting)) {
         return find_not_stored(edge, page);
     }
     let last = last?;
@@ -410,7 +413,7 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
     });
     let not_stored = find_not_stored(edge, &resolved.key);
     // A page that was cached can be seeded again, whatever a logged-in client got.
-    let not_stored = not_stored.filter(|entry| removal.is_none() || !entry.had_cookies);
+    let not_stored = not_stored.as_ref().filter(|entry| removal.is_none() || !entry.had_cookies);
     let status = not_stored.and_then(|not_stored| not_stored.status);
     let rules = &resolved.site.config.rule;
     let mut matching = resolved.matched.indices().filter_map(|index| rules.get(index));
