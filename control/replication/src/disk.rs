@@ -4,14 +4,12 @@
 //!
 //! - `disk/reopenable.rs`: a database that can be reopened after an error · `disk/space.rs`:
 //!   whether the disk has space for changes · `disk/write_error.rs`: the effect of a failed write
-//! - `disk/copy_marker.rs`: whether the directory was restored from a copy
 //!
 //! # Invariants
 //! - A new file and its directory are on disk before anything in them is relied on.
 //! - A damaged database is an error: it never falls back to an older state that was complete. Small
 //!   files are verified at each start; of larger ones, only what is read.
 
-pub(crate) mod copy_marker;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) mod faulty;
 pub(crate) mod reopenable;

@@ -86,14 +86,18 @@ impl Incarnations {
         else {
             return CursorState::Foreign;
         };
+        if Some(cluster) == self.cluster && self.has_entry(incarnation, seq, last) {
+            return CursorState::Known(seq);
+        }
+        CursorState::Foreign
+    }
+
+    /// Whether the entry `seq` of `incarnation` is in this history, whose last entry is `last`.
+    pub(crate) fn has_entry(&self, incarnation: u64, seq: u64, last: u64) -> bool {
         // An incarnation ends where the next one starts.
         let ends = self.iter().skip(1).map(|next| next.start);
         let mut list = self.iter().zip(ends.chain([last]));
-        let end = list.find(|(entry, _)| entry.id == incarnation).map(|(_, end)| end);
-        match end {
-            Some(end) if Some(cluster) == self.cluster && seq <= end => CursorState::Known(seq),
-            _ => CursorState::Foreign,
-        }
+        list.any(|(entry, end)| entry.id == incarnation && seq <= end)
     }
 }
 

@@ -20,7 +20,7 @@ mod draft;
 mod edges;
 pub(crate) mod engine;
 pub(crate) mod frame_cache;
-mod saved;
+pub(crate) mod saved;
 pub(crate) mod tables;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -8,12 +8,13 @@
 //! - `raft/rpc.rs`: messages between replicas. `raft/network.rs`: client side, `raft/listener.rs`:
 //!   server side
 //! - `raft/vote_guard.rs`: whether this replica may vote, as its files may be an older copy.
-//!   `disk/copy_marker.rs` detects copies, `raft/recovery.rs` queries the other replicas
+//!   `raft/copy_marker.rs` detects copies, `raft/recovery.rs` queries the other replicas
 //! - `raft/proposer.rs`: gathers commands into batches. `raft/store.rs`: the store, with its
 //!   consistency levels. `raft/members.rs`: membership. `raft/engine.rs`: startup, shutdown and
 //!   status. `raft/leadership.rs`: whether this replica leads. `raft/stalls.rs`: delays elections
 //!   while the process is short of CPU
 
+mod copy_marker;
 pub mod engine;
 mod leadership;
 mod listener;

@@ -190,17 +190,11 @@ fn copy(from: &Path, to: &Path) {
 
 #[tokio::test]
 async fn a_replica_restored_from_an_old_copy_sends_all_its_purges_once() {
-    check_restored_copy("cp", false).await;
-    check_restored_copy("ap", false).await;
+    check_restored_copy("cp").await;
+    check_restored_copy("ap").await;
 }
 
-#[tokio::test]
-async fn an_ap_replica_learns_of_a_restored_snapshot_from_an_edge() {
-    check_restored_copy("ap", true).await;
-}
-
-/// `is_snapshot`: the restored files have their original creation times.
-async fn check_restored_copy(classes: &str, is_snapshot: bool) {
+async fn check_restored_copy(classes: &str) {
     let replica = Replica::start_with(|config| config.consistency = classes.parse().unwrap()).await;
     let edge = FakeEdge::start(replica.address, "fra-1", "fra").await;
     let mut stream = Listening::open(replica.address, &edge, None).await;
@@ -210,10 +204,6 @@ async fn check_restored_copy(classes: &str, is_snapshot: bool) {
         tokio::join!(replica.pause(), async { while stream.next().await.is_some() {} });
     let (data, backup) = (paused.config.data.clone(), paused.folder.path().join("backup"));
     copy(&data, &backup);
-    let marker = paused.folder.path().join("marker");
-    if is_snapshot {
-        std::fs::hard_link(data.join("ap.mark-1"), &marker).unwrap();
-    }
     let replica = paused.resume().await;
     let mut stream = Listening::open(replica.address, &edge, Some(&shared)).await;
     for tag in ["lost", "too"] {
@@ -224,17 +214,12 @@ async fn check_restored_copy(classes: &str, is_snapshot: bool) {
     let paused = replica.pause().await;
     std::fs::remove_dir_all(&data).unwrap();
     copy(&backup, &data);
-    if is_snapshot {
-        std::fs::rename(marker, data.join("ap.mark-1")).unwrap();
-    }
     let replica = paused.resume().await;
-    if is_snapshot {
-        assert_eq!(ack(replica.address, &edge, &lost).await.code(), "bad_request");
-    }
     // It accepts more changes than it lost, so that the numbers alone would not reveal the loss.
     for tag in ["x", "y", "z"] {
         purge(&replica, tag).await;
     }
+    let replica = replica.pause().await.resume().await; // nor would the numbers at its start
     assert_eq!(ack(replica.address, &edge, &lost).await.code(), "bad_request");
     let mut stream = Listening::open(replica.address, &edge, Some(&lost)).await;
     let begin = stream.news().await;

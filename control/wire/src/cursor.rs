@@ -126,6 +126,16 @@ pub enum CursorPosition {
     Vv(BTreeMap<String, u64>),
 }
 
+impl CursorPosition {
+    /// The number of entries up to it. That orders vectors only if they are from a single replica.
+    pub fn count_entries(&self) -> u64 {
+        match self {
+            Self::Seq(seq) => *seq,
+            Self::Vv(counts) => counts.values().copied().fold(0, u64::saturating_add),
+        }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct EncodedCursor {
     version: u8,

@@ -51,10 +51,11 @@ impl Lineage {
 
     /// The entry that `cursor` names, if it belongs to this history.
     pub fn find_seq(&self, cursor: &Cursor) -> Option<u64> {
-        let CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) } = cursor.decode()?
-        else {
-            return None;
-        };
+        let CursorData { cluster, incarnation, at } = cursor.decode()?;
+        if self.current == 0 {
+            return None; // no lineage: several AP replicas have no common order
+        }
+        let seq = at.count_entries();
         let is_inherited = self.ends.get(&incarnation).is_some_and(|end| seq <= *end);
         (cluster == self.cluster && (incarnation == self.current || is_inherited)).then_some(seq)
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use meridian_tests::client::{Client, Reply};
+use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::init_cluster::{InitCluster, InitNode};
 use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
@@ -303,4 +304,44 @@ async fn cache_api_entries_do_not_evict_another_site() {
         cached += usize::from(get(edge, "app", &format!("/{n}")).await.text() == "cached");
     }
     assert_eq!([count_hits().await, cached], [50, 30]);
+}
+
+#[tokio::test]
+async fn a_purge_works_at_an_ap_replica_restored_from_a_snapshot() {
+    let pages = Pages::start(&["/page"]).await;
+    let mut cluster = start_ap_cluster(&pages, "1").await;
+    let data = cluster.dir().join("data/control-1");
+    let control = Control::for_cluster(&cluster);
+    let edge = cluster.edge("fra");
+    // Like a snapshot, links keep the creation times. The database changes in place.
+    let snapshot = cluster.home().join("snapshot");
+    fs::create_dir(&snapshot).unwrap();
+    for file in fs::read_dir(&data).unwrap().map(Result::unwrap) {
+        let copy = snapshot.join(file.file_name());
+        if file.metadata().unwrap().len() == 0 {
+            fs::hard_link(file.path(), copy).unwrap();
+        } else {
+            fs::copy(file.path(), copy).unwrap();
+        }
+    }
+    control.purge_everywhere(&json!({"tag": "lost"})).await;
+    assert_eq!(edge.get("/page").await.text(), "0");
+    cluster.net(&["cut", "control-1", "fra-1"]).await;
+    fs::rename(&data, cluster.home().join("lost")).unwrap();
+    fs::rename(&snapshot, &data).unwrap();
+    let killed = cluster.kill("control-1");
+    cluster.wait_for_restart(&killed).await;
+    let control = Control::for_cluster(&cluster);
+    pages.version.store(1, Ordering::Relaxed);
+    control.purge(&json!({"tag": "page"}), "ack=none").await;
+    cluster.net(&["heal"]).await;
+    control.purge_everywhere(&json!({"tag": "later"})).await;
+    assert_reply(&edge.get("/page").await, "1", &[]);
+}
+
+async fn start_ap_cluster(pages: &Pages, replicas: &str) -> Cluster {
+    let words = [&pages.origin.url(), "--replicas", replicas, "--consistency", "ap"];
+    let cluster = Cluster::with_default_timeouts(&words).await;
+    Control::for_cluster(&cluster).purge_everywhere(&json!({"tag": "first"})).await;
+    cluster
 }

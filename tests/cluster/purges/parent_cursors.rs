@@ -145,9 +145,12 @@ async fn a_shield_that_restarts_after_an_election_is_used() {
 
 #[tokio::test]
 async fn an_owner_that_restarts_after_its_only_replica_is_used() {
-    let mut tiers = Tiers::start("fra-2", &["--regions", "fra", "--edges", "2"], &[]).await;
-    tiers.restart_leader_and_parent().await;
-    tiers.assert_parent_is_used().await;
+    for consistency in ["cp", "ap"] {
+        let layout = ["--regions", "fra", "--edges", "2", "--replicas", "1"];
+        let mut tiers = Tiers::start("fra-2", &layout, &["--consistency", consistency]).await;
+        tiers.restart_leader_and_parent().await;
+        tiers.assert_parent_is_used().await;
+    }
 }
 
 /// In the end both edges have the same origin, so only the cursor shows what the shield has missed.

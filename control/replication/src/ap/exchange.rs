@@ -356,19 +356,16 @@ impl Exchange {
         Ok(())
     }
 
-    /// Switches to a new replica id if a node has more of this replica's operations than it has
+    /// Switches to a new replica id if a peer has more of this replica's operations than it has
     /// itself. That means it runs on an old copy of its files, and would reuse sequence numbers.
-    pub(crate) async fn renew_id_if_stale(
-        &self,
-        peer_vector: &Vector,
-    ) -> Result<(), ExchangeError> {
+    async fn renew_id_if_stale(&self, peer_vector: &Vector) -> Result<(), ExchangeError> {
         let id = self.log.id();
         if peer_vector.get(&id) <= self.log.vector().get(&id) {
             return Ok(());
         }
         tracing::warn!(
             replica = id,
-            "other nodes have newer operations of this replica than its own files, which are an \
+            "other replicas have newer operations of this replica than its own files, which are an \
             old copy: it continues under a new incarnation"
         );
         let log = Arc::clone(&self.log);

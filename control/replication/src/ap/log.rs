@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use meridian_control_node::sys::{self, millis};
 use meridian_control_wire::cursor::{Cursor, CursorData, CursorPosition};
+use meridian_control_wire::lineage::Lineage;
 use parking_lot::{Mutex, MutexGuard};
 use redb::Durability;
 use serde_json::Value;
@@ -31,15 +32,16 @@ use crate::ap::rows::{self, LogEntry, Mismatch, ReplicaData};
 use crate::ap::siblings::Register;
 use crate::ap::vector::{Dot, Vector, replica_disk_id};
 use crate::command::{EdgeRecord, StateLimits};
-use crate::disk::copy_marker::{AP_MARKERS, CopyMarker};
 use crate::disk::space::DiskSpace;
 use crate::disk::write_error::{WriteEffect, WriteError};
 use crate::disk::{Disk, MemoryDisk};
 use crate::edge_observer::{EdgeEvent, EdgeWatcher};
 use crate::error::StoreError;
+use crate::incarnations::Incarnations;
 use crate::log_retention::LogSize;
 use crate::machine::engine::Engine;
 use crate::machine::frame_cache::FrameCache;
+use crate::machine::saved::read_incarnations;
 use crate::machine::tables::Tables;
 use crate::machine::watermarks::Watermarks;
 use crate::machine::{build_frame, copy};
@@ -51,6 +53,9 @@ use crate::store::{
 
 /// Byte limit of one read.
 const PAGE_BYTES: usize = 2 << 20;
+
+/// Cursors need no cluster id, since the replica ids in the vector identify the log.
+const NO_CLUSTER: [u8; 16] = [0; 16];
 
 /// Limits of the log, and merge rules.
 #[derive(Debug, Clone)]
@@ -72,6 +77,8 @@ pub struct Log {
     watcher: Arc<dyn EdgeWatcher>,
     limits: Limits,
     pub(crate) space: DiskSpace,
+    /// The starts of a single replica. Several replicas have no common order, and so none.
+    incarnations: Option<Incarnations>,
 }
 
 #[derive(Debug)]
@@ -106,8 +113,7 @@ pub(crate) enum Outcome {
 
 impl Log {
     /// Opens or creates the log of an `engine` on `disk`, and reports the edges to `watcher`. A
-    /// disk without an id, or with that of another replica, gets `id`. So does a copy, which would
-    /// reuse sequence numbers. Blocks.
+    /// disk without an id, or with that of another replica, gets `id`. Blocks.
     pub(crate) fn open(
         disk: &dyn Disk,
         engine: Engine,
@@ -119,15 +125,10 @@ impl Log {
         let tables = Tables::open(disk, engine)?;
         let space = DiskSpace::new(disk);
         let (mut data, arrivals) = tables.read(rows::load)?;
-        let file_error = |source| StoreError::File { file: disk.dir().to_owned(), source };
-        let marker =
-            CopyMarker::create(disk, AP_MARKERS, tables.read_marker()?).map_err(file_error)?;
-        if marker.is_copy || !is_own_id(&data.id) {
+        if !is_own_id(&data.id) {
             tables.write(Durability::Immediate, |disk| Ok((disk.put_replica_id(id)?, true)))?;
             data.id = id.to_owned();
         }
-        tables.put_marker(marker.created_ns)?;
-        marker.remove_previous(disk).map_err(file_error)?;
         watcher.on_restore(data.edges_snapshot());
         let last = watch::Sender::new(data.marks.last);
         let recent = FrameCache::default();
@@ -148,7 +149,34 @@ impl Log {
             watcher,
             limits,
             space,
+            incarnations: None,
         })
+    }
+
+    /// Begins an incarnation of a single replica. Its files may be an old copy, and it has no peer
+    /// that could report which sequence numbers are already used. Blocks.
+    pub(crate) fn begin_incarnation(&mut self) -> Result<(), StoreError> {
+        let mut incarnations = self.tables.read(read_incarnations)?;
+        let count = CursorPosition::Vv(self.vector().0).count_entries();
+        if incarnations.cluster().is_none() && count > 0 {
+            incarnations.begin(NO_CLUSTER, 0, 0); // keeps the earlier cursors valid
+        }
+        let step = 1 + (sys::random_u64() >> 24); // leaves room for millions of starts
+        incarnations.begin(NO_CLUSTER, count, incarnations.current().saturating_add(step));
+        self.tables.write(Durability::Immediate, |disk| {
+            Ok((disk.put_incarnations(&incarnations)?, true))
+        })?;
+        self.incarnations = Some(incarnations);
+        Ok(())
+    }
+
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        self.incarnations.as_ref()?.lineage()
+    }
+
+    fn encode_cursor(&self, vector: Vector) -> Cursor {
+        let incarnation = self.incarnations.as_ref().map_or(0, Incarnations::current);
+        CursorData { cluster: NO_CLUSTER, incarnation, at: CursorPosition::Vv(vector.0) }.encode()
     }
 
     fn lock_state(&self) -> MutexGuard<'_, State> {
@@ -272,7 +300,7 @@ impl Log {
                 state.arrivals.push(source);
                 let entry =
                     Entry { seq: state.arrivals.last(), row: LogRow { by: String::new(), what } };
-                let cursor = to_cursor(state.arrivals.head());
+                let cursor = self.encode_cursor(state.arrivals.head());
                 frames.push((entry.seq, build_frame(entry, cursor).to_bytes().into()));
             }
             state.recent.extend(frames);
@@ -590,9 +618,16 @@ impl Log {
     /// Resolves a cursor to a local position. A cursor that names no known replica belongs to
     /// another cluster.
     pub fn cursor_state(&self, cursor: &Cursor) -> CursorState {
-        let Some(CursorData { at: CursorPosition::Vv(vector), .. }) = cursor.decode() else {
+        let Some(CursorData { incarnation, at, .. }) = cursor.decode() else {
             return CursorState::Foreign;
         };
+        if let Some(incarnations) = &self.incarnations {
+            let last = CursorPosition::Vv(self.vector().0).count_entries();
+            if !incarnations.has_entry(incarnation, at.count_entries(), last) {
+                return CursorState::Foreign;
+            }
+        }
+        let CursorPosition::Vv(vector) = at else { return CursorState::Foreign };
         let vector = Vector(vector);
         let state = self.lock_state();
         if !vector.0.is_empty() && !state.arrivals.has_any_replica(&vector) {
@@ -607,7 +642,11 @@ impl Log {
     pub fn cursor(&self, seq: u64) -> Cursor {
         let state = self.lock_state();
         let is_retained = seq >= state.data.marks.low_water;
-        to_cursor(if is_retained { state.arrivals.vector_at(seq) } else { Vector::default() })
+        self.encode_cursor(if is_retained {
+            state.arrivals.vector_at(seq)
+        } else {
+            Vector::default()
+        })
     }
 
     /// The generation of the entry numbers. Changes whenever entries are renumbered.
@@ -631,12 +670,6 @@ impl Log {
 /// Whether entry numbers read from disk are still valid.
 fn is_numbering_valid(numbering: u64, state: &State) -> bool {
     numbering.is_multiple_of(2) && numbering == state.numbering
-}
-
-/// Encodes a vector as a cursor. It needs no cluster id, since the replica ids in the vector
-/// identify the log.
-fn to_cursor(vector: Vector) -> Cursor {
-    CursorData { cluster: [0; 16], incarnation: 0, at: CursorPosition::Vv(vector.0) }.encode()
 }
 
 fn map_read_error<T>(

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_control_node::sys;
-use meridian_control_wire::cursor::{Cursor, CursorPosition};
+use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::Mode;
+use meridian_control_wire::lineage::Lineage;
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -54,8 +55,6 @@ pub struct WriteAcks {
 pub struct ApStore {
     pub log: Arc<Log>,
     pub exchange: Arc<Exchange>,
-    /// The replica's id at its start.
-    pub(crate) first_id: String,
 }
 
 impl ApStore {
@@ -118,17 +117,6 @@ impl ApStore {
         }
         let acked = self.exchange.peer_table().count_holders(&wanted);
         WriteAcks { required, acked, total }
-    }
-
-    /// The vector of `cursor`, if it has operations that were lost in a restore. Only a single replica
-    /// can know that: others may still get them from a peer.
-    fn find_lost_vector(&self, cursor: &Cursor) -> Option<Vector> {
-        if self.exchange.peer_table().replica_count() > 1 {
-            return None;
-        }
-        let CursorPosition::Vv(counts) = cursor.decode()?.at else { return None };
-        let vector = Vector(counts);
-        (!self.log.vector().covers(&vector)).then_some(vector)
     }
 
     fn barrier_now(&self, basis: &'static str) -> Barrier {
@@ -325,15 +313,6 @@ impl ControlStore for ApStore {
 
     fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState> {
         Box::pin(async {
-            if let Some(lost) = self.find_lost_vector(cursor) {
-                // A snapshot of the disk keeps the id. Once per start, because each id enlarges all cursors.
-                if self.log.id() == self.first_id
-                    && let Err(error) = self.exchange.renew_id_if_stale(&lost).await
-                {
-                    tracing::error!(%error, "cannot store the new id of this replica");
-                }
-                return Ok(CursorState::Foreign);
-            }
             if let known @ CursorState::Known(_) = self.log.cursor_state(cursor) {
                 return Ok(known);
             }
@@ -344,6 +323,10 @@ impl ControlStore for ApStore {
 
     fn cursor(&self, seq: u64) -> Cursor {
         self.log.cursor(seq)
+    }
+
+    fn lineage(&self) -> Option<Lineage> {
+        self.log.lineage()
     }
 
     fn state(&self) -> StoreState {

@@ -56,7 +56,7 @@ impl SavedState {
     }
 }
 
-fn read_incarnations(transaction: &ReadTransaction) -> Result<Incarnations, TxnError> {
+pub(crate) fn read_incarnations(transaction: &ReadTransaction) -> Result<Incarnations, TxnError> {
     let names = transaction.open_table(CLUSTER)?;
     let cluster = match names.get("id")? {
         None => None,

@@ -158,21 +158,6 @@ impl Tables {
         Ok(())
     }
 
-    /// The creation time of the last `CopyMarker`, if one was recorded.
-    pub(crate) fn read_marker(&self) -> Result<Option<u64>, StoreError> {
-        self.read(|transaction| {
-            let file = transaction.open_table(FILE_META)?;
-            Ok(file.get("marker")?.map(|created_ns| created_ns.value()))
-        })
-    }
-
-    pub(crate) fn put_marker(&self, created_ns: u64) -> Result<(), StoreError> {
-        self.replace(|transaction| {
-            let mut file = transaction.open_table(FILE_META).map_err(io::Error::other)?;
-            file.insert("marker", created_ns).map(drop).map_err(io::Error::other)
-        })
-    }
-
     /// The engine's notes.
     pub(crate) fn notes(&self) -> Result<EngineNotes, StoreError> {
         self.read(|transaction| {

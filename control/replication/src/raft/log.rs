@@ -30,10 +30,10 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::disk::Disk;
-use crate::disk::copy_marker::{CopyMarker, RAFT_MARKERS};
 use crate::disk::reopenable::ReopenableDb;
 use crate::disk::space::{DiskSpace, RETRY_DELAY};
 use crate::error::StoreError;
+use crate::raft::copy_marker::CopyMarker;
 use crate::raft::log_jobs::{Job, WriteBatch};
 use crate::raft::log_memory::{LOG, META, MemoryState, create_tables, load_state};
 use crate::raft::log_meta::{LogMeta, begin_epoch, db_error, put_marker};
@@ -137,7 +137,7 @@ impl RaftLog {
         }
         let damaged = |source| StoreError::File { file: wal_file, source };
         let (wal, wal_rows) = Wal::open(wal, epoch).map_err(damaged)?;
-        let marker = CopyMarker::create(disk, RAFT_MARKERS, marker).map_err(file_error)?;
+        let marker = CopyMarker::create(disk, marker).map_err(file_error)?;
         let is_copy = marker.is_copy;
         #[cfg(feature = "simulation")]
         let is_copy = is_copy

@@ -1,4 +1,4 @@
-//! Detects a data directory that was restored from a copy.
+//! Detects a data directory that was restored from a copy: see `recovery`.
 //!
 //! The log stores the creation time of an empty marker file next to it. No tool can copy that time.
 //! The file is recreated at each start, so that a copy is also detected when only the content of
@@ -12,30 +12,25 @@ use std::io;
 use crate::disk::Disk;
 
 /// Two files, used alternately: the previous one stays until the log has recorded the new one.
-pub(crate) const RAFT_MARKERS: [&str; 2] = ["raft.mark-1", "raft.mark-2"];
-pub(crate) const AP_MARKERS: [&str; 2] = ["ap.mark-1", "ap.mark-2"];
+const MARKER_FILES: [&str; 2] = ["raft.mark-1", "raft.mark-2"];
 
 /// The marker file created at this startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CopyMarker {
+pub(super) struct CopyMarker {
     /// Whether the data directory was restored from a copy.
-    pub(crate) is_copy: bool,
+    pub(super) is_copy: bool,
     /// The creation time of the new marker; 0 if the file system does not report it.
-    pub(crate) created_ns: u64,
+    pub(super) created_ns: u64,
     last: &'static str,
 }
 
 impl CopyMarker {
     /// Creates a new marker. `recorded` is the creation time of the previous one, as recorded in
     /// the log.
-    pub(crate) fn create(
-        disk: &dyn Disk,
-        files: [&'static str; 2],
-        recorded: Option<u64>,
-    ) -> io::Result<Self> {
+    pub(super) fn create(disk: &dyn Disk, recorded: Option<u64>) -> io::Result<Self> {
         let created_ns = |name| disk.metadata(name).map(|metadata| metadata.created_ns);
         let is_last = |name| recorded.is_some() && created_ns(name) == recorded;
-        let [one, other] = files;
+        let [one, other] = MARKER_FILES;
         let (last, new) = if is_last(one) { (one, other) } else { (other, one) };
         let is_copy = recorded.is_some_and(|recorded| recorded != 0) && !is_last(last);
         disk.create_empty(new)?;
@@ -43,7 +38,7 @@ impl CopyMarker {
     }
 
     /// Removes the previous marker, after the log has recorded this one.
-    pub(crate) fn remove_previous(self, disk: &dyn Disk) -> io::Result<()> {
+    pub(super) fn remove_previous(self, disk: &dyn Disk) -> io::Result<()> {
         disk.remove(self.last)
     }
 }
@@ -55,7 +50,7 @@ mod tests {
 
     use meridian_config::control::Journal;
 
-    use super::{CopyMarker, RAFT_MARKERS};
+    use super::CopyMarker;
     use crate::disk::{Disk, FsDisk};
 
     fn disk(folder: &Path) -> FsDisk {
@@ -86,7 +81,7 @@ mod tests {
         let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (one, other) = (disk(here.path()), disk(there.path()));
         let start = |known| {
-            let mark = CopyMarker::create(&one, RAFT_MARKERS, known).unwrap();
+            let mark = CopyMarker::create(&one, known).unwrap();
             assert!(!mark.is_copy, "{known:?} {mark:?}");
             mark.remove_previous(&one).unwrap();
             Some(mark.created_ns)
@@ -99,13 +94,13 @@ mod tests {
         copy(here.path(), there.path());
         let second = start(first);
         // A crash before the log knows the new mark.
-        CopyMarker::create(&one, RAFT_MARKERS, second).unwrap();
+        CopyMarker::create(&one, second).unwrap();
         let third = start(start(second));
         next_moment(&one);
         // In another folder, and over the same files.
-        assert!(CopyMarker::create(&other, RAFT_MARKERS, first).unwrap().is_copy);
+        assert!(CopyMarker::create(&other, first).unwrap().is_copy);
         copy(there.path(), here.path());
-        assert!(CopyMarker::create(&one, RAFT_MARKERS, first).unwrap().is_copy);
+        assert!(CopyMarker::create(&one, first).unwrap().is_copy);
         assert_ne!(first, third);
     }
 }
