@@ -508,6 +508,7 @@ impl ChangeStream {
     }
 
     fn mark_caught_up(&self) {
+        self.edge.lag.mark_registered();
         if self.edge.counters.caught_up.swap(1, Ordering::Relaxed) == 0 {
             info!(target: "event", "purges and sites are up to date");
         }

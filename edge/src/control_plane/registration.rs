@@ -10,8 +10,8 @@
 //! current state, and reports this in its metrics and once in its log.
 //!
 //! A rejected registration is different: the control plane then accepts purges without waiting for
-//! this edge. So the edge applies `control_loss` immediately, and is not ready until it has
-//! registered.
+//! this edge. So the edge applies `control_loss` immediately, revalidates each use, and is not
+//! ready until it has registered.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -323,6 +323,7 @@ impl Registrar {
             reason.push_str("; check control.token_file");
         }
         self.edge.lag.reset();
+        self.edge.lag.mark_unregistered();
         if self.edge.counters.control_rejection.lock().replace(reason.clone()).is_none() {
             error!(
                 target: "event",

@@ -14,6 +14,9 @@ use crate::control_plane::site_updates::SiteRegistry;
 /// Restores the state of `edge` before it serves. `registry` has its sites.
 pub(crate) fn resume(edge: &Edge, registry: &SiteRegistry) {
     let has_control = edge.ready_after.is_some();
+    if has_control {
+        edge.lag.mark_unregistered();
+    }
     if has_control && edge.journal.has_history() {
         let synced_at = edge.journal.resume_state().and_then(|resumed| resumed.synced_at);
         edge.lag.record_restart(edge.epochs.current(), synced_at);

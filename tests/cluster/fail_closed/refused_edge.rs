@@ -15,7 +15,7 @@ const OLD: &str = "old-0123456789abcdef";
 const NEW: &str = "new-0123456789abcdef";
 
 /// A cluster in which the replica checks the token in the file `accepted`, and the edge sends that in `sent`. Only a
-/// refusal can make the edge apply `control_loss`.
+/// refusal can make the edge revalidate.
 async fn start() -> Cluster {
     let mut cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     let [accepted, sent] = ["accepted", "sent"].map(|name| {
@@ -26,7 +26,7 @@ async fn start() -> Cluster {
         Some(control) => {
             control["token_file"] = sent.clone().into();
             let site = node["site"][0].as_table_mut().unwrap();
-            site.extend(toml::toml! { control_loss = "revalidate" max_control_lag = "1h" });
+            site.extend(toml::toml! { max_control_lag = "1h" });
         }
         None => {
             let mut token = toml::toml! { name = "edges" scopes = ["edge"] };

@@ -197,7 +197,14 @@ async fn an_effective_purge_does_not_come_back_from_disk() {
     for site in ["shop", "video"] {
         assert_reply(&get(edge, site, "/page").await, "1", &[]);
         assert_reply(&get(edge, site, "/same").await, "0", &["fwd-status=304"]);
-        assert_reply(&get(edge, site, "/same").await, "0", &["; hit", "control-lag="]);
+        assert_reply(&get(edge, site, "/same").await, "0", &["fwd-status=304", "control-lag="]);
+    }
+    // A replica that the edge cannot reach would not wait for it with a second purge either.
+    for version in [2, 1] {
+        pages.version.store(version, Ordering::Relaxed);
+        for site in ["shop", "video", "app"] {
+            assert_reply(&get(edge, site, "/page").await, &version.to_string(), &[]);
+        }
     }
     pages.set_failing(true);
     for site in ["shop", "video", "app"] {

@@ -94,17 +94,21 @@ impl Tiers {
 
     /// Asserts that a page which the parent holds costs the child no origin request.
     async fn assert_parent_is_used(&mut self) {
-        // The child skips a parent that does not own the URL, or that it still considers down.
-        let (path, statuses) =
-            eventually("the child reaches its parent", WAIT_TIMEOUT, async || {
-                self.serial += 1;
-                let path = format!("/held/{}", self.serial);
-                self.parent.get(&path).await;
-                let statuses = self.child.get(&path).await.cache_statuses();
-                statuses.starts_with(&self.parent.name).then_some((path, statuses))
-            })
-            .await;
+        let (path, statuses) = self.request_held_page().await;
         assert_eq!(self.origin.count(&path), 1, "{statuses}");
+    }
+
+    /// Requests a page that the parent holds from the child. Returns its path and `Cache-Status`.
+    async fn request_held_page(&mut self) -> (String, String) {
+        // The child skips a parent that does not own the URL, or that it still considers down.
+        eventually("the child reaches its parent", WAIT_TIMEOUT, async || {
+            self.serial += 1;
+            let path = format!("/held/{}", self.serial);
+            self.parent.get(&path).await;
+            let statuses = self.child.get(&path).await.cache_statuses();
+            statuses.starts_with(&self.parent.name).then_some((path, statuses))
+        })
+        .await
     }
 
     /// Begins an incarnation after the last purge, and restarts the parent once it follows that one.
@@ -140,7 +144,9 @@ async fn a_shield_that_restarts_after_an_election_is_used() {
     // Now only its disk can tell it how the cursors compare.
     tiers.change_links(&["cut", "iad-1", "control"]).await;
     tiers.restart("iad-1").await;
-    tiers.assert_parent_is_used().await;
+    // It revalidates because it is not registered. For an unknown cursor it would bypass its cache.
+    let (_, statuses) = tiers.request_held_page().await;
+    assert!(statuses.starts_with("iad-1; fwd=stale; fwd-status=200; stored"), "{statuses}");
 }
 
 #[tokio::test]

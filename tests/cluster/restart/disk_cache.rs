@@ -109,7 +109,7 @@ async fn old_content_answers_without_the_control_plane() {
     let confirmed = back.get("/page").await;
     assert!(confirmed.cache_status().contains("fwd-status=304"), "{confirmed:?}");
     let old = back.get("/page").await;
-    assert!(old.is_hit() && old.text() == "version 0", "{old:?}");
+    assert!(old.cache_status().contains("fwd-status=304") && old.text() == "version 0", "{old:?}");
     assert_eq!(back.get("/purged").await.text(), new);
     drop(silent);
 }

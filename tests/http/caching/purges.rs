@@ -361,7 +361,7 @@ async fn responses_from_before_the_first_contact_are_dropped_once() {
     .await;
     counted(&origin, "/a", "red");
     edge.get("/a").await;
-    assert!(edge.get("/a").await.is_hit());
+    assert!(edge.get("/a").await.cache_status().contains("fwd=stale"), "cached, but unconfirmed");
     replica.hold(false);
     replica.acked("c0").await;
     assert_eq!(edge.metric("edge_purge_drops_total").await, 1.0);

@@ -280,7 +280,8 @@ async fn restarted_edges_use_the_last_known_sites() {
     let [reachable, staleness] = metrics.map(|name| edge.metric(name));
     assert_eq!((reachable.await, staleness.await), (0.0, f64::INFINITY));
     assert!(
-        reported.starts_with("fra-1; hit") && reported.ends_with("detail=\"control-lag=unknown\""),
+        reported.starts_with("fra-1; fwd=stale; fwd-status=304")
+            && reported.ends_with("detail=\"control-lag=unknown\""),
         "{reported}"
     );
     eventually("the log says it", WAIT_TIMEOUT, async || {
@@ -304,5 +305,5 @@ async fn restarted_edges_use_the_last_known_sites() {
         (!says_lag(&reply)).then_some(())
     })
     .await;
-    assert_eq!(origin.count("/a"), 2, "what it fetched before it knew the purges is dropped once");
+    assert_eq!(origin.count("/a"), 3, "what it fetched before it knew the purges is dropped once");
 }

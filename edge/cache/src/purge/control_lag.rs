@@ -47,6 +47,8 @@ pub struct ControlLag {
     lease: AtomicU64,
     /// Another process of this edge now follows the purge stream and acknowledges purges.
     is_replaced: AtomicBool,
+    /// Purges may have become effective without this edge, however recent a response is.
+    is_unregistered: AtomicBool,
     /// The last time at which the edge is known to have been absent, like `synced_at`.
     absent_at: AtomicU64,
     /// The last sync from before `absent_at`, like `synced_at`. It is only reported.
@@ -99,6 +101,7 @@ impl ControlLag {
             synced_at: AtomicU64::new(0),
             lease: AtomicU64::new(NO_LEASE),
             is_replaced: AtomicBool::new(false),
+            is_unregistered: AtomicBool::new(false),
             inherited_sync: AtomicU64::new(0),
             first_stamp: AtomicU64::new(0),
             restore_stamp: AtomicU64::new(0),
@@ -110,6 +113,16 @@ impl ControlLag {
     /// Records that this process has not registered by `now`, so no purge has waited for it.
     pub fn record_absence(&self, now: Instant) {
         self.absent_at.store(self.encode(now), Ordering::Release);
+    }
+
+    /// Makes every response unconfirmed, because purges do not wait for this edge.
+    pub fn mark_unregistered(&self) {
+        self.is_unregistered.store(true, Ordering::Release);
+    }
+
+    /// Call it once the edge has registered, and has applied the purges that its replica had then.
+    pub fn mark_registered(&self) {
+        self.is_unregistered.store(false, Ordering::Release);
     }
 
     /// Records that the disk has responses of an earlier process, with stamps below `first_stamp`.
@@ -130,10 +143,13 @@ impl ControlLag {
     }
 
     /// Whether the edge may have missed a purge of a response with this stamp: it is from before a
-    /// restore, or from before the restart and the edge has not caught up since.
+    /// restore, or from before the restart and the edge has not caught up since, or the edge is
+    /// not registered.
     #[inline]
     pub fn is_unconfirmed(&self, stamp: u64) -> bool {
-        stamp < self.first_stamp.load(Ordering::Acquire) || self.is_before_restore(stamp)
+        stamp < self.first_stamp.load(Ordering::Acquire)
+            || self.is_before_restore(stamp)
+            || self.is_unregistered.load(Ordering::Acquire)
     }
 
     /// From now on, purges reach another process of this edge, not this one. [`Self::record_sync`]
@@ -164,6 +180,7 @@ impl ControlLag {
 
     /// Records a newer sync.
     pub fn record_sync(&self, sync: SyncPoint) {
+        self.mark_registered();
         let at = self.encode(sync.at);
         let has_unconfirmed = self.first_stamp.load(Ordering::Acquire) > 0;
         if has_unconfirmed && at < self.absent_at.load(Ordering::Acquire) {
