@@ -410,7 +410,7 @@ fn format_latency(delivery: &[EdgeDelivery]) -> String {
 
 /// Fails if an edge that was waited for has not acknowledged the purge, although the purge remains
 /// valid.
-fn check_outcome(outcome: &PurgeOutcome, timeout: &str) -> Result<(), CommandError> {
+pub(crate) fn check_outcome(outcome: &PurgeOutcome, timeout: &str) -> Result<(), CommandError> {
     if outcome.receipt.edges.total == 0 && outcome.wait != PurgeWait::None.to_string() {
         return Err(CommandError::Failed(format!("{NO_EDGE}; see `meridian status`")));
     }

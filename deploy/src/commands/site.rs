@@ -14,11 +14,12 @@ use std::path::Path;
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::{site_from_json, without_defaults};
 use meridian_config::load::parse_site;
-use meridian_config::units::SiteName;
-use meridian_control_wire::purge::PurgeReceipt;
+use meridian_config::units::{HumanDuration, SiteName};
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_purge::pick_host;
+use meridian_control_wire::wait::PurgeWait;
 use meridian_edge::fingerprint::ALL_PATHS;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -27,12 +28,12 @@ use crate::cli::site::{
     SiteAddArgs, SiteArgs, SiteCommand, SiteNameArgs, SitePutArgs, SiteWriteArgs,
 };
 use crate::cli::target::TargetArgs;
-use crate::client::{Client, encode_query};
+use crate::client::encode_query;
 use crate::commands::config::site::{SITE_PREFIX, check_origins, fetch_edge_site};
 use crate::commands::config::{
     fetch_ap_etag, fetch_value, register_path, restore_file_secrets, write_register,
 };
-use crate::commands::purge::list_pending;
+use crate::commands::purge::{check_outcome, random_key, send_purge};
 use crate::commands::run::runtime;
 use crate::commands::site::confirm::Confirmation;
 use crate::commands::site::preview::Preview;
@@ -128,7 +129,9 @@ async fn write_site(
     .await?;
     let edges = confirmation.wait(&value, args.timeout.get()).await?;
     if purge {
-        purge_paths(&target.control, site, &[ALL_PATHS.to_owned()], false).await?;
+        purge_paths(target, site, &[ALL_PATHS.to_owned()], false, args.timeout)
+            .await
+            .inspect_err(|_| print_notice(&format!("site {} is saved", site.name)))?;
     } else if preview.dropped.is_empty()
         && before.is_some_and(|before| list_upstream_urls(&before) != list_upstream_urls(&value))
     {
@@ -150,25 +153,22 @@ async fn write_site(
     })
 }
 
-/// Purges these prefixes of `site`, and waits for the edges.
+/// Purges these prefixes of `site`, like `meridian purge --wait effective`.
 pub(crate) async fn purge_paths(
-    control: &Client,
+    target: &Target,
     site: &Site,
     prefixes: &[String],
     soft: bool,
+    timeout: HumanDuration,
 ) -> Result<(), CommandError> {
     let selectors = prefixes.iter().map(|path| match path.as_str() {
         ALL_PATHS => Selector::Host(pick_host(&site.hosts)),
         _ => Selector::Prefix { host: Some(pick_host(&site.hosts)), path: path.clone() },
     });
-    let request = json!({"selectors": selectors.collect::<Vec<_>>(), "soft": soft});
-    let receipt: PurgeReceipt =
-        control.post("/v1/purges?ack=effective&timeout=5s", &request).await?;
-    let pending = list_pending(&receipt.edges);
-    if !pending.is_empty() {
-        print_notice(&format!("the purge is saved, but not yet applied by {}", pending.join(", ")));
-    }
-    Ok(())
+    let request = PurgeSpec::new(selectors.collect(), soft);
+    let outcome =
+        send_purge(target, &request, random_key(), &PurgeWait::Effective, timeout.get()).await?;
+    check_outcome(&outcome, &timeout.to_string())
 }
 
 fn list_upstream_urls(site: &Value) -> Vec<&str> {

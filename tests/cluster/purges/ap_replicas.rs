@@ -100,3 +100,29 @@ async fn an_edge_gets_purges_from_both_sides_of_a_partition() {
         replica.purge_everywhere(&json!({"tag": "during"})).await;
     }
 }
+
+#[tokio::test]
+async fn no_command_succeeds_without_an_edge_that_registered_across_a_partition() {
+    let mut cluster =
+        Cluster::with_default_timeouts(&["--replicas", "2", "--consistency", "ap"]).await;
+    let control = Control::for_cluster(&cluster);
+    control.purge_everywhere(&json!({"tag": "before"})).await;
+    // Unchanged, so that only the purge is pending.
+    let file = cluster.home().join("site.toml");
+    std::fs::write(&file, cluster.run_ok(&["site", "get", "default"]).await).unwrap();
+    let put = format!("site put default {}", file.display());
+    assert!(run(&cluster, &put).await.status.success());
+    for node in ["control-2", "fra-1"] {
+        cluster.net(&["cut", "control-1", node]).await;
+    }
+    let killed = cluster.kill("fra-1");
+    cluster.wait_for_restart(&killed).await;
+    let token = cluster.token();
+    for command in ["purge --all --wait effective", &format!("{put} --purge")] {
+        let options = ["--control", control.url(), "--timeout", "2s"];
+        let words: Vec<_> = command.split(' ').chain(options).collect();
+        let ended = Process::run_with(&[("MERIDIAN_TOKEN", &token)], &words).await;
+        assert_eq!(ended.status.code(), Some(1), "{command}: {ended:?}");
+        assert!(ended.stderr.contains("only unreachable replicas know"), "{ended:?}");
+    }
+}

@@ -12,6 +12,7 @@ use std::time::Duration;
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::edge::Site;
 use meridian_config::edge::site_file::SiteFile;
+use meridian_config::units::HumanDuration;
 use meridian_config::violation::KeyPath;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::site_change::DroppedPaths;
@@ -122,7 +123,7 @@ async fn expire_paths(
     if let Some(outage) = find_outage(&target).await? {
         return Err(CommandError::Failed(format!("{} is failing", outage.origin)));
     }
-    purge_paths(&target.control, site, prefixes, true).await
+    purge_paths(&target, site, prefixes, true, HumanDuration::secs(5)).await
 }
 
 async fn replace_site(
