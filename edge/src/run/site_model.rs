@@ -13,7 +13,7 @@ use meridian_edge_proxy::site::cache_key::{KeyInput, write_key};
 use meridian_edge_proxy::site::forward_auth::SiteAuth;
 use meridian_edge_proxy::site::languages::SiteLanguages;
 use meridian_edge_proxy::site::resilience::SiteResilience;
-use meridian_edge_proxy::site::rewrite::rewrite_target;
+use meridian_edge_proxy::site::rewrite::rewrite_request;
 use meridian_edge_proxy::site::rules::SiteRules;
 use meridian_edge_proxy::site::verdict::predict_head;
 use meridian_edge_proxy::site::visitor::Visitor;
@@ -67,13 +67,13 @@ impl SiteModel {
             )
         };
         let client_rules = find_rules(uri);
+        let sent = &Destination::resolve(uri);
         let rewritten =
-            rewrite_target(site, client_rules, SCHEME, &Destination::resolve(uri), headers, None);
+            rewrite_request(site, client_rules, SCHEME, sent, headers, None, find_rules);
         let (uri, matched) =
-            rewritten.as_ref().map_or((uri, client_rules), |(to, _)| (to, find_rules(to)));
-        let matched = site.rules.follow_rewrite(client_rules, matched);
+            rewritten.as_ref().map_or((uri, client_rules), |to| (&to.target, to.matched));
         let destination = Destination::resolve(uri);
-        let client_targets = rewritten.as_ref().map(|(_, client_targets)| &**client_targets);
+        let client_targets = rewritten.as_ref().map(|to| &*to.client_targets);
         let input = KeyInput {
             client_targets,
             ..KeyInput::new(site, SCHEME, &destination, headers, matched)

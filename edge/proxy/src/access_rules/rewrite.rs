@@ -9,7 +9,7 @@ use meridian_edge_http::client_body::ClientBody;
 use crate::access_rules::decision::select_function;
 use crate::access_rules::progress::{AccessProgress, Stage};
 use crate::downstream::request_state::RequestState;
-use crate::site::rewrite::rewrite_target;
+use crate::site::rewrite::{Rewritten, rewrite_request};
 use crate::site::{Site, evaluate};
 
 /// Rewrites the target if a rule says so, and returns whether it did.
@@ -27,8 +27,16 @@ pub(super) fn apply_rewrite(
     let headers = request.headers();
     let scheme = state.scheme(headers);
     let client_targets = progress.client_targets.as_deref();
-    let rewritten = rewrite_target(site, progress.matched, scheme, target, headers, client_targets);
-    let Some((to, client_targets)) = rewritten else { return false };
+    let match_rules = |method: &Method, url: &Destination<'_>| {
+        evaluate::match_rules(site, method, url, headers, &state.visitor)
+    };
+    let rewritten =
+        rewrite_request(site, progress.matched, scheme, target, headers, client_targets, |to| {
+            match_rules(method, &Destination::resolve(to))
+        });
+    let Some(Rewritten { target: to, client_targets, mut matched }) = rewritten else {
+        return false;
+    };
     // The function may protect the client's URL, so a rewrite must not bypass it.
     let destination = Destination::resolve(&to);
     let has_function = |target| select_function(site, method, target, headers, state).is_some();
@@ -36,11 +44,6 @@ pub(super) fn apply_rewrite(
         progress.access.is_rewrite_deferred = true;
         return false;
     }
-    let match_rules = |method: &Method, url: &Destination<'_>| {
-        evaluate::match_rules(site, method, url, headers, &state.visitor)
-    };
-    let mut matched =
-        site.rules.follow_rewrite(progress.matched, match_rules(method, &destination));
     if method != Method::GET {
         // A HEAD or POST can update the response to a GET.
         let [client, own] = [target, &destination].map(|url| match_rules(&Method::GET, url));

@@ -35,7 +35,7 @@ use crate::fetch::disk_read::{self, DiskLookup};
 use crate::request::session::CacheLookup;
 use crate::site::access_rules::AccessRules;
 use crate::site::cache_key::{KeyInput, write_key};
-use crate::site::rewrite::rewrite_target;
+use crate::site::rewrite::rewrite_request;
 use crate::site::rules::RuleSet;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
@@ -185,18 +185,20 @@ fn build_key(lookup: &CacheLookup<'_>, anonymous: &HeaderMap) -> Option<String> 
     };
     let scheme = state.scheme(request.headers());
     let matched = match_rules(&target)?;
-    let rewritten = rewrite_target(site, matched, scheme, &target, anonymous, None);
-    let target = rewritten.as_ref().map_or(target, |(to, _)| Destination::resolve(to));
-    let matched = if rewritten.is_some() {
-        site.rules.follow_rewrite(matched, match_rules(&target)?)
-    } else {
-        matched
-    };
-    if site.rules.bypasses(matched) {
+    let mut is_public = true;
+    let rewritten = rewrite_request(site, matched, scheme, &target, anonymous, None, |to| {
+        let own = match_rules(&Destination::resolve(to));
+        is_public = own.is_some();
+        own.unwrap_or_default()
+    });
+    let (target, matched) = rewritten
+        .as_ref()
+        .map_or((target, matched), |to| (Destination::resolve(&to.target), to.matched));
+    if !is_public || site.rules.bypasses(matched) {
         return None;
     }
     let input = KeyInput {
-        client_targets: rewritten.as_ref().map(|(_, client_targets)| &**client_targets),
+        client_targets: rewritten.as_ref().map(|to| &*to.client_targets),
         public_url: Some(&state.read_public_url(request.headers())),
         ..KeyInput::new(site, scheme, &target, anonymous, matched)
     };

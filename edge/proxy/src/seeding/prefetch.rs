@@ -39,7 +39,7 @@ use crate::fetch::task::Fetch;
 use crate::range::{is_sliced, slices};
 use crate::respond::negotiate::precompress;
 use crate::respond::range_outcome::RangeOutcome;
-use crate::site::rewrite::rewrite_target;
+use crate::site::rewrite::rewrite_request;
 use crate::site::signatures::without_signature;
 use crate::site::{Site, evaluate};
 use crate::state::request_context::RequestContext;
@@ -433,14 +433,12 @@ impl Prefetcher<'_> {
         let destination = Destination::resolve(target);
         let matched = match_rules(&destination);
         let scheme = state.scheme(headers);
-        let rewritten = rewrite_target(site, matched, scheme, &destination, headers, None);
+        let rewritten = rewrite_request(site, matched, scheme, &destination, headers, None, |to| {
+            match_rules(&Destination::resolve(to))
+        });
         let (target, matched, client_targets) = match rewritten {
             None => (target.clone(), matched, None),
-            Some((to, client_targets)) => {
-                let matched =
-                    site.rules.follow_rewrite(matched, match_rules(&Destination::resolve(&to)));
-                (to, matched, Some(client_targets))
-            }
+            Some(to) => (to.target, to.matched, Some(to.client_targets)),
         };
         let path = target.path_and_query().map_or("/", |path| path.as_str());
         let request = Request::get(path).body(());

@@ -11,9 +11,33 @@ use crate::site::cache_key::format_purge_target;
 use crate::site::evaluate::request_url;
 use crate::site::rules::RuleSet;
 
+/// A request after its rewrite.
+pub struct Rewritten {
+    pub target: Uri,
+    pub client_targets: Arc<ClientTargets>,
+    /// The rules that caching follows.
+    pub matched: RuleSet,
+}
+
+/// Like [`rewrite_target`], with the rules for the result. `match_rules` matches the same request
+/// under another URL.
+pub fn rewrite_request(
+    site: &Site,
+    matched: RuleSet,
+    scheme: &str,
+    target: &Destination<'_>,
+    headers: &HeaderMap,
+    client_targets: Option<&ClientTargets>,
+    match_rules: impl FnOnce(&Uri) -> RuleSet,
+) -> Option<Rewritten> {
+    let (target, client_targets) =
+        rewrite_target(site, matched, scheme, target, headers, client_targets)?;
+    let matched = site.rules.follow_rewrite(matched, match_rules(&target));
+    Some(Rewritten { target, client_targets, matched })
+}
+
 /// The rewritten target, which the cache key and the origin use, and the client-facing URL. `None`:
-/// no rule rewrites it. Caching follows the rules that match the new target, after
-/// [`crate::site::rules::SiteRules::follow_rewrite`].
+/// no rule rewrites it.
 pub fn rewrite_target(
     site: &Site,
     matched: RuleSet,

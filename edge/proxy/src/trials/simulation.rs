@@ -21,7 +21,7 @@ use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::Validators;
 
 use crate::site::cache_key::{KeyInput, build_key};
-use crate::site::rewrite::rewrite_target;
+use crate::site::rewrite::rewrite_request;
 use crate::site::rules::{RuleSet, VariableValues};
 use crate::site::signatures::without_signature;
 use crate::site::verdict::predict_head;
@@ -334,20 +334,17 @@ fn make_effective(
     let ShadowRequest { scheme, visitor, .. } = request;
     let unsigned = without_signature(site, target);
     let target = unsigned.as_ref().unwrap_or(target);
-    let rewritten =
-        rewrite_target(site, matched, scheme, &Destination::resolve(target), &headers, None);
-    let (target, matched) = match &rewritten {
-        Some((target, _)) => (
-            target,
-            site.rules.follow_rewrite(matched, match_rules(site, request, target, &headers)),
-        ),
-        None => (target, matched),
-    };
+    let sent = &Destination::resolve(target);
+    let rewritten = rewrite_request(site, matched, scheme, sent, &headers, None, |to| {
+        match_rules(site, request, to, &headers)
+    });
+    let (target, matched) =
+        rewritten.as_ref().map_or((target, matched), |to| (&to.target, to.matched));
     let values =
         VariableValues { visitor, scheme, host: host::authority(target, &request.headers) };
     site.rules.edit_request_headers(matched, &mut headers, Some(&values));
     let destination = Destination::resolve(target);
-    let client_targets = rewritten.as_ref().map(|(_, client_targets)| &**client_targets);
+    let client_targets = rewritten.as_ref().map(|to| &*to.client_targets);
     let key = build_key(
         site,
         &KeyInput {

@@ -236,19 +236,20 @@ impl CompiledRule {
 
     /// Whether a response may be personal if it is fetched and cached without this rule.
     pub(super) fn limits_sharing(&self) -> bool {
-        self.bypass == Some(true)
-            || self.set_cookie == Some(SetCookie::Pass)
+        self.declares_personal()
             || self.cookies.is_some()
             || !self.request.is_empty()
             || !self.request_patterns.is_empty()
-            || !self.key_headers.is_empty()
-            || !self.key_cookies.is_empty()
     }
 
     /// Whether the rule has a setting that keeps one client's response from others.
     pub(super) fn may_separate_clients(&self) -> bool {
+        self.declares_personal() || self.overrides.lifetime == Some(Duration::ZERO)
+    }
+
+    /// Whether the rule says that responses differ between clients.
+    fn declares_personal(&self) -> bool {
         self.bypass == Some(true)
-            || self.overrides.lifetime == Some(Duration::ZERO)
             || self.set_cookie == Some(SetCookie::Pass)
             || !self.key_headers.is_empty()
             || !self.key_cookies.is_empty()
