@@ -537,7 +537,9 @@ impl Waiter<'_> {
             age,
             status,
         );
-        shield_headers::add_for_cached(core, recipient, self.key.as_str(), stored, &mut response);
+        let request = &self.context.client.headers;
+        let key = self.key.as_str();
+        shield_headers::add_for_cached(core, recipient, request, key, stored, &mut response);
         response
     }
 

@@ -447,7 +447,14 @@ impl<'a> SlicedRequest<'a> {
             respond::from_slices(client.recipient(), &view, stored, &assemble, age, &status);
         self.context.rewrite_links(&mut response);
         let key = self.key.as_str();
-        shield_headers::add_for_cached(core, client.recipient(), key, stored, &mut response);
+        shield_headers::add_for_cached(
+            core,
+            client.recipient(),
+            &client.headers,
+            key,
+            stored,
+            &mut response,
+        );
         Some(match status.fwd {
             Some(_) => self.context.count_response(outcome, response),
             None => core.count_response(site, outcome, response),

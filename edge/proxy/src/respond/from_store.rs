@@ -65,7 +65,7 @@ pub(crate) fn serve_hit(
         );
     }
     let mut response = core.count_response(site, hit_outcome(ttl), response);
-    shield_headers::add_for_cached(core, recipient, key, stored, &mut response);
+    shield_headers::add_for_cached(core, recipient, request.headers, key, stored, &mut response);
     response
 }
 

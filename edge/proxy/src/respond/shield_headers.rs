@@ -22,6 +22,7 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 use crate::collapse::flight::Flight;
 use crate::downstream::client_request::Recipient;
 use crate::state::Core;
+use crate::state::owner::report_withdrawal;
 
 /// Describes a response that is forwarded from an origin, or from a shield.
 pub(crate) fn add_for_origin<B>(
@@ -45,6 +46,7 @@ pub(crate) fn add_for_origin<B>(
 pub(crate) fn add_for_cached<B>(
     core: &Core,
     recipient: Recipient<'_>,
+    request: &HeaderMap,
     key: &str,
     stored: &CacheObject,
     response: &mut Response<B>,
@@ -59,11 +61,8 @@ pub(crate) fn add_for_cached<B>(
     };
     mark_shared(cursor, stored.head(), &stored.surrogate(), response);
     // The child would replace a cached error with its own copy, like any other.
-    if response.status().is_server_error()
-        && let Some(at) = core.edge.store.tombstones.find_latest(key)
-        && let Some(hop) = response.extensions_mut().get_mut::<HopResponse>()
-    {
-        hop.withdrawn = Some(core.mono().saturating_duration_since(at));
+    if response.status().is_server_error() {
+        report_withdrawal(core, &[key.into()], request, response);
     }
 }
 

@@ -97,13 +97,13 @@ pub(crate) fn record_report(core: &Core, client: &ClientRequest, headers: &Heade
 pub(crate) fn report_withdrawal<B>(
     core: &Core,
     keys: &[CacheKey],
-    client: &ClientRequest,
+    request: &HeaderMap,
     response: &mut Response<B>,
 ) {
     let store = &core.edge.store;
     let is_withdrawn = |old: &CacheObject| {
         let vary = &old.head().vary;
-        old.is_withdrawn() && vary.has_credential() && vary.matches(&client.headers)
+        old.is_withdrawn() && vary.has_credential() && vary.matches(request)
     };
     let find_age = |key: &CacheKey| match store.tombstones.find_latest(key.as_str()) {
         Some(at) => Some(core.mono().saturating_duration_since(at)),

@@ -110,7 +110,12 @@ impl RequestContext {
         };
         let mut response = core.count_response(site, outcome, response);
         if client.child.is_some() && response.status().is_server_error() {
-            owner::report_withdrawal(core, &self.list_fallback_keys(), client, &mut response);
+            owner::report_withdrawal(
+                core,
+                &self.list_fallback_keys(),
+                &client.headers,
+                &mut response,
+            );
         }
         let waited = core.mono().saturating_duration_since(client.received_at);
         let cause = match outcome {
