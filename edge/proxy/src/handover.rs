@@ -38,19 +38,28 @@ const MAX_IDLE_ATTEMPTS: u32 = 8;
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 const STALLED: &str = "handover_stalled";
 
-/// Runs the handovers of this edge on `core`, until `stop`.
+/// Runs the handovers of this edge and its exchange of tombstones on `core`, until `stop`.
 pub fn spawn_worker(core: &Arc<Core>, stop: CancellationToken) {
-    if !core.edge.handover.is_enabled() {
+    if core.edge.shield_protocol.is_none() {
         return;
     }
     let core = Arc::clone(core);
     drop(core.tasks.clone().spawn(stop.run_until_cancelled_owned(async move {
-        tokio::join!(send_cache(&core), tombstones::announce_withdrawals(&core));
+        let with_siblings = async {
+            if core.edge.handover.is_enabled() {
+                tokio::join!(send_cache(&core), tombstones::notify_siblings(&core));
+            }
+        };
+        tokio::join!(with_siblings, tombstones::poll_shields(&core));
     })));
 }
 
 /// Gives up this edge's URLs, and waits until their responses have moved or the timeout ends.
 pub async fn leave(edge: &Edge) {
+    tokio::join!(hand_over(edge), tombstones::wait_for_polls(edge));
+}
+
+async fn hand_over(edge: &Edge) {
     if !edge.handover.is_enabled() {
         return;
     }

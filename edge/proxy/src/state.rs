@@ -1,5 +1,6 @@
 //! The state that all cores share ([`Edge`]) and the state of each core ([`Core`]).
 
+pub(crate) mod announcements;
 pub mod handover;
 pub mod limit_log;
 pub mod miss_count;
@@ -178,6 +179,13 @@ impl Edge {
     pub(crate) fn report_limit(&self, key: &'static str, site: &Site, detail: &str) {
         self.reached_limits.record(key, self.clock.mono());
         self.log_limit(key, Some(site), detail);
+    }
+
+    /// Sends the tombstone `name` to siblings and children, unless its page has been reinstated.
+    pub(crate) fn announce_tombstone(&self, name: &CacheKey) {
+        if self.shield_protocol.is_some() {
+            self.handover.announcements.add(name, self.clock.mono());
+        }
     }
 
     /// The age of the edge's purge state.

@@ -230,7 +230,7 @@ impl Player {
             let request = Request::delete(&page.path).header("host", HOST);
             let reply = client.send(request.body(Bytes::new()).unwrap()).await.unwrap();
             assert_eq!(reply.status, 204, "{reply:?}");
-            // For `failure_ttl` after the client's last request, an edge does not ask the owner.
+            // An edge that remembers a failure does not ask the owner, whose notice is on its way.
             for (_, url) in self.nodes.list_entrances().into_iter().filter(|_| page.is_busy()) {
                 eventually(format!("{} is gone", page.path), WAIT_TIMEOUT, async || {
                     page.request(&url).await.ok().filter(|reply| reply.status != 200)

@@ -264,3 +264,46 @@ async fn a_hot_copy_made_after_a_post_in_another_region_replaces_no_error() {
         assert_eq!(reply.status, 503, "{reply:?}");
     }
 }
+
+#[tokio::test]
+async fn a_deleted_page_does_not_return_when_its_owner_dies() {
+    let region = Region::start().await;
+    let [owner, holder, third] = [0, 1, 2].map(|index| &region.edges[index]);
+    let paths: Vec<_> = region.list_paths(owner).take(2).collect();
+    let [kept, deleted] = &paths[..] else { unreachable!() };
+    for path in &paths {
+        make_hot_copy(holder, path).await;
+    }
+    Control::for_cluster(&region.cluster)
+        .purge_everywhere(&json!({"prefix": "/", "soft": true}))
+        .await;
+    post(third, deleted).await;
+    let url = format!("{}/v1/explain?url={}{deleted}", holder.admin(), holder.url);
+    eventually("the notice has arrived", WAIT_TIMEOUT, async || {
+        (Client::get(&url).await.json()["outage"]["reason"] == "withdrawn").then_some(())
+    })
+    .await;
+
+    region.origin.script_default(status(503));
+    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
+    region.cluster.kill(&owner.name);
+    for edge in [third, holder] {
+        assert_eq!(edge.get(kept).await.text(), "page");
+        let reply = edge.get(deleted).await;
+        assert_eq!(reply.status, 503, "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_siblings_copy_serves_another_encoding() {
+    let region = Region::start().await;
+    let [owner, next, holder] = region.rank("/page");
+    region.origin.script("/page", public("page").header("vary", "accept-encoding"));
+    make_hot_copy(holder, "/page").await;
+    region.origin.script("/page", status(503));
+    let url = format!("{}/page", next.url);
+    assert_eq!(Client::get_with(&url, &[("accept-encoding", "br")]).await.text(), "page");
+    let _control = freeze(region.cluster.file().controls[0].pid.unwrap());
+    region.cluster.kill(&owner.name);
+    assert_eq!(Client::get_with(&url, &[("accept-encoding", "gzip")]).await.text(), "page");
+}

@@ -407,7 +407,8 @@ async fn edges_with_another_secret_are_not_shields() {
         |edge| {
             let shield = edge.shield.as_mut().unwrap();
             shield.nodes = vec!["origin-2".parse().unwrap()];
-            edge.peers.insert("origin-2".parse().unwrap(), "127.0.0.1:9".parse().unwrap());
+            let address = edge.peers.values().next().unwrap().clone();
+            edge.peers.insert("origin-2".parse().unwrap(), address);
             edge.origin.push(toml::from_str("name = \"origin-2\"").unwrap());
         },
     ];

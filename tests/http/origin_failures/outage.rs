@@ -2,13 +2,17 @@
 //! Also the [`entry_states`] of a cached response, its [`withdrawal`], and the [`fallback`] after a failure.
 
 mod cookieless;
+mod encodings;
 mod entry_states;
 mod error_pages;
 mod fallback;
 mod last_resort;
+mod notices;
 mod rehearsal;
 mod report;
 mod withdrawal;
+
+use std::path::Path;
 
 use http::Method;
 use meridian_config::edge::Edge;
@@ -54,8 +58,18 @@ async fn wait_for_disk(edge: &EdgeProcess, urls: u32) {
 /// A shield, and an edge that uses it.
 async fn start_tiers(origin: &ScriptedOrigin, text: &'static str) -> [EdgeProcess; 2] {
     let secret = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&secret, "a-secret-of-all-the-nodes").unwrap();
-    let table = format!("secret_file = {:?}", secret.path());
+    start_tiers_with(origin, secret.path(), text, |_| {}).await
+}
+
+/// `secret` is a file that outlasts restarts. `change` applies to the child.
+async fn start_tiers_with(
+    origin: &ScriptedOrigin,
+    secret: &Path,
+    text: &'static str,
+    change: impl FnOnce(&mut Edge),
+) -> [EdgeProcess; 2] {
+    std::fs::write(secret, "a-secret-of-all-the-nodes").unwrap();
+    let table = format!("secret_file = {secret:?}");
     let shield = EdgeProcess::with_protocol(ClientProtocol::ClearText, &origin.address(), |edge| {
         configure(text)(edge);
         edge.name = "iad-1".parse().unwrap();
@@ -67,6 +81,7 @@ async fn start_tiers(origin: &ScriptedOrigin, text: &'static str) -> [EdgeProces
         edge.peers.insert("iad-1".parse().unwrap(), shield.address().parse().unwrap());
         edge.origin.push(toml::from_str("name = 'iad-1'\nconnect_timeout = '1m'").unwrap());
         edge.shield = Some(toml::from_str(&format!("nodes = ['iad-1']\n{table}")).unwrap());
+        change(edge);
     })
     .await;
     [shield, edge]

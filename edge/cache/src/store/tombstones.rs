@@ -1,6 +1,7 @@
 //! Remembers withdrawals and invalidations, for the copies that other edges still have.
 //!
-//! This edge's own responses need none: they are removed at once.
+//! This edge's own responses need none: they are removed at once. The tombstones that shields and
+//! siblings announce are kept too, as *notices*, under names of their own.
 //!
 //! # Invariants
 //! - Memory is bounded. The time of the newest forgotten tombstone stays known, so that callers can
@@ -10,6 +11,7 @@
 use std::collections::HashMap;
 use std::mem;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
@@ -21,6 +23,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::purge::relay::{LateChange, Relay};
 use crate::purge::selector::Resource;
+use crate::purge::tags::list_groups;
+use crate::store::header_lines::{HeaderFormat, unpack_head};
 use crate::store::key::{CacheKey, resource};
 
 /// Max memory of each of the four generations.
@@ -87,6 +91,43 @@ pub fn list_names(key: &str) -> impl Iterator<Item = CacheKey> {
     urls.chain([key.into()]).chain(redact_name(key))
 }
 
+/// Like [`list_names`], with the groups of a response.
+pub fn list_response_names(key: &str, head: &StoredHead) -> Vec<CacheKey> {
+    let url = resource(key);
+    let groups = list_groups(head).into_iter().map(|group| name_group(&url, &group));
+    list_names(key).chain(groups).collect()
+}
+
+/// Whether `name` is that of a URL or a group.
+pub fn is_invalidation(name: &str) -> bool {
+    matches!(name.split(' ').nth(1), Some("*" | "group"))
+}
+
+pub fn is_notice(name: &str) -> bool {
+    name.split_once(' ').is_some_and(|(_, rest)| rest.starts_with('~'))
+}
+
+/// The sender of a notice. Times shift in transit, so a notice may cover the response that followed
+/// it. Therefore it applies only to copies, whose original can still be served.
+#[derive(Debug, Clone, Copy)]
+pub enum Announcer {
+    Shield,
+    /// Its notices apply only to hot copies.
+    Sibling,
+}
+
+impl Announcer {
+    /// The name of its notice of the tombstone `name`.
+    pub fn name_notice(self, name: &CacheKey) -> CacheKey {
+        let mark = match self {
+            Self::Shield => " ~shield:",
+            Self::Sibling => " ~sibling:",
+        };
+        let redacted = redact_name(name.as_str());
+        redacted.as_ref().unwrap_or(name).as_str().replacen(' ', mark, 1).as_str().into()
+    }
+}
+
 #[derive(Debug, Default)]
 struct Generations {
     newer: HashMap<CacheKey, Tombstone>,
@@ -147,12 +188,14 @@ impl Tables {
 #[derive(Debug, Default)]
 pub struct Tombstones {
     tables: Mutex<Tables>,
+    has_notices: AtomicBool,
     /// Set once the disk goes to a new process.
     successor: OnceLock<(Relay, SharedClock)>,
 }
 
 impl Tombstones {
     pub fn record(&self, name: &CacheKey, mut tombstone: Tombstone) {
+        self.has_notices.fetch_or(is_notice(name.as_str()), Ordering::Relaxed);
         let mut tables = self.tables.lock();
         if let Some(known) = tables.get(name.as_str()) {
             let was_cached = known.was_cached || tombstone.was_cached;
@@ -179,6 +222,19 @@ impl Tombstones {
 
     pub(crate) fn attach_relay(&self, relay: Relay, clock: SharedClock) {
         drop(self.successor.set((relay, clock)));
+    }
+
+    /// Whether another edge has announced that the original of a copy is withdrawn or invalidated.
+    pub fn has_notice(&self, key: &str, head: &StoredHead<impl HeaderFormat>) -> bool {
+        if !self.has_notices.load(Ordering::Relaxed) {
+            return false;
+        }
+        let names = list_response_names(key, &unpack_head(head));
+        let is_covered = |announcer: Announcer| {
+            let find = |name| self.get(announcer.name_notice(name).as_str());
+            names.iter().filter_map(find).any(|notice| notice.covers(head))
+        };
+        is_covered(Announcer::Shield) || head.is_hot_copy && is_covered(Announcer::Sibling)
     }
 
     /// When `key` was last withdrawn, or its URL invalidated.
@@ -214,7 +270,7 @@ impl Tombstones {
         self.tables.lock().select(was_cached).revision
     }
 
-    pub(crate) fn list_table(&self, was_cached: bool) -> Vec<(CacheKey, Tombstone)> {
+    pub fn list_table(&self, was_cached: bool) -> Vec<(CacheKey, Tombstone)> {
         self.tables.lock().select(was_cached).list().collect()
     }
 }

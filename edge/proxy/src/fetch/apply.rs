@@ -176,7 +176,7 @@ impl RequestContext {
         if withdrawn.iter().any(is_worth_a_recheck) {
             start_recheck(self, key);
         } else if was_public {
-            core.edge.handover.announce_withdrawal(key);
+            core.edge.announce_tombstone(key);
         }
     }
 }
@@ -197,4 +197,8 @@ fn record_tombstone(context: &RequestContext, key: &CacheKey, finding: &UrlFindi
         variants.iter().any(|old| Some(old.head().status) != spared)
     };
     store.tombstones.record(key, Tombstone { at: core.mono(), spared, was_cached });
+    // An evicted page gets no recheck, but its copies may remain.
+    if was_cached && variants.is_empty() {
+        core.edge.announce_tombstone(key);
+    }
 }

@@ -41,7 +41,7 @@ pub(super) fn start_recheck(rejected: &RequestContext, key: &CacheKey) {
     let context = build_anonymous_context(rejected, key);
     let permit = Arc::clone(&core.edge.background).try_acquire_owned();
     let (Some(context), Ok(permit)) = (context, permit) else {
-        core.edge.handover.announce_withdrawal(key);
+        core.edge.announce_tombstone(key);
         return core.edge.counters.count_recheck(RecheckResult::Skipped);
     };
     core.edge.counters.rechecks_running.fetch_add(1, Relaxed);
@@ -51,7 +51,7 @@ pub(super) fn start_recheck(rejected: &RequestContext, key: &CacheKey) {
     drop(core.tasks.spawn(async move {
         let result = recheck(&context, &key, rank, leader).await;
         drop(permit);
-        context.core.edge.handover.announce_withdrawal(&key);
+        context.core.edge.announce_tombstone(&key);
         let counters = &context.core.edge.counters;
         counters.count_recheck(result);
         counters.rechecks_running.fetch_sub(1, Relaxed);

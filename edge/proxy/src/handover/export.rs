@@ -60,6 +60,8 @@ pub(crate) async fn export_copy(
     let mut variants = load_variants(edge, site, &key).await;
     variants
         .retain(|stored| may_move(stored) && (request.accepts_hot_copy || !is_hot_copy(stored)));
+    // An edge that has just started may lack the notice.
+    variants.retain(|stored| !edge.store.tombstones.has_notice(stored.key(), stored.head()));
 
     // A slice has too few headers to be judged, so it travels with those of its file.
     let mut described: Vec<_> = variants.iter().map(|stored| (stored, stored.clone())).collect();

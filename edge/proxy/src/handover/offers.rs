@@ -16,7 +16,7 @@ use meridian_edge_upstream::siblings::{Role, Sibling, SiblingView};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use crate::fetch::sibling::message::{Message, MoveResult, OfferedKey, Report, call_sibling};
+use crate::fetch::sibling::message::{Message, MoveResult, OfferedKey, Report, call_edge};
 use crate::handover::export::may_move;
 use crate::range::slices;
 use crate::state::{Core, Edge};
@@ -51,7 +51,7 @@ impl<'a> Recipient<'a> {
                 *key = core.edge.sites.load().export_key(key).into();
             }
             let message = Message::Offer { sender: core.edge.name.clone(), entries };
-            let reply = call_sibling(core, self.sibling, &message, OFFER_TIMEOUT).await;
+            let reply = call_edge(core, &self.sibling.upstream, &message, OFFER_TIMEOUT).await;
             self.has_failed.store(reply.is_err(), Relaxed);
             let results: Vec<MoveResult> = reply.unwrap_or_default();
             for (entry, result) in batch.iter().zip(results) {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tracing::{debug, info, warn};
 
 use crate::fetch::sibling::message::{
-    Message, MessageError, Report, Status, StatusReply, call_sibling,
+    Message, MessageError, Report, Status, StatusReply, call_edge,
 };
 use crate::handover::offers::{Recipient, offer_cache};
 use crate::handover::tombstones;
@@ -134,7 +134,7 @@ impl<'a> Sender<'a> {
         // In a task, because the reply has the tombstones only once.
         let call = self.core.tasks.spawn(async move {
             let mut reply: StatusReply =
-                call_sibling(&core, &sibling, &message, STATUS_TIMEOUT).await?;
+                call_edge(&core, &sibling.upstream, &message, STATUS_TIMEOUT).await?;
             tombstones::apply(&core, std::mem::take(&mut reply.tombstones), true).await;
             Ok(reply)
         });

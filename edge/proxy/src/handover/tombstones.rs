@@ -1,40 +1,135 @@
-//! Sends [tombstones](meridian_edge_cache::store::tombstones) to siblings, and applies theirs.
+//! Sends [tombstones](meridian_edge_cache::store::tombstones) to siblings and children, and applies
+//! those of others.
+//!
+//! # Invariants
+//! - A tombstone goes to the edges with copies when it is made. In an outage, its edge may be gone,
+//!   or may not be asked.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use meridian_control_node::sys;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_cache::store::tombstones::{Tombstone, list_names};
+use meridian_edge_cache::store::tombstones::{
+    Announcer, Tombstone, is_invalidation, is_notice, list_names,
+};
+use meridian_edge_upstream::owner_key::OwnerKey;
+use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::siblings::{Sibling, SiblingView};
+use tokio::time::sleep;
 
-use crate::fetch::sibling::message::{Message, SentTombstone, call_sibling};
+use crate::fetch::sibling::message::{Message, MessageError, PollReply, SentTombstone, call_edge};
 use crate::handover::export::load_variants;
+use crate::state::announcements::Position;
 use crate::state::{Core, Edge};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause between messages to siblings, so that many POSTs share one.
+const BATCH_INTERVAL: Duration = Duration::from_millis(50);
+/// Children poll, because a shield has no address for them.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The same for a shield of an older version, which logs each poll.
+const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(10);
+/// How long after its last announcement a shield does not stop.
+const LINGER_TIME: Duration = Duration::from_secs(1);
 
-/// Tells all siblings when the origin has withdrawn a cached page. So their copies are gone even if
-/// this edge dies with its tombstones.
-pub(super) async fn announce_withdrawals(core: &Core) {
+/// Sends the announced tombstones to all siblings.
+pub(super) async fn notify_siblings(core: &Core) {
     let edge = &core.edge;
+    let announcements = &edge.handover.announcements;
+    let mut count = 0;
     loop {
-        let keys = edge.handover.take_withdrawals().await;
-        let find =
-            |key: &CacheKey| Some(encode(edge, key, edge.store.tombstones.get(key.as_str())?));
-        let list: Vec<_> = keys.iter().filter_map(find).collect();
+        announcements.added.notified().await;
+        let mut batch = announcements.read_after(count);
+        count = batch.count;
+        let peers = edge.peers.load_full();
+        // All members may have recorded an invalidation, but one message is enough.
+        batch.names.retain(|name| {
+            let key = OwnerKey::from_cache_key(name.as_str());
+            !is_invalidation(name.as_str()) || peers.find_owner(key, core.mono()).is_none()
+        });
+        let list = encode_named(edge, &batch.names);
         if list.is_empty() {
             continue;
         }
         let message = Message::Tombstones { list, is_for_owner: false };
-        let peers = edge.peers.load_full();
         let mut calls = Vec::new();
         for sibling in peers.siblings.siblings.iter().filter(|it| !it.contact.is_unsupported) {
-            calls.push(call_sibling::<()>(core, sibling, &message, TIMEOUT));
+            calls.push(call_edge::<()>(core, &sibling.upstream, &message, TIMEOUT));
         }
         join_all(calls).await;
+        sleep(BATCH_INTERVAL).await;
+    }
+}
+
+/// What a child remembers of its last poll of one shield.
+#[derive(Clone, Copy, Default)]
+struct PollState {
+    position: Option<Position>,
+    paused_until: Option<Instant>,
+}
+
+/// Records what the shields of this edge announce.
+pub(super) async fn poll_shields(core: &Core) {
+    let edge = &core.edge;
+    let mut states = HashMap::<String, PollState>::new();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let shields = edge.peers.load().select_shields(&edge.settings().shields).all().to_vec();
+        let mut polls = Vec::new();
+        for shield in &shields {
+            polls.push(poll_shield(core, shield, states.remove(&shield.name).unwrap_or_default()));
+        }
+        let polled = join_all(polls).await;
+        states = shields.iter().map(|shield| shield.name.clone()).zip(polled).collect();
+    }
+}
+
+async fn poll_shield(core: &Core, shield: &Arc<Upstream>, mut state: PollState) -> PollState {
+    if !shield.guard.is_up(core.mono()) || state.paused_until > Some(core.mono()) {
+        return state;
+    }
+    let message = Message::Poll { after: state.position };
+    match call_edge::<PollReply>(core, shield, &message, TIMEOUT).await {
+        Ok(reply) => {
+            let now = core.mono();
+            for sent in &reply.tombstones {
+                let (name, tombstone) = decode(&core.edge, sent, now);
+                core.edge.store.tombstones.record(&Announcer::Shield.name_notice(&name), tombstone);
+            }
+            state.position = Some(reply.position);
+        }
+        Err(MessageError::Unsupported) => {
+            state.paused_until = Some(core.mono() + UNSUPPORTED_INTERVAL);
+        }
+        Err(MessageError::Failed(_)) => {} // requests report a shield that fails
+    }
+    state
+}
+
+/// A child that may have missed announcements also gets the tombstones of all cached pages.
+pub(crate) fn answer_poll(edge: &Edge, after: Option<Position>) -> PollReply {
+    edge.handover.has_children.store(true, Relaxed);
+    let process = edge.handover.process;
+    let known = after.filter(|position| position.process == process);
+    let mut batch = edge.handover.announcements.read_after(known.map_or(0, |known| known.count));
+    if known.is_none() || batch.has_gap {
+        let all = edge.store.tombstones.list_table(true).into_iter().map(|(name, _)| name);
+        batch.names.extend(all.filter(|name| !is_notice(name.as_str())));
+    }
+    let position = Position { process, count: batch.count };
+    PollReply { position, tombstones: encode_named(edge, &batch.names) }
+}
+
+/// Gives the children of a stopping shield the time for another poll, if it has news.
+pub(super) async fn wait_for_polls(edge: &Edge) {
+    if edge.handover.has_children.load(Relaxed)
+        && let Some(at) = edge.handover.announcements.find_latest()
+    {
+        sleep((at + LINGER_TIME).saturating_duration_since(edge.clock.mono())).await;
     }
 }
 
@@ -49,7 +144,7 @@ pub(super) async fn send_to_owners(
         let list = select_for(&core.edge, view, owner.name(), &current);
         if !list.is_empty() {
             let message = Message::Tombstones { list, is_for_owner: true };
-            let sent = call_sibling::<()>(core, owner, &message, TIMEOUT).await;
+            let sent = call_edge::<()>(core, &owner.upstream, &message, TIMEOUT).await;
             sent.map_err(|error| format!("{}: {error}", owner.name()))?;
         }
     }
@@ -90,6 +185,12 @@ pub(super) fn select_for(
     owned.map(|(name, tombstone)| encode(edge, name, *tombstone)).collect()
 }
 
+fn encode_named(edge: &Edge, names: &[CacheKey]) -> Vec<SentTombstone> {
+    let find =
+        |name: &CacheKey| Some(encode(edge, name, edge.store.tombstones.get(name.as_str())?));
+    names.iter().filter_map(find).collect()
+}
+
 fn encode(edge: &Edge, name: &CacheKey, tombstone: Tombstone) -> SentTombstone {
     SentTombstone {
         name: edge.sites.load().export_key(name.as_str()),
@@ -99,18 +200,22 @@ fn encode(edge: &Edge, name: &CacheKey, tombstone: Tombstone) -> SentTombstone {
     }
 }
 
+fn decode(edge: &Edge, sent: &SentTombstone, now: Instant) -> (CacheKey, Tombstone) {
+    let tombstone = Tombstone::from_age(now, sent.age, sent.spared, sent.was_cached);
+    (edge.sites.load().import_key(&sent.name), tombstone)
+}
+
 /// Drops the responses that a sibling's tombstones cover.
 pub(crate) async fn apply(core: &Core, list: Vec<SentTombstone>, is_for_owner: bool) {
     let edge = &core.edge;
     let now = core.mono();
     let mut received = HashMap::new();
-    for SentTombstone { name, age, spared, was_cached } in list {
-        let name = edge.sites.load().import_key(&name);
-        let tombstone = Tombstone::from_age(now, age, spared, was_cached);
-        // Other edges would not learn when the page is reinstated.
-        if is_for_owner {
-            edge.store.tombstones.record(&name, tombstone);
-        }
+    for sent in list {
+        let (name, tombstone) = decode(edge, &sent, now);
+        // Only the owner learns when the page is reinstated, so others must not refuse its original.
+        let recorded =
+            if is_for_owner { name.clone() } else { Announcer::Sibling.name_notice(&name) };
+        edge.store.tombstones.record(&recorded, tombstone);
         let site = edge.sites.load().by_name(name.resource().site).cloned();
         let is_covered = match site {
             Some(site) => {

@@ -42,11 +42,15 @@ pub(super) fn handle_if_message(
         HopKind::Invalidation => {
             invalidation::apply_message(edge, request.headers(), &child, response)
         }
-        HopKind::Handover if edge.handover.is_enabled() => {
+        HopKind::Handover => {
             let core = Arc::clone(core);
             let body = mem::take(request.body_mut());
             ResponseFuture::pending(async move {
-                let reply = answer_sibling(&core, &child, body).await;
+                let reply = match read_message(body).await {
+                    Some(message) if !is_supported(&core, &message) => return response,
+                    Some(message) => answer_message(&core, &child, message).await,
+                    None => None,
+                };
                 let mut reply = reply.unwrap_or_else(|| {
                     refuse(StatusCode::BAD_REQUEST, "unknown message or sender")
                 });
@@ -54,17 +58,26 @@ pub(super) fn handle_if_message(
                 reply
             })
         }
-        HopKind::Handover | HopKind::ToOwner | HopKind::ToShield => ResponseFuture::ready(response),
+        HopKind::ToOwner | HopKind::ToShield => ResponseFuture::ready(response),
     }
 }
 
-async fn answer_sibling(
+async fn read_message(body: ClientBody) -> Option<Message> {
+    let json = Limited::new(body, MAX_MESSAGE_SIZE).collect().await.ok()?.to_bytes();
+    serde_json::from_slice(&json).ok()
+}
+
+fn is_supported(core: &Core, message: &Message) -> bool {
+    core.edge.handover.is_enabled() || matches!(message, Message::Poll { .. })
+}
+
+async fn answer_message(
     core: &Arc<Core>,
     child: &ChildEdge,
-    body: ClientBody,
+    message: Message,
 ) -> Option<Response<Body>> {
-    let json = Limited::new(body, MAX_MESSAGE_SIZE).collect().await.ok()?.to_bytes();
-    match serde_json::from_slice(&json).ok()? {
+    match message {
+        Message::Poll { after } => encode_reply(&tombstones::answer_poll(&core.edge, after)),
         Message::Status(status) => encode_reply(&receiver::accept_status(core, status).await),
         Message::Tombstones { list, is_for_owner } => {
             tombstones::apply(core, list, is_for_owner).await;

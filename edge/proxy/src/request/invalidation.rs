@@ -53,15 +53,20 @@ impl Invalidation<'_> {
         stamp
     }
 
-    /// Keeps older copies from moving to this edge, and from replacing its errors at a child. Call it
+    /// Keeps older copies from moving to this edge, and from replacing errors at other edges. Call it
     /// before [`Self::apply`], which stops those that are on their way.
     pub(super) fn record_tombstones(&self, edge: &Edge) {
         let Some(own) = self.keys.first().filter(|_| edge.shield_protocol.is_some()) else {
             return;
         };
-        let tombstone = Tombstone { at: edge.clock.mono(), spared: None, was_cached: true };
+        let at = edge.clock.mono();
+        let record = |name: CacheKey, was_cached| {
+            edge.store.tombstones.record(&name, Tombstone { at, spared: None, was_cached });
+            // Even without `was_cached`, which misses the other keys of a URL.
+            edge.announce_tombstone(&name);
+        };
         for group in parse_groups(self.headers, &CACHE_GROUP_INVALIDATION) {
-            edge.store.tombstones.record(&name_group(&own.resource(), &group), tombstone);
+            record(name_group(&own.resource(), &group), true);
         }
         for key in &self.keys {
             // A child's message has the scheme `http` for both.
@@ -71,9 +76,7 @@ impl Invalidation<'_> {
                     || edge.disk.as_ref().is_some_and(|disk| disk.may_contain(key))
             });
             for url in key.resource().split_targets() {
-                edge.store
-                    .tombstones
-                    .record(&name_url(&url), Tombstone { was_cached, ..tombstone });
+                record(name_url(&url), was_cached);
             }
         }
     }

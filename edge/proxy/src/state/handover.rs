@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 use meridian_config::edge::shield::Shield;
 use meridian_edge_cache::store::key::CacheKey;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OnceCell};
+use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-/// Max withdrawals that wait to be announced. Siblings learn of others when they next ask the owner.
-const MAX_WITHDRAWALS: usize = 4_096;
+use crate::state::announcements::Announcements;
 
 /// A search for one key at the siblings, which requests share. It holds the time of its end.
 pub(crate) type Search = Arc<OnceCell<Instant>>;
@@ -30,8 +29,9 @@ pub struct HandoverState {
     pub(crate) searches: Mutex<HashMap<(CacheKey, bool), Search>>,
     /// The latest sibling that stopped before its handover was complete, and when.
     pub(crate) incomplete: Mutex<Option<(String, Instant)>>,
-    withdrawals: Mutex<Vec<CacheKey>>,
-    has_withdrawals: Notify,
+    pub(crate) announcements: Announcements,
+    /// A child has polled this process.
+    pub(crate) has_children: AtomicBool,
     pub counters: HandoverCounters,
 }
 
@@ -51,19 +51,5 @@ impl HandoverState {
 
     pub fn is_enabled(&self) -> bool {
         !self.timeout.is_zero()
-    }
-
-    /// Makes the siblings drop their copies of `key`, unless it has been reinstated.
-    pub(crate) fn announce_withdrawal(&self, key: &CacheKey) {
-        let mut withdrawals = self.withdrawals.lock();
-        if self.is_enabled() && withdrawals.len() < MAX_WITHDRAWALS {
-            withdrawals.push(key.clone());
-            self.has_withdrawals.notify_one();
-        }
-    }
-
-    pub(crate) async fn take_withdrawals(&self) -> Vec<CacheKey> {
-        self.has_withdrawals.notified().await;
-        std::mem::take(&mut *self.withdrawals.lock())
     }
 }

@@ -291,7 +291,7 @@ fn judge_response(
     let raised = find_current_stale_limit(site, *matched, stored, cause);
     let stale_time = head.time_left(stale_window.get().max(raised).min(site.policy.stale_max), now);
     let request = &RequestView { method: &Method::GET, headers };
-    let (reason, remaining) =
+    let (reason, mut remaining) =
         match evaluate::decide_cache(site, *matched, request, Lookup::Found(stored.clone()), now) {
             Decision::Serve { ttl, .. } => {
                 (if ttl > 0 { "fresh" } else { "stale" }, stale_time.max(last_resort_time))
@@ -303,6 +303,12 @@ fn judge_response(
             },
             Decision::Unsatisfiable => ("", Duration::ZERO),
         };
+    if edge.store.tombstones.has_notice(stored.key(), stored.head()) {
+        remaining = remaining.min(head.time_left(head.stale_while_revalidate.get(), now));
+        if remaining.is_zero() {
+            return failure_verdict("withdrawn", None);
+        }
+    }
     let is_fresh = reason == "fresh";
     // Neither a request nor a seed replaces a fresh response.
     let fix = suggest_fix(resolved, stored).filter(|fix| !is_fresh || *fix != Fix::Seed);

@@ -14,14 +14,14 @@ use http::{HeaderMap, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use meridian_edge_cache::purge::epochs::PurgeMark;
-use meridian_edge_cache::purge::tags::{hash_labels, list_groups};
+use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::{Rope, StoredBody};
 use meridian_edge_cache::store::commit::{MergeAction, NewEntry};
-use meridian_edge_cache::store::key::{CacheKey, ERROR_PAGE, resource, split_subkey};
+use meridian_edge_cache::store::key::{CacheKey, ERROR_PAGE, split_subkey};
 use meridian_edge_cache::store::memory::Reservation;
 use meridian_edge_cache::store::ticket::Ticket;
-use meridian_edge_cache::store::tombstones::{AGE_TOLERANCE, list_names, name_group};
+use meridian_edge_cache::store::tombstones::{AGE_TOLERANCE, list_response_names};
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits};
@@ -154,10 +154,11 @@ impl Import<'_> {
         };
         let key = core.edge.sites.load().export_key(key.as_str());
         let message = Message::Fetch(CopyRequest { key, variant, accepts_hot_copy });
-        let response = send_message(core, sibling, &hop, &message).await.map_err(|error| {
-            debug!(sibling = sibling.name(), %error, "cannot fetch a cached response");
-            MoveResult::Failed
-        })?;
+        let response =
+            send_message(core, &sibling.upstream, &hop, &message).await.map_err(|error| {
+                debug!(sibling = sibling.name(), %error, "cannot fetch a cached response");
+                MoveResult::Failed
+            })?;
         if response.status() == StatusCode::NOT_FOUND {
             return Err(MoveResult::Absent);
         }
@@ -234,9 +235,7 @@ impl Import<'_> {
     fn check_tombstones(&self, key: &str, head: &Storable) -> Result<(), MoveResult> {
         let edge = &self.core.edge;
         let tombstones = &edge.store.tombstones;
-        let url = resource(key);
-        let groups = list_groups(head);
-        let names = list_names(key).chain(groups.iter().map(|group| name_group(&url, group)));
+        let names = list_response_names(key, head).into_iter();
         if names.filter_map(|name| tombstones.get(name.as_str())).any(|it| it.covers(head)) {
             return Err(MoveResult::Obsolete);
         }

@@ -1,4 +1,4 @@
-//! The messages between siblings.
+//! The messages between siblings, and the one from a child to its shield.
 //!
 //! Each is the JSON body of an `OPTIONS *`, which no edge of any version forwards to an origin. Times
 //! are sent as ages, so clocks need not agree.
@@ -14,8 +14,8 @@ use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::hop_request::{HopKind, HopRequest};
 use meridian_edge_upstream::request::OriginRequest;
 use meridian_edge_upstream::request_headers::RequestHeaderLines;
+use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_protocol::is_from_shield;
-use meridian_edge_upstream::siblings::Sibling;
 use meridian_edge_upstream::subrequest::send_unreported;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use crate::downstream::uncounted::{COUNTED_BY_PEER, UNCOUNTED};
 use crate::state::Core;
+use crate::state::announcements::Position;
 
 /// Max size of a message or its reply. All tombstones of an edge fit.
 pub(crate) const MAX_MESSAGE_SIZE: usize = 16 << 20;
@@ -38,6 +39,14 @@ pub(crate) enum Message {
     Offer { sender: String, entries: Vec<OfferedKey> },
     /// The reply is a [copy](super::copy), or 404.
     Fetch(CopyRequest),
+    /// From a child, with the position in the last [`PollReply`] that it got.
+    Poll { after: Option<Position> },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PollReply {
+    pub(crate) position: Position,
+    pub(crate) tombstones: Vec<SentTombstone>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -128,7 +137,7 @@ impl MessageError {
 /// Sends `message`, and returns the head of the reply. The caller limits the time.
 pub(super) async fn send_message(
     core: &Core,
-    sibling: &Sibling,
+    recipient: &Arc<Upstream>,
     hop: &HopRequest,
     message: &Message,
 ) -> Result<Response<UpstreamBody>, MessageError> {
@@ -136,12 +145,12 @@ pub(super) async fn send_message(
     let json = serde_json::to_vec(message).map_err(MessageError::from_cause)?;
     let body = RequestBody::Buffered(json.into(), BodyReservation::default());
     let mut lines = RequestHeaderLines::default();
-    lines.push(&header::HOST, &sibling.upstream.authority);
+    lines.push(&header::HOST, &recipient.authority);
     protocol.write_request(hop, &mut lines);
     lines.push(&UNCOUNTED, &COUNTED_BY_PEER);
     lines.extend(body.framing_header(true));
     let request = OriginRequest { method: Method::OPTIONS, body, ..OriginRequest::get("*", lines) };
-    let response = send_unreported(&sibling.upstream, request, core.index, &core.tasks).await;
+    let response = send_unreported(recipient, request, core.index, &core.tasks).await;
     let response = response.map_err(MessageError::from_cause)?;
     if is_from_shield(response.headers()) {
         return Ok(response);
@@ -149,20 +158,20 @@ pub(super) async fn send_message(
     if response.status() != StatusCode::NO_CONTENT {
         return Err(MessageError::from_cause(response.status()));
     }
-    core.edge.peers.update(|roster| roster.edit_contact(sibling.name()).is_unsupported = true);
+    core.edge.peers.update(|roster| roster.edit_contact(&recipient.name).is_unsupported = true);
     Err(MessageError::Unsupported)
 }
 
 /// Sends a message whose reply is JSON.
-pub(crate) async fn call_sibling<T: DeserializeOwned>(
+pub(crate) async fn call_edge<T: DeserializeOwned>(
     core: &Core,
-    sibling: &Sibling,
+    recipient: &Arc<Upstream>,
     message: &Message,
     limit: Duration,
 ) -> Result<T, MessageError> {
     let call = async {
         let hop = HopRequest::for_message(HopKind::Handover, "*");
-        let response = send_message(core, sibling, &hop, message).await?;
+        let response = send_message(core, recipient, &hop, message).await?;
         if response.status() != StatusCode::OK {
             return Err(MessageError::from_cause(response.status()));
         }
