@@ -107,11 +107,16 @@ impl UrlFinding {
         let is_same_variant = old.vary.matches(request) && old.vary.covers(identity);
         let is_stale = !may_serve_fresh(old, now);
         let is_older = old.arrived <= self.sent_at;
+        let is_stale_and_shared = is_stale && !old.vary.has_credential();
         match self.kind {
             Kind::Hidden | Kind::Rejected if is_same_variant || identity.is_anonymous() => {
                 CacheEffect::Withdraw
             }
-            Kind::Rejected if is_stale && !old.vary.has_credential() => CacheEffect::Withdraw,
+            Kind::Rejected if is_stale_and_shared => CacheEffect::Withdraw,
+            // The cache key names this user, so no anonymous request will ever withdraw the response.
+            Kind::Hidden if is_stale_and_shared && identity.has_auth_user() => {
+                CacheEffect::Withdraw
+            }
             Kind::Newer if is_same_variant && is_older => CacheEffect::Outdate,
             Kind::NewerWithCookie if is_same_variant && is_older && is_stale => {
                 CacheEffect::Outdate

@@ -520,3 +520,28 @@ async fn a_withdrawal_covers_all_variants_unless_one_user_was_refused() {
     }
     wrong.assert_none();
 }
+
+#[tokio::test]
+async fn a_login_redirect_withdraws_the_copy_of_one_forward_auth_user() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/auth", |request| {
+        status(200).header("remote-user", request.header("cookie").unwrap())
+    });
+    let rule = format!(
+        "[[rule]]\nforward_auth = {{ url = '{}/auth', copy_headers = ['Remote-User'], timeout = '1m' }}",
+        origin.url()
+    );
+    let edge = start_edge(&origin, rule.leak(), |_| {}).await;
+    for (name, refusal) in list_refusals() {
+        let path = format!("/{name}");
+        let visit = async |user: &str| edge.get_with(&path, &[("cookie", user)]).await;
+        origin.script(&path, page("old", STALE));
+        visit("sid=anna").await;
+        visit("sid=ben").await;
+        origin.script(&path, refusal);
+        visit("sid=anna").await;
+        origin.script(&path, status(500));
+        assert_ne!(visit("sid=anna").await.text(), "old", "{name}");
+        assert_eq!(visit("sid=ben").await.text(), "old", "{name}");
+    }
+}
