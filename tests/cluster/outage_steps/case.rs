@@ -26,6 +26,8 @@ pub(super) struct Case {
 pub(super) struct Setup {
     pub(super) edges: usize,
     pub(super) shields: usize,
+    /// The shields are members of the edges' region cache.
+    pub(super) has_local_shields: bool,
     pub(super) has_disks: bool,
     /// The site starts in the edges' files, as under Helm, and not in the control plane.
     pub(super) has_site_in_file: bool,
@@ -75,8 +77,17 @@ pub(super) enum Step {
     Visit(Id),
 }
 
+impl Setup {
+    pub(super) fn find_region(self, id: Id) -> &'static str {
+        match id {
+            Id::Shield(number) if self.has_local_shields => Id::Edge(number).region(),
+            _ => id.region(),
+        }
+    }
+}
+
 impl Id {
-    pub(super) fn region(self) -> &'static str {
+    fn region(self) -> &'static str {
         match self {
             Self::Edge(_) => "fra",
             Self::Shield(_) => "iad",
@@ -97,6 +108,7 @@ impl Case {
         let setup = Setup {
             edges: rng.random_range(2..=3),
             shields: if number & 2 == 0 { 0 } else { rng.random_range(1..=2) },
+            has_local_shields: number.is_multiple_of(3),
             has_disks: number & 1 == 1,
             has_site_in_file: rng.random(),
         };

@@ -91,7 +91,7 @@ impl Nodes {
              [[site]]\nname = 'downloads'\nhosts = ['{DOWNLOAD_HOST}']\norigins = ['downloads']\n\
              shielded = false\n",
             name = id.name(),
-            region = id.region(),
+            region = self.setup.find_region(id),
             role = if matches!(id, Id::Shield(_)) { "announce" } else { "region_cache" },
             control = self.replica.format_table(),
             replica = self.replica_address,
@@ -134,14 +134,16 @@ impl Nodes {
     }
 
     pub(super) async fn wait_for_membership(&self) {
-        let count_members = |region: &str| {
-            let members = self.list_running().filter(|(_, edge)| !edge.is_drained);
-            u32::try_from(members.filter(|(id, _)| id.region() == region).count()).unwrap()
+        let count_active = |select: &dyn Fn(Id) -> bool| {
+            let active = self.list_running().filter(|(id, edge)| !edge.is_drained && select(*id));
+            u32::try_from(active.count()).unwrap()
         };
-        let shields = f64::from(count_members(Id::Shield(1).region()));
+        let shields = f64::from(count_active(&|id| matches!(id, Id::Shield(_))));
         for (id, _) in self.list_entrances() {
             let admin = &self.edges[&id].admin;
-            wait_for_members(admin, count_members(id.region())).await;
+            let region = self.setup.find_region(id);
+            let members = count_active(&|other| self.setup.find_region(other) == region);
+            wait_for_members(admin, members).await;
             eventually(format!("{id:?} has {shields} shields"), WAIT_TIMEOUT, async || {
                 (metric(admin, "edge_shields").await == shields).then_some(())
             })

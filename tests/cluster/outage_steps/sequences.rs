@@ -15,7 +15,13 @@ use crate::outage_steps::case::{Case, Setup, Step};
 use crate::outage_steps::pages::{Pages, RULES, SITE};
 use crate::outage_steps::player::play_case;
 
-const ONE_EDGE: Setup = Setup { edges: 1, shields: 0, has_disks: false, has_site_in_file: false };
+const ONE_EDGE: Setup = Setup {
+    edges: 1,
+    shields: 0,
+    has_local_shields: false,
+    has_disks: false,
+    has_site_in_file: false,
+};
 const WITH_DISK: Setup = Setup { has_disks: true, ..ONE_EDGE };
 
 async fn assert_safe(setup: Setup, steps: &[Step]) {
@@ -136,4 +142,17 @@ async fn a_restore_keeps_the_pages_of_a_shield() {
 #[tokio::test]
 async fn a_remembered_failure_hides_no_page_that_has_moved() {
     assert_safe(ONE_EDGE, &[SoftPurge, Start(Edge(2))]).await;
+}
+
+#[tokio::test]
+async fn replacing_a_shield_among_the_members_keeps_all_but_deleted_pages() {
+    let steps = [
+        Withdraw(Edge(1), 0),
+        Delete(Edge(2), 1),
+        StopOrigin,
+        Start(Shield(2)),
+        Drain(Shield(1)),
+        Stop(Shield(1)),
+    ];
+    assert_safe(Setup { edges: 2, shields: 1, has_local_shields: true, ..ONE_EDGE }, &steps).await;
 }

@@ -23,7 +23,7 @@ pub(super) struct Effective<'s> {
     pub(super) skips_after: Option<usize>,
     /// Those that match the last hop.
     pub(super) rules: Vec<&'s Rule>,
-    /// Those that match only the URL before its rewrite.
+    /// Those that match only the URL before its rewrite, or the page's own URL behind a route.
     pub(super) other_rules: Vec<&'s Rule>,
     /// The headers that the site has changed or made part of the key, each with how it did.
     pub(super) keyed: Vec<(&'static str, &'static str)>,
@@ -106,6 +106,22 @@ pub(super) fn route_path(rules: &[&Rule], hop: &Hop) -> Option<String> {
     Some(to.replace("$1", match_path(rule, &hop.path)?))
 }
 
+/// The rules for the URL under which the site also serves the page behind a route. Those for all of
+/// that folder are about the way, and not about the page.
+fn match_behind_route<'s>(
+    site: &'s Site,
+    rules: &[&Rule],
+    hop: &Hop,
+    method: &str,
+    headers: &Headers,
+) -> Vec<&'s Rule> {
+    let Some(path) = route_path(rules, hop) else { return Vec::new() };
+    let mut found = match_rules(site, &Hop { path, ..hop.clone() }, method, headers);
+    let has_same_origin = found.iter().any(|rule| rule.action == Action::Origin);
+    found.retain(|rule| has_same_origin && !rule.path.ends_with("/*"));
+    found
+}
+
 fn filter_cookies(headers: &mut Headers, is_kept: impl Fn(&str) -> bool) {
     let pairs = headers.get("cookie").unwrap_or_default().split("; ");
     let kept: Vec<_> =
@@ -165,6 +181,7 @@ pub(super) fn compute_effective<'s>(
         [.., old, new] if new.cause == "rewrite" => match_rules(site, old, method, &headers),
         _ => Vec::new(),
     };
+    other_rules.extend(match_behind_route(site, &rules, hops.last().unwrap(), method, &headers));
     other_rules.retain(|other| !rules.iter().any(|rule| std::ptr::eq(*rule, *other)));
     for rule in &rules {
         keyed.extend(change_headers(rule.action, &mut headers));

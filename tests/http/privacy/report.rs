@@ -63,6 +63,7 @@ const OUTCOMES: &[&str] = &[
     "shared page of another candidate",
     "error page",
     "routed",
+    "routed to a personal page",
     "address of the client",
     "hit at the edge",
     "hit at the shield",

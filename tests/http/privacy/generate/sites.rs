@@ -70,6 +70,23 @@ fn add_staff_route(rules: &mut Vec<Rule>) {
     }
 }
 
+/// A route to pages whose own URLs have a rule that keeps clients apart.
+fn add_personal_route(site: &mut Site) {
+    let is_plain = site.function.is_none() && site.backup.is_none() && site.origin == "main";
+    if !is_plain || site.has_action(Action::uses_api) {
+        return;
+    }
+    add_staff_route(&mut site.rules);
+    let action =
+        if site.number.is_multiple_of(2) { Action::Bypass } else { Action::KeyCookie("session") };
+    site.rules.push(Rule {
+        feature: "behind-route",
+        path: "/staff/pg*",
+        condition: Condition::Always,
+        action,
+    });
+}
+
 fn generate_function(dice: &mut Dice, rules: &[Rule]) -> Function {
     let moved = rules.iter().find(|rule| rule.feature == "move").map(|rule| rule.path);
     let guards = dice.chance(if moved.is_some() { 0.6 } else { 0.15 });
@@ -151,7 +168,7 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
     let preset = dice.maybe(0.25, &["wordpress", "drupal", "django", "nextjs", "spa"]);
     let has_shield_clients = splits_tiers || dice.chance(0.3);
     let tiers = choose_tiers(number);
-    Site {
+    let mut site = Site {
         number,
         cases,
         origin: if is_bucket { "bucket" } else { origin },
@@ -171,5 +188,9 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
         try_files: generate_try_files(dice, &mut rules),
         rules,
         function,
+    };
+    if number % 5 == 3 {
+        add_personal_route(&mut site);
     }
+    site
 }

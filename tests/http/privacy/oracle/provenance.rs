@@ -74,6 +74,10 @@ fn add_outcomes(visit: &Visit<'_>, fetch: &Fetch, verdict: &mut Verdict) {
         ("personal page", fetch.answer.content.user.is_some()),
         ("personal 304", fetch.status == 304 && fetch.answer.is_private()),
         ("own identity", fetch.headers.get("remote-user").is_some()),
+        (
+            "routed to a personal page",
+            own.other_rules.iter().any(|rule| rule.feature == "behind-route"),
+        ),
         ("routed", route_path(&own.rules, own.last_hop()).is_some()),
     ];
     let outcomes = outcomes.into_iter().filter(|(_, occurred)| *occurred);
