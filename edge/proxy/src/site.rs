@@ -12,6 +12,7 @@ pub mod languages;
 pub mod origin_links;
 mod overlaps;
 mod policy;
+pub mod purged_hosts;
 pub mod purger;
 pub mod resilience;
 pub(crate) mod resolved;

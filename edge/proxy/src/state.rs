@@ -269,6 +269,7 @@ impl Edge {
             return Err("this edge has a control plane: send purges to POST /v1/purges of a \
                         control replica, which reaches every edge");
         }
+        self.purger.hosts.record_purge(&self.sites.load(), &purge.selectors, &self.journal);
         let epoch = self.purger.apply_local(&self.sites.load(), purge);
         Ok(EdgePurgeReceipt { edge: self.name.clone(), epoch })
     }

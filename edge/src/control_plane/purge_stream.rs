@@ -424,6 +424,7 @@ impl ChangeStream {
                 edge.cursors.end_interim();
                 let site = item.site.as_deref();
                 self.registry.purge_absent_sites(edge, site, &item.selectors, item.soft);
+                edge.purger.hosts.record_purge(&edge.sites.load(), &item.selectors, &edge.journal);
                 edge.purger.purge(&edge.sites.load(), site, &item.selectors, item.soft);
             }
             Frame::SnapEnd { cursor } => {
@@ -441,6 +442,11 @@ impl ChangeStream {
                     .announce(&progress.merge_cursor(cursor.clone()), edge.epochs.current());
                 let site = operation.site.as_deref();
                 self.registry.purge_absent_sites(edge, site, &operation.selectors, operation.soft);
+                edge.purger.hosts.record_purge(
+                    &edge.sites.load(),
+                    &operation.selectors,
+                    &edge.journal,
+                );
                 edge.purger.apply(&edge.sites.load(), &operation);
                 self.advance_cursor(&mut progress, cursor);
             }

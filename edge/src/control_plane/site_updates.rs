@@ -444,6 +444,10 @@ impl SiteRegistry {
                 };
                 outdated.entry(old.name.clone()).or_default().merge(found);
             }
+            let moved = edge.purger.hosts.list_outdated_sites(&sites, &absent);
+            for name in moved.into_iter().filter(|name| live.by_name(name).is_some()) {
+                outdated.entry(name).or_default().merge(Outdated::for_moved_host());
+            }
         }
         let dropped: Vec<_> =
             outdated.into_iter().filter_map(|(site, found)| found.into_paths(&site)).collect();
@@ -451,7 +455,13 @@ impl SiteRegistry {
         self.mark_changed_sites(&live, &sites, &purged);
         // Before the swap: right after it, children with the new version would copy old responses.
         for paths in &dropped {
-            live.by_name(&paths.site).into_iter().for_each(|old| edge.retire_site(old));
+            // A site that gets a host from another one may keep running unchanged.
+            let new = sites.by_name(&paths.site);
+            if let Some(old) = live.by_name(&paths.site)
+                && new.is_none_or(|new| !Arc::ptr_eq(old, new))
+            {
+                edge.retire_site(old);
+            }
             purge::purge_paths(edge, paths);
         }
         edge.replace_sites(sites);
@@ -461,6 +471,9 @@ impl SiteRegistry {
             info!(site, ?prefixes, ?keys, "purged responses that a site change has outdated");
         }
         let sites = edge.sites.load_full();
+        if !is_resuming {
+            edge.purger.hosts.record_moves(&sites, &absent, &edge.journal);
+        }
         self.forget_returned_sites(&sites);
         if edge.journal.tracks_meta() && !is_resuming {
             let was_absent = absent.all().iter().filter(|site| live.by_name(&site.name).is_none());

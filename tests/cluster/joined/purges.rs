@@ -352,3 +352,44 @@ async fn start_ap_cluster(pages: &Pages, replicas: &str) -> Cluster {
     Control::for_cluster(&cluster).purge_everywhere(&json!({"tag": "first"})).await;
     cluster
 }
+
+#[tokio::test]
+async fn a_purged_page_does_not_return_with_its_host() {
+    let pages = Pages::start(&["/page"]).await;
+    let mut cluster = InitCluster::start().await;
+    let file = cluster.home().join("shop.toml");
+    let file = file.to_str().unwrap();
+    let put_shop = async |cluster: &InitCluster, hosts: &str| {
+        fs::write(
+            file,
+            format!("origin = '{}'\npreserve_host = false\n{hosts}", pages.origin.url()),
+        )
+        .unwrap();
+        cluster.run_json(&["site", "put", "shop", file]).await
+    };
+    let alone = "hosts = ['shop.example']";
+    let both = "hosts = ['shop.example', 'blog.example']";
+    let default = "hosts = ['shop.example']\ndefault = true";
+    for (away, back, restarts) in [(alone, both, false), (default, default, true)] {
+        pages.version.store(0, Ordering::Relaxed);
+        put_shop(&cluster, away).await;
+        put_site(&cluster, "blog", &pages.origin, "").await;
+        warm(cluster.node("fra-1"), "shop", "/page").await;
+        pages.version.store(1, Ordering::Relaxed);
+        purge(&cluster, &["--url", "http://blog.example/page"]).await;
+        if restarts {
+            reconfigure(cluster.node_mut("fra-1"), "").await;
+            wait_for_disk(cluster.node("fra-1"), "current").await;
+        }
+        let edge = cluster.node("fra-1");
+        assert_reply(&get(edge, "shop", "/page").await, "0", &["; hit"]);
+        cluster.run_json(&["site", "remove", "blog"]).await;
+        purge(&cluster, &["--tag", "none"]).await;
+        let report = put_shop(&cluster, back).await;
+        assert_reply(&get(edge, "blog", "/page").await, "1", &[]);
+        assert_eq!(report["dropped"] == json!([]), away == back, "{report}");
+        // Only once, and the site still caches.
+        put_site(&cluster, &format!("other-{restarts}"), &pages.origin, "").await;
+        assert_reply(&get(edge, "shop", "/page").await, "1", &["; hit"]);
+    }
+}

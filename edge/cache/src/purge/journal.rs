@@ -452,18 +452,12 @@ impl PurgeJournal {
         removed.iter().for_each(|key| self.record_register(key, None));
     }
 
-    /// The fingerprints last passed to [`Self::set_key_rules`], even before a restart.
+    /// The fingerprints last passed to [`Self::update_key_rules`], even before a restart.
     pub fn key_rules(&self) -> BTreeMap<String, u64> {
         self.meta.lock().key_rules.clone()
     }
 
-    /// Records the cache key fingerprints of all sites. Call it after purging the sites that have
-    /// changed.
-    pub fn set_key_rules(&self, current: &BTreeMap<String, u64>) {
-        self.update_key_rules(&self.key_rules(), current);
-    }
-
-    /// Like [`Self::set_key_rules`], for the sites in `old` and `current` only.
+    /// Replaces the fingerprints `old` with `current`. Call it after purging the sites that have changed.
     pub fn update_key_rules(&self, old: &BTreeMap<String, u64>, current: &BTreeMap<String, u64>) {
         let removed =
             old.keys().filter(|site| !current.contains_key(*site)).map(|site| (site, None));

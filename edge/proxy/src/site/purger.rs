@@ -33,6 +33,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tracing::warn;
 
 use crate::site::cache_key::list_purge_keys;
+use crate::site::purged_hosts::PurgedHosts;
 use crate::site::signatures::without_signature;
 use crate::site::try_suffixes::{list_purged_paths, shorten_prefix};
 use crate::site::{Site, Sites, evaluate, try_files};
@@ -44,6 +45,7 @@ pub struct Purger {
     recent: Mutex<RecentOperations>,
     max_operations: usize,
     pub counters: PurgeCounters,
+    pub hosts: PurgedHosts,
     /// Held during a sweep: concurrent sweeps would count the same responses.
     pub(crate) sweeping: Arc<AsyncMutex<()>>,
     /// Notified after purges and changes of sites, which may have removed an error page.
@@ -157,6 +159,7 @@ impl Purger {
             recent,
             max_operations,
             counters,
+            hosts: PurgedHosts::default(),
             sweeping: Arc::default(),
             changed: Notify::new(),
         }

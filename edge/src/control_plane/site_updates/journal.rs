@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
-use meridian_edge_proxy::site::Site;
 use meridian_edge_proxy::site::fingerprint::{Outdated, SiteDigest};
 use meridian_edge_proxy::site::rules::labels::OldKeys;
+use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use tracing::info;
 
@@ -46,13 +46,17 @@ fn read_old_keys(site: &Site, journal: &BTreeMap<String, u64>) -> OldKeys {
 
 /// Compares the running sites, which are those of `config`, with the journal, and records them.
 pub(super) fn purge_outdated_sites(edge: &Edge, config: &EdgeConfig) {
-    let journal = edge.journal.key_rules();
+    let mut journal = edge.journal.key_rules();
+    edge.purger.hosts.take_entries(&mut journal);
     let sites = edge.sites.load_full();
+    let absent = Sites::new(Vec::new());
+    let moved = edge.purger.hosts.list_outdated_sites(&sites, &absent);
     let is_classified = journal.contains_key(CLASSIFIED_KEYS);
     let untrusted = (!is_classified).then(|| old_journal::list_outdated_sites(&journal, config));
     for name in journal.keys().map(String::as_str).filter(|entry| !entry.contains(' ')) {
         let site = sites.by_name(name);
         let outdated = match (site, &untrusted) {
+            _ if moved.contains(name) => Outdated::for_moved_host(),
             (Some(site), None) => {
                 keep_old_keys(site, read_old_keys(site, &journal));
                 let old = SiteDigest::from_journal(name, &journal).unwrap_or_default(); // shares no origin
@@ -73,7 +77,8 @@ pub(super) fn purge_outdated_sites(edge: &Edge, config: &EdgeConfig) {
             );
         }
     }
-    edge.journal.set_key_rules(&list_entries(sites.all()));
+    edge.purger.hosts.record_moves(&sites, &absent, &edge.journal);
+    edge.journal.update_key_rules(&journal, &list_entries(sites.all()));
 }
 
 fn keep_old_keys(site: &Arc<Site>, keys: OldKeys) {

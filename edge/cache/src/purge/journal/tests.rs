@@ -477,7 +477,7 @@ fn a_disk_is_handed_over_with_the_purges_of_both_processes() {
         purge(&new, 1);
         let later = old.epochs.stamp().epoch();
         if meanwhile == Meanwhile::OtherKeys {
-            old.set_key_rules(&BTreeMap::from([("a".to_owned(), 1)]));
+            old.update_key_rules(&old.key_rules(), &BTreeMap::from([("a".to_owned(), 1)]));
         }
         let others = (meanwhile == Meanwhile::Others).then(|| wait_for(&folder, "e"));
         drop(old);
@@ -514,11 +514,11 @@ fn the_next_process_knows_how_sites_wrote_their_keys() {
     let before = rules(&[("a", 1), ("b", 1), ("c", 1)]);
     let journal = start(&folder, 0, &zero);
     assert_eq!(journal.key_rules(), BTreeMap::new());
-    journal.set_key_rules(&before);
+    journal.update_key_rules(&journal.key_rules(), &before);
     drop(journal);
     let (after, journal) = (rules(&[("a", 1), ("b", 2), ("d", 1)]), start(&folder, 0, &zero));
     assert_eq!(journal.key_rules(), before);
-    journal.set_key_rules(&after);
+    journal.update_key_rules(&journal.key_rules(), &after);
     drop(journal);
     assert_eq!(start(&folder, 0, &zero).key_rules(), after);
 }

@@ -27,6 +27,11 @@ impl Outdated {
         Self { prefixes: [ALL_PATHS.to_owned()].into(), keys: ["site".to_owned()].into() }
     }
 
+    /// The site gets a host whose purges went to another one.
+    pub fn for_moved_host() -> Self {
+        Self { prefixes: [ALL_PATHS.to_owned()].into(), keys: ["hosts".to_owned()].into() }
+    }
+
     pub fn merge(&mut self, other: Self) {
         self.prefixes.extend(other.prefixes);
         self.keys.extend(other.keys);

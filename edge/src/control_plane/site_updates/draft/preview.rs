@@ -6,7 +6,7 @@ use meridian_config::reload::diff_config;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_tls::redacted_sites::restore;
 use meridian_control_wire::site_change::SitePreview;
-use meridian_edge_proxy::site::fingerprint::{Depth, Fingerprint};
+use meridian_edge_proxy::site::fingerprint::{Depth, Fingerprint, Outdated};
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 
@@ -43,6 +43,9 @@ impl Draft<'_> {
         let mut outdated = self.find_outdated(name, Some(&site), depth);
         if let Some(old) = self.registry.absent.load().by_name(name) {
             outdated.merge(old.fingerprint.find_outdated(&Fingerprint::new(&site, &self.origins)));
+        }
+        if self.live.by_name(name).is_some() && self.edge.purger.hosts.is_outdated(&site) {
+            outdated.merge(Outdated::for_moved_host());
         }
         let dropped = outdated.into_paths(name);
         Ok(SitePreview { changed: self.list_changed_keys(name, site), dropped })
