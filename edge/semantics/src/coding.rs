@@ -87,6 +87,14 @@ pub fn has_keyed_codings(request: &HeaderMap, response: &HeaderMap) -> bool {
     content_codings(response).all(is_accepted)
 }
 
+/// Whether the client of `request` can use the body of `response` as it is.
+pub fn can_decode(request: &HeaderMap, response: &HeaderMap) -> bool {
+    if content_codings(response).next().is_none() {
+        return AcceptEncoding::from_headers(request).accepts_identity();
+    }
+    has_keyed_codings(request, response)
+}
+
 /// A weight in thousandths (RFC 9110 §12.4.2); 0 means not acceptable.
 type Weight = u16;
 

@@ -131,7 +131,26 @@ impl Script {
                 steps.push(Step { round, state, request, entrance });
             }
         }
-        Self { page, steps, purges, is_roaming }
+        let mut script = Self { page, steps, purges, is_roaming };
+        if script.page.vary.is_none() && dice.chance(0.25) {
+            script.add_encoding_outage(&repeated[0], home);
+        }
+        script
+    }
+
+    /// Adds a client whose encoding is not cached, during an outage and after it.
+    fn add_encoding_outage(&mut self, request: &Request, entrance: usize) {
+        self.page.vary = Some("accept-encoding");
+        let round = Round::MixedAgain;
+        let end = self.steps.partition_point(|step| step.round <= round);
+        let last = self.steps[end - 1].state;
+        let added =
+            [("identity", None), ("gzip", Some(500)), ("gzip", None)].map(|(coding, error)| {
+                let mut request = request.clone();
+                request.set_header("accept-encoding", coding);
+                Step { round, state: State { error, ..last }, request, entrance }
+            });
+        self.steps.splice(end..end, added);
     }
 
     pub(super) fn has_condition_or_range(&self) -> bool {

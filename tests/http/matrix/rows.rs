@@ -187,7 +187,16 @@ fn list_outages() -> Vec<Row> {
         Exchange::hit(get().header("cookie", cookie), rehearsed()),
         Exchange::refuse(Message::new("GET /f/$ID/x").header("cookie", cookie), "502"),
     ];
-    vec![Row::new("last-resort copy and rehearsal", exchanges)]
+    let accept = |codings| Message::new("GET /$ID/x").header("accept-encoding", codings);
+    let page = |body| cached("200").header("vary", "accept-encoding").sized(body);
+    let encodings = [
+        Exchange::forward(accept("gzip"), page("page")),
+        Exchange::forward(accept("br"), uncached("500").sized("down")).client_gets(page("page")),
+    ];
+    vec![
+        Row::new("last-resort copy and rehearsal", exchanges),
+        Row::new("another encoding in an outage", encodings),
+    ]
 }
 
 fn list_applications() -> Vec<Row> {

@@ -490,6 +490,14 @@ impl Waiter<'_> {
             let copy = last_resort::serve_copy(self.context, stored, &status);
             return Some(self.finish_fallback(copy));
         }
+        let serve = |status: &CacheStatus<'_>| {
+            let mut response = self.serve_cached(stored, now, status);
+            // A child would keep another encoding as this client's own variant, after the outage too.
+            if !stored.head().vary.matches(&client.headers) {
+                shield_headers::mark_substitute(&mut response);
+            }
+            response
+        };
         let is_breaker_open = detail == Some(BREAKER_OPEN);
         let lag = site.describe_unconfirmed(stored, now.mono);
         let detail = lag.as_deref().or(detail);
@@ -497,13 +505,13 @@ impl Waiter<'_> {
             // No request was forwarded.
             let status = site.cache_status(&core.edge.name, Some(self.key.as_str()));
             let status = CacheStatus { hit: true, ttl, detail, ..status };
-            let mut response = self.serve_cached(stored, now, &status);
+            let mut response = serve(&status);
             self.context.rewrite_shared_links(&mut response);
             return Some(core.count_response(site, Outcome::HitStale, response));
         }
         let detail = self.lag_policy.detail().or(detail);
         let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
-        Some(self.finish_fallback(self.serve_cached(stored, now, &status)))
+        Some(self.finish_fallback(serve(&status)))
     }
 
     /// Counts a stale response in place of an error.

@@ -92,6 +92,13 @@ pub(crate) fn mark_personal<B>(response: &mut Response<B>) {
     }
 }
 
+/// Keeps another edge from caching a response, but not from sharing its next fetch.
+pub(crate) fn mark_substitute<B>(response: &mut Response<B>) {
+    if let Some(hop) = response.extensions_mut().get_mut::<HopResponse>() {
+        hop.fill_cursor = Some(UNKNOWN_CURSOR);
+    }
+}
+
 fn mark_shared<B, F>(
     fill_cursor: Option<HeaderValue>,
     head: &StoredHead<F>,

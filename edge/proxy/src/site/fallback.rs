@@ -3,20 +3,20 @@
 
 use std::time::Duration;
 
-use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, COOKIE};
+use http::header::{ACCEPT_ENCODING, COOKIE};
 use http::{HeaderMap, Method};
 use meridian_config::control_loss::ControlLoss;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::{CacheObject, Store};
+use meridian_edge_semantics::coding::can_decode;
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::fallback::{
     FallbackCause, FallbackConditions, FallbackPermit, compute_stale_limit, permit_fallback,
 };
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::time::Now;
-use meridian_edge_semantics::vary::Codings;
 
 use crate::site::rules::RuleSet;
 use crate::site::visitor::Visitor;
@@ -82,7 +82,6 @@ pub fn select_fallback(
     if !matches!(own, Lookup::VaryMiss) {
         return own;
     }
-    let accepted = Codings::from_request(headers);
     let mut other = headers.clone();
     for variant in variants.iter().rev() {
         let (mut selecting, _) = variant.head().vary.to_headers();
@@ -90,25 +89,12 @@ pub fn select_fallback(
         other.insert(ACCEPT_ENCODING, codings);
         if let Lookup::Found(stored) = store.select(key, variants, &other, now)
             && stored.body().is_complete()
-            && can_decode(accepted, &stored)
+            && can_decode(headers, &unpack_head(stored.head()).original_headers())
         {
             return Lookup::Found(stored);
         }
     }
     own
-}
-
-fn can_decode(accepted: Codings, stored: &CacheObject) -> bool {
-    let headers = unpack_head(stored.head()).original_headers();
-    if !headers.contains_key(CONTENT_ENCODING) {
-        return !accepted.no_identity;
-    }
-    headers.get_all(CONTENT_ENCODING).iter().all(|coding| match coding.as_bytes() {
-        b"gzip" => accepted.gzip,
-        b"br" => accepted.br,
-        b"zstd" => accepted.zstd,
-        _ => false,
-    })
 }
 
 /// The headers that select the anonymous copy for a client with `headers`.
