@@ -20,6 +20,7 @@ use crate::exchange::{ExchangeTimes, RequestView, ResponseView};
 use crate::freshness::{self, LifetimeSource};
 use crate::header_edits::RuleEdits;
 use crate::hop_by_hop::{is_hop_by_hop, remove_hop_by_hop};
+use crate::identity::Identity;
 use crate::list;
 use crate::lookup::has_header;
 use crate::policy::Policy;
@@ -98,6 +99,13 @@ impl<F> StoredHead<F> {
     pub fn report_ttl(&self, age: Duration) -> i64 {
         let ttl = self.ttl_at(age);
         if self.no_cache { ttl.min(0) } else { ttl }
+    }
+
+    /// Whether the origin may have made the response for the credentials of `identity`. Without a
+    /// TTL, it expects to see every request, so it need not declare that.
+    pub fn may_depend_on(&self, identity: &Identity) -> bool {
+        let is_reusable = self.has_ttl() || !self.stale_while_revalidate.get().is_zero();
+        !is_reusable && !self.vary.covers(identity)
     }
 
     /// Evaluates the request's conditions against this response (§4.3.2).

@@ -135,6 +135,55 @@ async fn private_answers_are_not_shared_and_do_not_queue() {
 }
 
 #[tokio::test]
+async fn pages_without_a_ttl_are_not_shared_between_users() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let policies = ["no-cache", "public, no-cache, max-age=60", "max-age=0, must-revalidate"];
+    let pairs = [["anna", "bert"], ["anna", ""], ["", "bert"], ["", ""]];
+    let cases = policies.into_iter().flat_map(|policy| pairs.map(|users| (policy, users)));
+    for (number, (policy, users)) in cases.enumerate() {
+        let path = format!("/{number}");
+        for state in ["cold", "cached"] {
+            let gate = Gate::closed();
+            let held = gate.clone();
+            origin.script_fn(&path, move |seen: &ReceivedRequest| {
+                let user = seen.header("cookie").unwrap_or_default().replace("session=", "");
+                let etag = format!("\"page-{user}\"");
+                let is_current = seen.header("if-none-match") == Some(etag.as_str());
+                let response = if is_current { status(304) } else { ok(user) };
+                response.header("cache-control", policy).header("etag", &etag).wait_for(&held)
+            });
+            let before = origin.count(&path);
+            let mut visits = JoinSet::new();
+            for user in users {
+                let url = format!("{}{path}", edge.url());
+                visits.spawn(async move {
+                    let cookie = format!("session={user}");
+                    let header = (!user.is_empty()).then_some(("cookie", cookie.as_str()));
+                    (user, Client::get_with(&url, header.as_slice()).await)
+                });
+                let has_leader = async || (origin.count(&path) > before).then_some(());
+                eventually("the first fetch", WAIT_TIMEOUT, has_leader).await;
+            }
+            waits_for_origin(&edge, 2.0).await;
+            if state == "cached" && users[1] == "bert" {
+                let is_parallel = async || (origin.count(&path) == before + 2).then_some(());
+                eventually("a user does not wait for others", WAIT_TIMEOUT, is_parallel).await;
+            }
+            gate.open();
+            for (user, reply) in visits.join_all().await {
+                assert_eq!(reply.text(), user, "{policy}, {state}, {users:?}");
+            }
+            let fetches = if users == ["", ""] { 1 } else { 2 };
+            assert_eq!(origin.count(&path) - before, fetches, "{policy}, {state}, {users:?}");
+            let is_idle =
+                async || (edge.metric("edge_requests_in_flight").await == 0.0).then_some(());
+            eventually("all have ended", WAIT_TIMEOUT, is_idle).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn followers_of_another_variant_fetch_their_own() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();

@@ -18,7 +18,9 @@ use meridian_edge_cache::store::header_lines::HeaderLines;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_cache::store::ticket::{NO_TICKET, Ticket};
 use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::partial::ContentRange;
+use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
@@ -88,7 +90,7 @@ pub(crate) enum Hop {
 /// The fetch calls, in this order:
 /// 1. [`Self::new`] with the purge stamp, and [`Self::set_hop`], before others can find it.
 /// 2. Before it sends the request: [`Self::backdate`], [`Self::set_ticket`] and
-///    [`Self::set_leader_vary`]. A later ticket would miss a withdrawal in between.
+///    [`Self::set_leader`]. A later ticket would miss a withdrawal in between.
 /// 3. With the response head or the error, those that apply: [`Self::set_fill_stamp`],
 ///    [`Self::set_personal_headers`], [`Self::set_transient`], [`Self::set_private_response`] and
 ///    [`Self::set_failure_expiry`].
@@ -127,6 +129,7 @@ pub(crate) struct Flight {
     fill_stamp: OnceLock<u64>,
     /// `Vary` of the stored response that the leader's request selected.
     leader_vary: OnceLock<Vary>,
+    leader_identity: OnceLock<Identity>,
     /// The store's ticket for caching the response, issued before the request is sent.
     ticket: OnceLock<Ticket>,
     /// Headers of a shared response that only the leader gets.
@@ -153,6 +156,7 @@ impl Flight {
             fails_until: OnceLock::new(),
             fill_stamp: OnceLock::new(),
             leader_vary: OnceLock::new(),
+            leader_identity: OnceLock::new(),
             ticket: OnceLock::new(),
             personal_headers: OnceLock::new(),
             owner: OnceLock::new(),
@@ -241,8 +245,9 @@ impl Flight {
         }
     }
 
-    /// Records the `Vary` of the stored response that the leader selected.
-    pub(crate) fn set_leader_vary(&self, forward: &Forward<CacheObject>) {
+    /// Records the leader's credentials, and the `Vary` of the stored response that it selected.
+    pub(crate) fn set_leader(&self, identity: &Identity, forward: &Forward<CacheObject>) {
+        self.leader_identity.get_or_init(|| identity.clone());
         if let Some(vary) = selected_vary(forward) {
             let _first = self.leader_vary.set(vary.clone());
         }
@@ -260,6 +265,11 @@ impl Flight {
         let selected = selected_vary(forward);
         vary.matches(request)
             && (!vary.is_empty() || selected.is_none() || selected == self.leader_vary.get())
+    }
+
+    /// Whether the response with `head` may have been made for the leader alone.
+    pub(crate) fn may_depend_on_leader<F>(&self, head: &StoredHead<F>) -> bool {
+        self.leader_identity.get().is_none_or(|leader| head.may_depend_on(leader))
     }
 
     pub(crate) fn result(&self) -> MutexGuard<'_, Option<FetchResult>> {

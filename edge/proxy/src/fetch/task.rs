@@ -67,7 +67,7 @@ impl Fetch {
     ) -> Option<ReceivedHead<'t>> {
         let core = &self.context.core;
         self.leader.flight.set_ticket(|| core.issue_ticket(&self.key));
-        self.leader.flight.set_leader_vary(&self.forward);
+        self.leader.flight.set_leader(self.context.identity(), &self.forward);
         record_removal(&self.context, &self.key, &self.forward);
         // Read the clock after the `Flight` has taken its stamp.
         let sent = core.now();

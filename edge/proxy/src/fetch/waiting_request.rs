@@ -15,6 +15,7 @@ use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::has_range_condition;
 use meridian_edge_upstream::stale_timeout::StaleTimeout;
@@ -274,7 +275,7 @@ impl Waiter<'_> {
         is_stored: bool,
     ) -> Option<Response<Body>> {
         if !respond::can_satisfy(&self.context.view(), stored)
-            || !self.may_share(flight, stored.mark().tags())
+            || !self.may_share(flight, stored.head(), stored.mark().tags())
         {
             return None;
         }
@@ -305,7 +306,7 @@ impl Waiter<'_> {
         arriving: &ArrivingResponse,
     ) -> Option<Response<Body>> {
         if !flight.can_serve(&arriving.head.vary, &self.context.client.headers, self.forward)
-            || !self.may_share(flight, &arriving.tags)
+            || !self.may_share(flight, &arriving.head, &arriving.tags)
         {
             return None;
         }
@@ -356,7 +357,7 @@ impl Waiter<'_> {
         let RequestContext { core, client, .. } = self.context;
         let head = stored.head();
         if !flight.can_serve(&head.vary, &client.headers, self.forward)
-            || !self.may_share(flight, stored.mark().tags())
+            || !self.may_share(flight, stored.head(), stored.mark().tags())
         {
             return None;
         }
@@ -395,8 +396,9 @@ impl Waiter<'_> {
     }
 
     /// Whether the fetch started after every matching purge that was applied before this request
-    /// arrived, and after every withdrawal. The tags of the response are known now.
-    pub(crate) fn may_share(&self, flight: &Flight, tags: &Tags) -> bool {
+    /// arrived, and after every withdrawal, and whether no credentials set this request apart. The
+    /// head and tags of the response are known now.
+    pub(crate) fn may_share<F>(&self, flight: &Flight, head: &StoredHead<F>, tags: &Tags) -> bool {
         let epochs = &self.context.core.edge.epochs;
         let resource = || self.key.resource();
         if let Some(sources) = self.context.client.cache_sources() {
@@ -405,7 +407,9 @@ impl Waiter<'_> {
         // The leader arrived before its fetch started, so only a follower can be too late.
         if !self.is_leader {
             let is_purged = !epochs.may_share(self.required, flight.stamp(), &resource(), tags);
-            if is_purged || flight.ticket().is_void() {
+            let is_personal =
+                flight.may_depend_on_leader(head) || head.may_depend_on(self.context.identity());
+            if is_purged || is_personal || flight.ticket().is_void() {
                 return false;
             }
         }

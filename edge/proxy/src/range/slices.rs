@@ -95,7 +95,7 @@ pub(crate) async fn serve_fetched(
     let is_private = guard.not_stored.get().is_some();
     if context.client.is_signed()
         || !is_private && !guard.can_serve(&object.head().vary, &context.client.headers, forward)
-        || !waiter.may_share(guard, object.mark().tags())
+        || !waiter.may_share(guard, object.head(), object.mark().tags())
     {
         return None;
     }

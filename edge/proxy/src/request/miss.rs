@@ -168,6 +168,14 @@ impl SharedFetch for FullFetch<'_> {
         {
             return None;
         }
+        // Waiting would be in vain, unless the fetch has failed already.
+        if let CollapseRole::Follower(guard) = &role
+            && guard.failure_expiry().is_none()
+            && let Some(stored) = &self.forward.validate
+            && stored.head().may_depend_on(self.context.identity())
+        {
+            return Some(CollapseRole::Leader(self.context.lead_alone(self.key)));
+        }
         Some(role)
     }
 

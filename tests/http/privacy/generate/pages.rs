@@ -33,6 +33,8 @@ fn may_omit_protection(site: &Site, header: &str, cache_control: &str) -> bool {
     site.preset.is_some()
         // caching.md: applications send personal pages without caching headers.
         || cache_control.is_empty() && !site.has_ttl_rule()
+        // RFC 9111 §5.2.2.4.
+        || cache_control == "no-cache" && !site.has_ttl_rule()
         // RFC 9111 §3.5.
         || header == "authorization"
             && !["public", "s-maxage", "must-revalidate"].iter().any(|one| cache_control.contains(one))
