@@ -13,13 +13,16 @@ use meridian_config::edge::{Edge, Profile, RangeFill};
 use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Script, ScriptedOrigin, ok};
+use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ok};
 use meridian_tests::process::IS_PORTABLE;
 use meridian_tests::raw_client::{RawClient, RawEvent};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
+
+use crate::caching::purges::follow;
+use crate::control_plane::mock_replica::Replica;
 
 const URLS: &str = "edge_disk_urls";
 
@@ -467,4 +470,39 @@ async fn the_next_process_takes_the_folder_over() {
     }
     let fetched = [0, 1, 2, 3, 4].map(|n| origin.count(paths[n]) - before[n]);
     assert_eq!(fetched, [0, 0, 1, 1, 1]);
+}
+
+#[tokio::test]
+async fn a_failed_request_returns_to_the_disk_that_it_skipped() {
+    let (replica, home) = (Replica::start().await, tempfile::tempdir().unwrap());
+    let (origin, mut edge, _folder) = start(|edge| {
+        follow(edge, home.path(), &[&replica]);
+        edge.control.as_mut().unwrap().ready_after = "100ms".parse().unwrap();
+    })
+    .await;
+    replica.purged("first", r#"{"tag":"other"}"#, false).await;
+    origin.script("/kept", lasting("page"));
+    origin.script("/purged", lasting("page").header("surrogate-key", "gone"));
+    keep(&edge, &["/kept", "/purged"]).await;
+    replica.lag(true);
+    let cursor = replica.purge("missed", r#"{"tag":"gone"}"#, false);
+    edge.restart(Signal::TERM).await;
+    known(&edge, 2).await;
+    replica.pinged().await;
+
+    let gate = Gate::closed();
+    for path in ["/kept", "/purged"] {
+        origin.script(path, meridian_tests::origin::status(500).wait_for(&gate));
+    }
+    let count_fetches = || origin.count("/kept") + origin.count("/purged");
+    let before = count_fetches();
+    let catch_up = async {
+        let have_skipped = async || (count_fetches() == before + 2).then_some(());
+        eventually("both requests skip the disk", WAIT_TIMEOUT, have_skipped).await;
+        replica.lag(false);
+        replica.acked(&cursor).await;
+        gate.open();
+    };
+    let (kept, purged, ()) = tokio::join!(edge.get("/kept"), edge.get("/purged"), catch_up);
+    assert_eq!((kept.text(), purged.status.as_u16()), ("page", 500));
 }

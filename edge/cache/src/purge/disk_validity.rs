@@ -125,7 +125,7 @@ impl DiskValidity {
     }
 
     /// Waits until old responses may be used, but not longer than `until`.
-    pub(crate) async fn wait_for_sync(&self, until: Instant) -> DiskUsability {
+    pub async fn wait_for_sync(&self, until: Instant) -> DiskUsability {
         let mut sync = self.sync.subscribe();
         let changed = sync.wait_for(|sync| *sync != SyncState::default());
         drop(timeout_at(until.into(), changed).await);

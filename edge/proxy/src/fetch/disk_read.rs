@@ -20,7 +20,7 @@ use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::partial::if_range;
 use meridian_edge_semantics::ranges::RangeSelection;
 use meridian_edge_semantics::validate::Precondition;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use crate::downstream::client_request::Recipient;
 use crate::respond::{self, negotiate};
@@ -148,6 +148,28 @@ pub(crate) async fn read_variants(
         DiskLookup::Miss => None,
         DiskLookup::Ready(found) => Some(found),
         DiskLookup::Pending(read) => wait_for_read(core, site, matched, &read).await,
+    }
+}
+
+/// Loads `key` for a request that arrived at `since` and has failed upstream. It may have skipped
+/// a disk that was slow, or that was waiting for missed purges.
+pub(crate) async fn read_after_failure(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    key: &CacheKey,
+    since: Instant,
+) {
+    if find_disk(core, site, key.as_str()).is_none() {
+        return;
+    }
+    let validity = &core.edge.disk_validity;
+    let now = core.mono();
+    if validity.usability(now) == DiskUsability::Unusable {
+        validity.wait_for_sync(now + MAX_DISK_WAIT).await;
+    }
+    if let DiskLookup::Pending(read) = start_read(core, site, key.as_str()) {
+        let deadline = (since + OUTAGE_DISK_WAIT).max(core.mono() + MIN_DISK_WAIT);
+        timeout_at(deadline.into(), read.wait_for_result()).await.ok();
     }
 }
 

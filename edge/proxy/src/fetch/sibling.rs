@@ -19,7 +19,7 @@ use meridian_edge_semantics::decide::{Forward, Fwd};
 use tokio::time::timeout;
 
 use crate::fetch::attempts::UpstreamResponse;
-use crate::fetch::disk_read::read_variants;
+use crate::fetch::disk_read::read_after_failure;
 use crate::fetch::sibling::import::Import;
 use crate::fetch::sibling::message::MoveResult;
 use crate::site::Site;
@@ -65,17 +65,18 @@ pub(crate) fn search_after_failure<'a>(
     has_failed.then(|| Box::pin(load_fallbacks(context, key, is_absent(forward))))
 }
 
-/// Brings into memory what may replace a failure: from siblings if `key` is absent here, and the
-/// anonymous copy if it has another key.
+/// Brings into memory what may replace a failure: from the disk and siblings if `key` is absent,
+/// and the anonymous copy if it has another key.
 pub(crate) async fn load_fallbacks(context: &RequestContext, key: &CacheKey, is_absent: bool) {
-    let RequestContext { core, site, .. } = context;
+    let RequestContext { core, site, client, .. } = context;
     if is_absent {
+        read_after_failure(core, site, key, client.received_at).await;
         search(core, site, key, true).await;
     }
     if let Some(other) = context.find_cookieless_key()
         && site.rules.has_last_resort(other.matched)
     {
-        read_variants(core, site, other.matched, &other.key).await;
+        read_after_failure(core, site, &other.key, client.received_at).await;
         if !core.edge.store.contains(other.key.as_str()) {
             search(core, site, &other.key, true).await;
         }
