@@ -77,6 +77,11 @@ fn list_targets() -> Vec<Row> {
             "kept in a target",
             [target("GET /$ID/{|}^[%20]?[|]^'", "GET /$ID/{|}^[%20]?[|]^'")],
         ),
+        Row::new("escapes for the cache", [target("GET /$ID/?f=a%2fb%7E", "GET /$ID/?f=a%2Fb~")]),
+        Row::new(
+            "escapes in a DELETE",
+            [target("DELETE /$ID/?f=a%2fb%7E", "DELETE /$ID/?f=a%2fb%7E")],
+        ),
         Row::new("rewrite with redirect", [rewritten]),
         Row::new("dropped parameter with redirect", [dropped]),
     ]

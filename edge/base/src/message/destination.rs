@@ -1,8 +1,8 @@
 //! The normalised URL of a request.
 //!
 //! Rules, access control, auth services, functions, the cache key and the origin take a
-//! [`Destination`], so all of them see the same URL. Only signatures and logs use the raw target
-//! that the client sent.
+//! [`Destination`], so all of them see the same URL. Only signatures, logs and the query of an
+//! unshared request use the raw target that the client sent.
 
 use std::borrow::Cow;
 

@@ -63,6 +63,8 @@ pub(crate) struct ClientRequest {
     pub(crate) method: Method,
     /// Path and query, normalized as in the cache key.
     pub(crate) target: String,
+    /// The query as it was sent, if only its escapes differ from those in `target`.
+    pub(crate) literal_query: Option<Box<str>>,
     /// Without hop-by-hop headers. The origin does not see a header that `Connection` names, so
     /// that header must not select a variant either.
     pub(crate) headers: HeaderMap,
@@ -125,9 +127,14 @@ impl ClientRequest {
         if kinds.contains(HeaderKinds::HOP_BY_HOP) {
             remove_hop_by_hop(&mut headers);
         }
+        let target = Destination::resolve(&uri).format_target();
+        let literal_query = uri
+            .query()
+            .filter(|query| !target.ends_with(query) && query.is_ascii() && !query.contains('"'));
         Self {
             method,
-            target: Destination::resolve(&uri).format_target(),
+            literal_query: literal_query.map(Box::from),
+            target,
             headers,
             kinds,
             authority,
@@ -163,6 +170,7 @@ impl ClientRequest {
         Self {
             method: Method::GET,
             target: self.target.clone(),
+            literal_query: None,
             kinds: HeaderKinds::classify(&headers),
             headers,
             authority: self.authority.clone(),

@@ -93,9 +93,13 @@ impl<'a> Attempts<'a> {
     /// depend on anything outside the cache key. An origin gets the path of the current candidate.
     pub(super) fn find_target(&self, upstream: &Upstream) -> Cow<'a, str> {
         let Self { site, client, .. } = *self;
-        let key_query =
-            self.purpose.is_shared().then(|| evaluate::query_policy(site, client.matched));
-        let target = key_query.and_then(|query| strip_unkeyed(&client.target, query));
+        let target = if self.purpose.is_shared() {
+            strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched))
+        } else {
+            // The origin may have signed the query byte for byte.
+            let query = client.literal_query.as_deref();
+            query.map(|query| format!("{}?{query}", split_query(&client.target).0))
+        };
         let target = target.map_or(Cow::Borrowed(client.target.as_str()), Cow::Owned);
         match self.candidates.first().filter(|_| !upstream.is_shield) {
             Some(candidate) => join_query(&candidate.path, split_query(&target).1).into(),
