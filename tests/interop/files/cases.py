@@ -42,6 +42,9 @@ SPELLINGS = """/ /?a /docs /docs/ /docs?a=%20&b /a%20dir /caf%C3%A9 /v1.2 /bare 
 
 EDGES, ORIGINS = {"edge", "up", "release"}, {"up-origin", "release-origin"}
 ALL, RELEASES = EDGES | ORIGINS, {"release", "release-origin"}
+# This exception depends on whether the body arrives with the head.
+SEVERAL_RANGES = "several ranges on a miss"
+
 # Words of the manual, targets or ranges, servers, and their status.
 EXCEPTIONS = [
     ("sensitive names, private keys, PHP code", "/.env /.git/config /env.txt /key.txt /code.txt", ALL, 404),
@@ -103,7 +106,7 @@ def find_exception(case, server, is_warm):
         return "`If-Match` or `If-Unmodified-Since` on a hit", 200
     subject = case.headers.get("Range", case.target).removeprefix("bytes=")
     if server in EDGES and not is_warm and "9000-9001" in subject and case.target.startswith("/16385."):
-        return "several ranges on a miss", 200
+        return SEVERAL_RANGES, 200
     for words, subjects, servers, status in EXCEPTIONS:
         if subject in subjects.split() and server in servers and not (status == 206 and case.target.startswith("/0.")):
             return words, status

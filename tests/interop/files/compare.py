@@ -5,7 +5,7 @@ import hashlib
 import pathlib
 import urllib.parse
 
-from cases import find_exception, list_cases
+from cases import SEVERAL_RANGES, find_exception, list_cases
 
 MANUAL = pathlib.Path("deploy/manual/guides/static-files.md")
 
@@ -53,6 +53,8 @@ def compare_case(peers, servers, case):
             if words and words not in MANUAL.read_text():
                 yield f"the manual lacks: {words}"
             got = observe(server, case)
+            if words == SEVERAL_RANGES and got == want:
+                continue
             if not (got["status"] == status if status else got == want):
                 yield f"{case}: {server.name}, {turn} request: {got}; nginx {nginx}; Caddy {caddy}"
                 break
