@@ -342,6 +342,8 @@ fn list_matching_selectors(
     resource: &Resource<'_>,
     stored: &CacheObject,
 ) -> Vec<MatchingSelector> {
+    let targets = resource.add_folded_targets();
+    let resource = &Resource { target: &targets, ..*resource };
     let always = [Selector::All, Selector::Site(resource.site)];
     let urls = resource.split_targets().map(Selector::Url);
     let mut all: Vec<(Selector<'_>, NewestEpochs)> = always

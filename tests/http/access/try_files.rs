@@ -10,6 +10,7 @@ use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use serde_json::json;
 
 use crate::access::fixtures::{ANNA, PASSWORDS, cacheable, function, rule, site, start_shielded};
+use crate::access::mismatches::Mismatches;
 
 const FILES: &str = "try_files = ['$path', '$path.html', '$path/main.html', '/app.html']\n";
 
@@ -230,4 +231,39 @@ async fn a_purge_covers_every_encoding_of_a_file_name() {
             assert_eq!(edge.get(path).await.status, 404, "{order} {fallback}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_purge_covers_the_other_urls_of_a_page() {
+    let origin = start_origin(&["/50%25.png", "/%5Bid%5D/a", "/x?q=it%27s+a", "/q/k"]).await;
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::create_dir(directory.path().join("docs")).unwrap();
+    std::fs::write(directory.path().join("docs/index.html"), "page").unwrap();
+    let rules = [
+        rule("/docs/*", &format!("origin = '{}'\nttl = '1h'", directory.path().display())),
+        rule("/rq/*", "rewrite = '/q/$1'"),
+        rule("/q/*", "query.drop = ['u']"),
+    ];
+    let edge = EdgeProcess::start(&origin, site(&rules.concat())).await;
+    let rows = [
+        ("/50%25.png", json!({"url": "/50%.png"}), true),
+        ("/%5Bid%5D/a", json!({"prefix": "/[id]/"}), true),
+        ("/x?q=it%27s+a", json!({"url": "/x?q=it's%20a"}), true),
+        ("/docs/", json!({"url": "/docs/index.html"}), true),
+        ("/docs/?a", json!({"prefix": "/docs/index."}), true),
+        ("/docs/", json!({"url": "/docs/index"}), false),
+        ("/docs/", json!({"prefix": "/docs/img"}), false),
+        ("/rq/k?u=1", json!({"url": "/rq/k"}), true),
+        ("/rq/k?u=1", json!({"url": "/rq/k?v=1"}), false),
+    ];
+    let mut wrong = Mismatches::default();
+    for (path, order, is_purged) in rows {
+        let is_hit = async || edge.get(path).await.cache_status().contains("; hit");
+        edge.get(path).await;
+        assert!(is_hit().await, "{path}");
+        let url = format!("{}/v1/purges", edge.admin());
+        Client::request(Method::POST, &url, &[], order.to_string().into()).await;
+        wrong.compare(format!("{path} after {order}"), !is_hit().await, is_purged);
+    }
+    wrong.assert_none();
 }

@@ -504,12 +504,18 @@ impl Epochs {
         let this_site = hashes.site(Some(resource.site));
         let any_site = hashes.site(None);
         let mut all = vec![hashes.prefix(this_site, 0, 0)];
-        all.extend(resource.list_covering().map(|url| hashes.url(&url)));
-        let mut rolled = 0;
-        for (length, byte) in (1..).zip(resource.path().bytes()) {
-            rolled = hashes.roll(rolled, &[byte]);
-            all.extend([this_site, any_site].map(|site| hashes.prefix(site, rolled, length)));
+        let targets = resource.add_folded_targets();
+        let resource = Resource { target: &targets, ..*resource };
+        for resource in resource.split_targets() {
+            all.extend(resource.list_covering().map(|url| hashes.url(&url)));
+            let mut rolled = 0;
+            for (length, byte) in (1..).zip(resource.path().bytes()) {
+                rolled = hashes.roll(rolled, &[byte]);
+                all.extend([this_site, any_site].map(|site| hashes.prefix(site, rolled, length)));
+            }
         }
+        all.sort_unstable();
+        all.dedup();
         all
     }
 

@@ -68,6 +68,16 @@ fn selectors_match_only_what_they_name() {
 }
 
 #[test]
+fn the_literal_selectors_of_earlier_releases_still_match() {
+    let stored = resource("/[a]%40b?c=%27");
+    for selector in [Selector::Url(stored), Selector::Prefix { site: None, path: "/[a]%40" }] {
+        let epochs = Epochs::new(ROOMY, 7);
+        epochs.apply([selector], PurgeStrength::Hard);
+        assert_eq!(epochs.newest(&stored, &Tags::default()).hard, 1, "{selector:?}");
+    }
+}
+
+#[test]
 fn groups_belong_to_one_origin() {
     let group = |site, host, name| Selector::Group(Group { site, host, name });
     let rows = [

@@ -4,7 +4,27 @@
 //! `meridian_edge_proxy::site::purger` converts selectors from the wire; [`crate::purge::epochs`]
 //! matches them.
 
+use std::borrow::Cow;
+
 use meridian_edge_base::message::host::without_port;
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+
+/// The characters encoded in a folded path. Excludes those common in file names, so that most paths
+/// need no allocation. Cache keys and purges on disk depend on both sets.
+const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b'/')
+    .remove(b'+')
+    .remove(b'@')
+    .remove(b'(')
+    .remove(b')')
+    .remove(b',')
+    .remove(b':')
+    .remove(b'=');
+const QUERY_ENCODE_SET: &AsciiSet = &CONTROLS.add(b'%');
 
 /// Separates the targets of a resource. No target contains it.
 pub const TARGET_SEPARATOR: char = ' ';
@@ -66,6 +86,17 @@ impl<'a> Resource<'a> {
         self.target.split(TARGET_SEPARATOR).map(move |target| Self { target, ..all })
     }
 
+    /// The `target` to match against purges: with the folded form of each target, where that differs.
+    /// The literal form stays for invalidations, and for the journals of earlier releases.
+    pub fn add_folded_targets(&self) -> Cow<'a, str> {
+        let mut all = Cow::Borrowed(self.target);
+        for folded in self.split_targets().filter_map(|url| fold_target(url.target)) {
+            all.to_mut().push(TARGET_SEPARATOR);
+            all.to_mut().push_str(&folded);
+        }
+        all
+    }
+
     /// All URLs of `site` at the host `name`, with any port. No request has this target.
     pub fn for_host(site: &'a str, name: &'a str) -> Self {
         Self { site, host: name, target: "" }
@@ -84,6 +115,31 @@ impl<'a> Resource<'a> {
     /// The path without the query.
     pub fn path(&self) -> &'a str {
         self.target.split('?').next().unwrap_or_default()
+    }
+}
+
+/// One form for all encodings of a path or its beginning, such as `/a+b` and `/a%2Bb`.
+pub fn fold_prefix(prefix: &str) -> Cow<'_, str> {
+    reencode_text(prefix, PATH_ENCODE_SET)
+}
+
+/// One form for all encodings of a path and query, which most origins read alike. `None`: `target`
+/// has that form.
+pub fn fold_target(target: &str) -> Option<String> {
+    let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
+    let folded_path = fold_prefix(path);
+    let folded_query = reencode_text(query, QUERY_ENCODE_SET);
+    if folded_path == path && folded_query == query {
+        return None;
+    }
+    // Forms send a space as `+`.
+    Some(format!("{folded_path}{}", folded_query.replace(' ', "+")))
+}
+
+fn reencode_text<'t>(text: &'t str, set: &'static AsciiSet) -> Cow<'t, str> {
+    match Cow::from(percent_decode_str(text)) {
+        Cow::Borrowed(plain) => percent_encode(plain, set).into(),
+        Cow::Owned(decoded) => percent_encode(&decoded, set).to_string().into(),
     }
 }
 

@@ -223,6 +223,8 @@ impl SelectorTable {
             newest.raise(self.find(*tag));
             newest.raise(self.find(SelectorHashes::site_tag(resource.site, *tag)));
         }
+        let targets = resource.add_folded_targets();
+        let resource = Resource { target: &targets, ..*resource };
         for resource in resource.split_targets() {
             for url in resource.list_covering() {
                 newest.raise(self.find(self.hashes.url(&url)));

@@ -4,6 +4,7 @@ use http::{HeaderMap, Uri};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_cache::purge::selector::fold_target;
 use meridian_edge_cache::store::key::{
     CacheKey, KeyParts, add_client_targets, add_function_key, add_public_url, resource,
     widen_to_path, write_key_with,
@@ -132,17 +133,21 @@ pub(crate) fn list_purge_keys(site: &Site, host: Option<&str>, target: &Uri) -> 
         key
     };
     let mut keys = vec![format_key(destination.path(), destination.query())];
-    if evaluate::has_files(site) {
-        keys.push(format_key(&fold_path(destination.path()), destination.query()));
-    }
     if evaluate::has_bucket(site) {
         keys.push(format_key(&fold_path(destination.path()), None));
     }
     if site.function.is_some() {
         keys.extend(keys.clone().iter().map(|key| widen_to_path(key)));
     }
+    keys.extend(keys.clone().iter().filter_map(|key| fold_key(key)));
     keys.dedup();
     keys
+}
+
+/// The key whose purge covers all encodings of the target of `key`, if that is another one.
+fn fold_key(key: &str) -> Option<String> {
+    let target = resource(key).target;
+    Some(format!("{}{}", key.strip_suffix(target)?, fold_target(target)?))
 }
 
 /// The path and query under which purges address `destination`.

@@ -13,7 +13,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use http::Uri;
+use http::{HeaderMap, Uri};
 use meridian_config::loopback::is_address;
 use meridian_config::signed_path::strip_token;
 use meridian_control_wire::operation::Operation;
@@ -25,15 +25,17 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::epochs::Epochs;
-use meridian_edge_cache::purge::selector::{PurgeStrength, Resource, Selector};
+use meridian_edge_cache::purge::selector::{PurgeStrength, Resource, Selector, fold_prefix};
 use meridian_edge_cache::store::key;
-use meridian_edge_upstream::s3::object_path::{fold_path, fold_prefix};
+use meridian_edge_upstream::s3::object_path::fold_path;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tracing::warn;
 
 use crate::site::cache_key::list_purge_keys;
 use crate::site::purged_hosts::PurgedHosts;
+use crate::site::resolved::find_index;
+use crate::site::rewrite::rewrite_target;
 use crate::site::signatures::without_signature;
 use crate::site::try_suffixes::{list_purged_paths, shorten_prefix};
 use crate::site::{Site, Sites, evaluate, try_files};
@@ -92,7 +94,7 @@ enum KeySelector {
     /// One host of a site.
     Host(String, String),
     Url(Vec<String>),
-    /// A URL, and what has it as a candidate of `try_files`.
+    /// A URL, and what has it as an index file or a candidate of `try_files`.
     Several(Vec<Self>),
     Prefix(Option<String>, String),
     Tag(String),
@@ -116,36 +118,33 @@ impl KeySelector {
         vec![selector]
     }
 
-    /// For a prefix: what has a candidate of `try_files` with that prefix.
+    /// For a prefix: what has an index file or a candidate of `try_files` with that prefix.
     fn list_dependents(&self, sites: &Sites) -> Vec<Self> {
         let mut dependents = Vec::new();
         let Self::Prefix(name, prefix) = self else { return dependents };
         let is_purged = |site: &Site| {
-            site.has_try_files() && name.as_ref().is_none_or(|name| *name == site.name)
+            (site.has_try_files() || evaluate::has_files(site))
+                && name.as_ref().is_none_or(|name| *name == site.name)
         };
         for site in sites.all().iter().filter(|site| is_purged(site)) {
+            let directory = find_directory(site, prefix, |index, name| index.starts_with(name));
+            let prefix = directory.unwrap_or(prefix);
             let tags = try_files::list_purged_tags(&site.config, |path| {
-                path.starts_with(prefix.as_str())
-                    || fold_prefix(path).starts_with(&fold_prefix(prefix))
+                path.starts_with(prefix) || fold_prefix(path).starts_with(&*fold_prefix(prefix))
             });
             dependents.extend(tags.into_iter().map(|tag| Self::SiteTag(site.name.clone(), tag)));
-            if let Some(shorter) = shorten_prefix(&site.config, prefix) {
+            if let Some(shorter) = shorten_prefix(&site.config, prefix).or(directory) {
                 dependents.push(Self::Prefix(Some(site.name.clone()), shorter.to_owned()));
             }
         }
         dependents
     }
 
-    /// The prefix in the encoding of cache keys for buckets and directories, if that differs.
-    fn fold_for_files(&self, sites: &Sites) -> Option<Self> {
+    /// The prefix that covers all encodings of this one, if that differs.
+    fn fold_encoding(&self) -> Option<Self> {
         let Self::Prefix(name, path) = self else { return None };
         let folded = fold_prefix(path);
-        if folded == *path {
-            return None;
-        }
-        let mut purged =
-            sites.all().iter().filter(|site| name.as_ref().is_none_or(|name| *name == site.name));
-        purged.any(|site| evaluate::has_files(site)).then(|| Self::Prefix(name.clone(), folded))
+        (folded != *path).then(|| Self::Prefix(name.clone(), folded.into_owned()))
     }
 }
 
@@ -223,7 +222,7 @@ impl Purger {
             translated.iter().flat_map(|entry| entry.list_dependents(sites)).collect();
         translated.extend(dependents);
         let folded: Vec<KeySelector> =
-            translated.iter().filter_map(|entry| entry.fold_for_files(sites)).collect();
+            translated.iter().filter_map(KeySelector::fold_encoding).collect();
         let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
         let epoch = self.epochs.apply(
             translated.iter().chain(&folded).flat_map(KeySelector::list_selectors),
@@ -326,20 +325,51 @@ fn translate_selector(
 }
 
 fn translate_url(site: &Site, host: Option<&str>, url: &Uri) -> KeySelector {
-    let select = |url: &Uri| KeySelector::Url(list_purge_keys(site, host, url));
-    if !site.has_try_files() {
+    let select = |url: &Uri| {
+        let mut keys = list_purge_keys(site, host, url);
+        if let Some(rewritten) = follow_query_rewrite(site, url) {
+            keys.extend(list_purge_keys(site, host, &rewritten));
+        }
+        KeySelector::Url(keys)
+    };
+    let target = Destination::resolve(url);
+    let directory = find_directory(site, target.path(), |index, name| index == name);
+    if !site.has_try_files() && directory.is_none() {
         return select(url);
     }
-    let target = Destination::resolve(url);
+    let files = || directory.into_iter().chain([target.path()]);
     let mut all = vec![select(url)];
-    for path in list_purged_paths(&site.config, target.path()) {
+    for path in files().flat_map(|file| list_purged_paths(&site.config, file)).chain(directory) {
         all.extend(target.replace_target(&join_query(path, target.query())).as_ref().map(select));
     }
     let tags = try_files::list_purged_tags(&site.config, |path| {
-        fold_path(path) == fold_path(target.path())
+        files().any(|file| fold_path(path) == fold_path(file))
     });
     all.extend(tags.into_iter().map(|tag| KeySelector::SiteTag(site.name.clone(), tag)));
     KeySelector::Several(all)
+}
+
+/// The directory of `path`, if the name of its index file `matches` the last segment of `path`.
+fn find_directory<'p>(
+    site: &Site,
+    path: &'p str,
+    matches: fn(&str, &str) -> bool,
+) -> Option<&'p str> {
+    let slash = path.rfind('/').filter(|_| !path.ends_with('/'))?;
+    let name = fold_prefix(path.get(slash..)?);
+    let mut indexes = site.origins.iter().filter_map(|origin| find_index(origin, "/"));
+    path.get(..=slash).filter(|_| indexes.any(|index| matches(&fold_prefix(&index), &name)))
+}
+
+/// The URL that `url` is rewritten to, if that has other `query` settings: in a cache key, only the
+/// rewritten URL lacks the parameters that they drop.
+fn follow_query_rewrite(site: &Site, url: &Uri) -> Option<Uri> {
+    let target = Destination::resolve(url);
+    let matched = evaluate::match_rules_by_url(site, &target);
+    let (rewritten, _) = rewrite_target(site, matched, "http", &target, &HeaderMap::new(), None)?;
+    let after = evaluate::match_rules_by_url(site, &Destination::resolve(&rewritten));
+    (evaluate::query_policy(site, after) != evaluate::query_policy(site, matched))
+        .then_some(rewritten)
 }
 
 #[cfg(test)]
@@ -526,6 +556,33 @@ mod tests {
             }
         }
         assert!(!is_purged(&sites, r#"{"url":"b.shop.test/other"}"#, "wide", "b.shop.test"));
+    }
+
+    #[test]
+    fn a_purge_covers_both_encodings_of_every_character() {
+        let sites = sites();
+        for byte in "!$%&'()*+,/:;=@[]^{|}".bytes() {
+            let forms = [char::from(byte).to_string(), format!("%{byte:02X}")];
+            for (kind, start, end) in
+                [("url", "/x", ""), ("url", "/?x", ""), ("prefix", "/x", "/a")]
+            {
+                for (sent, cached) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+                    let purges = purges(10);
+                    let selector = format!(r#"{{"{kind}":"{start}{}yz"}}"#, forms[sent]);
+                    purges.apply(&sites, &operation("x", &selector));
+                    let target = format!("{start}{}yz{end}", forms[cached]);
+                    let page = Resource { site: "default", host: "", target: &target };
+                    let other = Resource { target: "/xyz", ..page };
+                    let newest =
+                        |url, labels: Vec<u64>| purges.epochs.newest(url, &labels.into()).hard;
+                    // The labels of a Cache API entry that was made from the page.
+                    let labels = purges.epochs.hash_selectors(&page);
+                    let found =
+                        [newest(&page, vec![]), newest(&other, labels), newest(&other, vec![])];
+                    assert_eq!(found, [1, 1, 0], "{selector} at {target}");
+                }
+            }
+        }
     }
 
     #[test]

@@ -192,7 +192,7 @@ impl Resolved {
 }
 
 /// The path of the file that `origin` serves for `path`, if that is a directory.
-fn find_index(origin: &Upstream, path: &str) -> Option<String> {
+pub(super) fn find_index(origin: &Upstream, path: &str) -> Option<String> {
     if !origin.has_only_files() || !is_directory(path) {
         return None;
     }

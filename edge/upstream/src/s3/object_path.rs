@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use meridian_edge_base::message::unkeyed_input::is_ambiguous;
+use meridian_edge_cache::purge::selector::fold_prefix;
 use percent_encoding::{
     AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode,
 };
@@ -10,17 +11,6 @@ use percent_encoding::{
 /// The characters that Signature Version 4 encodes in a path.
 const REQUEST_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
-
-/// The characters encoded in cache keys. Excludes those common in file names, so that most hits
-/// allocate nothing.
-const KEY_ENCODE_SET: &AsciiSet = &REQUEST_ENCODE_SET
-    .remove(b'+')
-    .remove(b'@')
-    .remove(b'(')
-    .remove(b')')
-    .remove(b',')
-    .remove(b':')
-    .remove(b'=');
 
 /// Percent-decodes a path. `None` if it is not UTF-8, or a server might resolve it to a path
 /// outside the prefix.
@@ -43,15 +33,5 @@ pub(super) fn encode_name(name: &str) -> PercentEncode<'_> {
 /// One canonical form for all normalized paths that name the same object, such as `/a+b` and
 /// `/a%2Bb`.
 pub fn fold_path(path: &str) -> Cow<'_, str> {
-    match decode_path(path) {
-        Some(Cow::Borrowed(plain)) => utf8_percent_encode(plain, KEY_ENCODE_SET).into(),
-        Some(Cow::Owned(_)) => fold_prefix(path).into(),
-        None => path.into(),
-    }
-}
-
-/// Like `fold_path` for a prefix, which may end within a character or a segment.
-pub fn fold_prefix(prefix: &str) -> String {
-    percent_encoding::percent_encode(&Cow::from(percent_decode_str(prefix)), KEY_ENCODE_SET)
-        .to_string()
+    if decode_path(path).is_some() { fold_prefix(path) } else { path.into() }
 }
