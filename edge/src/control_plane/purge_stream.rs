@@ -428,6 +428,7 @@ impl ChangeStream {
                 edge.purger.purge(&edge.sites.load(), site, &item.selectors, item.soft);
             }
             Frame::SnapEnd { cursor } => {
+                edge.purger.forget_operations();
                 let received_keys = std::mem::take(&mut progress.received_keys);
                 self.retain_keys(received_keys, progress.is_new_log);
                 self.set_cursor(&mut progress, cursor);

@@ -188,6 +188,11 @@ impl Purger {
         }
     }
 
+    /// Call it when the log may be another one, which can give a known id to a new purge.
+    pub fn forget_operations(&self) {
+        self.recent.lock().ids.clear();
+    }
+
     /// Applies a purge that only this edge receives, and returns its epoch.
     pub fn apply_local(&self, sites: &Sites, spec: &PurgeSpec) -> u64 {
         self.counters.applied.fetch_add(1, Ordering::Relaxed);

@@ -175,3 +175,40 @@ fn a_restart_purges_a_site_only_if_the_new_log_still_lacks_it() {
         assert_eq!(is_purged(&start(folder.path(), "")), !has_returned);
     }
 }
+
+fn build_tag_purge(position: usize, site: &str) -> Frame {
+    let purge = json!({"id": site, "selectors": [{"tag": "t"}], "site": site, "at_ms": 0});
+    Frame::Op { cursor: cursor(position), operation: serde_json::from_value(purge).unwrap() }
+}
+
+#[test]
+fn a_new_log_may_reuse_the_id_of_a_purge() {
+    for restored in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let stream = start(folder.path(), "");
+        stream.hear([Frame::Bookmark { cursor: cursor(1) }, build_tag_purge(2, "filed")]);
+        stream.hear([
+            Frame::SnapBegin { cursor: cursor(7), purge_all: true, restored },
+            Frame::SnapEnd { cursor: cursor(7) },
+        ]);
+        stream.hear([build_tag_purge(8, "filed"), build_tag_purge(9, "filed")]);
+        assert_eq!(stream.edge.purger.applied_count(), 2, "once in each log");
+    }
+}
+
+#[test]
+fn an_absent_site_gets_the_tag_purges_of_the_site_with_its_host() {
+    let folder = tempfile::tempdir().unwrap();
+    begun(folder.path());
+    let stream = start(folder.path(), "default = true");
+    stream.edge.counters.caught_up.store(1, Ordering::Relaxed);
+    stream.hear([
+        Frame::SnapBegin { cursor: cursor(7), purge_all: true, restored: true },
+        Frame::SnapEnd { cursor: cursor(7) },
+    ]);
+    for (position, site, is_purged) in [(8, "other", false), (9, "filed", true)] {
+        stream.hear([build_tag_purge(position, site)]);
+        let tag = Selector::SiteTag { site: "shop", tag: "t" };
+        assert_eq!(stream.edge.epochs.newest_for_selector(tag).hard > 0, is_purged, "{site}");
+    }
+}

@@ -50,8 +50,19 @@ impl SiteRegistry {
         soft: bool,
     ) {
         let absent = self.absent.load();
-        if !absent.all().is_empty() {
-            edge.purger.purge(&absent, site, selectors, soft);
+        if absent.all().is_empty() {
+            return;
+        }
+        edge.purger.purge(&absent, site, selectors, soft);
+        // The tags of a plugin are limited to the site that serves its host in the meantime.
+        let Some(name) = site else { return };
+        let running = edge.sites.load();
+        for missing in absent.all() {
+            let hosts = missing.config.hosts.iter();
+            let mut serving = hosts.filter_map(|host| running.route(|| Some(host.as_str())));
+            if serving.any(|site| site.name == name) {
+                edge.purger.purge(&absent, Some(&missing.name), selectors, soft);
+            }
         }
     }
 
