@@ -52,7 +52,7 @@ fn split_literal(regex: &str) -> (String, &str) {
     }
 }
 
-fn strip_query(start: &str, is_exact: bool) -> Prefix {
+pub(crate) fn strip_query(start: &str, is_exact: bool) -> Prefix {
     let path = start.split(['?', '#']).next().unwrap_or_default();
     Prefix { text: path.to_owned(), is_exact: is_exact && path.len() == start.len() }
 }

@@ -5,7 +5,7 @@
 //! - A request that has no exact translation purges more, never less.
 //! - No purge reaches beyond its site.
 
-use crate::pattern::{Prefix, regex_prefix, wildcard_prefix};
+use crate::pattern::{Prefix, regex_prefix, strip_query, wildcard_prefix};
 use crate::purge::PurgeSpec;
 use crate::selector::{Selector, check_batch};
 
@@ -61,8 +61,8 @@ pub struct PluginRequest<'r> {
     pub method: &'r str,
     /// A host that routes to the site.
     pub host: &'r str,
-    /// The hosts, with their ports, under which its URL may be cached. `None`: any host of the
-    /// default site.
+    /// The hosts, with their ports, under which its URL may be cached. An empty one is any host of
+    /// the default site. `None`: they cannot be listed.
     pub url_hosts: Option<&'r [String]>,
     /// Its path and query.
     pub target: &'r str,
@@ -130,7 +130,10 @@ impl PluginRequest<'_> {
 
     /// The tags in one header line. `Err`: as for [`Self::read_tags`].
     fn read_tag_line(&self, name: &str, line: &str) -> Result<Vec<String>, Option<String>> {
-        if TAG_LIST_HEADERS.contains(&name) {
+        // `key` and `X-Purge-Key` hold tags for some VCLs and a secret for others. Tags are sent to
+        // `/`, and seldom in `X-Purge-Key`, so its value stays out of the history of purges.
+        let is_root = self.target == "/";
+        if TAG_LIST_HEADERS.contains(&name) || name == "key" && is_root {
             return Ok(read_tag_list(line));
         }
         let known = TAG_PATTERN_HEADERS.iter().find(|(request, _)| *request == name);
@@ -139,7 +142,9 @@ impl PluginRequest<'_> {
         if known.is_none() && !is_read {
             return match name {
                 "clear-cache" => Err(None),
-                _ if is_selector(name) => Err(Some(format!("edges cannot select by {name}"))),
+                _ if is_selector(name) || name == "key" || name == "x-purge-key" && is_root => {
+                    Err(Some(format!("edges cannot select by {name}")))
+                }
                 _ => Ok(Vec::new()),
             };
         }
@@ -184,9 +189,10 @@ impl PluginRequest<'_> {
             (_, _, [regex]) if regex.starts_with('^') => regex_prefix(regex),
             (_, _, [regex, more @ ..]) => entire_site(*regex == ".*" && more.is_empty()),
             ("BAN", "" | "default" | "exact", _) | (_, "regex", _) => regex_prefix(target),
-            (_, "" | "default" | "exact", _) => match wildcard_prefix(target) {
-                Some(prefix) => prefix,
-                None => return Ok((self.list_urls(target)?, None)),
+            (_, "" | "default" | "exact", _) => match (wildcard_prefix(target), self.url_hosts) {
+                (Some(prefix), _) => prefix,
+                (None, Some(hosts)) => return Ok((list_urls(hosts, target)?, None)),
+                (None, None) => strip_query(target, false),
             },
             _ => entire_site(false),
         };
@@ -197,23 +203,46 @@ impl PluginRequest<'_> {
         });
         Ok((vec![Selector::prefix(&format!("{}{path}", self.host))?], widened))
     }
-
-    fn list_urls(&self, target: &str) -> Result<Vec<Selector>, String> {
-        match self.url_hosts {
-            Some(hosts) => {
-                hosts.iter().map(|host| Selector::url(format!("http://{host}{target}"))).collect()
-            }
-            None => Ok(vec![Selector::url(target.to_owned())?]),
-        }
-    }
 }
 
-/// The hosts that `X-Host` names literally.
-pub fn list_named_hosts(headers: &[(&str, String)]) -> Vec<String> {
-    let lines = headers.iter().filter(|(name, _)| *name == "x-host");
-    let names = lines.flat_map(|(_, line)| line.split('|'));
-    let names = names.map(|name| name.replace(['^', '(', ')', '$', '\\'], ""));
-    names.filter(|name| Selector::host(name.clone()).is_ok()).collect()
+fn list_urls(hosts: &[String], target: &str) -> Result<Vec<Selector>, String> {
+    let select = |host: &String| {
+        let scheme = if host.is_empty() { "" } else { "http://" };
+        Selector::url(format!("{scheme}{host}{target}"))
+    };
+    hosts.iter().map(select).collect()
+}
+
+/// The hosts that a line of `X-Host` selects.
+#[derive(Debug, PartialEq, Eq)]
+pub enum HostFilter {
+    /// All hosts of the site. FOSHttpCache sends this unless it has a list.
+    Any,
+    /// These hosts.
+    Names(Vec<String>),
+    /// Those that match the line as a regular expression.
+    Regex,
+}
+
+/// Reads a line of `X-Host`.
+pub fn read_host_filter(line: &str) -> HostFilter {
+    let inner = line.trim_matches(['^', '$']);
+    let inner = inner.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(inner);
+    if ["", ".*", ".", ".+"].contains(&inner) {
+        return HostFilter::Any;
+    }
+    let read_name = |text: &str| {
+        let name = text
+            .trim_matches(['^', '$'])
+            .replace(r"\.", ".")
+            .replace(r"\-", "-")
+            .replace(r"\:", ":");
+        let is_partial = name.starts_with('.') || text.ends_with(r"\.");
+        let has_class = name.contains('[') && name.matches(':').count() < 2; // not IPv6
+        (!is_partial && !has_class && Selector::host(name.clone()).is_ok()).then_some(name)
+    };
+    let names: Option<Vec<_>> = inner.split('|').map(read_name).collect();
+    names.map_or(HostFilter::Regex, HostFilter::Names)
 }
 
 /// Whether a header that has no translation seems to say what to purge.
@@ -332,6 +361,9 @@ mod tests {
             ("PURGE /\nx-magento-tags-pattern: ((^|,)a(,|$))", "[host:a.example] widened"),
             ("PURGE /a\nx-ban-token: 1\nx-datadog-tags: 2", "[url:http://a.example/a]"),
             ("PURGE /purge/a", "[url:http://a.example/purge/a,url:http://a.example/a]"),
+            ("PURGE /\nkey: a b", "[tag:a,tag:b]"),
+            ("PURGE /a\nkey: b", "[host:a.example] widened"),
+            ("PURGE /\nx-purge-key: secret", "[host:a.example] widened"),
             ("PURGE /purged", "[url:http://a.example/purged]"),
             ("BAN /\ncache-tags: node:1 node_list", "[tag:node:1,tag:node_list]"),
             ("BAN /\npurge-cache-tags: a", "[host:a.example] widened"),

@@ -11,6 +11,7 @@ use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::raw;
 use meridian_tests::raw_origin::{RawOrigin, send_and_close, send_and_keep_open};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::json;
 
 use crate::access::fixtures::{OFFICE, PASSWORDS, cacheable, get, rule, site};
 use crate::access::mismatches::Mismatches;
@@ -76,6 +77,10 @@ const DIALECTS: &[(&str, &str, &str)] = &[
         r"BAN /;;ApiPlatform-Ban-Regex: ((^|\,)/books($|\,))|((^|\,)/books/1($|\,))",
         "/books/1",
     ),
+    ("eZ Platform", "PURGE /;;key: shop post-1", "/blog/a /shop"),
+    ("Varnish Caching", "PURGE /;;X-VC-Purge-Key: secret", "/"),
+    ("a VCL of its own", "PURGE /shop;;X-Purge-Key: secret", "/shop"),
+    ("a VCL of its own", "PURGE /;;X-Purge-Key: shop", "widened"),
     ("a VCL of its own", "PURGE /;;Surrogate-Key: shop", "/shop"),
     ("a VCL of its own", "PURGE /;;X-Purge-Tags: shop", "widened"),
     ("a VCL of its own", "BAN /ban;;X-Ban-Url: ^/blog/", "widened"),
@@ -95,7 +100,7 @@ async fn start() -> (ScriptedOrigin, EdgeProcess) {
         site(&text)(edge);
         edge.site.push(
             toml::from_str(
-                "name = 'other'\nhosts = ['other.example']\norigins = ['origin-1']\n\
+                "name = 'other'\nhosts = ['other.example', 'www.other.example']\norigins = ['origin-1']\n\
                  preserve_host = true\npurge_allow = ['10.0.0.0/24']",
             )
             .unwrap(),
@@ -230,6 +235,42 @@ async fn a_url_is_purged_at_the_host_and_port_that_visitors_use() {
         assert_eq!(send(&edge, "PURGE /shop", &[OFFICE, ("host", sent)]).await.status, 200);
         assert_eq!(list_misses(&edge, visited).await, ["/shop"], "{sent}");
     }
+}
+
+#[tokio::test]
+async fn a_pattern_in_x_host_purges_its_hosts_or_is_refused() {
+    let (_origin, edge) = start().await;
+    list_misses(&edge, "other.example").await;
+    let mut wrong = Mismatches::default();
+    for (host, pattern, status) in [
+        ("www.other.example", ".*", 200),
+        ("www.other.example", r"^(www\.)?other\.example$", 200),
+        ("www.other.example", r"^(other|www\.other)\.example$", 200),
+        ("www.other.example", r"^(other\.example|www\.other\.example)$", 200),
+        ("127.0.0.1", r"^(www\.)?other\.example$", 400),
+        ("127.0.0.1", r"^(www\.)?other\.example:8080$", 400),
+        ("a.example", r"^(other|a)\.example$", 400),
+        ("a.example", "[o]ther.example", 400),
+        ("a.example", r"\.example$", 400),
+        ("a.example", "(?!a)", 400),
+    ] {
+        let reply =
+            send(&edge, "PURGE /shop", &[OFFICE, ("host", host), ("x-host", pattern)]).await;
+        wrong.compare(
+            format!("{pattern} at {host}"),
+            (reply.status.as_u16(), list_misses(&edge, "other.example").await),
+            (status, Vec::from_iter((status == 200).then_some("/shop"))),
+        );
+    }
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn a_url_keeps_a_host_whose_site_may_be_restored() {
+    let (_origin, edge) = start().await;
+    let reply = send(&edge, "PURGE /shop", &[OFFICE, ("host", "a.example:6081")]).await;
+    let want = json!([{"url": "http://a.example/shop"}, {"url": "/shop"}]);
+    assert_eq!(reply.json()["selectors"], want);
 }
 
 #[tokio::test]

@@ -11,21 +11,23 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use meridian_config::loopback::is_address;
 use meridian_config::shared::Scope;
 use meridian_control_node::tokens::Denied;
 use meridian_control_wire::plugin_purge::{
-    METHODS, PluginRequest, Translation, is_purge_link, list_named_hosts,
+    HostFilter, METHODS, PluginRequest, Translation, is_purge_link, read_host_filter,
 };
 use meridian_edge_base::message::host;
 use meridian_edge_cache::purge::tags::decode_text;
 use meridian_edge_http::client_body::ClientBody;
+use regex::RegexBuilder;
 use serde_json::json;
 
 use crate::access_rules::decision::client_address;
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::respond::problem;
-use crate::site::Site;
+use crate::site::{Site, Sites};
 use crate::state::purge_relay::RelayError;
 use crate::state::{Core, Edge, RequestSource};
 use crate::traffic::outcome::Outcome;
@@ -33,6 +35,9 @@ use crate::traffic::outcome::Outcome;
 /// Why a strict edge refuses a token.
 const PLAINTEXT_TOKEN: &str =
     "tokens from other machines are refused over plain HTTP (identity.strict = true): use https";
+
+/// Max compiled size of a regular expression in `X-Host`.
+const MAX_REGEX_SIZE: usize = 1 << 20;
 
 /// A status, an error code and its details.
 type Rejection = (StatusCode, &'static str, String);
@@ -178,7 +183,7 @@ fn translate(
     state: &RequestState<'_>,
 ) -> Result<Translation, String> {
     let lines = request.headers().iter();
-    let headers: Vec<_> =
+    let headers: Vec<(&str, String)> =
         lines.map(|(name, line)| (name.as_str(), decode_text(line.as_bytes()).into())).collect();
     let host = host::authority(request.uri(), request.headers()).filter(|host| !host.is_empty());
     let host = host.unwrap_or("127.0.0.1"); // an address means every host of the default site
@@ -186,7 +191,18 @@ fn translate(
     let is_foreign = |name: &&String| {
         sites.route(|| host::without_port(name)).is_some_and(|other| other.name != site.name)
     };
-    let mut hosts = list_named_hosts(&headers);
+    let mut hosts = Vec::new();
+    let mut has_pattern = false;
+    for (_, line) in headers.iter().filter(|(name, _)| *name == "x-host") {
+        match read_host_filter(line) {
+            HostFilter::Names(names) => hosts.extend(names),
+            HostFilter::Any => has_pattern = true,
+            HostFilter::Regex => {
+                check_host_regex(&sites, site, host, line)?;
+                has_pattern = true;
+            }
+        }
+    }
     if let Some(name) = hosts.iter().find(is_foreign) {
         return Err(format!("X-Host has {name}, which is another site than that of Host"));
     }
@@ -195,13 +211,35 @@ fn translate(
     PluginRequest {
         method: request.method().as_str(),
         host,
-        url_hosts: url_hosts.as_deref(),
+        url_hosts: (!has_pattern || !site.preserve_host).then_some(url_hosts.as_slice()),
         target: request.uri().path_and_query().map_or("/", |target| target.as_str()),
         headers: &headers,
         site: &site.name,
         tag_headers: &site.tag_headers.iter().map(|name| name.as_str()).collect::<Vec<_>>(),
     }
     .translate()
+}
+
+/// Rejects a regular expression in `X-Host` that may mean another site than `site`, which serves `host`.
+fn check_host_regex(sites: &Sites, site: &Site, host: &str, text: &str) -> Result<(), String> {
+    if sites.all().len() == 1 {
+        return Ok(());
+    }
+    let regex = RegexBuilder::new(text).case_insensitive(true).size_limit(MAX_REGEX_SIZE).build();
+    let regex = regex.map_err(|error| format!("cannot read X-Host: {error}"))?;
+    let matches = |site: &Site| {
+        site.config.hosts.iter().any(|name| regex.is_match(&name.as_str().replace('*', "www")))
+    };
+    if sites.all().iter().any(|other| other.name != site.name && matches(other)) {
+        return Err(format!("X-Host has {text}, which matches another site than that of Host"));
+    }
+    let mut names = host::without_port(host).into_iter().chain([host]);
+    if !matches(site) && !names.any(|name| regex.is_match(name)) {
+        return Err(format!(
+            "X-Host has {text}, which matches neither Host nor a host of its site"
+        ));
+    }
+    Ok(())
 }
 
 /// The hosts under which a URL of the `named` ones may be cached: see [`PluginRequest::url_hosts`].
@@ -211,19 +249,25 @@ fn list_url_hosts(
     site: &Site,
     named: &[String],
     state: &RequestState<'_>,
-) -> Option<Vec<String>> {
-    if !site.preserve_host {
-        return Some(named.last().cloned().into_iter().collect());
-    }
+) -> Vec<String> {
     let names: Vec<_> = named.iter().filter_map(|name| host::without_port(name)).collect();
     let is_listed = |name: &&str| site.config.hosts.iter().any(|host| host.as_str() == *name);
+    // Such a name may belong to a site that is missing until a restore.
+    let unlisted = names.iter().filter(|name| !is_listed(name) && !is_address(name));
+    let mut hosts: Vec<String> = unlisted.map(|name| (*name).to_owned()).collect();
+    if !site.preserve_host {
+        hosts.extend(named.last().cloned());
+        hosts.dedup();
+        return hosts;
+    }
     if site.config.default && !names.iter().all(is_listed) {
-        return None;
+        hosts.push(String::new());
+        return hosts;
     }
     let addresses = edge.authorities.iter().chain(&edge.site_host);
     let ports = addresses.filter_map(|address| address.rsplit_once(':')?.1.parse().ok());
     let ports: Vec<u16> = ports.chain(state.peer.https_port).chain([edge.https_port]).collect();
-    let mut hosts = named.to_vec();
+    hosts.extend_from_slice(named);
     for name in names {
         hosts.push(name.to_owned());
         let custom = ports.iter().filter(|port| ![80, 443].contains(*port));
@@ -231,7 +275,7 @@ fn list_url_hosts(
     }
     hosts.sort();
     hosts.dedup();
-    Some(hosts)
+    hosts
 }
 
 async fn apply_purge(
