@@ -55,7 +55,7 @@ impl<'a> Link<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let (rest, fragment) = text.split_at(text.find('#').unwrap_or(text.len()));
         let (rest, query) = split_query(rest);
-        if rest.contains(['\\', '\t', ' ']) {
+        if rest.contains(['\\', '\t']) || rest.starts_with(' ') || rest.ends_with(' ') {
             return None;
         }
         let scheme = rest.split('/').next().filter(|first| first.contains(':')).unwrap_or_default();
@@ -84,7 +84,7 @@ impl<'a> Link<'a> {
         };
         let mut target = String::new();
         write_target(&mut target, &path, query);
-        target
+        target.replace(' ', "%20") // as browsers do
     }
 
     /// The link with another path and query.
@@ -173,6 +173,7 @@ mod tests {
         let rows = [
             // link, its authority, its target
             ("/x?y#z", None, "/x?y"),
+            ("/x y?z z", None, "/x%20y?z%20z"),
             ("x", None, "/a/x"),
             ("../x/%7e", None, "/x/~"),
             ("x/y:z", None, "/a/x/y:z"),
@@ -186,7 +187,17 @@ mod tests {
             let link = Link::parse(text).unwrap();
             assert_eq!((link.authority, &*link.resolve("/a/b?c")), (authority, target), "{text}");
         }
-        for text in ["mailto:a", "ftp://h/", "http:h", "///h", "/\\h", "/\t/h", "//h:1@other/"] {
+        for text in [
+            "mailto:a",
+            "ftp://h/",
+            "http:h",
+            "///h",
+            " //h",
+            "//h h/",
+            "/\\h",
+            "/\t/h",
+            "//h:1@other/",
+        ] {
             assert!(Link::parse(text).is_none(), "{text}");
         }
     }
