@@ -87,14 +87,26 @@ async fn list_edges(control: &Client) -> Result<Vec<EdgeView>, ClientError> {
     Ok(listed.edges)
 }
 
-/// The edge `name`, if it runs and another edge can take its cache.
+/// The edge `name`, if it runs and another edge can take its cache. Otherwise warns.
 fn find_sender<'a>(edges: &'a [EdgeView], name: &NodeName) -> Option<&'a EdgeView> {
-    let edge = edges.iter().find(|edge| edge.name == *name && edge.state == EdgeState::Healthy)?;
+    let edge = edges.iter().find(|edge| edge.name == *name)?;
+    if edge.state != EdgeState::Healthy {
+        warn_of_loss(&format!("{name} is stopped or unhealthy"));
+        return None;
+    }
     let is_sibling = |other: &EdgeView| {
         other.shield && edge.shield || other.region == edge.region && other.peer_url.is_some()
     };
     let has_successor = edges.iter().any(|it| it.name != *name && it.is_usable() && is_sibling(it));
-    (has_successor && edge.handed_over.is_some()).then_some(edge)
+    if !has_successor {
+        warn_of_loss(&format!("no active edge shares a cache with {name}"));
+        return None;
+    }
+    Some(edge)
+}
+
+fn warn_of_loss(cause: &str) {
+    print_notice(&format!("warning: {cause}, so the cache is not moved"));
 }
 
 /// Drains `name` and waits until its cache has moved, because other edges refuse a revoked one.
@@ -108,7 +120,7 @@ async fn move_cache(control: &Client, name: &NodeName) -> Result<(), CommandErro
     }
     let edges = list_edges(control).await;
     if let Err(ClientError::Rejected { status: StatusCode::FORBIDDEN, .. }) = edges {
-        print_notice("warning: the token lacks the scope read, so the cache is not moved");
+        warn_of_loss("the token lacks the scope read");
         return Ok(());
     }
     if find_sender(&edges?, name).is_none() {
@@ -121,9 +133,15 @@ async fn move_cache(control: &Client, name: &NodeName) -> Result<(), CommandErro
         let waited = sys::now().saturating_duration_since(drained_at);
         let edges = list_edges(control).await?;
         let Some(edge) = find_sender(&edges, name) else { return Ok(()) };
-        // An older heartbeat may be about an earlier drain.
+        // An older heartbeat may be about an earlier drain, or from before an upgrade.
         let is_current = edge.heard_ms_ago.is_some_and(|ago| Duration::from_millis(ago) < waited);
         if is_current && edge.handed_over == Some(true) {
+            return Ok(());
+        }
+        if is_current && edge.handed_over.is_none() {
+            warn_of_loss(&format!(
+                "handovers are off or unsupported at {name} or at the other edges"
+            ));
             return Ok(());
         }
         if waited > HANDOVER_TIMEOUT {

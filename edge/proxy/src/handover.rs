@@ -85,7 +85,7 @@ async fn send_cache(core: &Arc<Core>) {
         select! {
             biased;
             _ = changes.changed() => {}
-            () = send_until_done(edge, &mut sender) => drop(changes.changed().await),
+            () = send_until_supported(edge, &mut sender) => drop(changes.changed().await),
         }
     }
     let leaving = async {
@@ -100,6 +100,19 @@ async fn send_cache(core: &Arc<Core>) {
     drop(timeout(edge.handover.timeout, leaving).await);
     drop(timeout(REPORT_TIMEOUT, sender.report_unfinished()).await);
     edge.handover.has_left.cancel();
+}
+
+/// Keeps trying siblings that take no part. During an upgrade, that answer may come from the old
+/// process after the new one has reported.
+async fn send_until_supported(edge: &Edge, sender: &mut Sender<'_>) {
+    let mut backoff = BACKOFF;
+    loop {
+        send_until_done(edge, sender).await;
+        if !edge.peers.load().siblings.siblings.iter().any(|it| it.contact.is_unsupported) {
+            return;
+        }
+        sleep(backoff.next_delay()).await;
+    }
 }
 
 async fn send_until_done(edge: &Edge, sender: &mut Sender<'_>) {

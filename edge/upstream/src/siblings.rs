@@ -31,7 +31,7 @@ pub struct Contact {
     pub leaving_until: Option<Instant>,
     /// It has failed, so no client waits for it.
     pub skipped_until: Option<Instant>,
-    /// It has an older version, or handovers are off there.
+    /// It has an older version, or handovers are off there. Ends when it answers a status.
     pub is_unsupported: bool,
 }
 
@@ -187,6 +187,7 @@ impl SiblingView {
         let is_same = |(ours, theirs): (&Sibling, &Sibling)| {
             Arc::ptr_eq(&ours.upstream, &theirs.upstream)
                 && ours.contact.process == theirs.contact.process
+                && ours.contact.is_unsupported == theirs.contact.is_unsupported
         };
         self.role == other.role
             && self.groups == other.groups

@@ -4,7 +4,7 @@ use std::fs;
 
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Process, Signal};
+use meridian_tests::process::{Process, Signal, send_signal, wait_for_exits};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// Caches the pages through `edge`, and stops the origin.
@@ -58,6 +58,65 @@ async fn a_removal_waits_until_the_cache_has_moved() {
     cluster.node_mut("fra-1").stop(Signal::KILL).await;
     wait_for_text(&cluster, "fra-2", "/metrics", "edge_peers 1").await;
     assert_pages(&cluster, "fra-2").await;
+}
+
+async fn start_sibling_without_handovers() -> InitCluster {
+    let mut cluster = InitCluster::start().await;
+    let edge = cluster.node_mut("fra-1");
+    edge.stop(Signal::TERM).await;
+    edge.edit_config("shield.handover_timeout = '0s'");
+    edge.start().await;
+    cluster.wait_for_state("fra-1", &["healthy"]).await;
+    cluster.add("edge", "fra").await;
+    wait_for_text(&cluster, "fra-2", "/metrics", "edge_peers 2").await;
+    cluster
+}
+
+/// The process from an upgrade, which is no child of the test.
+struct NewProcess(u32);
+
+impl Drop for NewProcess {
+    fn drop(&mut self) {
+        send_signal(self.0, Signal::KILL);
+    }
+}
+
+#[tokio::test]
+async fn a_removal_moves_the_cache_to_a_sibling_that_was_upgraded() {
+    let mut cluster = start_sibling_without_handovers().await;
+    start_outage(&cluster, "fra-2").await;
+    let sibling = cluster.node("fra-1");
+    sibling.edit_config("shield.handover_timeout = '20s'");
+    let receipt = cluster.run_json(&["upgrade", sibling.dir.to_str().unwrap()]).await;
+    let _new = NewProcess(receipt["process"].as_u64().unwrap().try_into().unwrap());
+    wait_for_exits(&[sibling.process().pid()]).await;
+    cluster.run_json(&["node", "remove", "fra-2"]).await;
+    cluster.node_mut("fra-2").stop(Signal::KILL).await;
+    wait_for_text(&cluster, "fra-1", "/metrics", "edge_peers 1").await;
+    assert_pages(&cluster, "fra-1").await;
+}
+
+#[tokio::test]
+async fn a_removal_says_why_the_cache_cannot_move() {
+    let cluster = start_sibling_without_handovers().await;
+    for (edge, cause) in [("fra-2", "handovers are off"), ("fra-1", "no active edge")] {
+        let removed = cluster.run(&["node", "remove", edge]).await;
+        assert!(removed.status.success() && removed.stderr.contains(cause), "{removed:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_removal_without_the_scope_read_warns() {
+    let cluster = InitCluster::start().await;
+    let replica = cluster.node("control-1");
+    let mut config: toml::Table = fs::read_to_string(replica.config()).unwrap().parse().unwrap();
+    config["token"][0]["scopes"].as_array_mut().unwrap().retain(|it| it.as_str() != Some("read"));
+    fs::write(replica.config(), config.to_string()).unwrap();
+    cluster.run_json(&["reload", replica.dir.to_str().unwrap()]).await;
+    let token = replica.read_secret("token");
+    let command = ["node", "remove", "fra-1", "--control", &replica.admin];
+    let removed = Process::run_with(&[("MERIDIAN_TOKEN", &token)], &command).await;
+    assert!(removed.status.success() && removed.stderr.contains("scope read"), "{removed:?}");
 }
 
 #[tokio::test]

@@ -136,6 +136,10 @@ impl<'a> Sender<'a> {
             let mut reply: StatusReply =
                 call_edge(&core, &sibling.upstream, &message, STATUS_TIMEOUT).await?;
             tombstones::apply(&core, std::mem::take(&mut reply.tombstones), true).await;
+            if sibling.contact.is_unsupported {
+                let name = sibling.name();
+                core.edge.peers.update(|roster| roster.edit_contact(name).is_unsupported = false);
+            }
             Ok(reply)
         });
         call.await.map_err(|error| MessageError::Failed(error.to_string()))?
