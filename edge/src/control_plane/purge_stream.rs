@@ -515,6 +515,7 @@ impl ChangeStream {
     }
 
     fn mark_caught_up(&self) {
+        self.registry.purge_awaited_sites(&self.edge);
         self.edge.lag.mark_registered();
         if self.edge.counters.caught_up.swap(1, Ordering::Relaxed) == 0 {
             info!(target: "event", "purges and sites are up to date");

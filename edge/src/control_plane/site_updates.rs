@@ -14,6 +14,7 @@
 //!   without a disk, and also after a restart ([`journal`]).
 
 mod absent;
+mod awaited;
 mod draft;
 mod journal;
 mod old_journal;
@@ -54,6 +55,7 @@ use crate::control_plane::function_updates::{self, FunctionNotReady};
 use crate::control_plane::rollout_reports::RolloutReports;
 use crate::control_plane::site_builder::{SiteBuilder, Stages};
 use crate::control_plane::site_decryption::SiteDecryptor;
+use crate::control_plane::site_updates::awaited::AwaitedSites;
 use crate::control_plane::stored_code::StoredCode;
 use crate::control_plane::stored_sites::{self, SITES_FILE, StoredSites, StoredSitesError};
 
@@ -75,6 +77,7 @@ pub(crate) struct SiteRegistry {
     managed: Mutex<BTreeMap<String, SiteConfig>>,
     /// The sites that a new control plane lacks. Changes only while `managed` is locked.
     absent: ArcSwap<Sites>,
+    awaited: Mutex<AwaitedSites>,
     /// Persists the sites of the control plane.
     persisted: Option<Mutex<StoredSites>>,
     /// The running rollout stages by site. Changes only while `managed`, which has the staged
@@ -143,6 +146,7 @@ impl SiteRegistry {
             cores,
             managed: Mutex::default(),
             absent: ArcSwap::from_pointee(Sites::new(Vec::new())),
+            awaited: Mutex::default(),
             stages: ArcSwap::default(),
             reports: Mutex::default(),
             persisted: sites_path.clone().map(|path| Mutex::new(StoredSites::new(path))),
@@ -433,6 +437,8 @@ impl SiteRegistry {
     ) -> Vec<DroppedPaths> {
         let live = edge.sites.load_full();
         let absent = self.absent.load_full();
+        // Held during the swap, so that a purge is either deferred or finds the running site.
+        let mut awaited = self.awaited.lock();
         // While resuming, `end_resuming` compares with the journal instead.
         let is_resuming = self.is_resuming.load(Ordering::Relaxed);
         if !is_resuming {
@@ -445,6 +451,9 @@ impl SiteRegistry {
                 outdated.entry(old.name.clone()).or_default().merge(found);
             }
             let moved = edge.purger.hosts.list_outdated_sites(&sites, &absent);
+            for (name, found) in awaited.accept_sites(edge, &sites, &moved) {
+                outdated.entry(name).or_default().merge(found);
+            }
             for name in moved.into_iter().filter(|name| live.by_name(name).is_some()) {
                 outdated.entry(name).or_default().merge(Outdated::for_moved_host());
             }
@@ -465,6 +474,7 @@ impl SiteRegistry {
             purge::purge_paths(edge, paths);
         }
         edge.replace_sites(sites);
+        drop(awaited);
         // And after it, for the fetches that the old version has started meanwhile.
         for paths @ DroppedPaths { site, prefixes, keys } in &dropped {
             purge::purge_paths(edge, paths);
@@ -517,8 +527,20 @@ impl SiteRegistry {
         let managed = self.managed.lock();
         self.is_resuming.store(false, Ordering::Relaxed);
         if edge.journal.tracks_meta() {
-            journal::purge_outdated_sites(edge, &self.merged_config(&managed));
+            let is_registered = |name: &str| {
+                let key = format!("{SITE_PREFIX}{name}");
+                edge.journal
+                    .resume_state()
+                    .is_some_and(|resumed| resumed.registers.contains_key(&key))
+            };
+            let config = self.merged_config(&managed);
+            *self.awaited.lock() = journal::purge_outdated_sites(edge, &config, is_registered);
         }
+    }
+
+    /// Call it once the edge has caught up: from then on, it would miss their withdrawals.
+    pub(crate) fn purge_awaited_sites(&self, edge: &Edge) {
+        self.awaited.lock().purge_all(edge);
     }
 
     /// The configuration file with the sites in `managed` overriding its own.

@@ -3,7 +3,7 @@
 use std::fs;
 
 use meridian_tests::init_cluster::InitCluster;
-use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal, send_signal, wait_for_exits};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
@@ -148,4 +148,48 @@ async fn an_upgrade_is_refused_if_the_disk_folder_is_changed_or_deleted() {
     let refused = Process::run(&upgrade).await;
     assert!(refused.stderr.contains("no disk or other edge"), "{refused:?}");
     assert_pages(&cluster, "fra-1").await;
+}
+
+#[tokio::test]
+async fn an_edge_that_misses_a_key_rotation_keeps_what_is_not_purged_or_outdated() {
+    let format_rules = |secret: &str| {
+        format!("[[rule]]\nwhen.path = ['/changed']\nrequest_set = ['X-Key: {secret}']")
+    };
+    let mut cluster = InitCluster::start().await;
+    let origin = ScriptedOrigin::start().await;
+    let url = origin.url();
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    cluster.put_site(&url, &format_rules("old")).await;
+    let paths = ["/kept", "/purged", "/changed"];
+    for path in paths {
+        assert_eq!(cluster.node("fra-1").get(path).await.text(), "page");
+    }
+    wait_for_text(&cluster, "fra-1", "/metrics", "edge_disk_urls 3").await;
+    cluster.node_mut("fra-1").stop(Signal::TERM).await;
+    origin.script_default(status(503));
+    cluster.run_json(&["purge", "--url", "http://shop.example/purged"]).await;
+
+    let key = "0123456789abcdef".repeat(4);
+    fs::write(cluster.node("fra-1").dir.join("secrets/encryption-key"), &key).unwrap();
+    let replica = cluster.node_mut("control-1");
+    replica.stop(Signal::TERM).await;
+    let both = format!("{key}\n{}\n", replica.read_secret("encryption-key"));
+    fs::write(replica.dir.join("secrets/encryption-key"), both).unwrap();
+    replica.start().await;
+    let file = cluster.home().join("site.toml");
+    fs::write(
+        &file,
+        format!("hosts = ['shop.example']\norigin = '{url}'\n{}", format_rules("new")),
+    )
+    .unwrap();
+    cluster.run_json(&["site", "put", "shop", file.to_str().unwrap()]).await;
+
+    for _ in 0..2 {
+        cluster.node_mut("fra-1").start().await;
+        wait_for_text(&cluster, "fra-1", "/metrics", r#"edge_disk_gate{state="current"} 1"#).await;
+        for (path, want) in paths.into_iter().zip([200, 503, 503]) {
+            assert_eq!(cluster.node("fra-1").get(path).await.status, want, "{path}");
+        }
+        cluster.node_mut("fra-1").stop(Signal::TERM).await;
+    }
 }

@@ -49,6 +49,7 @@ impl SiteRegistry {
         selectors: &[Selector],
         soft: bool,
     ) {
+        self.awaited.lock().defer_purge(edge, selectors, soft);
         let absent = self.absent.load();
         if absent.all().is_empty() {
             return;

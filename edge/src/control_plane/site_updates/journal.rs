@@ -11,6 +11,7 @@ use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use tracing::info;
 
+use crate::control_plane::site_updates::awaited::AwaitedSites;
 use crate::control_plane::site_updates::old_journal;
 use crate::control_plane::site_updates::purge::purge_paths;
 
@@ -26,17 +27,17 @@ pub(super) fn list_entries<'s>(
         entries.extend(site.fingerprint.local().to_journal(&site.name));
         for (label, position) in site.rules.old_keys.get().into_iter().flat_map(|keys| keys.iter())
         {
-            entries.insert(format_old_key(site, label), *position);
+            entries.insert(format_old_key(&site.name, label), *position);
         }
     }
     entries
 }
 
-fn format_old_key(site: &Site, label: &str) -> String {
-    format!(" old key {} {label}", site.name)
+fn format_old_key(site: &str, label: &str) -> String {
+    format!(" old key {site} {label}")
 }
 
-fn read_old_keys(site: &Site, journal: &BTreeMap<String, u64>) -> OldKeys {
+fn read_old_keys(site: &str, journal: &BTreeMap<String, u64>) -> OldKeys {
     let prefix = format_old_key(site, "");
     let entries = journal.range(prefix.clone()..);
     entries
@@ -45,7 +46,12 @@ fn read_old_keys(site: &Site, journal: &BTreeMap<String, u64>) -> OldKeys {
 }
 
 /// Compares the running sites, which are those of `config`, with the journal, and records them.
-pub(super) fn purge_outdated_sites(edge: &Edge, config: &EdgeConfig) {
+/// `is_registered`: whether the control plane had that site before the restart.
+pub(super) fn purge_outdated_sites(
+    edge: &Edge,
+    config: &EdgeConfig,
+    is_registered: impl Fn(&str) -> bool,
+) -> AwaitedSites {
     let mut journal = edge.journal.key_rules();
     edge.purger.hosts.take_entries(&mut journal);
     let sites = edge.sites.load_full();
@@ -53,17 +59,24 @@ pub(super) fn purge_outdated_sites(edge: &Edge, config: &EdgeConfig) {
     let moved = edge.purger.hosts.list_outdated_sites(&sites, &absent);
     let is_classified = journal.contains_key(CLASSIFIED_KEYS);
     let untrusted = (!is_classified).then(|| old_journal::list_outdated_sites(&journal, config));
+    let mut awaited = BTreeMap::new();
     for name in journal.keys().map(String::as_str).filter(|entry| !entry.contains(' ')) {
         let site = sites.by_name(name);
         let outdated = match (site, &untrusted) {
             _ if moved.contains(name) => Outdated::for_moved_host(),
             (Some(site), None) => {
-                keep_old_keys(site, read_old_keys(site, &journal));
+                keep_old_keys(site, read_old_keys(name, &journal));
                 let old = SiteDigest::from_journal(name, &journal).unwrap_or_default(); // shares no origin
                 Outdated::from_prefixes(old.list_outdated_prefixes(site.fingerprint.local()))
             }
             (Some(site), Some(untrusted)) if !untrusted.contains(name) => {
                 keep_old_keys(site, site.rules.derive_old_keys());
+                continue;
+            }
+            // Tombstones that arrive before the site would not find old keys.
+            (None, None) if is_registered(name) && read_old_keys(name, &journal).is_empty() => {
+                let old = SiteDigest::from_journal(name, &journal).unwrap_or_default();
+                awaited.insert(name.to_owned(), old);
                 continue;
             }
             _ => Outdated::for_removed_site(),
@@ -78,7 +91,10 @@ pub(super) fn purge_outdated_sites(edge: &Edge, config: &EdgeConfig) {
         }
     }
     edge.purger.hosts.record_moves(&sites, &absent, &edge.journal);
-    edge.journal.update_key_rules(&journal, &list_entries(sites.all()));
+    let mut entries = list_entries(sites.all());
+    entries.extend(awaited.iter().flat_map(|(name, digest)| digest.to_journal(name)));
+    edge.journal.update_key_rules(&journal, &entries);
+    AwaitedSites::new(awaited)
 }
 
 fn keep_old_keys(site: &Arc<Site>, keys: OldKeys) {
