@@ -17,7 +17,7 @@ mod absent;
 mod awaited;
 mod draft;
 mod journal;
-mod old_journal;
+pub(crate) mod old_journal;
 mod purge;
 mod reload;
 mod rollouts;

@@ -12,6 +12,7 @@ use meridian_config::edge::{Edge, Site};
 use meridian_config::load::{load, parse};
 use meridian_control_wire::site_change::DroppedPaths;
 use meridian_edge::fingerprint::{ALL_PATHS, Depth, EdgeOrigins, compare_sites};
+use meridian_edge::is_purged_by_upgrade;
 use serde_json::json;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -100,6 +101,8 @@ pub(super) struct DiskPlan {
     to_delete: Vec<PathBuf>,
     keeps_responses: bool,
     has_new_region: bool,
+    /// A site that the edges purge because 0.4.0 or earlier has cached it.
+    untrusted_site: Option<String>,
     /// `None` if no disk with responses stays.
     pub(super) edit: Option<SiteEdit>,
 }
@@ -119,6 +122,8 @@ impl DiskPlan {
         to_delete.retain(|disk| kept.iter().all(|edge| *disk != dir.disk_dir(&edge.name)));
         let filled = kept.iter().find(|edge| has_responses(&dir.disk_dir(&edge.name)));
         let edit = filled.and_then(|edge| SiteEdit::find(dir, edge));
+        let from_old_release = filled.filter(|_| !saved.ends_with('\n'));
+        let untrusted_site = from_old_release.and_then(|edge| find_untrusted_site(dir, edge));
         let old_regions: Vec<_> = kept
             .iter()
             .filter(|edge| dir.disk_dir(&edge.name).exists())
@@ -132,6 +137,7 @@ impl DiskPlan {
             to_delete,
             keeps_responses: filled.is_some(),
             has_new_region,
+            untrusted_site,
             edit,
         })
     }
@@ -150,9 +156,17 @@ impl DiskPlan {
         let has_other_home = last.regions.first() != regions.first();
         let moves_clients = self.keeps_responses && (self.has_new_region || has_other_home);
         let dropped = self.edit.as_ref().and_then(|edit| edit.dropped.as_ref());
-        let loses_responses = !lost.is_empty() || dropped.is_some() || moves_clients;
+        let loses_responses =
+            !lost.is_empty() || dropped.is_some() || moves_clients || self.untrusted_site.is_some();
         if !loses_responses || !options.site.is_failing().await {
             return Ok(());
+        }
+        if let Some(name) = &self.untrusted_site {
+            return Err(UpError::Option(format!(
+                "the origin {site} is failing, and this start would purge site {name}, which an earlier \
+                 release may have cached wrongly. To keep its pages, run that release until the origin \
+                 works. To drop them, use --fresh"
+            )));
         }
         if dropped.is_some() {
             return Err(UpError::Option(format!(
@@ -199,6 +213,12 @@ impl DiskPlan {
         }
         fs::write(&file, text).map_err(UpError::file("write", file))
     }
+}
+
+fn find_untrusted_site(dir: &ClusterDir, edge: &Node) -> Option<String> {
+    let config = parse::<Edge>(&edge.config, &dir.node_file(&edge.name)).ok()?;
+    let site = config.site.iter().find(|site| is_purged_by_upgrade(&config, site))?;
+    Some(site.name.to_string())
 }
 
 fn has_responses(disk: &Path) -> bool {
@@ -268,6 +288,46 @@ mod tests {
             fs::write(&other, "[]").unwrap();
             start(&format!("{site} {added}"), next_edge);
             assert_eq!((disk.exists(), other.exists()), (is_kept, true), "{added}");
+        }
+    }
+
+    #[tokio::test]
+    async fn refuses_the_purge_of_an_upgrade_in_an_outage() {
+        let origin = tokio::net::TcpSocket::new_v4().unwrap(); // refuses connections
+        origin.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = origin.local_addr().unwrap();
+        let options = parse_options(&format!("http://{address}"));
+        let id = CacheId::from_options(&options, options.port).unwrap();
+        let affected = "rule = [{ response_remove = ['X-*'] }]";
+        for (id_end, rules, is_refused) in
+            [("", affected, true), ("\n", affected, false), ("", "", false)]
+        {
+            let temp = tempfile::tempdir().unwrap();
+            let open =
+                || ClusterDir::open(temp.path(), StartMode::Continue, &options.to_saved()).unwrap();
+            open().create_dirs(StartMode::Continue).unwrap();
+            fs::write(temp.path().join("options.json"), json!(options.to_saved()).to_string())
+                .unwrap();
+            let dir = open();
+            fs::write(dir.cache_id_file(), format!("{}{id_end}", id.source)).unwrap();
+            let edge = Node {
+                name: "fra-1".parse().unwrap(),
+                kind: NodeKind::Edge,
+                place: None,
+                listen: address,
+                health: address,
+                config: format!(
+                    "name = 'fra-1'\nregion = 'fra'\nlisten = '127.0.0.1:1'\nadmin = '127.0.0.1:2'\n\
+                     [[site]]\nname = 'a'\ndefault = true\norigin = 'http://{address}'\n{rules}"
+                ),
+                drain_timeout: std::time::Duration::ZERO,
+            };
+            let disk = dir.disk_dir(&edge.name);
+            fs::create_dir_all(&disk).unwrap();
+            fs::write(disk.join("1.segment"), "a response").unwrap();
+            let plan = DiskPlan::new(&dir, Some(id.clone()), &[&edge]).unwrap();
+            let result = plan.check_loss(&options, &dir).await;
+            assert_eq!(result.is_err(), is_refused, "{id_end:?} {rules}: {result:?}");
         }
     }
 

@@ -40,13 +40,16 @@ pub(super) fn list_outdated_sites<'a>(
     let mut outdated = list_changed_sites(journal, &list_entries(&config.site));
     outdated.extend(list_moved_sites(journal, config));
     outdated.extend(list_untrusted_sites(journal, &config.site));
-    let affected = config.site.iter().filter(|site| {
-        let may_have_parents = config.shield.is_some() && site.shielded;
-        is_affected_alone(site) || may_have_parents && is_affected_by_hops(site)
-    });
+    let affected = config.site.iter().filter(|site| is_purged_by_upgrade(config, site));
     outdated.extend(affected.map(|site| site.name.as_str()));
     outdated.retain(|site| journal.contains_key(*site));
     outdated
+}
+
+/// Whether 0.4.0 may have cached `site` wrongly at the edge with `config`.
+pub fn is_purged_by_upgrade(config: &EdgeConfig, site: &SiteConfig) -> bool {
+    let may_have_parents = config.shield.is_some() && site.shielded;
+    is_affected_alone(site) || may_have_parents && is_affected_by_hops(site)
 }
 
 /// Tags were read after the rules' edits, and directories served backups of scripts.
