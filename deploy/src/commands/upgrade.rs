@@ -38,8 +38,7 @@ pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
     let NodeTarget { name, client } = runtime.block_on(resolve_node(&args.node))?;
     if let Some(cause) = runtime.block_on(find_page_loss(&client, Path::new(&args.node))) {
         return Err(CommandError::Failed(format!(
-            "{name} was not upgraded: its origin is failing, and {cause}. Wait for the origin, or \
-             send the process SIGUSR2 to upgrade and lose them"
+            "{name} was not upgraded: {cause}, or send the process SIGUSR2 to upgrade and lose them"
         )));
     }
     let waiting = client.clone().with_timeout(UPGRADE_TIMEOUT);
@@ -63,25 +62,34 @@ pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
     })
 }
 
-/// Why an edge would lose its cached pages while all origins in use fail, if it would.
+/// Why an edge would lose its cached pages, and what to do, if all origins in use or its disk fail.
 async fn find_page_loss(client: &Client, node: &Path) -> Option<&'static str> {
     let status: EdgeStatus = client.get("/v1/status").await.ok()?;
     let used: Vec<_> = status.origins.iter().filter(|origin| origin.requests > 0).collect();
     let is_outage = !used.is_empty()
         && used.iter().all(|origin| !origin.shield && origin.failing_since.is_some());
-    if !is_outage
+    // The operator relies on that disk, and an edge with fresh pages does not notice an outage.
+    let has_failed_disk = status.disk.as_ref().is_some_and(|disk| disk.state == "off");
+    if !is_outage && !has_failed_disk
         || status.store.urls == 0 && status.disk.as_ref().is_none_or(|disk| disk.urls == 0)
     {
         return None;
     }
-    if status.disk.as_ref().is_some_and(|disk| disk.state != "off") {
-        return lacks_disk_cache(node).then_some("disk.folder does not have its cached pages");
+    if status.disk.is_some() && !has_failed_disk {
+        return lacks_disk_cache(node).then_some("its origin is failing, and disk.folder does not have its cached pages. Wait for the origin");
     }
     let metrics = client.get_bytes("/metrics").await.ok()?;
     let has_siblings = String::from_utf8_lossy(&metrics).lines().any(|line| {
         matches!(line.split_once(' '), Some(("edge_peers" | "edge_shields", count)) if !["0", "1"].contains(&count))
     });
-    (!has_siblings).then_some("it has no disk or other edge that can take its cached pages")
+    let cause = if has_failed_disk {
+        "its disk cache is off, so it has no disk or other edge that can take its cached pages. Add an \
+         edge to its region"
+    } else {
+        "its origin is failing, and it has no disk or other edge that can take its cached pages. Wait \
+         for the origin"
+    };
+    (!has_siblings).then_some(cause)
 }
 
 /// Whether `node` is the file or directory of an edge whose next process would find no disk cache.

@@ -193,3 +193,16 @@ async fn an_edge_that_misses_a_key_rotation_keeps_what_is_not_purged_or_outdated
         cluster.node_mut("fra-1").stop(Signal::TERM).await;
     }
 }
+
+#[tokio::test]
+async fn an_upgrade_with_a_failed_disk_is_refused_before_the_edge_notices_the_outage() {
+    let cluster = InitCluster::start().await;
+    start_outage(&cluster, "fra-1").await;
+    let edge = cluster.node("fra-1");
+    fs::rename(edge.dir.join("disk"), edge.dir.join("deleted")).unwrap();
+    wait_for_text(&cluster, "fra-1", "/v1/status", "folder was deleted").await;
+    let refused = Process::run(&["upgrade", edge.dir.to_str().unwrap()]).await;
+    let _new = refused.stdout.split(' ').find_map(|word| word.parse().ok()).map(NewProcess);
+    assert!(refused.stderr.contains("its disk cache is off"), "{refused:?}");
+    assert_pages(&cluster, "fra-1").await;
+}
