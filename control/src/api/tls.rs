@@ -4,7 +4,7 @@
 //! # Invariants
 //! - Encrypted values are only sent to nodes that have the encryption key.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use http::header::{ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, StatusCode};
@@ -13,7 +13,7 @@ use meridian_config::hex;
 use meridian_control_node::response::{ApiResponse, empty, from_bytes, json};
 use meridian_control_node::tokens::parse_bearer;
 use meridian_control_steering::api_error::ApiError;
-use meridian_control_tls::site_tls::{CERT_PREFIX, TLS_PREFIX, is_for_edges};
+use meridian_control_tls::site_tls::{CERT_PREFIX, FALLBACK_PREFIX, TLS_PREFIX, is_for_edges};
 use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
 use meridian_control_wire::problem::ErrorCode;
 use serde_json::Value;
@@ -90,17 +90,21 @@ fn compute_etag(sites: &Registers, tls: &Registers) -> HeaderValue {
 }
 
 fn build_front_tls(sites: &Registers, tls: &Registers) -> FrontTls {
-    let acme_sites = sites.iter().filter(|(_, site)| {
-        site.value.as_ref().is_some_and(|site| has_certificate_source(site, "acme"))
-    });
-    let acme_sites: BTreeSet<&str> =
-        acme_sites.filter_map(|(key, _)| key.strip_prefix("site/")).collect();
-    let encrypted = tls.iter().filter(|(key, revision)| {
-        let is_wanted = key.strip_prefix(CERT_PREFIX).is_none_or(|site| acme_sites.contains(site));
-        is_for_edges(key) && is_wanted && is_secret(key, revision)
-    });
+    let sites: BTreeMap<&str, &Value> = sites
+        .iter()
+        .filter_map(|(key, site)| Some((key.strip_prefix("site/")?, site.value.as_ref()?)))
+        .collect();
+    let encrypted =
+        tls.iter().filter(|(key, revision)| is_for_edges(key) && is_secret(key, revision));
     let encrypted = encrypted.filter_map(|(key, revision)| {
-        Some((key.clone(), revision.value.as_ref()?.as_str()?.to_owned()))
+        let value = revision.value.as_ref()?.as_str()?.to_owned();
+        // Only a removed site loses its certificate: edges may have rejected the stored version.
+        if let Some(name) = key.strip_prefix(CERT_PREFIX)
+            && !has_certificate_source(sites.get(name)?, "acme")
+        {
+            return Some((format!("{FALLBACK_PREFIX}{name}"), value));
+        }
+        Some((key.clone(), value))
     });
     FrontTls { sealed: encrypted.collect(), ..FrontTls::default() }
 }
@@ -126,13 +130,18 @@ mod tests {
         let tls = registers(&[
             ("tls/account", json!("sealed:1:a")),
             ("tls/cert/blog", json!("sealed:1:b")),
+            ("tls/cert/removed", json!("sealed:1:e")),
             ("tls/cert/shop", json!("sealed:1:c")),
             ("tls/cert/mine", json!("a value of an operator")),
             ("tls/proof/x", json!("sealed:1:d")),
         ]);
         let told = build_front_tls(&sites, &tls);
         let sealed: Vec<_> = told.sealed.iter().collect();
-        let want = [("tls/cert/shop", "sealed:1:c"), ("tls/proof/x", "sealed:1:d")];
+        let want = [
+            ("tls/cert/shop", "sealed:1:c"),
+            ("tls/fallback/blog", "sealed:1:b"),
+            ("tls/proof/x", "sealed:1:d"),
+        ];
         assert_eq!(
             sealed,
             want.map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -142,7 +151,7 @@ mod tests {
         );
         assert_ne!(
             compute_etag(&sites, &tls),
-            compute_etag(&sites, &tls[..4].to_vec()),
+            compute_etag(&sites, &tls[..5].to_vec()),
             "a proof is gone"
         );
     }

@@ -147,7 +147,7 @@ fn next_free_slot(mut times: Vec<Seconds>, max: usize, now: Seconds) -> Seconds 
 /// The next step for a site that needs no certificate. A removed site may be added again, so its
 /// certificate and its issuance count are retained for a week.
 fn next_for_unwanted(site: &SiteState, now: Seconds) -> Step {
-    if site.order == Order::default() && site.certificate.is_none() {
+    if site.is_fallback || (site.order == Order::default() && site.certificate.is_none()) {
         return Step::Wait(Seconds::MAX);
     }
     // Ignore a time in the future: it was written by a leader whose clock was ahead.
@@ -377,6 +377,8 @@ mod tests {
             site(Order { unwanted_since, ..settled() }, certificate(90)) // issued long ago
         };
         let gone = |unwanted_since| SiteState { names: Vec::new(), ..since(unwanted_since) };
+        let fallback = SiteState { is_fallback: true, ..gone(Some(0)) };
+        assert_eq!(next_step(&fallback, &[], 2 * WEEK), Step::Wait(u64::MAX));
         assert_eq!(next_step(&gone(None), &[], NOW), Step::UpdateUnwanted);
         assert_eq!(next_step(&gone(Some(NOW)), &[], NOW), Step::Wait(NOW + WEEK));
         assert_eq!(next_step(&gone(Some(NOW)), &[], NOW + WEEK), Step::Delete);

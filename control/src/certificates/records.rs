@@ -11,7 +11,7 @@
 //!   decrypted is an error, never treated as absent: otherwise a wrong encryption key would order
 //!   every certificate again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -150,6 +150,8 @@ pub(crate) struct RenewalWindow {
 /// The certificate settings of one site, with its stored order and certificate.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct SiteState {
+    /// The site exists but orders nothing, so nodes keep its certificate as a fallback.
+    pub(crate) is_fallback: bool,
     /// The sorted names to order a certificate for. Empty: the site needs none.
     pub(crate) names: Vec<String>,
     /// The site's challenge type. `None`: use `acme.challenge`.
@@ -360,6 +362,7 @@ pub(crate) fn read_sites(
     tls: &Registers,
 ) -> BTreeMap<String, Result<SiteState, RecordError>> {
     let mut all: BTreeMap<String, Result<SiteState, RecordError>> = BTreeMap::new();
+    let mut without_names = BTreeSet::new();
     for (key, revision) in sites {
         let (Some(name), Some(value)) = (key.strip_prefix("site/"), &revision.value) else {
             continue;
@@ -370,6 +373,8 @@ pub(crate) fn read_sites(
             let challenge = select_challenge(value);
             let site = SiteState { names, challenge, excluded, directory, ..SiteState::default() };
             all.insert(name.to_owned(), Ok(site));
+        } else {
+            without_names.insert(name);
         }
     }
     for (key, revision) in tls {
@@ -388,7 +393,8 @@ pub(crate) fn read_sites(
             let site = take_site(name, &mut all).and_then(|site| {
                 let certificate = Some(decrypt_record(keyring, key, revision)?);
                 let seq = Some(revision.seq);
-                Ok(SiteState { certificate, cert_revision: seq, ..site })
+                let is_fallback = without_names.contains(name);
+                Ok(SiteState { is_fallback, certificate, cert_revision: seq, ..site })
             });
             (name, site)
         } else {

@@ -80,6 +80,36 @@ async fn shows(door: &Door, authority: &Authority, name: &str) -> bool {
     connector.connect(stream).await.is_ok()
 }
 
+async fn wait_for_problem(door: &Door, code: &str) {
+    eventually(code, async || {
+        ask(door.admin, "GET", "/v1/status").send().await.text().contains(code).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_site_that_leaves_acme_keeps_its_certificate() {
+    for source in ["files", "local"] {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = Authority::new("test", Scope::Everything, sys::wall()).unwrap();
+        let key_file = seal(folder.path(), "seal", "0123456789abcdef0123456789abcdef");
+        let replica = ordering(&authority, key_file.clone()).await;
+        let door = Door::start(&[("control-1", replica.address)], |config| {
+            config.tls = Some(tls());
+            config.encryption_key_file = Some(key_file);
+        })
+        .await;
+        let site =
+            json!({"hosts": ["shop.example"], "origins": ["origin-1"], "certificate": source});
+        let put = ask(replica.address, "PUT", "/v1/config/site/shop").bearer(CONFIGURER);
+        assert_eq!(put.body(json!({ "value": site })).send().await.status, 200);
+        wait_for_problem(&door, "certificate_not_renewed").await;
+        assert!(shows(&door, &authority, "shop.example").await, "{source}");
+        door.stop().await;
+        replica.stop().await;
+    }
+}
+
 #[tokio::test]
 async fn a_front_door_has_the_certificates_and_answers_of_edges() {
     let folder = tempfile::tempdir().unwrap();

@@ -67,6 +67,7 @@ pub struct CertResolver {
 #[derive(Debug, Default)]
 struct CertSources {
     certificates: BTreeMap<&'static str, Vec<Certificate>>,
+    fallbacks: Vec<Certificate>,
     /// The Unix time of the last expiry check.
     now: Duration,
 }
@@ -76,6 +77,8 @@ struct CertSources {
 #[derive(Debug, Default)]
 struct SniTable {
     by_name: HashMap<String, Vec<Certificate>>,
+    /// For names that `by_name` does not cover, not even with a wildcard.
+    fallbacks: HashMap<String, Vec<Certificate>>,
     /// For clients without SNI, such as those that connect to an IP address.
     without_sni: Vec<Certificate>,
 }
@@ -135,6 +138,32 @@ impl CertResolver {
         let mut sources = self.lock_sources();
         sources.certificates.insert(source, certificates.into_iter().collect());
         self.table.store(Arc::new(sources.build_table()));
+    }
+
+    /// Like [`Self::replace_from`], and in the same step replaces the fallbacks: certificates that
+    /// are used only for names without any other.
+    pub fn replace_with_fallbacks(
+        &self,
+        source: &'static str,
+        certificates: Vec<Certificate>,
+        mut fallbacks: Vec<Certificate>,
+    ) {
+        fallbacks.sort_by_key(|certificate| Reverse(certificate.expires));
+        let mut sources = self.lock_sources();
+        sources.certificates.insert(source, certificates);
+        sources.fallbacks = fallbacks;
+        self.table.store(Arc::new(sources.build_table()));
+    }
+
+    /// The names that have only a fallback, and its expiry as Unix time.
+    pub fn list_fallbacks(&self) -> BTreeMap<String, Duration> {
+        let table = self.table.load();
+        let has_other = |name: &str| {
+            find_by_host(&table.by_name, name).is_some()
+                || self.local.as_ref().is_some_and(|local| local.has_host(name))
+        };
+        let used = table.fallbacks.iter().filter(|(name, _)| !has_other(name));
+        used.filter_map(|(name, listed)| Some((name.clone(), listed.first()?.expires))).collect()
     }
 
     /// Makes the local CA issue the certificates of `hosts`, overriding other sources. Returns the
@@ -235,7 +264,7 @@ impl CertSources {
         for (source, certificates) in &self.certificates {
             all.extend(certificates.iter().map(|certificate| (*source, certificate)));
         }
-        let first = all.first().map(|&(_, certificate)| certificate);
+        let first = all.first().map(|&(_, certificate)| certificate).or(self.fallbacks.first());
         all.sort_by_key(|&(source, certificate)| {
             let is_rsa = certificate.certified.key.algorithm() == SignatureAlgorithm::RSA;
             Reverse((source, !is_rsa, certificate.expires))
@@ -254,7 +283,13 @@ impl CertSources {
         let first_name = first.and_then(|certificate| certificate.names.first());
         let alternatives = first_name.map(|name| list(name.as_str())).unwrap_or_default();
         let without_sni = self.select_per_key_type(first.into_iter().chain(&alternatives));
-        SniTable { by_name, without_sni }
+        let mut fallbacks: HashMap<String, Vec<Certificate>> = HashMap::new();
+        for certificate in &self.fallbacks {
+            for name in &certificate.names {
+                fallbacks.entry(name.clone()).or_default().push(certificate.clone());
+            }
+        }
+        SniTable { by_name, fallbacks, without_sni }
     }
 
     /// Moves the valid certificates to the front, and retains the first of each key type: a later one
@@ -279,6 +314,13 @@ fn to_wildcard(host: &str) -> Option<String> {
     Some(format!("*.{}", host.split_once('.')?.1))
 }
 
+fn find_by_host<'t>(
+    by_name: &'t HashMap<String, Vec<Certificate>>,
+    host: &str,
+) -> Option<&'t [Certificate]> {
+    by_name.get(host).or_else(|| by_name.get(&to_wildcard(host)?)).map(Vec::as_slice)
+}
+
 impl SniTable {
     /// The certificates for a client with this SNI, or without any.
     fn candidates(&self, name: Option<&str>) -> &[Certificate] {
@@ -293,8 +335,9 @@ impl SniTable {
         if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
             host.to_mut().make_ascii_lowercase();
         }
-        let wildcard = || self.by_name.get(&to_wildcard(&host)?);
-        self.by_name.get(&*host).or_else(wildcard).map(Vec::as_slice).unwrap_or_default()
+        find_by_host(&self.by_name, &host)
+            .or_else(|| find_by_host(&self.fallbacks, &host))
+            .unwrap_or_default()
     }
 }
 
@@ -375,6 +418,23 @@ mod tests {
             names.replace(order);
             assert_eq!(names.find("a.example").unwrap().expires, new.expires);
         }
+    }
+
+    #[test]
+    fn a_fallback_serves_only_names_without_another_certificate() {
+        let names = CertResolver::default();
+        let fallback = certificate(&["a.example", "www.a.example", "b.example"], 90);
+        let file = certificate(&["*.a.example", "b.example"], 9);
+        names.replace_with_fallbacks("ordered", Vec::new(), vec![fallback.clone()]);
+        names.replace_from("files", [file.clone()]);
+        for (host, shown) in
+            [("a.example", &fallback), ("www.a.example", &file), ("b.example", &file)]
+        {
+            assert_eq!(names.find(host).unwrap().expires, shown.expires, "{host}");
+        }
+        assert_eq!(Vec::from_iter(names.list_fallbacks().into_keys()), ["a.example"]);
+        names.replace_with_fallbacks("ordered", Vec::new(), Vec::new());
+        assert!(!names.has_certificate(Some("a.example")));
     }
 
     #[test]

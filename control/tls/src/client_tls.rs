@@ -5,7 +5,7 @@
 //! keys that all nodes share. [`ClientTls::renew`] refreshes this node's own certificates and keys;
 //! [`ClientTls::install_shared`] installs those of the control plane.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,12 @@ use rustls::ServerConfig;
 use tracing::{error, info, warn};
 
 use crate::cert_resolver::CertResolver;
-use crate::certificate::Certificate;
 use crate::certificate_files::{ReloadResult, WatchedCertificates};
 use crate::client_roots::ClientRoots;
 use crate::config::{MinTlsVersion, for_clients, for_mtls_clients};
 use crate::error::TlsError;
 use crate::local_ca::LocalCa;
+use crate::shared_secrets::TlsUpdate;
 use crate::ticket_key_store::TicketKeyStore;
 use crate::tickets::{TicketKeys, Ticketer};
 
@@ -144,7 +144,15 @@ impl ClientTls {
         });
         let errors = self.file_errors.lock().clone().into_iter();
         let errors = errors.map(|(file, why)| ("file_rejected", file.display().to_string(), why));
-        expiring.chain(errors).collect()
+        let fallbacks = self.names.list_fallbacks().into_iter().map(|(name, expires)| {
+            let days = expires.saturating_sub(now).as_secs() / 86_400;
+            let message = format!(
+                "its only certificate has {days} days left and is not renewed: its site no longer \
+                 has certificate = \"acme\""
+            );
+            ("certificate_not_renewed", name, message)
+        });
+        expiring.chain(errors).chain(fallbacks).collect()
     }
 
     /// Reloads renewed certificates, and rotates the ticket keys when that is due. Blocks on file
@@ -179,9 +187,17 @@ impl ClientTls {
     }
 
     /// Installs the control plane's certificates and its ticket keys, with which sessions resume at
-    /// every node.
-    pub fn install_shared(&self, certificates: Vec<Certificate>, tickets: Option<TicketKeys>) {
-        self.names.replace_from(ACME_SOURCE, certificates);
+    /// every node. The certificate of a site that no longer `uses_acme` becomes a fallback, so that
+    /// a mistake in a site does not end its HTTPS.
+    pub fn install_shared(&self, update: TlsUpdate, uses_acme: impl Fn(&str) -> bool) {
+        let TlsUpdate { certificates, tickets } = update;
+        let (ordered, fallbacks): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            certificates.into_iter().partition(|(site, _)| uses_acme(site));
+        self.names.replace_with_fallbacks(
+            ACME_SOURCE,
+            ordered.into_values().collect(),
+            fallbacks.into_values().collect(),
+        );
         let mut ticket_state = self.lock_ticket_state();
         ticket_state.shares_tickets = tickets.is_some();
         self.set_ticket_keys(tickets.unwrap_or_else(|| ticket_state.secrets.secrets()));

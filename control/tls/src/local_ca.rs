@@ -75,11 +75,16 @@ impl LocalCa {
 
     /// The certificate for `host`, if its site uses this CA.
     pub(crate) fn site_certificate(&self, host: &str) -> Option<Certificate> {
-        let hosts = self.hosts.load();
-        if hosts.is_empty() || !is_listed(&hosts, &normalize_host(host)) {
+        if !self.has_host(host) {
             return None;
         }
         self.certificate(Some(host))
+    }
+
+    /// Whether `host` belongs to a site that uses this CA.
+    pub(crate) fn has_host(&self, host: &str) -> bool {
+        let hosts = self.hosts.load();
+        !hosts.is_empty() && is_listed(&hosts, &normalize_host(host))
     }
 
     /// The certificate for `host`, which is `None` for a client without SNI.

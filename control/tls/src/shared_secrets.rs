@@ -34,8 +34,8 @@ use crate::challenges::AlpnChallenges;
 use crate::encryption::Keyring;
 use crate::error::EncryptionError;
 use crate::site_tls::{
-    AcmeChallenge, CERT_PREFIX, CHALLENGE_PREFIX, SiteCertificate, TICKETS_KEY, TLS_PREFIX,
-    TicketSecrets,
+    AcmeChallenge, CERT_PREFIX, CHALLENGE_PREFIX, FALLBACK_PREFIX, SiteCertificate, TICKETS_KEY,
+    TLS_PREFIX, TicketSecrets,
 };
 use crate::tickets::TicketKeys;
 
@@ -251,6 +251,11 @@ impl SharedSecrets {
         self.keyring.is_some() && self.has_warned.load(Ordering::Relaxed)
     }
 
+    /// Whether the control plane has sent a certificate for `site`, other than as a fallback.
+    pub fn has_certificate(&self, site: &str) -> bool {
+        self.lock_encrypted().contains_key(&format!("{CERT_PREFIX}{site}"))
+    }
+
     /// The sites whose newest certificate from the control plane cannot be used.
     pub fn list_unusable(&self) -> Vec<String> {
         self.unusable.lock().clone()
@@ -283,7 +288,7 @@ impl SharedSecrets {
         let mut active = self.active.lock();
         let usable = encrypted.iter().filter_map(|(key, value)| {
             let last_good = || {
-                let (site, previous) = active.get_key_value(key.strip_prefix(CERT_PREFIX)?)?;
+                let (site, previous) = active.get_key_value(parse_site(key)?)?;
                 Some((site.clone(), previous.clone()))
             };
             self.decrypt_certificate(key, value).or_else(last_good)
@@ -291,7 +296,7 @@ impl SharedSecrets {
         let usable: BTreeMap<String, ActiveCertificate> = usable.collect();
         *active = usable;
         let unusable = encrypted.iter().filter_map(|(key, value)| {
-            let site = key.strip_prefix(CERT_PREFIX)?;
+            let site = parse_site(key)?;
             active.get(site).is_none_or(|entry| entry.encrypted != *value).then(|| site.to_owned())
         });
         *self.unusable.lock() = unusable.collect();
@@ -316,8 +321,9 @@ impl SharedSecrets {
 
     /// The site of `key`, and the certificate in its value, if that is usable.
     fn decrypt_certificate(&self, key: &str, value: &str) -> Option<(String, ActiveCertificate)> {
-        let site = key.strip_prefix(CERT_PREFIX)?;
-        let decrypted: SiteCertificate = self.decrypt_json(key, value)?;
+        let site = parse_site(key)?;
+        let decrypted: SiteCertificate =
+            self.decrypt_json(&format!("{CERT_PREFIX}{site}"), value)?;
         match Certificate::from_pem(decrypted.chain.as_bytes(), decrypted.key.0.as_bytes()) {
             Ok(certificate) => Some((
                 site.to_owned(),
@@ -339,6 +345,11 @@ impl SharedSecrets {
             }
         }
     }
+}
+
+/// The site whose certificate has this key.
+fn parse_site(key: &str) -> Option<&str> {
+    key.strip_prefix(CERT_PREFIX).or_else(|| key.strip_prefix(FALLBACK_PREFIX))
 }
 
 /// The content to persist. Challenges are left out: they are useful only for seconds.

@@ -17,6 +17,9 @@ use serde_json::Value;
 pub const TLS_PREFIX: &str = "tls/";
 /// Key prefix of certificates, followed by the site name. The value is a [`SiteCertificate`].
 pub const CERT_PREFIX: &str = "tls/cert/";
+/// Replaces [`CERT_PREFIX`] in what front doors get, for a site that no longer has
+/// `certificate = "acme"`. The value is unchanged, and no register has such a key.
+pub const FALLBACK_PREFIX: &str = "tls/fallback/";
 /// Key prefix of challenges, followed by the token. The value is an [`AcmeChallenge`].
 pub const CHALLENGE_PREFIX: &str = "tls/proof/";
 /// Key of the register with the [`TicketSecrets`].

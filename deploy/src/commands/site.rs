@@ -14,6 +14,7 @@ use std::path::Path;
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::{site_from_json, without_defaults};
 use meridian_config::load::parse_site;
+use meridian_config::tls::CertificateSource;
 use meridian_config::units::{HumanDuration, SiteName};
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::register::{Register, Registers};
@@ -93,6 +94,7 @@ async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
     loaded.adapt_to_target(&target).await?;
     let LoadedSite { site, mut value, .. } = loaded;
     restore_file_secrets(&target, &format_key(&args.name), &mut value).await?;
+    warn_if_acme_ends(&target, &site).await;
     if args.dry_run {
         return preview::print_preview(&target, args, &value).await;
     }
@@ -102,6 +104,19 @@ async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
         return rollout::start_rollout(target, args, value).await;
     }
     write_site(&target, &site, value, &args.write, args.purge).await
+}
+
+/// A file that omits `certificate` ends the renewals, which is easy to overlook.
+async fn warn_if_acme_ends(target: &Target, site: &Site) {
+    if site.certificate != CertificateSource::Acme
+        && let Ok(Some((stored, _))) = fetch_value(&target.control, &format_key(&site.name)).await
+        && stored.get("certificate").is_some_and(|source| source == "acme")
+    {
+        print_notice(&format!(
+            "warning: without certificate = \"acme\", the certificate of site {} is no longer renewed",
+            site.name
+        ));
+    }
 }
 
 /// Writes `site` as `value`, and waits until every edge uses it.

@@ -14,7 +14,7 @@ use meridian_config::control::Front;
 use meridian_control_node::response::{ApiResponse, from_bytes};
 use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_tls::error::EncryptionError;
-use meridian_control_tls::shared_secrets::{CHALLENGE_PATH, SharedSecrets, TlsUpdate};
+use meridian_control_tls::shared_secrets::{CHALLENGE_PATH, SharedSecrets};
 use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -83,8 +83,8 @@ impl AcmeCertificates {
 
     /// Installs changed certificates and session ticket keys. Blocks.
     pub(crate) fn install(&self, tls: &ClientTls) {
-        self.secrets.take_update(|TlsUpdate { certificates, tickets }| {
-            tls.install_shared(certificates.into_values().collect(), tickets);
+        self.secrets.take_update(|update| {
+            tls.install_shared(update, |site| self.secrets.has_certificate(site));
         });
     }
 

@@ -24,7 +24,7 @@ use meridian_control_client::liveness::{HUNG_EDGE, Liveness};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::reached_limits::ReachedLimits;
 use meridian_control_node::sys;
-use meridian_control_tls::shared_secrets::{SharedSecrets, TlsUpdate};
+use meridian_control_tls::shared_secrets::SharedSecrets;
 use meridian_control_wire::edge_admin::EdgePurgeReceipt;
 use meridian_control_wire::peers::PeerList;
 use meridian_control_wire::purge::PurgeSpec;
@@ -223,15 +223,14 @@ impl Edge {
     /// there are new ones.
     pub fn install_certificates(&self) {
         let Some(tls) = &self.tls else { return };
-        self.secrets.take_update(|TlsUpdate { certificates, tickets }| {
+        self.secrets.take_update(|mut update| {
             let sites = self.sites.load();
-            let is_wanted = |name: &str| {
+            let uses_acme = |name: &str| {
                 let site = sites.by_name(name);
                 site.is_some_and(|site| site.config.certificate == CertificateSource::Acme)
             };
-            let wanted = certificates.into_iter().filter(|(site, _)| is_wanted(site));
-            tls.client_tls
-                .install_shared(wanted.map(|(_, certificate)| certificate).collect(), tickets);
+            update.certificates.retain(|site, _| sites.by_name(site).is_some());
+            tls.client_tls.install_shared(update, uses_acme);
         });
     }
 

@@ -253,6 +253,12 @@ const WORDINGS: &[Wording] = &[
         "HTTPS may fail for its visitors.",
     ),
     warning(
+        "certificate_not_renewed",
+        About::Reporter,
+        "A certificate at {} is no longer renewed",
+        "HTTPS fails once it has expired.",
+    ),
+    warning(
         "certificate_order_failed",
         About::Site,
         "No certificate could be issued for {}",

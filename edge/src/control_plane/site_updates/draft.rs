@@ -354,7 +354,10 @@ impl Draft<'_> {
         });
         let after = self.replaced.keys().filter_map(|name| self.find_site(name));
         let mut both = before.chain(after);
-        if both.any(|site| site.certificate != CertificateSource::Files) {
+        if both.any(|site| {
+            site.certificate != CertificateSource::Files
+                || edge.secrets.has_certificate(site.name.as_str())
+        }) {
             edge.refresh_certificates();
         }
         let names: Vec<&str> = self.replaced.keys().map(String::as_str).collect();
