@@ -7,6 +7,7 @@
 //!   send one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::{HeaderValue, Method, Request, StatusCode};
@@ -15,6 +16,7 @@ use meridian_control_node::response::{ApiResponse, from_bytes};
 use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_tls::error::EncryptionError;
 use meridian_control_tls::shared_secrets::{CHALLENGE_PATH, SharedSecrets};
+use meridian_control_wire::node_problem::Problems;
 use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -31,6 +33,7 @@ pub(crate) struct AcmeCertificates {
     /// Notifies waiting challenge requests of new values.
     updated: watch::Sender<()>,
     waiting: Semaphore,
+    is_refused: AtomicBool,
 }
 
 impl AcmeCertificates {
@@ -44,7 +47,7 @@ impl AcmeCertificates {
         let secrets = SharedSecrets::open(Some(encryption_key_file), config.state.as_deref())?;
         let updated = watch::Sender::new(());
         let waiting = Semaphore::new(MAX_WAITING);
-        Ok(Some(Self { secrets, updated, waiting }))
+        Ok(Some(Self { secrets, updated, waiting, is_refused: AtomicBool::new(false) }))
     }
 
     /// The `Authorization` header that proves to the control plane that this node has the
@@ -54,6 +57,28 @@ impl AcmeCertificates {
         let mut proof = HeaderValue::try_from(proof).expect("digits are valid in a field");
         proof.set_sensitive(true);
         proof
+    }
+
+    /// Records whether the control plane has refused the last request for certificates.
+    pub(crate) fn set_refused(&self, is_refused: bool) {
+        self.is_refused.store(is_refused, Ordering::Relaxed);
+    }
+
+    pub(crate) fn add_problems(&self, problems: &mut Problems) {
+        if self.is_refused.load(Ordering::Relaxed) {
+            let message = "it gets no new certificates: compare its encryption_key_file with \
+                           that of the replicas";
+            problems.add("encryption_key_refused", "", message);
+        }
+        for site in self.secrets.list_unusable() {
+            let message =
+                "cannot use its certificate from the control plane: check encryption_key_file";
+            problems.add("certificate_rejected", &site, message);
+        }
+        if self.secrets.is_key_file_broken() {
+            let message = "cannot be reloaded: the previous keys stay in use";
+            problems.add("file_rejected", "encryption_key_file", message);
+        }
     }
 
     /// Applies the values received from the control plane.
@@ -140,7 +165,8 @@ mod tests {
         fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
         let secrets = SharedSecrets::open(Some(&file), None).unwrap();
         let (updated, waiting) = (watch::Sender::new(()), Semaphore::new(1));
-        let ordered = AcmeCertificates { secrets, updated, waiting };
+        let ordered =
+            AcmeCertificates { secrets, updated, waiting, is_refused: AtomicBool::new(false) };
         let (key, site, answer) = ("tls/proof/abc", "shop".to_owned(), "abc.xyz".to_owned());
         let proof = serde_json::to_vec(&AcmeChallenge { site, answer, host: None, txt_name: None })
             .unwrap();

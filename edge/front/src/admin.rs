@@ -180,5 +180,8 @@ fn build_status(front: &FrontState, site: Option<&Proxy>) -> FrontStatus {
     problems.check_node_certificate(front.identity.expires_at(), now);
     let certificates = front.tls.iter().flat_map(|(tls, _)| tls.certs.list_problems(now));
     certificates.for_each(|(code, subject, message)| problems.add(code, &subject, message));
+    if let Some(acme) = &front.acme {
+        acme.add_problems(&mut problems);
+    }
     FrontStatus { name: front.config.name.to_string(), problems: problems.into_list() }
 }

@@ -258,10 +258,13 @@ impl Poller {
         let timeout = front.config.limits.call_timeout.get();
         let response =
             match self.send_request(front, address, request, MAX_TLS_RESPONSE, timeout).await {
-                Ok(response) if response.status() == StatusCode::NOT_MODIFIED => return,
                 Ok(response) => response,
                 Err(error) => return tracing::debug!(%error, "cannot request certificates"),
             };
+        acme.set_refused(response.status() == StatusCode::FORBIDDEN);
+        if response.status() == StatusCode::NOT_MODIFIED {
+            return;
+        }
         let FrontTls { position, sealed } = match serde_json::from_slice(response.body()) {
             Ok(value) if response.status() == StatusCode::OK => value,
             _ => {

@@ -247,9 +247,15 @@ const WORDINGS: &[Wording] = &[
         "Edges may not use the value that you wrote last.",
     ),
     warning(
+        "encryption_key_refused",
+        About::Reporter,
+        "{Role} {} gets no new certificates",
+        "HTTPS fails there for new sites, and once a certificate has expired.",
+    ),
+    warning(
         "certificate_rejected",
         About::Site,
-        "Edges cannot use the certificate of {}",
+        "Nodes cannot use the certificate of {}",
         "HTTPS may fail for its visitors.",
     ),
     warning(
