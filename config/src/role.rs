@@ -36,11 +36,6 @@ pub trait Role: DeserializeOwned + Serialize {
     /// Replaces paths of files that belong to the configuration by their content. Called after [`Self::resolve`].
     fn read_files(&mut self, _at: &KeyPath<'_>, _errors: &mut Vec<Violation>) {}
 
-    /// The key and the file of the node secret, which is only read at startup.
-    fn node_secret_file(&self) -> Option<(&'static str, &Path)> {
-        None
-    }
-
     /// Keys below [`Self::RELOADABLE`] that need a restart with this configuration.
     fn restart_keys(&self) -> Vec<String> {
         Vec::new()

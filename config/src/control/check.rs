@@ -310,10 +310,6 @@ impl Role for Front {
     const NAME: &'static str = "front";
     const RELOADABLE: &'static [&'static str] = reload::FRONT;
 
-    fn node_secret_file(&self) -> Option<(&'static str, &Path)> {
-        Some(("secret_file", self.secret_file.as_deref()?))
-    }
-
     fn parse(text: &str, path: &Path) -> Result<Self, Violations> {
         parse_role(text, path)
     }

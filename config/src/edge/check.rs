@@ -29,10 +29,6 @@ impl Role for Edge {
     const INCLUDABLE: &'static [&'static str] =
         &["site", "origin", "certificate", "token", "peers"];
 
-    fn node_secret_file(&self) -> Option<(&'static str, &Path)> {
-        Some(("shield.secret_file", self.shield.as_ref()?.secret_file.as_path()))
-    }
-
     fn restart_keys(&self) -> Vec<String> {
         let replicas = self.control.iter().flat_map(|control| &control.replicas);
         let mut keys: Vec<String> = replicas.map(|name| format!("peers.{name}")).collect();

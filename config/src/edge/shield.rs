@@ -40,7 +40,7 @@ pub struct Shield {
     /// Example: `"http://10.0.0.7:8080"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_url: Option<String>,
-    /// The file with the secret that all edges share: one line of at least 16 visible characters.
+    /// The file with the secrets that all edges share: one per line, 16 or more visible characters.
     /// Example: `"node-secret"`
     pub secret_file: PathBuf,
     /// How long a request from another edge waits for a purge that the other edge has applied but

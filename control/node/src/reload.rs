@@ -26,7 +26,6 @@ use tracing::{info, warn};
 
 use crate::problem::{self, ProblemBody};
 use crate::sys;
-use crate::tokens::read_secret;
 
 /// Max keys named in a log line; the response lists all.
 const MAX_LOGGED_KEYS: usize = 20;
@@ -59,20 +58,11 @@ struct State<C> {
     node: Option<ApplyFn<C>>,
     /// Applies process-wide settings that cannot fail, such as the log level.
     process: Option<fn(&C)>,
-    /// The node secret at startup.
-    secret: Option<String>,
 }
 
 impl<C: Role> State<C> {
     fn new(running: C) -> Self {
-        let secret = running.node_secret_file().and_then(|(_, file)| read_secret(file).ok());
-        Self { running, node: None, process: None, secret }
-    }
-
-    /// The key of the node secret, if its file has changed since startup. Blocks.
-    fn find_changed_secret(&self) -> Option<String> {
-        let (key, file) = self.running.node_secret_file()?;
-        (read_secret(file).ok()? != *self.secret.as_ref()?).then(|| key.to_owned())
+        Self { running, node: None, process: None }
     }
 }
 
@@ -257,7 +247,6 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
                 &format!("{} without the changes that need a restart", file.display()),
             )?;
         }
-        restart.extend(state.find_changed_secret().filter(|key| !restart.contains(key)));
         let apply = state.node.as_ref().ok_or(ReloadError::NotRunning)?;
         let dropped = apply(&effective).map_err(ReloadError::Unusable)?;
         if let Some(process) = state.process {

@@ -1,11 +1,12 @@
 //! Bearer tokens (RFC 6750) with names and scopes.
 //!
 //! # Invariants
-//! - Only the SHA-256 of a secret is stored. A presented secret is compared with every token in
+//! - Only the SHA-256 of a token is stored. A presented secret is compared with every token in
 //!   constant time, so that timing reveals nothing about it.
 //! - [`Tokens::authorize`] refuses a token that is limited to sites. An operation opts in with [`Tokens::grant`].
 //! - Secrets never appear in logs or messages.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -24,6 +25,8 @@ const MAX_FILE: u64 = 4_096;
 
 /// Minimum length of a secret, in characters.
 const MIN_SECRET: usize = 16;
+
+const SECRET_RULE: &str = "must contain one line, a secret of at least 16 visible characters";
 
 /// The SHA-256 of a secret. No salt is needed, as secrets have at least 64 random bits, most 256.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -286,16 +289,56 @@ pub fn format_bearer(secret: &str) -> Option<HeaderValue> {
 /// # Errors
 /// What is wrong with the file, without the secret.
 pub fn read_secret(file: &Path) -> Result<String, String> {
-    let rule = || "must contain one line, a secret of at least 16 visible characters".to_owned();
-    let text = read_text_file(file, MAX_FILE).map_err(|error| match error {
-        TextError::TooLong { .. } => rule(),
+    parse_secret(&read_secret_text(file)?)
+}
+
+/// Reads the node secrets in `file`, one per line. Blocks.
+///
+/// # Errors
+/// What is wrong with the file, without the secrets.
+pub fn read_node_secrets(file: &Path) -> Result<NodeSecrets, String> {
+    let text = read_secret_text(file)?;
+    let lines = text.lines().filter(|line| !trim_blank(line).is_empty());
+    let rule = "each line must be a secret of at least 16 visible characters";
+    let secrets: Vec<String> =
+        lines.map(|line| parse_secret(line).ok()).collect::<Option<_>>().ok_or(rule)?;
+    let first = secrets.first().ok_or(rule)?;
+    let mut header = HeaderValue::from_str(first).map_err(|error| error.to_string())?;
+    header.set_sensitive(true);
+    let hash = |secret: &String| Fingerprint::from_secret(secret).0;
+    Ok(NodeSecrets { header, digest: hash(first), digests: secrets.iter().map(hash).collect() })
+}
+
+fn read_secret_text(file: &Path) -> Result<String, String> {
+    read_text_file(file, MAX_FILE).map_err(|error| match error {
+        TextError::TooLong { .. } => SECRET_RULE.to_owned(),
         error => error.to_string(),
-    })?;
-    let secret = trim_blank(&text);
+    })
+}
+
+fn parse_secret(text: &str) -> Result<String, String> {
+    let secret = trim_blank(text);
     if !secret.bytes().all(|byte| byte.is_ascii_graphic()) || secret.len() < MIN_SECRET {
-        return Err(rule());
+        return Err(SECRET_RULE.to_owned());
     }
     Ok(secret.to_owned())
+}
+
+/// What edges and front doors present to edges. The first secret is sent and all are accepted, so
+/// that it can be rotated one node at a time.
+pub struct NodeSecrets {
+    /// The first secret.
+    pub header: HeaderValue,
+    /// Its SHA-256, the key for what this node signs.
+    pub digest: [u8; 32],
+    /// The SHA-256 of each secret, to verify what others have signed.
+    pub digests: Vec<[u8; 32]>,
+}
+
+impl fmt::Debug for NodeSecrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeSecrets").finish_non_exhaustive()
+    }
 }
 
 #[cfg(test)]

@@ -105,8 +105,7 @@ struct ProxyInner {
 }
 
 impl Proxy {
-    /// Creates the proxy service. `secret` authenticates the nodes of this CDN to each other.
-    pub(crate) fn new(front: &Arc<FrontState>, secret: Option<&str>) -> Self {
+    pub(crate) fn new(front: &Arc<FrontState>) -> Self {
         let config = &front.config;
         let mut max = find_max_connections(&config.limits);
         if config.limits.max_connections.is_none() {
@@ -115,7 +114,7 @@ impl Proxy {
         Self(Arc::new(ProxyInner {
             front: Arc::clone(front),
             failover: Arc::new(Failover::new(front)),
-            forwarder: Forwarder::new(config.name.as_str(), secret, front.https_port()),
+            forwarder: Forwarder::new(config.name.as_str(), front.https_port()),
             permits: Arc::new(Semaphore::new(max.min(Semaphore::MAX_PERMITS))),
             reached_limits: ReachedLimits::default(),
             max_requests: max,
@@ -295,6 +294,7 @@ impl ProxyInner {
             &mut head,
             &client,
             connection.client_ip_header(),
+            self.front.secret.load().as_deref(),
             downstream.is_some(),
         );
         let upload = Upload::new(body);

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::poller::read_token;
 use crate::run::BoundFront;
-use crate::state::FrontState;
+use crate::state::{FrontState, read_secret};
 
 impl BoundFront {
     /// The replicas that this node polls. A new list takes effect immediately.
@@ -54,6 +54,7 @@ fn apply_config(
     // Read everything before applying anything, so that an error changes nothing.
     let tokens = Tokens::read_distinct(&config.token)?;
     let read_token = read_token(config)?;
+    let secret = read_secret(config)?;
     let steering = SteeringSettings::for_front(config)?;
     if let Some((tls, _)) = front.tls.as_ref().filter(|_| *certificates != config.certificate) {
         tls.certs.replace_files(ClientTls::load_files(&config.certificate)?);
@@ -61,6 +62,7 @@ fn apply_config(
     }
     front.tokens.replace(tokens);
     *front.read_token.lock() = read_token;
+    front.secret.store(secret);
     front.set_steering(steering);
     Ok(())
 }

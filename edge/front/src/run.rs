@@ -14,7 +14,7 @@ use meridian_control_node::identity::Identity;
 use meridian_control_node::response::ApiResponse;
 use meridian_control_node::sys::{self, TcpListener, handover};
 use meridian_control_node::tasks::Tasks;
-use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
+use meridian_control_node::tokens::{CurrentTokens, Tokens};
 use meridian_control_steering::nearest_edge::{EdgeLoads, LocalHealth};
 use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_tls::node_role::NodeRole;
@@ -102,11 +102,8 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         }
         let tokens = Tokens::read_distinct(&config.token)?;
         let steering = SteeringSettings::for_front(&config)?;
-        let secret = config.secret_file.as_ref().map(|file| {
-            let to_error = |why| NodeError::Secret { key: "secret_file", file: file.clone(), why };
-            read_secret(file).map_err(to_error)
-        });
-        Ok::<_, NodeError>((config, identity, tls, acme, tokens, steering, secret.transpose()?))
+        let secret = state::read_secret(&config)?;
+        Ok::<_, NodeError>((config, identity, tls, acme, tokens, steering, secret))
     })
     .await??;
     let mut sockets = Sockets::connect(config.holder.as_deref()).await?;
@@ -145,6 +142,7 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         replicas: watch::Sender::new(replicas),
         steering: ArcSwap::from_pointee(steering),
         tokens: CurrentTokens::new(tokens),
+        secret: secret.into(),
         reloads: OnceLock::new(),
         key_targets: ArcSwap::default(),
         view: ArcSwap::default(),
@@ -155,7 +153,7 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         metrics: FrontMetrics::new(),
         ready: watch::Sender::new(false),
     });
-    let site = site.map(|(listeners, _)| (listeners, Proxy::new(&front, secret.as_deref())));
+    let site = site.map(|(listeners, _)| (listeners, Proxy::new(&front)));
     Ok(BoundFront {
         front,
         listener,

@@ -13,14 +13,15 @@ use std::num::NonZeroU16;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use http::{Response, header};
 use meridian_config::control::Front;
 use meridian_config::units::{Address, NodeName};
+use meridian_control_node::error::NodeError;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys;
-use meridian_control_node::tokens::CurrentTokens;
+use meridian_control_node::tokens::{CurrentTokens, read_node_secrets};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_steering::nearest_edge::{EdgeLoads, EdgeMap, LocalHealth};
 use meridian_control_steering::settings::SteeringSettings;
@@ -62,6 +63,8 @@ pub(crate) struct FrontState {
     pub(crate) tokens: CurrentTokens,
     /// The `Authorization` header for replicas that require a read token.
     pub(crate) read_token: Mutex<Option<header::HeaderValue>>,
+    /// Authenticates this node at edges.
+    pub(crate) secret: ArcSwapOption<header::HeaderValue>,
     /// Applies a changed configuration file, if there is one.
     pub(crate) reloads: OnceLock<Arc<Reloader<Front>>>,
     /// The query policies of the sites, as last reported by a replica.
@@ -93,6 +96,13 @@ pub(crate) struct ClusterView {
 pub(crate) fn public_https_port(config: &Front, local: Option<SocketAddr>) -> u16 {
     let public = config.tls.as_ref().and_then(|tls| tls.public_port);
     public.map(NonZeroU16::get).or(local.map(|local| local.port())).unwrap_or(443)
+}
+
+/// Reads the secret to send to edges. Blocks.
+pub(crate) fn read_secret(config: &Front) -> Result<Option<Arc<header::HeaderValue>>, NodeError> {
+    let Some(file) = &config.secret_file else { return Ok(None) };
+    let to_error = |why| NodeError::Secret { key: "secret_file", file: file.clone(), why };
+    Ok(Some(Arc::new(read_node_secrets(file).map_err(to_error)?.header)))
 }
 
 impl FrontState {

@@ -252,11 +252,11 @@ impl Edge {
 
     /// The key that signs rehearsal markers: shared by all edges with the same secret, or else
     /// random for this process.
-    pub fn rehearsal_key(&self) -> &[u8] {
+    pub fn rehearsal_key(&self) -> [u8; 32] {
         static PROCESS_KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
         self.shield_protocol
             .as_ref()
-            .map_or_else(|| &*PROCESS_KEY, |shield_protocol| &shield_protocol.digest)
+            .map_or_else(|| *PROCESS_KEY, |protocol| protocol.secrets.load().digest)
     }
 
     /// Applies a purge that only this edge receives.

@@ -80,7 +80,7 @@ fn sign_rehearsal(edge: &Edge, request: &RehearsalRequest) -> Result<Rehearsal, 
         (StatusCode::NOT_FOUND, "not_found", format!("no site has the host of {}", request.url))
     })?;
     let expires = unix_time(edge.clock.now().wall).as_secs() + seconds;
-    let mark = sign_token(edge.rehearsal_key(), &site.name, expires);
+    let mark = sign_token(&edge.rehearsal_key(), &site.name, expires);
     let query = target.query().map(|query| format!("?{query}")).unwrap_or_default();
     let path = format!("{REHEARSAL_PATH}{mark}{}{query}", target.path());
     Ok(Rehearsal {

@@ -7,6 +7,7 @@ use meridian_config::units::{Address, NodeName};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::reload::Reloader;
 use meridian_control_tls::site_tls::StandaloneEdge;
+use meridian_edge_upstream::shield_protocol::read_secrets;
 use tokio::sync::watch;
 
 use crate::control_plane::token_file::Token;
@@ -39,9 +40,14 @@ impl BoundEdge {
             let edge = edge.upgrade().ok_or("the edge has stopped")?;
             let token = config.control.as_ref().map(|control| Token::read(&control.token_file));
             let token = token.transpose().map_err(|error| error.to_string())?;
+            let secrets = config.shield.as_ref().map(read_secrets);
+            let secrets = secrets.transpose().map_err(|error| error.to_string())?;
             let dropped = registry.reload(&edge, config)?;
             if let (Some(file), Some(token)) = (&token_file, token) {
                 file.replace(token);
+            }
+            if let (Some(protocol), Some(secrets)) = (&edge.shield_protocol, secrets) {
+                protocol.secrets.store(Arc::new(secrets));
             }
             Ok(dropped.iter().map(|paths| serde_json::json!(paths)).collect())
         }));

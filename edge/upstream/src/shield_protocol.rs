@@ -15,14 +15,14 @@
 //!   So there are at most three tiers, and no loop.
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use http::Response;
 use http::header::{HeaderMap, HeaderName, HeaderValue, SET_COOKIE};
 use meridian_config::edge::shield::Shield;
-use meridian_control_node::tokens::read_secret;
+use meridian_control_node::tokens::{NodeSecrets, read_node_secrets};
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::header_kinds::INTERNAL;
 use meridian_edge_http::connection_auth::DEDICATED;
@@ -95,8 +95,7 @@ pub struct ShieldCounters {
 /// This edge's name and secret for requests between edges.
 pub struct ShieldProtocol {
     name: HeaderValue,
-    secret: HeaderValue,
-    pub digest: [u8; 32],
+    pub secrets: ArcSwap<NodeSecrets>,
     /// How long a child's request waits for missing purges.
     pub catch_up_timeout: Duration,
     /// How long a parent may be silent.
@@ -130,38 +129,41 @@ pub struct ChildEdge {
     parent: HeaderValue,
 }
 
+/// Reads `secret_file`. Blocks.
+///
+/// # Errors
+/// If it cannot be used.
+pub fn read_secrets(config: &Shield) -> Result<NodeSecrets, RunError> {
+    let path = &config.secret_file;
+    read_node_secrets(path).map_err(|reason| RunError::Token { path: path.clone(), reason })
+}
+
 impl ShieldProtocol {
     /// Reads the shared secret from its file.
     ///
     /// # Errors
     /// If the secret cannot be read.
     pub fn new(name: &str, config: &Shield) -> Result<Self, RunError> {
-        let path: &Path = &config.secret_file;
-        let invalid = |reason| RunError::Token { path: path.to_owned(), reason };
-        let secret = read_secret(path).map_err(invalid)?;
-        let digest = Sha256::digest(secret.as_bytes()).into();
-        let to_header = |text: &str| {
-            HeaderValue::from_str(text)
-                .map_err(|_invalid| invalid("must be a valid header value".to_owned()))
-        };
-        let mut secret_header = to_header(&secret)?;
-        secret_header.set_sensitive(true);
         let catch_up_timeout = config.catch_up.get();
         let counters = ShieldCounters::default();
         Ok(Self {
-            name: to_header(name)?,
-            secret: secret_header,
-            digest,
+            name: HeaderValue::from_str(name).expect("a node name is visible text"),
+            secrets: ArcSwap::from_pointee(read_secrets(config)?),
             catch_up_timeout,
             probe_timeout: config.probe_timeout.get(),
             counters,
         })
     }
 
+    fn accepts_secret(&self, presented: &HeaderValue) -> bool {
+        let presented: [u8; 32] = Sha256::digest(presented.as_bytes()).into();
+        self.secrets.load().digests.iter().any(|digest| digest.ct_eq(&presented).into())
+    }
+
     /// The edge that sent a request, if the request contains the secret.
     pub fn authenticate_child(&self, headers: &HeaderMap) -> Option<ChildEdge> {
-        let digest: [u8; 32] = Sha256::digest(headers.get(SECRET)?.as_bytes()).into();
-        if !bool::from(self.digest.ct_eq(&digest)) {
+        let secret = headers.get(SECRET)?;
+        if !self.accepts_secret(secret) {
             return None;
         }
         let hop = HopRequest::read(headers)?;
@@ -183,8 +185,7 @@ impl ShieldProtocol {
     /// `X-Forwarded-For`, which restores the header as the client or its trusted proxies sent it.
     pub fn take_front_client(&self, headers: &mut HeaderMap) -> Option<FrontClient> {
         let secret = headers.get(SECRET).filter(|_| !headers.contains_key(SITE))?;
-        let digest: [u8; 32] = Sha256::digest(secret.as_bytes()).into();
-        if !bool::from(self.digest.ct_eq(&digest)) {
+        if !self.accepts_secret(secret) {
             return None;
         }
         let list = headers.get(X_FORWARDED_FOR)?.to_str().ok()?;
@@ -206,7 +207,7 @@ impl ShieldProtocol {
         hop: &HopRequest,
         headers: &mut impl Extend<(HeaderName, HeaderValue)>,
     ) {
-        headers.extend([(SECRET, self.secret.clone()), (NODE, self.name.clone())]);
+        headers.extend([(SECRET, self.secrets.load().header.clone()), (NODE, self.name.clone())]);
         hop.write(headers);
     }
 }
@@ -323,7 +324,7 @@ mod tests {
         ];
         for (list, client, left) in rows {
             let sent = HeaderMap::from_iter([
-                (SECRET, ours.secret.clone()),
+                (SECRET, ours.secrets.load().header.clone()),
                 (X_FORWARDED_FOR, HeaderValue::from_str(list).unwrap()),
                 (HTTPS_PORT, HeaderValue::from_static("8443")),
             ]);

@@ -163,18 +163,47 @@ async fn an_edge_refuses_and_reports_a_front_door_with_another_secret() {
     assert_eq!(Client::get_with(&edge.url, &claim).await.status, 503);
     assert!(!edge.get_admin("/v1/status").await.text().contains("front_refused"));
 
-    for name in ["front-1", "fra-1"] {
-        let dir = &cluster.node(name).dir;
-        fs::write(dir.join("secrets/node-secret"), secret).unwrap();
-        let reloaded = Process::run(&["reload", dir.to_str().unwrap()]).await;
-        assert!(reloaded.stdout.contains("secret_file"), "{reloaded:?}");
-    }
-    let front = cluster.node_mut("front-1");
-    front.stop(Signal::TERM).await;
-    front.start().await;
-    assert_eq!(front.get("/").await.status, 503);
+    load_node_secret(&cluster, "front-1", secret).await;
+    assert_eq!(cluster.node("front-1").get("/").await.status, 503);
     assert!(origin.requests("/").is_empty());
-    wait_for_problems(&cluster, &["fra-1 front_refused", "fra-1 restart_needed"]).await;
+    wait_for_problems(&cluster, &["fra-1 front_refused"]).await;
+
+    let distant = cluster.add("edge", "iad").await;
+    load_node_secret(&cluster, &distant, secret).await;
+    eventually("the front door fails over to the new edge", WAIT_TIMEOUT, async || {
+        (cluster.node("front-1").get("/").await.status == 200).then_some(())
+    })
+    .await;
+}
+
+async fn load_node_secret(cluster: &InitCluster, name: &str, text: &str) {
+    let dir = &cluster.node(name).dir;
+    fs::write(dir.join("secrets/node-secret"), text).unwrap();
+    let reloaded = Process::run(&["reload", dir.to_str().unwrap()]).await;
+    assert!(reloaded.status.success() && !reloaded.stdout.contains("restart"), "{reloaded:?}");
+}
+
+#[tokio::test]
+async fn the_node_secret_rotates_without_a_problem() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page"));
+    let mut cluster = InitCluster::start().await;
+    cluster.add("front", "fra").await;
+    cluster.put_site(&origin.url(), "").await;
+    let edge = cluster.node("fra-1");
+    for order in [["front-1", "fra-1"], ["fra-1", "front-1"]] {
+        let old = edge.read_secret("node-secret");
+        let new = format!("{old}-next");
+        for text in [format!("{old}\n{new}\n"), format!("{new}\r\n\r\n{old}"), new] {
+            for name in order {
+                load_node_secret(&cluster, name, &text).await;
+                assert_eq!(cluster.node("front-1").get("/").await.status, 200, "{name}: {text}");
+            }
+        }
+        let claim = [("meridian-secret", old.as_str()), ("x-forwarded-for", "192.0.2.7")];
+        assert_eq!(Client::get_with(&edge.url, &claim).await.status, 503);
+    }
+    wait_for_problems(&cluster, &[]).await;
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ use meridian_config::shared::Token;
 use meridian_config::shared::traces::Traces;
 use meridian_config::violation::{KeyPath, Violation, Violations};
 use meridian_control_node::identity::Identity;
-use meridian_control_node::tokens::{Tokens, read_secret};
+use meridian_control_node::tokens::{Tokens, read_node_secrets, read_secret};
 use meridian_control_steering::client_location::PrefixMap;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::node_role::NodeRole;
@@ -65,7 +65,7 @@ impl StartCheck<'_> {
         }
         self.report("functions", check_sandbox(edge));
         let secret = edge.shield.as_ref().map(|shield| &shield.secret_file);
-        self.read("shield.secret_file", secret, read_secret);
+        self.read("shield.secret_file", secret, read_node_secrets);
         if let Some(Destination::File(file)) = edge.access_log.as_ref().map(|log| &log.to) {
             let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
             self.read("access_log.to", dir, Path::metadata);
@@ -110,7 +110,7 @@ impl StartCheck<'_> {
         self.read_identity(front.identity.as_ref(), NodeRole::Front);
         self.report("token", Tokens::read_distinct(&front.token));
         self.require_token("admin", front.admin, &front.token);
-        self.read("secret_file", front.secret_file.as_ref(), read_secret);
+        self.read("secret_file", front.secret_file.as_ref(), read_node_secrets);
         self.check_steering(&front.steering);
         self.check_traces(&front.telemetry);
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Response, header};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_steering::api_error::ApiError;
@@ -68,6 +68,8 @@ enum AttemptError {
     Exchange(ClientError<BoxError>),
     /// The edge did not respond to probes for this long.
     Hung(Duration),
+    /// The edge does not accept this front door, and another one may.
+    Refused,
 }
 
 impl Failover {
@@ -194,7 +196,7 @@ impl Failover {
                 Err(error) => error,
             };
             let can_retry = match error {
-                AttemptError::Connect(_) => true,
+                AttemptError::Connect(_) | AttemptError::Refused => true,
                 AttemptError::Hung(_) => self.can_fail_over(request, &edge),
                 AttemptError::Exchange(ClientError::Closed(_)) => {
                     // An idle connection may have closed just as it was reused, so this edge may be
@@ -241,6 +243,9 @@ impl Failover {
             let response =
                 conn.read_head(&forward_interim).await.map_err(AttemptError::Exchange)?;
             edge.liveness.record_response();
+            if is_refusal(&response) && self.can_fail_over(request, edge) {
+                return Err(AttemptError::Refused);
+            }
             let conn = conn.spawn_upload(&self.uploads, self.choose_timeout(request));
             Ok(response.map(|()| ActiveConnection { conn, edge: Arc::clone(edge), reuse }))
         });
@@ -251,6 +256,15 @@ impl Failover {
             limit = edge.liveness.wait_until_abandoned(can_fail_over) => Err(AttemptError::Hung(limit)),
         }
     }
+}
+
+/// Whether this is an edge's `front_refused`, its only error of this type (RFC 9209).
+fn is_refusal(response: &Response<()>) -> bool {
+    if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+        return false;
+    }
+    let status = response.headers().get("proxy-status");
+    status.is_some_and(|status| status.as_bytes().ends_with(b"error=proxy_configuration_error"))
 }
 
 impl ProxiedRequest<'_> {
@@ -288,6 +302,7 @@ impl AttemptError {
                 tracing::debug!(%edge, ?error, "an edge did not answer");
                 "closed the connection"
             }
+            Self::Refused => "does not accept this front door",
             Self::Hung(limit) => {
                 let detail = format!(
                     "edge {edge} did not respond to probes for {limit:?}: see probe_timeout"

@@ -36,21 +36,15 @@ pub(super) struct Forwarder {
     name: String,
     /// This node's `Via` entries for HTTP/1.1, 2 and 3.
     via: [HeaderValue; 3],
-    secret: Option<HeaderValue>,
     https_port: HeaderValue,
 }
 
 impl Forwarder {
-    pub(super) fn new(name: &str, secret: Option<&str>, https_port: u16) -> Self {
-        let secret = secret.and_then(|secret| HeaderValue::from_str(secret).ok());
-        let secret = secret.map(|mut secret| {
-            secret.set_sensitive(true);
-            secret
-        });
+    pub(super) fn new(name: &str, https_port: u16) -> Self {
         let via = ["1.1", "2", "3"].map(|version| {
             HeaderValue::try_from(format!("{version} {name}")).expect("a node name is visible text")
         });
-        Self { name: name.to_owned(), via, secret, https_port: https_port.into() }
+        Self { name: name.to_owned(), via, https_port: https_port.into() }
     }
 
     /// Rejects a request that loops because an edge's URL points to this front door.
@@ -73,6 +67,7 @@ impl Forwarder {
         head: &mut Parts,
         client: &ClientInfo,
         from: &HeaderValue,
+        secret: Option<&HeaderValue>,
         upgrades: bool,
     ) {
         let protocol = upgrades.then(|| head.headers.get(header::UPGRADE).cloned()).flatten();
@@ -91,7 +86,7 @@ impl Forwarder {
             (header::HOST, client.host.as_ref()),
             (X_FORWARDED_HOST, client.forwarded_host.as_ref()),
             (X_FORWARDED_PROTO, Some(&client.scheme)),
-            (SECRET, self.secret.as_ref()),
+            (SECRET, secret),
             (HTTPS_PORT, Some(&self.https_port).filter(|_| client.scheme == "http")),
         ];
         for (name, value) in forwarded {
@@ -182,8 +177,15 @@ mod tests {
         let client =
             ClientInfo::from_request(&request, from, false, &vec![trusted.parse().unwrap()].into());
         let (mut head, ()) = request.into_parts();
-        let sender = Forwarder::new("front-1", Some("0123456789abcdef"), 8443);
-        sender.prepare_request(&mut head, &client, &from.to_string().parse().unwrap(), upgrades);
+        let sender = Forwarder::new("front-1", 8443);
+        let secret = "0123456789abcdef".parse().unwrap();
+        sender.prepare_request(
+            &mut head,
+            &client,
+            &from.to_string().parse().unwrap(),
+            Some(&secret),
+            upgrades,
+        );
         let lines = head.headers.iter();
         let mut lines: Vec<String> =
             lines.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
@@ -260,7 +262,7 @@ mod tests {
 
     #[test]
     fn a_request_that_runs_in_a_circle_is_refused() {
-        let sender = Forwarder::new("front-1", None, 443);
+        let sender = Forwarder::new("front-1", 443);
         let rows = [
             ("1.1 front-1, 1.1 fra-1, 1.1 front-1", true),
             ("1.1 front-1, 1.1 front-1, 2 front-1", false),

@@ -76,7 +76,7 @@ fn take_cookie(headers: &mut HeaderMap) -> Option<HeaderValue> {
 
 fn find_seconds_left(edge: &Edge, site: &Site, marker: &[u8]) -> Option<u64> {
     verify_token(
-        edge.rehearsal_key(),
+        &edge.rehearsal_key(),
         &site.name,
         marker,
         unix_time(edge.clock.now().wall).as_secs(),

@@ -153,8 +153,12 @@ fn select_version<'s>(
         site = base;
     }
     let Some(fingerprint) = &child.hop.fingerprint else { return Some(site) };
-    let key = &core.edge.shield_protocol.as_ref()?.digest;
-    site.fingerprint.accepts_wire(fingerprint.as_bytes(), key).then_some(site)
+    let secrets = core.edge.shield_protocol.as_ref()?.secrets.load();
+    secrets
+        .digests
+        .iter()
+        .any(|key| site.fingerprint.accepts_wire(fingerprint.as_bytes(), key))
+        .then_some(site)
 }
 
 /// Sends `child` on to its next tier or the origin.

@@ -34,7 +34,7 @@ impl Attempts<'_> {
         let hop = HopRequest {
             kind: if parent.is_peer() { HopKind::ToOwner } else { HopKind::ToShield },
             site: site.name.clone(),
-            fingerprint: Some(site.fingerprint.to_wire(&protocol.digest)),
+            fingerprint: Some(site.fingerprint.to_wire(&protocol.secrets.load().digest)),
             rollout: site.stage.as_ref().map(|stage| stage.id),
             required_cursor: required.cloned(),
             // Not with the cursor of a peer, which may have further purges.

@@ -146,7 +146,7 @@ impl Import<'_> {
         let Self { core, site, sibling, accepts_hot_copy } = *self;
         let protocol = core.edge.shield_protocol.as_ref().ok_or(MoveResult::Refused)?;
         let hop = HopRequest {
-            fingerprint: Some(site.fingerprint.to_wire(&protocol.digest)),
+            fingerprint: Some(site.fingerprint.to_wire(&protocol.secrets.load().digest)),
             rollout: site.stage.as_ref().map(|stage| stage.id),
             required_cursor: core.edge.cursors.required_cursor(),
             restored_cursor: core.edge.cursors.restored_cursor(),
