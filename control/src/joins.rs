@@ -19,6 +19,7 @@ use std::fs;
 use std::time::Duration;
 
 use meridian_config::control::Control;
+use meridian_config::shared::{Scope, Token};
 use meridian_config::units::NodeName;
 use meridian_control_node::identity::{Identity, Revocations};
 use meridian_control_node::sys;
@@ -234,28 +235,33 @@ impl Joins {
         certificate.map_err(|error| JoinError::Invalid(format!("public_key: {error}")))
     }
 
-    /// Reads the secret files to send to a node of `role`. Blocks.
+    /// Reads the secret files to send to a node of `role`. An edge gets the last of `tokens` that is
+    /// only for edges: in a rotation, that is the new one. Blocks.
     pub(crate) fn read_secrets(
         &self,
         role: JoinRole,
+        tokens: &[Token],
     ) -> Result<BTreeMap<String, String>, JoinError> {
-        let mut names: Vec<String> = NODE_SECRETS.map(str::to_owned).into();
+        let mut files =
+            BTreeMap::from(NODE_SECRETS.map(|name| (name.to_owned(), self.directory.secret(name))));
+        let default_token = files.remove_entry("edge-token");
         match role {
-            JoinRole::Edge => {}
-            JoinRole::Front => names.retain(|name| name != "edge-token"),
+            JoinRole::Edge => {
+                let token = tokens.iter().rfind(|token| token.scopes == [Scope::Edge]);
+                let token = token.map(|token| ("edge-token".to_owned(), token.file.clone()));
+                files.extend(token.or(default_token));
+            }
+            JoinRole::Front => {}
             JoinRole::Control => {
                 for entry in fs::read_dir(self.directory.secret("")).map_err(internal_error)? {
-                    names.push(
-                        entry.map_err(internal_error)?.file_name().to_string_lossy().into_owned(),
-                    );
+                    let entry = entry.map_err(internal_error)?;
+                    files.insert(entry.file_name().to_string_lossy().into_owned(), entry.path());
                 }
             }
         }
-        let read = |name: String| {
-            let text =
-                directory::read_text(&self.directory.secret(&name)).map_err(internal_error)?;
-            Ok((name, text))
-        };
-        names.into_iter().map(read).collect()
+        files
+            .into_iter()
+            .map(|(name, file)| Ok((name, directory::read_text(&file).map_err(internal_error)?)))
+            .collect()
     }
 }

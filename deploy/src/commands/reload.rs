@@ -5,6 +5,7 @@ mod edges;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use http::StatusCode;
 use meridian_config::load::{AnyRole, load_any};
 use meridian_config::shared::Scope;
 use meridian_control_tls::node_role::NodeRole;
@@ -22,7 +23,7 @@ use crate::commands::run::runtime;
 use crate::commands::site::preview::describe_dropped;
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
-use crate::output::{Format, write_result};
+use crate::output::{Format, print_notice, write_result};
 use crate::target::Target;
 use crate::target::single_edge::{is_admin_listener, locate_listener};
 use crate::target::tokens::{Tokens, read_accepted_token};
@@ -61,8 +62,11 @@ pub(crate) fn run_reload(args: &ReloadArgs) -> Result<(), CommandError> {
         };
         let mut reloaded = Vec::new();
         for NodeTarget { name, client } in nodes {
-            let receipt =
-                client.with_timeout(RELOAD_TIMEOUT).post("/v1/reload", &json!({})).await?;
+            let receipt = client
+                .with_timeout(RELOAD_TIMEOUT)
+                .post("/v1/reload", &json!({}))
+                .await
+                .inspect_err(print_token_hint)?;
             reloaded.push(ReloadResult { node: name, receipt });
         }
         Ok::<_, CommandError>(reloaded)
@@ -70,6 +74,15 @@ pub(crate) fn run_reload(args: &ReloadArgs) -> Result<(), CommandError> {
     write_result(&reloaded, Format::from_flag(args.json), |all| {
         all.iter().map(format_result).collect::<Vec<_>>().join("\n")
     })
+}
+
+fn print_token_hint(error: &ClientError) {
+    if matches!(error, ClientError::Rejected { status: StatusCode::UNAUTHORIZED, .. }) {
+        print_notice(
+            "if you have replaced its token, the node still expects the previous one: reload it \
+             with SIGHUP or `systemctl reload`",
+        );
+    }
 }
 
 /// The node with this configuration file or directory, or at this address.
@@ -170,7 +183,9 @@ async fn list_nodes(dir: PathBuf) -> Result<Vec<NodeTarget>, CommandError> {
 fn format_result(ReloadResult { node, receipt }: &ReloadResult) -> String {
     let ReloadReceipt { applied, needs_restart, dropped } = receipt;
     let mut lines = match applied.as_slice() {
-        [] if needs_restart.is_empty() => format!("{node}: nothing has changed"),
+        [] if needs_restart.is_empty() => {
+            format!("{node}: no setting has changed; token files were reread")
+        }
         [] => format!("{node}: no change has taken effect yet"),
         applied => format!("{node}: changed {}", applied.join(", ")),
     };
@@ -214,7 +229,7 @@ mod tests {
             };
             format_result(&ReloadResult { node: "e".to_owned(), receipt })
         };
-        assert_eq!(said(&[], &[]), "e: nothing has changed");
+        assert_eq!(said(&[], &[]), "e: no setting has changed; token files were reread");
         assert_eq!(said(&["site.a", "watch"], &[]), "e: changed site.a, watch");
         assert_eq!(
             said(&[], &["disk"]),

@@ -257,3 +257,22 @@ async fn only_commands_that_read_look_for_a_cluster_elsewhere() {
     assert_final(&[], "", "meridian-control");
     assert!(edge.server.all_requests().is_empty());
 }
+
+#[tokio::test]
+async fn an_edge_joins_with_the_rotated_edge_token() {
+    let mut cluster = InitCluster::start().await;
+    let replica = cluster.node("control-1");
+    let token = "next-0123456789abcdef";
+    fs::write(replica.dir.join("secrets/next-token"), token).unwrap();
+    fs::remove_file(replica.dir.join("secrets/edge-token")).unwrap();
+    let config = fs::read_to_string(replica.config()).unwrap();
+    fs::write(replica.config(), config.replace("edge-token", "next-token")).unwrap();
+    cluster.run_json(&["reload"]).await;
+    let name = cluster.add("edge", "fra").await;
+    let edge = cluster.node(&name);
+    assert_eq!(edge.read_secret("edge-token"), token);
+
+    fs::write(edge.dir.join("secrets/admin-token"), ADMIN).unwrap();
+    let refused = Process::run(&["reload", edge.dir.to_str().unwrap()]).await;
+    assert!(refused.stderr.contains("SIGHUP"), "{refused:?}");
+}

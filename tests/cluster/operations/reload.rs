@@ -146,7 +146,10 @@ async fn a_broken_file_changes_nothing() {
     assert!(said.stderr.contains("hsts"), "{said:?}");
     fs::write(&file, &good).unwrap();
     let said = Process::run(&["reload", file.to_str().unwrap()]).await;
-    assert_eq!((said.status.code(), said.stdout.trim()), (Some(0), "fra-1: nothing has changed"));
+    assert_eq!(
+        (said.status.code(), said.stdout.trim()),
+        (Some(0), "fra-1: no setting has changed; token files were reread")
+    );
 }
 
 #[tokio::test]

@@ -52,7 +52,10 @@ async fn export_cluster(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let joins = Arc::clone(joins);
     let files = sys::blocking(move || {
         let file = read_text(&joins.directory.config(JoinRole::Control));
-        Ok::<_, JoinError>((joins.read_secrets(JoinRole::Control)?, file.map_err(internal_error)?))
+        Ok::<_, JoinError>((
+            joins.read_secrets(JoinRole::Control, &[])?,
+            file.map_err(internal_error)?,
+        ))
     });
     let (secrets, control_file) = files.await.map_err(internal_error)??;
     let state = ClusterState {

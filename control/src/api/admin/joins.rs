@@ -226,9 +226,14 @@ async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     }
     let joins = Arc::clone(joins);
     let role = node.role;
+    let reloads = context.reloads.get().cloned();
     let files = sys::blocking(move || {
+        let tokens = reloads.map(|reloads| reloads.running().token).unwrap_or_default();
         let file = (role == JoinRole::Control).then(|| read_text(&joins.directory.config(role)));
-        Ok::<_, JoinError>((joins.read_secrets(role)?, file.transpose().map_err(internal_error)?))
+        Ok::<_, JoinError>((
+            joins.read_secrets(role, &tokens)?,
+            file.transpose().map_err(internal_error)?,
+        ))
     });
     let (secrets, control_file) = files.await.map_err(internal_error)??;
     tracing::info!(target: "event", node = %name, role = role.as_str(), "node joined");
