@@ -39,7 +39,6 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use hyper::body::{Frame, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use meridian_config::control::Front;
 use meridian_config::edge::Accept;
 use meridian_config::network::ProxyProtocol;
 use meridian_control_client::liveness::resume::Remainder;
@@ -62,7 +61,7 @@ use meridian_edge_http::listener::limits::Limits;
 use meridian_edge_http::listener::service::HttpService;
 use meridian_edge_http::listener::slots::{ConnectionSlots, MIN_CONNECTIONS};
 use meridian_edge_http::rate_meter::MinRate;
-use meridian_edge_http::start::{find_max_connections, listener_limits};
+use meridian_edge_http::start::find_max_connections;
 use meridian_edge_http::trailers::{remove_announcement, unpack};
 use tokio::io::copy_bidirectional;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -158,13 +157,13 @@ impl Proxy {
     }
 
     /// The connection limits of the proxy listener.
-    pub(crate) fn limits(config: &Front) -> Limits {
+    pub(crate) fn limits(base: Limits) -> Limits {
         let edge = Accept::default();
         Limits {
             idle_timeout: edge.idle_timeout.get(),
             // As in nginx. TCP reports progress in steps that take a slow client half a minute.
             send_timeout: Duration::from_secs(60),
-            ..listener_limits(&config.limits)
+            ..base
         }
     }
 }

@@ -234,9 +234,9 @@ impl BoundFront {
         let ready_timeout = listeners.ready_timeout;
         let proxy = site.as_ref().map(|(_, site)| site.clone());
         let mut clients = Tasks::new();
-        listeners.serve_clients(listener, https, site, &stop, &mut clients);
-        tasks.spawn(run_renewal(Arc::clone(&front), stop.clone()));
         let limits = listener_limits(&front.config.limits);
+        listeners.serve_clients(listener, https, site, limits.clone(), &stop, &mut clients);
+        tasks.spawn(run_renewal(Arc::clone(&front), stop.clone()));
         let stopped = stop.clone();
         let limits = Limits { tls: front.identity.tls(), ..limits };
         let guard = LoopbackGuard::new(admin)
@@ -298,11 +298,11 @@ impl ClientListeners {
         listener: TcpListener,
         https: Option<HttpsSockets>,
         site: Option<(Vec<TcpListener>, Proxy)>,
+        limits: Limits,
         stop: &CancellationToken,
         tasks: &mut Tasks,
     ) {
-        let (limits, site_limits) =
-            (listener_limits(&self.front.config.limits), Proxy::limits(&self.front.config));
+        let site_limits = Proxy::limits(limits.clone());
         let proxy = site.as_ref().map(|(_, proxy)| proxy.clone());
         let redirector = RedirectService { front: Arc::clone(&self.front), proxy };
         match (https, &site) {
