@@ -83,9 +83,11 @@ pub fn select_ranges(
     let specs = list::single_value(request, &RANGE)
         .and_then(|line| parse_specs(line.as_bytes(), max_ranges));
     let Some(specs) = specs else { return RangeSelection::Full };
-    let is_suffix = |spec: &RangeSpec| matches!(spec, RangeSpec::Suffix(1..));
-    if complete_length == 0 && specs.iter().any(is_suffix) {
-        return RangeSelection::Full; // satisfiable but empty: Content-Range cannot express that
+    let is_all = |spec: &RangeSpec| {
+        matches!(spec, RangeSpec::Suffix(1..) | RangeSpec::From(0) | RangeSpec::Between(0, _))
+    };
+    if complete_length == 0 && specs.iter().any(is_all) {
+        return RangeSelection::Full; // like nginx: Content-Range cannot express an empty range
     }
     let satisfied =
         specs.iter().filter_map(|spec| spec.resolve(complete_length)).collect::<Vec<_>>();
@@ -366,8 +368,10 @@ mod tests {
     }
 
     #[test]
-    fn only_suffixes_of_empty_content_are_satisfiable() {
-        assert_eq!(answered("Range: bytes=0-", 0), RangeSelection::Unsatisfiable);
+    fn a_range_for_all_of_empty_content_is_ignored() {
+        assert_eq!(answered("Range: bytes=0-", 0), RangeSelection::Full);
+        assert_eq!(answered("Range: bytes=0-9", 0), RangeSelection::Full);
+        assert_eq!(answered("Range: bytes=1-", 0), RangeSelection::Unsatisfiable);
         assert_eq!(answered("Range: bytes=-0", 0), RangeSelection::Unsatisfiable);
         assert_eq!(answered("Range: bytes=-5", 0), RangeSelection::Full);
     }
