@@ -16,9 +16,19 @@ use crate::date;
 use crate::list::{self, parse_decimal};
 use crate::ranges::ByteRange;
 use crate::validate::Validators;
+use crate::vary::Vary;
 
 /// Max representation length, so that adding positions cannot overflow.
 const MAX_LENGTH: u64 = 1 << 62;
+
+/// Servers list these in `Vary` for only some responses of a file. They select its CORS headers, or
+/// an encoding, which has another length.
+const INCIDENTAL_VARY: [&str; 4] = [
+    "accept-encoding",
+    "access-control-request-headers",
+    "access-control-request-method",
+    "origin",
+];
 
 /// `Content-Range` of a single part (RFC 9110 §14.4), with the complete length known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +74,27 @@ impl ContentRange {
     pub fn is_complete(self) -> bool {
         self.range.length() == self.complete_length
     }
+}
+
+/// Whether a 200 to a range request has only a part, and so should have been a 206.
+pub fn is_mislabeled_part(response: &HeaderMap) -> bool {
+    let Some(content) = ContentRange::from_headers(response) else {
+        // APIs use the header with other units for pagination.
+        let unit = response.get(CONTENT_RANGE).and_then(|value| value.as_bytes().get(..5));
+        return unit.is_some_and(|unit| unit.eq_ignore_ascii_case(b"bytes"));
+    };
+    let length = response.get(CONTENT_LENGTH).and_then(|value| parse_decimal(value.as_bytes()));
+    !content.is_complete() && length != Some(content.complete_length)
+}
+
+/// Whether `one` selects by a header of `request` that `other` ignores. Its bytes may then differ
+/// despite equal validators, and are not for all clients of `other`.
+pub fn varies_by_more(one: &Vary, other: &Vary, request: &HeaderMap) -> bool {
+    one.names().any(|name| {
+        request.contains_key(name)
+            && !INCIDENTAL_VARY.contains(&name.as_str())
+            && !other.names().any(|known| known == name)
+    })
 }
 
 /// The headers of the 200 response to which this 206 belongs.
@@ -263,6 +294,21 @@ mod tests {
         for (fields, want) in rows {
             let want = want.map(|(first, last, all)| content_range(first, last, all));
             assert_eq!(ContentRange::from_headers(&headers(fields)), want, "{fields:?}");
+        }
+    }
+
+    #[test]
+    fn only_an_incomplete_byte_range_makes_a_200_a_part() {
+        let rows = [
+            ("Content-Range: bytes 0-4/10\nContent-Length: 5", true),
+            ("Content-Range: bytes 0-4/*", true),
+            ("Content-Range: bytes 0-4/10\nContent-Length: 10", false),
+            ("Content-Range: bytes 0-9/10", false),
+            ("Content-Range: items 0-4/10", false),
+            ("", false),
+        ];
+        for (fields, want) in rows {
+            assert_eq!(is_mislabeled_part(&headers(fields)), want, "{fields:?}");
         }
     }
 

@@ -6,17 +6,18 @@
 //!   has left. So it needs memory for one slice, and cannot evict slices before its fastest client
 //!   has read them.
 //! - A slice is in the store before its run moves on.
+//! - The slices of a run have the `Vary` of its head. Those of a personal run reach only its leader.
 //! - Lock order: the table, then a run or the store.
 
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use foldhash::fast::RandomState;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::vary::Vary;
 use parking_lot::Mutex;
 use tokio::select;
 use tokio::sync::{Notify, oneshot};
@@ -27,13 +28,26 @@ use crate::collapse::shared_body::{SharedBody, SharedBodyReader};
 /// Why a slice cannot be fetched.
 #[derive(Debug, Clone)]
 pub(crate) enum SliceError {
-    /// The file has changed at the origin.
+    /// The origin has no bytes that may follow the cached head, usually because the file has changed.
     Changed,
     Failed(Arc<FetchError>),
 }
 
-/// A slice that has begun to arrive, and the `Vary` of its response.
-pub(crate) type SliceResult = Result<(SharedBodyReader, Arc<Vary>), SliceError>;
+/// A slice that has begun to arrive.
+pub(crate) type SliceResult = Result<SharedBodyReader, SliceError>;
+
+/// A response that reads slices. Its address identifies it.
+#[derive(Default)]
+pub(crate) struct RunClient {
+    /// Its head is final, so it cannot start again.
+    pub(crate) has_begun: AtomicBool,
+}
+
+struct SliceWaiter {
+    index: u64,
+    is_leader: bool,
+    sender: oneshot::Sender<SliceResult>,
+}
 
 pub(crate) struct SliceRun {
     /// The cached response head of the sliced file.
@@ -41,6 +55,8 @@ pub(crate) struct SliceRun {
     pub(crate) slice_size: u64,
     /// Holds the purge stamp for all slices. Its waiters are the clients of this `SliceRun`.
     pub(crate) flight: Arc<Flight>,
+    /// The client whose request went upstream.
+    pub(crate) leader: Arc<RunClient>,
     state: Mutex<State>,
     requested: Notify,
 }
@@ -49,8 +65,9 @@ struct State {
     /// The slices that are not complete yet.
     remaining: Range<u64>,
     /// The first remaining slice, once it has begun to arrive.
-    arriving: Option<(Arc<SharedBody>, Arc<Vary>)>,
-    waiters: Vec<(u64, oneshot::Sender<SliceResult>)>,
+    arriving: Option<Arc<SharedBody>>,
+    waiters: Vec<SliceWaiter>,
+    is_personal: bool,
 }
 
 impl SliceRun {
@@ -59,30 +76,53 @@ impl SliceRun {
         slice_size: u64,
         slices: Range<u64>,
         flight: &Arc<Flight>,
+        leader: Arc<RunClient>,
     ) -> Arc<Self> {
-        let state = Mutex::new(State { remaining: slices, arriving: None, waiters: Vec::new() });
+        let state = Mutex::new(State {
+            remaining: slices,
+            arriving: None,
+            waiters: Vec::new(),
+            is_personal: false,
+        });
         let flight = Arc::clone(flight);
-        Arc::new(Self { object, slice_size, flight, state, requested: Notify::new() })
+        Arc::new(Self { object, slice_size, flight, leader, state, requested: Notify::new() })
     }
 
     pub(crate) fn remaining(&self) -> Range<u64> {
         self.state.lock().remaining.clone()
     }
 
-    /// Requests slice `index`. The channel closes if this `SliceRun` cannot deliver it.
-    pub(crate) fn request_slice(&self, index: u64) -> oneshot::Receiver<SliceResult> {
-        let (sender, receiver) = oneshot::channel();
+    /// Sends all other clients to another `SliceRun`. Call it before the first slice.
+    pub(crate) fn restrict_to_leader(&self) {
         let mut state = self.state.lock();
+        state.is_personal = true;
+        state.waiters.retain(|waiter| waiter.is_leader);
+    }
+
+    pub(crate) fn is_open_to(&self, client: &Arc<RunClient>) -> bool {
+        Arc::ptr_eq(client, &self.leader) || !self.state.lock().is_personal
+    }
+
+    /// Requests slice `index`. The channel closes if this `SliceRun` cannot deliver it.
+    pub(crate) fn request_slice(
+        &self,
+        index: u64,
+        client: &Arc<RunClient>,
+    ) -> oneshot::Receiver<SliceResult> {
+        let (sender, receiver) = oneshot::channel();
+        let is_leader = Arc::ptr_eq(client, &self.leader);
+        let mut state = self.state.lock();
+        if state.is_personal && !is_leader {
+            return receiver;
+        }
         match &state.arriving {
-            Some((body, vary)) if index == state.remaining.start => {
-                deliver_slice(sender, body, vary)
-            }
+            Some(body) if index == state.remaining.start => deliver_slice(sender, body),
             _ if state.remaining.contains(&index) => {
                 // Drop the waiters of disconnected clients before the vector has to grow.
                 if state.waiters.len() == state.waiters.capacity() {
-                    state.waiters.retain(|(_, sender)| !sender.is_closed());
+                    state.waiters.retain(|waiter| !waiter.sender.is_closed());
                 }
-                state.waiters.push((index, sender));
+                state.waiters.push(SliceWaiter { index, is_leader, sender });
                 self.requested.notify_one();
             }
             _ => {}
@@ -93,7 +133,7 @@ impl SliceRun {
     /// Waits until a client needs a slice. `false`: the last client has left.
     pub(crate) async fn wait_for_demand(&self) -> bool {
         loop {
-            if self.state.lock().waiters.iter().any(|(_, sender)| !sender.is_closed()) {
+            if self.state.lock().waiters.iter().any(|waiter| !waiter.sender.is_closed()) {
                 return true;
             }
             if !self.flight.has_waiters() {
@@ -107,13 +147,13 @@ impl SliceRun {
     }
 
     /// Gives the next slice to the clients that wait for it.
-    pub(crate) fn begin_slice(&self, body: &Arc<SharedBody>, vary: &Arc<Vary>) {
+    pub(crate) fn begin_slice(&self, body: &Arc<SharedBody>) {
         let mut state = self.state.lock();
         let index = state.remaining.start;
-        for (_, sender) in state.waiters.extract_if(.., |(awaited, _)| *awaited == index) {
-            deliver_slice(sender, body, vary);
+        for waiter in state.waiters.extract_if(.., |waiter| waiter.index == index) {
+            deliver_slice(waiter.sender, body);
         }
-        state.arriving = Some((Arc::clone(body), Arc::clone(vary)));
+        state.arriving = Some(Arc::clone(body));
     }
 
     pub(crate) fn finish_slice(&self) {
@@ -127,14 +167,14 @@ impl SliceRun {
     pub(crate) fn set_end(&self, end: u64) {
         let mut state = self.state.lock();
         state.remaining.end = end;
-        state.waiters.retain(|(index, _)| *index < end);
+        state.waiters.retain(|waiter| waiter.index < end);
     }
 
     /// Ends the `SliceRun`, and sends `error`, if any, to all waiting clients.
     pub(crate) fn close(&self, error: Option<&SliceError>) {
         let mut state = self.state.lock();
         (state.remaining.end, state.arriving) = (state.remaining.start, None);
-        for (_, sender) in state.waiters.drain(..) {
+        for SliceWaiter { sender, .. } in state.waiters.drain(..) {
             if let Some(error) = error {
                 drop(sender.send(Err(error.clone())));
             }
@@ -144,11 +184,11 @@ impl SliceRun {
 
 /// Sends a reader of the slice to a waiting client. A spilled slice moves at the speed of its
 /// slowest reader, so it gets only one reader.
-fn deliver_slice(sender: oneshot::Sender<SliceResult>, body: &Arc<SharedBody>, vary: &Arc<Vary>) {
+fn deliver_slice(sender: oneshot::Sender<SliceResult>, body: &Arc<SharedBody>) {
     if (!body.is_spilled() || body.reader_count() == 0)
         && let Some(reader) = body.new_reader()
     {
-        drop(sender.send(Ok((reader, Arc::clone(vary)))));
+        drop(sender.send(Ok(reader)));
     }
 }
 

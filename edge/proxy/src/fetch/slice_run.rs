@@ -104,7 +104,13 @@ impl Fetch {
         let mark = PurgeMark::new(leader.flight.fill_stamp(), slice_head.tags.clone());
         let entry =
             NewEntry::new(key, head, &surrogate, StoredBody::Sliced { len: length, size }, mark);
-        let run = SliceRun::new(CacheObject::clone(&entry), size, first.slices, &leader.flight);
+        let run = SliceRun::new(
+            CacheObject::clone(&entry),
+            size,
+            first.slices,
+            &leader.flight,
+            Arc::default(),
+        );
         // Register the `SliceRun` before the head is visible, so that no client starts a second
         // one.
         core.edge.collapse.runs.update(key, |runs| runs.push(Arc::clone(&run)));
@@ -112,7 +118,7 @@ impl Fetch {
         let object = core.edge.store.commit(leader.flight.ticket(), entry, &client.headers);
         core.edge.collapse.clear_uncacheable(key);
         leader.flight.complete(FetchResult::Sliced { object, status: first.status });
-        drop(core.tasks.spawn(task.receive_slices(slice_head, RunBody::new(first.body, 0), true)));
+        drop(core.tasks.spawn(task.receive_slices(Some(slice_head), RunBody::new(first.body, 0))));
     }
 }
 
@@ -162,15 +168,16 @@ impl Drop for RunTask {
 }
 
 impl RunTask {
-    /// Receives and caches the slices. After the last client has left, it continues only if the
-    /// remainder is within `cache.finish_abandoned`.
-    pub(crate) async fn receive_slices(self, head: SliceHead, mut body: RunBody, may_store: bool) {
+    /// Receives the slices, and caches them if there is a `head`. After the last client has left, it
+    /// continues only to cache a remainder within `cache.finish_abandoned`.
+    pub(crate) async fn receive_slices(self, head: Option<SliceHead>, mut body: RunBody) {
         let run = &self.run;
         let edge = &self.context.core.edge;
-        let vary = Arc::new(head.head.vary.clone());
         while let Some(index) = run.remaining().next() {
             let rest = (run.remaining().end - index).saturating_mul(run.slice_size);
-            if !run.wait_for_demand().await && rest > edge.settings().cache.finish_abandoned.get() {
+            if !run.wait_for_demand().await
+                && (head.is_none() || rest > edge.settings().cache.finish_abandoned.get())
+            {
                 return;
             }
             let length = run.slice_size.min(run.object.body().len() - index * run.slice_size);
@@ -186,14 +193,14 @@ impl RunTask {
             if shared.is_spilled() {
                 run.set_end(index + 1); // the reader of a spilled slice could stall all other clients
             }
-            run.begin_slice(&shared, &vary);
+            run.begin_slice(&shared);
             if let Err(error) = self.fill_slice(&shared, &mut body, length).await {
                 debug!(%error, key = %self.key, index, "slice incomplete");
                 run.close(None);
                 return shared.end(Err(error));
             }
-            if may_store {
-                self.store_slice(&head, index, &shared).await;
+            if let Some(head) = &head {
+                self.store_slice(head, index, &shared).await;
             }
             run.finish_slice();
             shared.end(Ok(()));

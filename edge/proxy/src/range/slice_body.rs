@@ -59,6 +59,7 @@ impl SliceStream {
         plan: Vec<BodySegment>,
         first: Option<Slice>,
     ) -> Self {
+        source.mark_begun();
         let next = first.map_or(MaybeDone::Gone, |first| MaybeDone::Done(Ok(first)));
         let plan = plan.into();
         Self { source, plan, arriving: None, range: None, next, timer: None, resumed: None }

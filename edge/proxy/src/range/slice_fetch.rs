@@ -1,21 +1,30 @@
 //! Requests consecutive slices (a `SliceRun`), and checks that the response contains them.
+//!
+//! # Invariants
+//! - Bytes that may not be cached never reach another client, or another edge under a cached head.
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body::Body as _;
 use meridian_edge_base::error::FetchError;
-use meridian_edge_semantics::exchange::ResponseView;
-use meridian_edge_semantics::partial::{ContentRange, complete_headers, if_range, may_combine};
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::partial::{
+    ContentRange, complete_headers, if_range, may_combine, varies_by_more,
+};
 use meridian_edge_semantics::ranges::ByteRange;
+use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::validate::Validators;
+use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::{Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::flight::FetchResult;
-use crate::collapse::slice_runs::SliceError;
+use crate::collapse::slice_runs::{SliceError, SliceRun};
 use crate::fetch;
 use crate::fetch::apply::apply_uncached;
 use crate::fetch::request_head::{Condition, Purpose};
@@ -24,16 +33,28 @@ use crate::fetch::storing::prepare_head;
 use crate::fetch::task::{Fetch, ReceivedHead};
 use crate::state::request_context::RequestContext;
 
-/// A cacheable response with at least the first requested slice.
+/// A response with at least the first requested slice.
 struct SliceResponse {
     /// The head of the file.
-    head: Storable,
+    head: Result<Storable, NotStorable>,
+    /// The headers of the file, as received.
+    headers: HeaderMap,
     content: ContentRange,
     /// Index of the slice after the last complete one in the response.
     end: u64,
     /// `false` if the response came from a shield that has not reported which purges it has
     /// applied.
     may_store: bool,
+}
+
+/// How a `SliceRun` is requested. Each form is the fallback for the previous one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RequestForm {
+    IfRange,
+    /// A 206 for `If-Range` may omit `Last-Modified` (RFC 9110 §15.3.7), which proves the version.
+    Range,
+    /// For an origin whose 206 is unusable, such as one that is shorter than a slice.
+    WholeFile,
 }
 
 fn format_range(slices: &Range<u64>, size: u64, length: u64) -> HeaderValue {
@@ -65,13 +86,15 @@ pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
     let body = received.reply.response.into_body();
     let times = &received.times;
     match part {
-        Some(SliceResponse { head, content, .. })
+        Some(SliceResponse { head: Ok(head), content, .. })
             if content.is_complete() && !fetch.needs_slices(&head, content.complete_length) =>
         {
             fetch.store_body(&received.reply.upstream, head, body, times).await;
         }
         // Without a strong validator, later slices could belong to another version.
-        Some(SliceResponse { head, content, end, .. }) if if_range(&head.validators).is_some() => {
+        Some(SliceResponse { head: Ok(head), content, end, .. })
+            if if_range(&head.validators).is_some() =>
+        {
             let first = SlicedBody { status, slices: slices.start..end, body };
             fetch.store_sliced(head, content.complete_length, first, times);
         }
@@ -94,8 +117,19 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
     let range = format_range(&slices, size, length);
     let origins = site.origins_for(client.matched);
     let mut excluded = Vec::new();
+    let no_validators = Validators::default();
+    let mut form = RequestForm::IfRange;
+    let mut may_differ_by_client = !fetch.context.identity().is_anonymous();
     loop {
-        let purpose = Purpose::Part(&range, Condition::IfUnchanged(validators, &excluded));
+        let purpose = match form {
+            RequestForm::IfRange => {
+                Purpose::Part(&range, Condition::IfUnchanged(validators, &excluded))
+            }
+            RequestForm::Range => {
+                Purpose::Part(&range, Condition::IfUnchanged(&no_validators, &excluded))
+            }
+            RequestForm::WholeFile => Purpose::Store,
+        };
         let mut received =
             match check_failure(&fetch, fetch.send_without_backdating(|_| purpose).await) {
                 Ok(received) => received,
@@ -104,28 +138,99 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
                 }
                 Err(_) => break,
             };
-        if let Some(SliceResponse { mut head, content, end, may_store }) =
-            check_part(&fetch, &mut received, slices.start, size)
-            && may_combine(validators, &head.validators)
-            && content.complete_length == length
+        let response = &received.reply.response;
+        let is_part = response.status() == StatusCode::PARTIAL_CONTENT;
+        if is_part
+            && form == RequestForm::IfRange
+            && Validators::from_headers(response.headers()).is_empty()
         {
-            run.set_end(end);
-            let surrogate = prepare_head(site, &mut head, &received.times);
-            let skip = slices.start * size - content.range.first;
-            let body = RunBody::new(received.reply.response.into_body(), skip);
-            return task
-                .receive_slices(SliceHead::new(&fetch, head, surrogate), body, may_store)
-                .await;
+            form = RequestForm::Range;
+            continue;
         }
-        let name = received.reply.upstream.name.clone();
-        excluded.push(name);
-        if origins.len() < 2 || origins.iter().all(|origin| excluded.contains(&origin.name)) {
+        if let Some(part) = check_part(&fetch, &mut received, slices.start, size)
+            && may_continue(&fetch.context, &run, &part, &received.times)
+        {
+            return receive_run(&fetch, task, part, received).await;
+        }
+        may_differ_by_client |= is_part; // a new version is a 200
+        if form == RequestForm::WholeFile {
             break;
         }
+        excluded.push(received.reply.upstream.name.clone());
+        if origins.len() > 1 && origins.iter().any(|origin| !excluded.contains(&origin.name)) {
+            continue;
+        }
+        // Starting again is cheaper than skipping to the slice.
+        if !is_part || !run.leader.has_begun.load(Relaxed) {
+            break;
+        }
+        form = RequestForm::WholeFile;
+    }
+    if may_differ_by_client {
+        run.restrict_to_leader();
     }
     fetch.leader.flight.complete(FetchResult::Cancelled); // the failure of another mirror must not be shared
     core.edge.store.remove_partial(&fetch.key, &run.object);
     run.close(Some(&SliceError::Changed));
+}
+
+/// Whether the leader of `run` may get the bytes of `part` under the cached head.
+fn may_continue(
+    context: &RequestContext,
+    run: &SliceRun,
+    part: &SliceResponse,
+    times: &ExchangeTimes,
+) -> bool {
+    let RequestContext { site, client, .. } = context;
+    let cached = run.object.head();
+    let is_same = |validators: &Validators, vary: &Vary| {
+        part.content.complete_length == run.object.body().len()
+            && may_combine(&cached.validators, validators)
+            && !varies_by_more(vary, &cached.vary, &client.headers)
+    };
+    match &part.head {
+        Ok(head) => is_same(&head.validators, &head.vary),
+        // Another edge would cache the bytes, so it has to request them with their own head.
+        Err(_) if client.child.is_some() || !run.leader.has_begun.load(Relaxed) => false,
+        // These are precautions. With `private`, the origin itself contradicts the cached head.
+        Err(
+            NotStorable::Authorization
+            | NotStorable::Cookie
+            | NotStorable::IdentityHeader
+            | NotStorable::RequestNoStore
+            | NotStorable::SetCookie,
+        ) => {
+            let view = ResponseView { status: StatusCode::OK, headers: &part.headers };
+            let head = context.site_request().build_personal_head(&view, times);
+            Vary::from_headers(&client.headers, &part.headers, site.policy.language)
+                .is_ok_and(|vary| is_same(&head.validators, &vary))
+        }
+        Err(_) => false,
+    }
+}
+
+async fn receive_run(
+    fetch: &Fetch,
+    task: RunTask,
+    part: SliceResponse,
+    received: ReceivedHead<'_>,
+) {
+    let RequestContext { site, client, .. } = &fetch.context;
+    let run = &task.run;
+    if part.head.is_err() {
+        run.restrict_to_leader();
+        if let Some(sources) = client.cache_sources() {
+            sources.forbid_puts("a part of a fetched file was for one client");
+        }
+    }
+    let head = part.head.ok().filter(|_| part.may_store).map(|mut head| {
+        head.vary.clone_from(&run.object.head().vary); // a 206 may list fewer headers
+        let surrogate = prepare_head(site, &mut head, &received.times);
+        SliceHead::new(fetch, head, surrogate)
+    });
+    run.set_end(part.end);
+    let skip = run.remaining().start * run.slice_size - part.content.range.first;
+    task.receive_slices(head, RunBody::new(received.reply.response.into_body(), skip)).await;
 }
 
 /// Turns a failed fetch or a 5xx into an error. `Err(None)`: the request was cancelled, because no
@@ -146,7 +251,7 @@ fn check_failure<'a>(
     Ok(received)
 }
 
-/// `None` if the response is not cacheable, or lacks slice number `first`. Origins may shorten or ignore a range.
+/// `None` if the response lacks slice number `first`. Origins may shorten or ignore a range.
 fn check_part(
     fetch: &Fetch,
     received: &mut ReceivedHead<'_>,
@@ -192,10 +297,10 @@ fn check_part(
     }
     let head = fetch
         .apply(fetch.judge(Source::Get, &view, &received.times), fill)
-        .ok()?
-        .finish(|| headers.clone());
+        .map(|draft| draft.finish(|| headers.clone()))
+        .map_err(|uncacheable| uncacheable.reason);
     if let UpstreamBody::Arriving(transfer) = response.body_mut() {
         transfer.expect_end(&received.reply.upstream, &headers);
     }
-    Some(SliceResponse { head, content, end, may_store })
+    Some(SliceResponse { head, headers, content, end, may_store })
 }

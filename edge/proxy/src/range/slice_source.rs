@@ -2,7 +2,7 @@
 //! one.
 //!
 //! # Invariants
-//! - Every slice has the strong validator of the file's head, and a `Vary` that matches the client.
+//! - Every slice has the strong validator of the file's head, and belongs to the same variant.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -14,7 +14,7 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::Lookup;
-use meridian_edge_semantics::partial::may_combine;
+use meridian_edge_semantics::partial::{may_combine, varies_by_more};
 use meridian_edge_semantics::ranges::{ByteRange, RangeSpec, requested_ranges};
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Receiver;
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use crate::collapse::flight::WaiterGuard;
 use crate::collapse::shared_body::SharedBodyReader;
-use crate::collapse::slice_runs::{SliceError, SliceResult, SliceRun};
+use crate::collapse::slice_runs::{RunClient, SliceError, SliceResult, SliceRun};
 use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::sibling;
@@ -67,6 +67,7 @@ pub(super) struct SliceSource {
     is_disk_outdated: AtomicBool,
     is_disk_slow: AtomicBool,
     has_started_run: AtomicBool,
+    run_client: Arc<RunClient>,
 }
 
 /// The max number of slices of `size` bytes in a client's first `SliceRun`.
@@ -103,7 +104,12 @@ impl SliceSource {
             is_disk_outdated: false.into(),
             is_disk_slow: false.into(),
             has_started_run: false.into(),
+            run_client: Arc::default(),
         })
+    }
+
+    pub(super) fn mark_begun(&self) {
+        self.run_client.has_begun.store(true, Relaxed);
     }
 
     /// Whether slice `index` is probably cached, so that a `SliceRun` should stop before it.
@@ -138,15 +144,23 @@ impl SliceSource {
         variants: &[CacheObject],
     ) -> Option<StoredBody> {
         let RequestContext { core, client, .. } = &self.context;
-        let found = core.edge.store.select(key.as_str(), variants, &client.headers, core.now());
+        let variants: Vec<_> =
+            variants.iter().filter(|slice| self.has_same_content(slice)).cloned().collect();
+        let found = core.edge.store.select(key.as_str(), &variants, &client.headers, core.now());
         let Lookup::Found(slice) = found else { return None };
         let length = self.object.body().len().saturating_sub(index * self.size).min(self.size);
-        (self.has_same_version(&slice) && slice.body().len() == length)
-            .then(|| slice.body().clone())
+        (slice.body().len() == length).then(|| slice.body().clone())
     }
 
-    fn has_same_version(&self, other: &CacheObject) -> bool {
-        may_combine(&other.head().validators, &self.object.head().validators)
+    /// Whether `other` has the version and the variant of the head.
+    fn has_same_content(&self, other: &CacheObject) -> bool {
+        let request = &self.context.client.headers;
+        let head = self.object.head();
+        let other = other.head();
+        may_combine(&other.validators, &head.validators)
+            && other.vary.matches(request)
+            && !varies_by_more(&other.vary, &head.vary, request)
+            && !varies_by_more(&head.vary, &other.vary, request)
     }
 
     /// The slice with the first byte of `range`.
@@ -177,7 +191,8 @@ impl SliceSource {
             {
                 return Ok(Slice::Stored(body));
             }
-            let request = |run: &Arc<SliceRun>| (Arc::clone(run), run.request_slice(index));
+            let request =
+                |run: &Arc<SliceRun>| (Arc::clone(run), run.request_slice(index, &self.run_client));
             let joined = match &own {
                 Some(run) => Some(request(run)),
                 None => self.join_run(index, end, &tried, request)?,
@@ -185,10 +200,8 @@ impl SliceSource {
             let Some((run, receiver)) = joined else { continue };
             self.prefetch_run(&run, index, end);
             match self.wait_for_slice(&run, index, receiver).await.transpose()? {
-                Some((reader, vary)) if vary.matches(&client.headers) => {
-                    return Ok(Slice::Arriving(reader));
-                }
-                Some(_) | None => tried.push(run.flight.id()),
+                Some(reader) => return Ok(Slice::Arriving(reader)),
+                None => tried.push(run.flight.id()),
             }
         }
         Err(SliceError::Failed(Arc::new(FetchError::ProxyInternalError)))
@@ -309,7 +322,13 @@ impl SliceSource {
                 let end = later.fold(end.min(index + window), u64::min);
                 let end = (index + 1..end).find(|next| self.has_slice(*next)).unwrap_or(end);
                 let leader = self.lead_fetch(index)?;
-                let run = SliceRun::new(self.object.clone(), self.size, index..end, &leader.flight);
+                let run = SliceRun::new(
+                    self.object.clone(),
+                    self.size,
+                    index..end,
+                    &leader.flight,
+                    Arc::clone(&self.run_client),
+                );
                 if !context.core.is_rehearsal() {
                     runs.push(Arc::clone(&run));
                 }
@@ -339,8 +358,8 @@ impl SliceSource {
         !core.is_rehearsal()
             && (client.child.is_none() || run.flight.owner().is_none()) // see `crate::collapse`
             && (run.slice_size, run.object.body().len()) == (self.size, self.object.body().len())
-            && self.has_same_version(&run.object)
-            && run.object.head().vary.matches(&client.headers)
+            && self.has_same_content(&run.object)
+            && run.is_open_to(&self.run_client)
             && core.edge.epochs.may_share(
                 self.required,
                 run.flight.stamp(),

@@ -11,6 +11,7 @@ use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_base::message::unkeyed_input::vary_by_origin;
 use meridian_edge_semantics::derived::find_client_tag;
 use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
+use meridian_edge_semantics::partial::is_mislabeled_part;
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::exchange::ConnectionLease;
@@ -66,6 +67,12 @@ impl Attempts<'_> {
         // As from the origin server, so that rules can tell a default TTL from an application's.
         if upstream.directory.is_some() {
             head.headers.insert(header::SERVER, HeaderValue::from_static("meridian-origin"));
+        }
+        if matches!(self.purpose, Purpose::Part(..))
+            && head.status == StatusCode::OK
+            && is_mislabeled_part(&head.headers)
+        {
+            head.status = StatusCode::PARTIAL_CONTENT;
         }
         self.restore_etag(&mut head);
         if let Some(path) = OriginPath::for_origin(self.site, self.client, upstream) {

@@ -2,14 +2,17 @@
 //! middle of the body.
 //!
 //! The remainder has the same strong validator, so the response keeps its headers and its purge
-//! stamp.
+//! stamp. If these headers let other clients get it, those of the remainder must do so too.
 
 use std::time::Duration;
 
-use http::Method;
+use http::{HeaderMap, Method, StatusCode};
 use meridian_control_client::liveness::body::Refetch;
 use meridian_control_client::liveness::resume::Remainder;
 use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::partial::varies_by_more;
+use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::idempotency::is_repeatable;
 
@@ -32,20 +35,42 @@ impl UpstreamResponse {
         if !purpose.is_shared() && !is_repeatable(&client.method, client.headers.keys()) {
             return;
         }
-        if let Some(remainder) = Remainder::from_response(response.status(), response.headers())
-            && let UpstreamBody::Arriving(transfer) = response.body_mut()
-        {
-            transfer.allow_resume(remainder, build_refetch(context.clone(), purpose.is_shared()));
+        let Some(remainder) = Remainder::from_response(response.status(), response.headers())
+        else {
+            return;
+        };
+        let shared_head = purpose.is_shared().then(|| response.headers().clone());
+        if let UpstreamBody::Arriving(transfer) = response.body_mut() {
+            transfer.allow_resume(remainder, build_refetch(context.clone(), shared_head));
         }
     }
 }
 
-fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBody> {
+/// Whether every client that may get the `first` response may also get the bytes of the `second`.
+fn may_append(context: &RequestContext, first: &HeaderMap, second: &HeaderMap) -> bool {
+    let now = context.core.now();
+    let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
+    let find_shared_vary = |headers: &HeaderMap| {
+        let view = ResponseView { status: StatusCode::OK, headers };
+        let verdict = context.site_request().judge(Source::Get, &view, &times);
+        match verdict.new {
+            Ok(head) => Some(head.vary.clone()),
+            Err(_) => verdict.last_resort.map(|copy| copy.vary.clone()),
+        }
+    };
+    let Some(first) = find_shared_vary(first) else { return true };
+    find_shared_vary(second)
+        .is_some_and(|second| !varies_by_more(&second, &first, &context.client.headers))
+}
+
+/// `shared_head`: the headers of the first response, if its fetch is shared.
+fn build_refetch(context: RequestContext, shared_head: Option<HeaderMap>) -> Refetch<UpstreamBody> {
     Box::new(move |remainder: Remainder| {
         let context = context.clone();
+        let shared_head = shared_head.clone();
         Box::pin(async move {
             let range = remainder.format_range()?;
-            let purpose = match (is_shared, context.client.is_signed()) {
+            let purpose = match (shared_head.is_some(), context.client.is_signed()) {
                 (true, false) => Purpose::Part(&range, Condition::Always),
                 (true, true) => Purpose::Store, // an added `Range` would break the signature
                 (false, _) => Purpose::Pass,
@@ -55,7 +80,10 @@ fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBo
             options.since = context.core.mono();
             options.timeout = Duration::MAX;
             let received = try_upstreams(&context, RequestBody::Empty, purpose, options).await;
-            received.ok().map(|received| received.response)
+            let second = received.ok()?.response;
+            shared_head
+                .is_none_or(|first| may_append(&context, &first, second.headers()))
+                .then_some(second)
         })
     })
 }
