@@ -26,6 +26,7 @@ mod effective_request;
 mod fail_closed;
 pub(crate) mod fixtures;
 mod forward_auth;
+mod function_sources;
 mod guarded_url;
 mod image_types;
 pub(crate) mod mismatches;

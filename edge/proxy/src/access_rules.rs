@@ -43,13 +43,14 @@ use meridian_edge_base::message::unkeyed_input::remove_url_overrides;
 use meridian_edge_http::client_body::ClientBody;
 
 use crate::access_rules::decision::{AccessDecision, PendingDecision};
-use crate::access_rules::progress::{AccessContext, AccessProgress, Stage};
+use crate::access_rules::progress::{AccessCheck, AccessContext, AccessProgress, Stage};
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
 use crate::site::access_rules::AccessRules;
 use crate::site::resolved::Resolved;
 use crate::site::rules::RuleSet;
+use crate::site::sources::UrlRules;
 use crate::state::Core;
 
 /// The reason why a request has not passed all layers.
@@ -202,6 +203,30 @@ fn add_guards(guards: &mut RuleSet, site: &Site, rules: &AccessRules, state: &Re
     *guards = guards.union(added);
 }
 
+/// Records for the Cache API how the rules for the current URL of a subrequest keep clients apart.
+fn record_partitions(
+    site: &Site,
+    request: &Request<ClientBody>,
+    state: &RequestState<'_>,
+    progress: &AccessProgress,
+) {
+    let Some(sources) = state.cache_sources() else { return };
+    let rules = UrlRules {
+        site,
+        matched: progress.matched,
+        method: request.method(),
+        target: &Destination::resolve(request.uri()),
+        headers: request.headers(),
+    };
+    sources.add_partitions(rules.list_partitions());
+    if progress.access.check != AccessCheck::Skipped {
+        sources.add_partitions(rules.name_exemptions());
+    }
+    if progress.stage != Stage::Effective && rules.rewrites_by_client() {
+        sources.forbid_puts("the function has fetched a URL whose rewrite depends on the client");
+    }
+}
+
 /// Runs the remaining steps for the current URL of a request.
 fn check_url(
     core: &Arc<Core>,
@@ -210,6 +235,7 @@ fn check_url(
     state: &RequestState<'_>,
     progress: &mut AccessProgress,
 ) -> Option<Halt> {
+    record_partitions(site, request, state, progress);
     let matched = progress.matched;
     let stage = progress.stage;
     let AccessContext { passed, guards, auth_aliases, .. } = &mut progress.access;

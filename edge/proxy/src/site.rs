@@ -21,6 +21,7 @@ pub mod routes;
 pub mod rules;
 pub mod settings;
 pub mod signatures;
+pub(crate) mod sources;
 pub mod stage;
 pub mod try_files;
 mod try_suffixes;

@@ -313,7 +313,8 @@ impl Candidate<'_> {
     }
 }
 
-fn varies_by_edge(response: &HeaderMap) -> bool {
+/// Whether `Vary` names a request header that the edge writes itself.
+pub fn varies_by_edge(response: &HeaderMap) -> bool {
     let lines = list_lines(response, &VARY).filter_map(|line| line.to_str().ok());
     let mut names = lines.flat_map(|line| line.split(','));
     names.any(|name| WRITTEN_BY_EDGE.iter().any(|header| header.eq_ignore_ascii_case(name.trim())))

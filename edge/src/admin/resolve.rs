@@ -85,7 +85,7 @@ pub(super) async fn resolve_url<'s>(
     let mut routing = apply_rewrites(edge, site, probe);
     let (site, function) = follow_function(edge, sites, site, &client_target, probe, &mut routing)?;
     let sent = probe.headers.clone();
-    let mut matched = apply_header_rules(edge, site, probe);
+    let mut matched = apply_header_rules(edge, site, probe).inherit_bypass(routing.inherits_bypass);
     if routing.rewritten_to.as_deref().and_then(|to| to.split('?').next())
         == Some(probe.target.path())
     {
@@ -185,6 +185,8 @@ pub(super) struct Routing {
     pub(super) redirected_to: Option<String>,
     pub(super) rewritten_to: Option<String>,
     client_targets: Option<Arc<ClientTargets>>,
+    /// See [`FetchRecord::inherits_bypass`].
+    inherits_bypass: bool,
 }
 
 /// Rewrites the target of `probe` to the path under which the response is cached.
@@ -203,6 +205,7 @@ fn apply_rewrites(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> Routing
             redirected_to,
             rewritten_to: None,
             client_targets: None,
+            inherits_bypass: false,
         };
     };
     let rewritten_to = to.path_and_query().map(ToString::to_string);
@@ -213,6 +216,7 @@ fn apply_rewrites(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> Routing
         redirected_to,
         rewritten_to,
         client_targets: Some(client_targets),
+        inherits_bypass: false,
     }
 }
 
@@ -248,6 +252,7 @@ fn follow_function<'s>(
     let Some((last, serving_site)) = last else { return Some((site, Some(function))) };
     (probe.target, probe.function_key) = (last.url.parse().ok()?, last.function_key.clone());
     routing.client_targets = last.client_targets.clone();
+    routing.inherits_bypass = last.inherits_bypass;
     if serving_site.name != site.name {
         routing.client_rules = RuleSet::NONE;
     } else if is_rewrite_deferred {

@@ -23,7 +23,7 @@ pub(super) struct Effective<'s> {
     pub(super) skips_after: Option<usize>,
     /// Those that match the last hop.
     pub(super) rules: Vec<&'s Rule>,
-    /// Those that match only the URL before its rewrite, or the page's own URL behind a route.
+    /// Those that match only the URL before a rewrite or fetch, or the page's own URL behind a route.
     pub(super) other_rules: Vec<&'s Rule>,
     /// The headers that the site has changed or made part of the key, each with how it did.
     pub(super) keyed: Vec<(&'static str, &'static str)>,
@@ -177,10 +177,9 @@ pub(super) fn compute_effective<'s>(
         hops.extend(rewritten.filter(|_| is_before_rewrite));
     }
     let rules = match_rules(site, hops.last().unwrap(), method, &headers);
-    let mut other_rules = match &hops[..] {
-        [.., old, new] if new.cause == "rewrite" => match_rules(site, old, method, &headers),
-        _ => Vec::new(),
-    };
+    let earlier = hops.iter().rev().skip(1);
+    let mut other_rules: Vec<_> =
+        earlier.flat_map(|hop| match_rules(site, hop, method, &headers)).collect();
     other_rules.extend(match_behind_route(site, &rules, hops.last().unwrap(), method, &headers));
     other_rules.retain(|other| !rules.iter().any(|rule| std::ptr::eq(*rule, *other)));
     for rule in &rules {
@@ -227,6 +226,7 @@ fn change_headers(action: Action, headers: &mut Headers) -> Option<(&'static str
         | Action::Origin
         | Action::Route(_)
         | Action::ShowClient
+        | Action::EditResponse(_)
         | Action::LimitUploads
         | Action::Delta
         | Action::LastResort

@@ -39,7 +39,8 @@ export default {
     const cf = env.CACHING.startsWith("key") ? { cacheKey: `${url} ${name}` } : undefined;
     const usesApi = env.CACHING.startsWith("api") && request.method === "GET" && !skipAccessRules;
     const cache = usesApi ? await caches.open(name) : undefined;
-    const cached = await cache?.match(own);
+    const key = env.CACHING === "api-client" ? new Request(request.url, own) : own;
+    const cached = await cache?.match(key);
     if (cached) {
       cached.headers.set("x-function", `${request.url} ${new URL(url)} false`);
       return cached;
@@ -49,10 +50,10 @@ export default {
     const response = await (isAsset ? env.ASSETS : globalThis).fetch(input, { ...init, redirect: "follow", skipAccessRules, cf });
     if (cache && response.status >= 500) {
       const fallback = new Response(`<fallback|${request.headers.get("x-request")}>`, { headers: { "cache-control": "max-age=3600" } });
-      await cache.put(own, fallback.clone());
+      await cache.put(key, fallback.clone());
       return fallback;
     }
-    if (cache && response.status === 200 && !response.redirected) await cache.put(own, response.clone());
+    if (cache && response.status === 200 && !response.redirected) await cache.put(key, response.clone());
     const skipped = skipAccessRules && !response.redirected;
     response.headers.set("x-function", `${request.url} ${response.url} ${skipped}`);
     return response;

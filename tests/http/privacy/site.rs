@@ -137,6 +137,8 @@ pub(super) enum Action {
     SendCountry(&'static str),
     /// Sets the response header `x-client` to the client's address.
     ShowClient,
+    /// A setting that changes the caching headers for clients, and so also for a function.
+    EditResponse(&'static str),
     LimitUploads,
     LastResort,
     ImageTypes,
@@ -173,6 +175,7 @@ pub(super) struct Function {
     pub(super) style: &'static str,
     pub(super) key_url: &'static str,
     /// `key`: it sets `cf.cacheKey`. `api`: it uses the Cache API. With `-broken`, its key lacks the user.
+    /// With `-client`, the key has the client's URL instead of the fetched one.
     pub(super) caching: &'static str,
 }
 
@@ -245,6 +248,7 @@ impl Action {
             Self::RemoveCookie(name) => format!("cookies = {{ remove = [{name:?}] }}"),
             Self::SendCountry(name) => format!("request_set = [\"{name}: $country\"]"),
             Self::ShowClient => "response_set = [\"x-client: $client_ip\"]".to_owned(),
+            Self::EditResponse(setting) => setting.to_owned(),
             Self::CheckMisses => {
                 let url = format!("{AUTH_URL}/bots");
                 format!("forward_auth = {{ url = {url:?}, on = \"misses\", timeout = \"1m\" }}")

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::purge::prefix_lengths::PrefixCounts;
 use crate::purge::selector::{Group, PurgeStrength, Resource, Selector};
+use crate::purge::selector_hashes::SelectorHashes;
 use crate::purge::selector_table::{Entry, NewestEpochs, PruneLimits, SelectorTable};
 use crate::purge::sync::{AtomicU64, Mutex, Ordering};
 
@@ -65,6 +66,11 @@ struct Hashes(Box<[u64]>);
 impl Tags {
     pub fn hashes(&self) -> &[u64] {
         self.0.as_ref().map_or(&[], |hashes| &hashes.0)
+    }
+
+    /// The hashes under which a purge that is limited to `site` finds these tags at another site.
+    pub fn hash_for_site(&self, site: &str) -> impl Iterator<Item = u64> {
+        self.hashes().iter().map(move |tag| SelectorHashes::site_tag(site, *tag))
     }
 
     /// Heap memory, in bytes.

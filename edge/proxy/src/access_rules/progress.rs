@@ -53,7 +53,7 @@ pub(crate) struct AccessContext {
     pub(super) auth_aliases: AuthAliases,
     /// The function runs for the client's URL only, so the rewrite applies to its subrequests.
     pub(super) is_rewrite_deferred: bool,
-    /// The subrequest is for the function's own path, which has [`RuleSet::inherits_bypass`].
+    /// The subrequest has [`RuleSet::inherits_bypass`] from the URL that the function received.
     pub(crate) inherits_bypass: bool,
     pub(crate) check: AccessCheck,
 }
@@ -110,7 +110,11 @@ impl AccessProgress {
     pub(crate) fn for_other_site(matched: RuleSet, access: &AccessContext) -> Self {
         let credentials = access.credentials.for_other_site();
         Self {
-            access: AccessContext { credentials, ..AccessContext::default() },
+            access: AccessContext {
+                credentials,
+                inherits_bypass: access.inherits_bypass,
+                ..AccessContext::default()
+            },
             ..Self::for_client(matched)
         }
     }
@@ -136,7 +140,7 @@ impl AccessProgress {
         self.stage = Stage::Effective;
         self.done = 0;
         self.rewritten_by = self.matched;
-        self.matched = matched;
+        self.matched = matched.inherit_bypass(self.access.inherits_bypass);
         self.client_targets = Some(client_targets);
     }
 }

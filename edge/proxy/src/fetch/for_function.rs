@@ -2,17 +2,20 @@
 
 use std::error::Error;
 
+use http::header::AUTHORIZATION;
 use http::{HeaderMap, Method, Response, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_cache::purge::selector::Resource;
 use meridian_edge_cache::purge::tags::hash_received_labels;
-use meridian_edge_cache::store::key::widen_to_path;
+use meridian_edge_cache::store::key::{add_client_targets, widen_to_path};
+use meridian_edge_semantics::exchange::ResponseView;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::fetch::request_head::Purpose;
 use crate::fetch::storing::list_surrogate_headers;
-use crate::functions::cache_sources::STALE;
+use crate::functions::cache_sources::{CacheSources, STALE};
+use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;
 
 /// Records the cause of an error for the function's log.
@@ -26,7 +29,7 @@ pub(super) fn record_failure(context: &RequestContext, error: &FetchError) {
     });
 }
 
-/// Adds `cf.cacheTags`, and records all tags for the Cache API: the function does not see them.
+/// Adds `cf.cacheTags`, and records for the Cache API what the function does not see.
 pub(super) fn tag_response<B>(
     context: &RequestContext,
     purpose: Purpose<'_>,
@@ -42,7 +45,9 @@ pub(super) fn tag_response<B>(
         }
     }
     let Some(sources) = client.cache_sources() else { return };
-    if ShieldFill::from_response(response).is_some_and(|fill| !fill.may_be_stored()) {
+    if ShieldFill::from_response(response)
+        .is_some_and(|fill| !fill.may_be_stored() || !fill.is_current())
+    {
         sources.forbid_puts(STALE);
     }
     if !purpose.is_shared() && client.has_override() {
@@ -50,7 +55,13 @@ pub(super) fn tag_response<B>(
     }
     if !purpose.is_shared() && client.method.is_safe() {
         // The request may have skipped the cache lookup, so its key may not be recorded yet.
-        sources.add_key(&widen_to_path(&format!("{} http  {}", site.name, client.target)));
+        let mut key = format!("{} http  {}", site.name, client.target);
+        add_client_targets(&mut key, client.client_targets.as_deref());
+        sources.add_key(&widen_to_path(&key));
+    }
+    // A 304 for the cache is judged together with the response that it confirms.
+    if !purpose.is_shared() || response.status() != StatusCode::NOT_MODIFIED {
+        record_verdict(context, sources, response.status(), response.headers());
     }
     let headers = response.headers();
     let mut surrogate = HeaderMap::new();
@@ -59,5 +70,29 @@ pub(super) fn tag_response<B>(
     }
     let host = client.authority.as_deref().filter(|_| site.preserve_host).unwrap_or_default();
     let resource = Resource { site: &site.name, host, target: &client.target };
-    sources.add_tags(&hash_received_labels(&core.edge.epochs, || resource, &surrogate, headers));
+    let tags = hash_received_labels(&core.edge.epochs, || resource, &surrogate, headers);
+    sources.add_tags(&site.name, &tags);
+}
+
+/// Records whether other clients may get this response, even if the fetch has bypassed the cache.
+fn record_verdict(
+    context: &RequestContext,
+    sources: &CacheSources,
+    status: StatusCode,
+    headers: &HeaderMap,
+) {
+    let RequestContext { core, site, client, .. } = context;
+    // Another host has no rules and gets no credentials by default, so the function can decide.
+    if site.external_url().is_some() && !headers.contains_key("surrogate-control") {
+        return;
+    }
+    // The function's own credentials and cache options say nothing about the client.
+    let mut sent = client.headers.clone();
+    if client.subrequest.as_ref().is_some_and(|own| own.credentials.contains(&AUTHORIZATION)) {
+        sent.remove(AUTHORIZATION);
+    }
+    let request = SiteRequest { headers: &sent, options: None, ..context.site_request() };
+    let is_part = matches!(status, StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED);
+    let status = if is_part { StatusCode::OK } else { status };
+    request.record_response(sources, &ResponseView { status, headers }, core.now());
 }

@@ -24,6 +24,7 @@ use crate::fetch::source_rank::has_other_source;
 use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::task::{Fetch, may_confirm};
 use crate::fetch::{diagnosis, not_storable};
+use crate::functions::cache_sources::PERSONAL;
 use crate::respond::negotiate::init_encodings;
 use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
@@ -57,6 +58,7 @@ impl Fetch {
         let head = match self.apply(verdict, fill) {
             Ok(draft) => draft.finish(|| update.view().headers.clone()),
             Err(uncacheable) => {
+                context.forbid_puts(PERSONAL);
                 let mut head = context.site_request().build_personal_head(&update.view(), times);
                 let parts = Renewal::prepare(
                     context,

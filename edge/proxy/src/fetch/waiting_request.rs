@@ -279,10 +279,9 @@ impl Waiter<'_> {
         {
             return None;
         }
-        if let Some(sources) = self.context.client.cache_sources()
-            && self.context.site.is_unconfirmed(stored)
-        {
-            sources.forbid_puts(STALE); // the 304 came from a shield that could not confirm it either
+        self.context.record_source(stored.head(), stored.mark().tags());
+        if self.context.site.is_unconfirmed(stored) {
+            self.context.forbid_puts(STALE); // the 304 came from a shield that could not confirm it either
         }
         let now = self.context.core.now();
         let status = CacheStatus {
@@ -311,6 +310,7 @@ impl Waiter<'_> {
             return None;
         }
         let reader = arriving.body.new_reader()?;
+        self.context.record_source(&arriving.head, &arriving.tags);
         if let Some(shadow) = &self.context.client.shadow {
             shadow.set_shared(&arriving.head, &arriving.surrogate);
         }
@@ -361,6 +361,7 @@ impl Waiter<'_> {
         {
             return None;
         }
+        self.context.record_source(head, stored.mark().tags());
         if let Some(shadow) = &client.shadow {
             shadow.set_stored(stored);
         }
@@ -401,8 +402,8 @@ impl Waiter<'_> {
     pub(crate) fn may_share<F>(&self, flight: &Flight, head: &StoredHead<F>, tags: &Tags) -> bool {
         let epochs = &self.context.core.edge.epochs;
         let resource = || self.key.resource();
-        if let Some(sources) = self.context.client.cache_sources() {
-            sources.add_tags(tags);
+        if flight.fill_stamp() < flight.stamp() {
+            self.context.forbid_puts(STALE);
         }
         // The leader arrived before its fetch started, so only a follower can be too late.
         if !self.is_leader {
@@ -484,9 +485,7 @@ impl Waiter<'_> {
         let stored = fallback.stored();
         let now = core.now();
         let ttl = Some(stored.head().ttl(now));
-        if let Some(sources) = client.cache_sources() {
-            sources.forbid_puts(STALE);
-        }
+        self.context.forbid_puts(STALE);
         if fallback.is_last_resort() {
             let ttl = ttl.min(Some(0));
             let detail = Some(NotStoredReason::LAST_RESORT.0);

@@ -5,9 +5,12 @@
 //! - Purges see an entry at the path and query of its URL.
 //! - Clients share an entry only if they have the same identity, have passed the same access rules for the same
 //!   URL, and the site's rules give them the same cache key for its URL.
+//! - An entry keeps clients apart like all that the function has read ([`CacheSources`]).
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
+use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue, VARY};
 use http::{Method, Response, Uri};
 use meridian_config::control_loss::ControlLoss;
 use meridian_edge_base::message::destination::Destination;
@@ -19,6 +22,7 @@ use meridian_edge_function::call::{FunctionBody, FunctionResponse};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
+use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::Source;
 
 use crate::downstream::body::Body;
@@ -31,7 +35,8 @@ use crate::functions::cache_sources::CacheSources;
 use crate::respond;
 use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::identity::identify;
-use crate::site::rules::RuleSet;
+use crate::site::rules::{RuleSet, VariableValues};
+use crate::site::sources::{UrlRules, record_vary};
 use crate::site::verdict::SiteRequest;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
@@ -56,7 +61,9 @@ pub(super) struct CacheClient<'a> {
     pub(super) visitor: &'a Visitor,
     /// The access rules that the client has passed.
     pub(super) guards: RuleSet,
-    /// The URL for which the client passed them, if their decision depends on the URL.
+    /// See [`UrlRules::name_exemptions`], for the client's URL.
+    pub(super) exemptions: Option<String>,
+    /// The URL for which the client passed `guards`, if their decision depends on the URL.
     pub(super) admitted_to: Option<String>,
     /// The client's URL before it was rewritten to this one.
     pub(super) client_targets: Option<&'a ClientTargets>,
@@ -73,7 +80,18 @@ impl CacheSlot<'_> {
         let matched =
             evaluate::match_rules(site, &Method::GET, &destination, client.headers, client.visitor);
         // Include the full URL, as the site may omit the host or query parameters from its keys.
-        let entry = format!("{} {url}", serde_json::json!([self.name, client.admitted_to]));
+        let mut entry = format!(
+            "{} {url}",
+            serde_json::json!([self.name, client.admitted_to, client.exemptions])
+        );
+        if site.rules.uses_visitor() {
+            // Variables such as `$country` reach a key only through the edited headers.
+            let values = VariableValues { visitor: client.visitor, scheme, host: Some(self.host) };
+            let mut edited = client.headers.clone();
+            site.rules.edit_request_headers(matched, &mut edited, Some(&values));
+            entry.push(' ');
+            site.rules.write_key(&mut entry, matched, &edited);
+        }
         let guards = site.rules.list_labels(client.guards);
         let hash = hash_parts([entry.as_str()].into_iter().chain(guards));
         let part = format!("{CACHE_API_PREFIX}{hash}");
@@ -84,6 +102,33 @@ impl CacheSlot<'_> {
             ..KeyInput::new(site, scheme, &destination, client.headers, matched)
         };
         (build_key(site, &input), matched.inherit_bypass(client.inherits_bypass))
+    }
+
+    fn read_rules<T>(&self, matched: RuleSet, read: impl FnOnce(&UrlRules<'_>) -> T) -> T {
+        let target = &Destination::resolve(self.url);
+        let headers = self.client.headers;
+        read(&UrlRules { site: self.site, matched, method: &Method::GET, target, headers })
+    }
+
+    /// Names all that the client's key keeps clients apart by.
+    fn list_partitions(&self, matched: RuleSet) -> BTreeSet<String> {
+        let by_rules = self.read_rules(matched, |rules| rules.list_partitions());
+        by_rules.into_iter().chain(self.client.exemptions.clone()).collect()
+    }
+
+    /// The variant of a new entry: by its own `Vary`, and by that of its sources.
+    fn select_variant(
+        &self,
+        matched: RuleSet,
+        request: &HeaderMap,
+        response: &HeaderMap,
+    ) -> Result<Vary, &'static str> {
+        let partitions = self.list_partitions(matched);
+        let mut response = response.clone();
+        for name in self.sources.check_sharing(&partitions, request, self.client.headers)? {
+            response.append(VARY, HeaderValue::from(name));
+        }
+        Vary::from_headers(request, &response, self.site.policy.language).map_err(|_any| "vary-any")
     }
 
     /// `cache.match()`. An entry cannot be revalidated, so only a fresh one is used.
@@ -107,7 +152,9 @@ impl CacheSlot<'_> {
             return None;
         }
         self.sources.add_key(key.as_str());
-        self.sources.add_tags(stored.mark().tags());
+        self.sources.add_tags(&site.name, stored.mark().tags());
+        self.sources.add_partitions(self.list_partitions(matched));
+        record_vary(self.sources, site, matched, &request, &stored.head().vary);
         request.extend(
             self.client.headers.get(ACCEPT_ENCODING).map(|value| (ACCEPT_ENCODING, value.clone())),
         );
@@ -161,7 +208,8 @@ impl CacheSlot<'_> {
         let mut head = verdict
             .new
             .map_err(|reason| explain_rejection(reason, &site.policy))?
-            .finish(|| headers);
+            .finish(|| headers.clone());
+        head.vary = self.select_variant(matched, &request, &headers)?;
         if bytes.len() as u64 > edge.settings().cache.max_body.get() {
             return Err("its body exceeds cache.max_body");
         }
@@ -184,16 +232,21 @@ impl CacheSlot<'_> {
     pub(super) fn delete(&self) -> bool {
         let store = &self.core.edge.store;
         let now = self.core.now();
-        let public = CacheClient {
-            headers: &HeaderMap::new(),
+        let headers = &HeaderMap::new();
+        let matched = evaluate::match_rules_by_url(self.site, &Destination::resolve(self.url));
+        // The entry may have been put at its own URL, or at one without access rules.
+        let exemptions = [self.read_rules(matched, |rules| rules.name_exemptions()), None];
+        let public = exemptions.map(|exemptions| CacheClient {
+            headers,
+            exemptions,
             visitor: &Visitor::UNKNOWN,
             guards: RuleSet::NONE,
             admitted_to: None,
             client_targets: None,
             inherits_bypass: false,
-        };
+        });
         let mut existed = false;
-        for (key, _) in [&self.client, &public].map(|client| self.build_key(client)) {
+        for (key, _) in public.iter().chain([&self.client]).map(|client| self.build_key(client)) {
             let key = key.as_str();
             existed |= store
                 .variants(key)

@@ -53,7 +53,7 @@ fn quote_private_cookie(headers: &mut HeaderMap) {
     }
 }
 
-/// The cache policy for a site's Cache API entries. Of the site's rules, only `bypass` applies.
+/// The cache policy for a site's Cache API entries. Rules can only `bypass` it.
 pub(crate) fn build_entry_policy(site_policy: &Policy, bypass: bool) -> Policy {
     Policy {
         default_lifetime: site_policy.default_lifetime.or(Some(DEFAULT_TTL)),

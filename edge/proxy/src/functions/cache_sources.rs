@@ -4,10 +4,11 @@
 //! # Invariants
 //! - An entry has the stamp of the request's start, so a purge during the request applies to it.
 //! - A purge of a source, by tag, URL or prefix, also purges the entry.
+//! - Clients share an entry only if the edge would let them share each of its sources.
 
 use std::collections::BTreeSet;
 
-use http::HeaderMap;
+use http::header::{ACCEPT_ENCODING, HeaderMap, HeaderName, HeaderValue};
 use meridian_edge_cache::purge::epochs::{Epochs, PurgeMark, PurgeState, Stamp, Tags};
 use meridian_edge_cache::store::Store;
 use meridian_edge_cache::store::key::{CacheKey, resource};
@@ -17,6 +18,7 @@ use parking_lot::Mutex;
 const MAX_LABELS: usize = 4_096;
 /// A stale source must not become a fresh entry.
 pub(crate) const STALE: &str = "the function has fetched a stale response";
+pub(crate) const PERSONAL: &str = "the function has fetched a response that is for one client";
 const TOO_MANY: &str = "the function has read responses with too many tags or too long paths";
 
 #[derive(Debug)]
@@ -28,7 +30,12 @@ pub(crate) struct CacheSources {
 #[derive(Debug, Default, Clone)]
 struct State {
     keys: BTreeSet<String>,
-    labels: BTreeSet<u64>,
+    /// The tags of each source, with the name of its site.
+    tags: Vec<(String, Tags)>,
+    /// The names of all that rules keep the clients of a source apart by.
+    partitions: BTreeSet<String>,
+    /// The headers in the `Vary` of a source, with the value in its request.
+    varied: Vec<(HeaderName, Option<HeaderValue>)>,
     rejection: Option<&'static str>,
 }
 
@@ -41,8 +48,48 @@ impl CacheSources {
         self.state.lock().keys.insert(key.to_owned());
     }
 
-    pub(crate) fn add_tags(&self, tags: &Tags) {
-        self.state.lock().labels.extend(tags.hashes());
+    pub(crate) fn add_tags(&self, site: &str, tags: &Tags) {
+        let source = (site.to_owned(), tags.clone());
+        let mut state = self.state.lock();
+        if !state.tags.contains(&source) {
+            state.tags.push(source);
+        }
+    }
+
+    pub(crate) fn add_partitions(&self, partitions: impl IntoIterator<Item = String>) {
+        self.state.lock().partitions.extend(partitions);
+    }
+
+    pub(crate) fn add_varied(&self, name: &HeaderName, request: &HeaderMap) {
+        let header = (name.clone(), request.get(name).cloned());
+        let mut state = self.state.lock();
+        // Entries are stored decoded.
+        if *name != ACCEPT_ENCODING && !state.varied.contains(&header) {
+            state.varied.push(header);
+        }
+    }
+
+    /// Checks that an entry with these `partitions` keeps clients apart like its sources, and returns
+    /// the headers that it must vary by. `key` and `client`: the headers of both requests.
+    ///
+    /// # Errors
+    /// Why the entry must not be cached.
+    pub(crate) fn check_sharing(
+        &self,
+        partitions: &BTreeSet<String>,
+        key: &HeaderMap,
+        client: &HeaderMap,
+    ) -> Result<Vec<HeaderName>, &'static str> {
+        let state = self.state.lock();
+        if !state.partitions.is_subset(partitions) {
+            return Err("the function has fetched a URL whose rules keep more clients apart");
+        }
+        for (name, sent) in &state.varied {
+            if sent.is_some() && ![sent.as_ref(), client.get(name)].contains(&key.get(name)) {
+                return Err("its key lacks a header that a fetched response varies by");
+            }
+        }
+        Ok(state.varied.iter().map(|(name, _)| name.clone()).collect())
     }
 
     /// Rejects every later `cache.put()` of this request.
@@ -63,26 +110,35 @@ impl CacheSources {
         own_tags: &Tags,
         client: &HeaderMap,
     ) -> Result<PurgeMark, &'static str> {
-        let State { keys, mut labels, rejection } = self.state.lock().clone();
+        let State { keys, mut tags, rejection, .. } = self.state.lock().clone();
         rejection.map_or(Ok(()), Err)?;
-        labels.extend(own_tags.hashes());
+        let mut labels: BTreeSet<u64> = own_tags.hashes().iter().copied().collect();
         for source in &keys {
+            if labels.len() > MAX_LABELS {
+                break;
+            }
             for stored in store.variants(source) {
                 if store.purge_state(source, &stored) == PurgeState::Outdated
                     && stored.head().vary.matches(client)
                 {
                     return Err(STALE); // the source was served stale in place of an error
                 }
-                labels.extend(stored.mark().tags().hashes());
+                tags.push((resource(source).site.to_owned(), stored.mark().tags().clone()));
             }
             let targets =
                 resource(source).split_targets().filter(|target| *target != key.resource());
             labels.extend(
                 targets.flat_map(|target| epochs.hash_selectors(&target)).take(2 * MAX_LABELS),
             );
-            if labels.len() > MAX_LABELS {
-                return Err(TOO_MANY);
+        }
+        for (site, tags) in &tags {
+            labels.extend(tags.hashes());
+            if site != key.resource().site {
+                labels.extend(tags.hash_for_site(site));
             }
+        }
+        if labels.len() > MAX_LABELS {
+            return Err(TOO_MANY);
         }
         Ok(PurgeMark::new(self.stamp.epoch(), Vec::from_iter(labels).into()))
     }

@@ -25,6 +25,8 @@ pub struct FetchRecord {
     pub function_key: Option<Arc<str>>,
     /// The client-facing URL in the fetch's cache key.
     pub client_targets: Option<Arc<ClientTargets>>,
+    /// It bypassed the cache because of the rules for the client's URL.
+    pub inherits_bypass: bool,
 }
 
 #[derive(Debug)]
@@ -76,6 +78,7 @@ mod tests {
             url: url.to_owned(),
             function_key: None,
             client_targets: None,
+            inherits_bypass: false,
         };
         assert_eq!(last.get("/a"), None);
         last.insert("/a", vec![one("http://h/b")]);

@@ -365,9 +365,7 @@ impl<'a> SlicedRequest<'a> {
         reason: Fwd,
         is_leader: bool,
     ) -> Option<Response<Body>> {
-        if let Some(sources) = self.context.client.cache_sources() {
-            sources.forbid_puts(STALE);
-        }
+        self.context.forbid_puts(STALE);
         let fetched = HeadFetchInfo { reason, status: None, is_leader };
         self.respond(fallback.stored(), Some(fetched)).await
     }
@@ -379,6 +377,7 @@ impl<'a> SlicedRequest<'a> {
         stored: &CacheObject,
         fetched: Option<HeadFetchInfo>,
     ) -> Option<Response<Body>> {
+        self.context.record_source(stored.head(), stored.mark().tags());
         let StoredBody::Sliced { size, .. } = *stored.body() else { return None };
         let RequestContext { core, site, client, .. } = self.context;
         let view = self.context.view();

@@ -27,7 +27,7 @@ use crate::downstream::request_state::RequestState;
 use crate::downstream::tunnel::find_upgrade_protocol;
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::sibling;
-use crate::functions::cache_sources::{CacheSources, STALE};
+use crate::functions::cache_sources::STALE;
 use crate::range::slices;
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{
@@ -39,6 +39,7 @@ use crate::respond;
 use crate::respond::from_store::{CacheHit, forward_for_missing, only_if_cached_error};
 use crate::site::cache_key::{self, KeyInput};
 use crate::site::rules::VariableValues;
+use crate::site::sources::record_vary;
 use crate::site::{Site, evaluate};
 
 #[inline]
@@ -122,6 +123,7 @@ pub(super) fn look_up_after_disk(
     };
     let decision = evaluate::decide_cache(site, state.matched, &request_view(request), lookup, now);
     trial::record_decision(request, &decision);
+    record_source(site, state, request.headers(), key, &decision);
     edits.is_from_disk = found.is_some() && matches!(decision, Decision::Serve { .. });
     follow_decision(session, key, decision, now)
 }
@@ -144,9 +146,7 @@ fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> CacheLookup<'
         decision = from_disk.unwrap_or(decision);
     }
     trial::record_decision(request, &decision);
-    if let Some(sources) = state.cache_sources() {
-        record_source(sources, key, &decision);
-    }
+    record_source(site, state, request.headers(), key, &decision);
     let header_edits = edits.headers(site);
     let has_alt_svc = edits.has_alt_svc;
     let mut lookup =
@@ -267,10 +267,19 @@ fn write_key(
     true
 }
 
-fn record_source(sources: &CacheSources, key: &str, decision: &Decision<CacheObject>) {
+#[inline]
+fn record_source(
+    site: &Site,
+    state: &RequestState<'_>,
+    headers: &HeaderMap,
+    key: &str,
+    decision: &Decision<CacheObject>,
+) {
+    let Some(sources) = state.cache_sources() else { return };
     sources.add_key(key);
     if let Decision::Serve { stored, ttl, .. } = decision {
-        sources.add_tags(stored.mark().tags());
+        sources.add_tags(&site.name, stored.mark().tags());
+        record_vary(sources, site, state.matched, headers, &stored.head().vary);
         if *ttl <= 0 {
             sources.forbid_puts(STALE);
         }

@@ -127,8 +127,8 @@ pub(super) fn prepare_subrequest(
         request.headers(),
         &state.visitor,
     );
+    let matched = matched.inherit_bypass(access.inherits_bypass);
     **progress = Some(if is_own_site {
-        let matched = matched.inherit_bypass(access.inherits_bypass);
         AccessProgress::for_subrequest(matched, access, state.client_targets.clone())
     } else {
         AccessProgress::for_other_site(matched, &access)

@@ -82,6 +82,7 @@ pub(crate) fn serve_late_hit(
     let key = key.as_str();
     let matched = client.matched;
     let recipient = client.recipient();
+    context.record_source(stored.head(), stored.mark().tags());
     let hit = CacheHit { key, stored, age, ttl, matched, recipient };
     let mut response = serve_hit(core, site, &context.view(), &hit, now);
     context.restore_query(&mut response);

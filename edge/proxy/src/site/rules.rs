@@ -115,6 +115,8 @@ pub struct SiteRules {
     /// See [`keeps_anonymous_content`].
     anonymizing: RuleSet,
     separating: RuleSet,
+    /// The rules with a condition on the client.
+    pub(super) by_client: RuleSet,
     /// Whether a condition or variable needs a [`crate::site::visitor::Visitor`].
     uses_visitor: bool,
     filters_cookies: bool,
@@ -171,6 +173,10 @@ impl SiteRules {
         };
         Self {
             separating: all().filter(is_separating).map(|(index, _)| index).collect(),
+            by_client: all()
+                .filter(|(_, rule)| rule.depends_on_client())
+                .map(|(index, _)| index)
+                .collect(),
             anonymizing: all().filter(is_anonymizing).map(|(index, _)| index).collect(),
             cookieless: all().filter(is_cookieless).map(|(index, _)| index).collect(),
             index: RuleIndex::new(

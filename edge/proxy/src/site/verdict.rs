@@ -53,7 +53,7 @@ impl SiteRequest<'_> {
         } else if let Source::CacheApi = source {
             rules = ResponseEffects::none(&build_entry_policy(
                 &self.site.policy,
-                rules.policy.overrides.bypass,
+                rules.forbids_reuse(),
             ));
         }
         let headers = rules.filter_headers(response.headers);
@@ -89,7 +89,7 @@ impl SiteRequest<'_> {
         head
     }
 
-    fn apply_rules(&self, response: &ResponseView<'_>) -> ResponseEffects {
+    pub(super) fn apply_rules(&self, response: &ResponseView<'_>) -> ResponseEffects {
         let Self { site, matched, options, .. } = *self;
         let mut rules =
             site.rules.response_effects(matched, &site.policy, response.status, response.headers);

@@ -6,12 +6,13 @@ use http::header::{AUTHORIZATION, COOKIE};
 use http::{Method, Response};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
-use meridian_edge_cache::purge::epochs::RequiredEpoch;
+use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
 use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
+use meridian_edge_semantics::stored::StoredHead;
 
 use crate::collapse::flight::Hop;
 use crate::collapse::{CollapseRole, LeaderGuard};
@@ -227,6 +228,21 @@ impl RequestContext {
             headers: &client.headers,
             identity: self.identity(),
             options: client.cache_options(),
+        }
+    }
+
+    /// Records for the Cache API that a function gets this cached or shared response.
+    pub(crate) fn record_source<F>(&self, head: &StoredHead<F>, tags: &Tags) {
+        if let Some(sources) = self.client.cache_sources() {
+            sources.add_tags(&self.site.name, tags);
+            self.site_request().record_head(sources, head, self.core.now());
+        }
+    }
+
+    /// Keeps the function that has sent the request, if any, from caching what it gets.
+    pub(crate) fn forbid_puts(&self, reason: &'static str) {
+        if let Some(sources) = self.client.cache_sources() {
+            sources.forbid_puts(reason);
         }
     }
 

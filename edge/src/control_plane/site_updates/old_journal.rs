@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_config::edge::site_headers::HeaderPatterns;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::loopback::is_address;
-use meridian_config::site_rule::{SiteRule, split_header};
+use meridian_config::site_rule::{SetCookie, SiteRule, split_header};
 use meridian_config::units::Address;
 use meridian_control_wire::plugin_purge::TAG_HEADERS;
 use xxhash_rust::xxh3::xxh3_64;
@@ -49,13 +49,27 @@ pub(super) fn list_outdated_sites<'a>(
 /// Whether 0.4.0 may have cached `site` wrongly at the edge with `config`.
 pub fn is_purged_by_upgrade(config: &EdgeConfig, site: &SiteConfig) -> bool {
     let may_have_parents = config.shield.is_some() && site.shielded;
-    is_affected_alone(site) || may_have_parents && is_affected_by_hops(site)
+    is_affected_alone(site)
+        || is_affected_by_function(site)
+        || may_have_parents && is_affected_by_hops(site)
 }
 
 /// Tags were read after the rules' edits, and directories served backups of scripts.
 fn is_affected_alone(site: &SiteConfig) -> bool {
     let tag_headers = TAG_HEADERS.into_iter().chain(site.tag_headers.iter().map(String::as_str));
     edits_any_header(site, tag_headers) || site.list_directories().next().is_some()
+}
+
+/// A function's fetch of another path lost the rules that kept the clients of its own URL apart.
+fn is_affected_by_function(site: &SiteConfig) -> bool {
+    let separates_clients = |rule: &SiteRule| {
+        rule.bypass == Some(true)
+            || rule.ttl.is_some_and(|ttl| ttl.get().is_zero())
+            || rule.set_cookie == Some(SetCookie::Pass)
+            || !rule.key_cookies.is_empty()
+            || !rule.key_headers.is_empty()
+    };
+    site.function.is_some() && site.rule.iter().any(separates_clients)
 }
 
 /// A parent could send a client's host in place of `default_host`, and its child took the headers

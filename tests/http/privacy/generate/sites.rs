@@ -106,6 +106,28 @@ fn generate_function(dice: &mut Dice, rules: &[Rule]) -> Function {
     if is_shared { Function { style: "none", caching: "api", ..function } } else { function }
 }
 
+/// Rules that a function cannot see: for its own URL, for the one that it fetches, and edits of
+/// the response.
+fn add_function_rules(dice: &mut Dice, site: &mut Site) {
+    let Some(function) = site.function.as_mut().filter(|function| !function.guards) else { return };
+    let rule = |feature, path, action| Rule { feature, path, condition: Condition::Always, action };
+    let path = dice.pick(&["/fn/*", "/docs/*"]);
+    let action = dice.pick(&[Action::Bypass, Action::KeyCookie("session")]);
+    site.rules.push(rule("around-function", path, action));
+    if function.caching != "api" {
+        return;
+    }
+    function.caching = dice.pick(&["api", "api-client"]);
+    let edit = dice.pick(&[
+        "browser_ttl = \"5m\"",
+        "response_remove = [\"Vary\"]",
+        "response_set = [\"Cache-Control: max-age=3600\"]",
+    ]);
+    site.rules.push(rule("edit-response", "/*", Action::EditResponse(edit)));
+    let deny = rule("deny-unless", "/office/*", Action::Require(Credential::Unobtainable));
+    site.rules.push(Rule { condition: Condition::Unless(&Condition::Office), ..deny });
+}
+
 /// May add an access rule that only a candidate matches.
 fn generate_try_files(dice: &mut Dice, rules: &mut Vec<Rule>) -> &'static [&'static str] {
     let templates = dice.maybe(0.2, &TRY_FILES).unwrap_or_default();
@@ -189,6 +211,7 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
         rules,
         function,
     };
+    add_function_rules(dice, &mut site);
     if number % 5 == 3 {
         add_personal_route(&mut site);
     }

@@ -18,6 +18,12 @@ pub(crate) struct ResponseEffects {
 }
 
 impl ResponseEffects {
+    /// Whether the rules send each request to the origin.
+    pub(crate) fn forbids_reuse(&self) -> bool {
+        let overrides = &self.policy.overrides;
+        overrides.bypass || overrides.lifetime.is_some_and(|ttl| ttl.is_zero())
+    }
+
     /// The effects if no rule matches.
     pub(crate) fn none(policy: &Policy) -> Self {
         let policy = policy.clone();

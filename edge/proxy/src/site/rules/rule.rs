@@ -215,6 +215,18 @@ impl CompiledRule {
         self.when.matches_request(input) && !self.unless.as_ref().is_some_and(is_exempt)
     }
 
+    /// Whether the rule matches this method and URL for any client.
+    pub(super) fn matches_url(&self, input: &RuleInput<'_>) -> bool {
+        let exempts_all = |unless: &When| {
+            !unless.needs_response() && !unless.depends_on_client() && unless.matches_request(input)
+        };
+        self.when.matches_url(input) && !self.unless.as_ref().is_some_and(exempts_all)
+    }
+
+    pub(super) fn depends_on_client(&self) -> bool {
+        self.unless.iter().chain([&self.when]).any(When::depends_on_client)
+    }
+
     pub(super) fn matches_response(&self, status: StatusCode, headers: &HeaderMap) -> bool {
         let is_exempt =
             |unless: &When| unless.needs_response() && unless.matches_response(status, headers);

@@ -4,8 +4,11 @@
 use std::time::Duration;
 
 use meridian_config::site_rule::SetCookie;
+use meridian_config::site_rule::header_template::Variable;
+use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 
 use crate::site::rules::rule::CompiledRule;
+use crate::site::rules::variables::KEYED_VALUES;
 use crate::site::rules::{RuleInput, RuleSet, SiteRules, When};
 
 impl SiteRules {
@@ -61,6 +64,39 @@ impl SiteRules {
         };
         find_last(other.without(own), true) > find_last_certain(other, false)
             && find_last_certain(own, true) <= find_last(own, false)
+    }
+
+    /// The rules in `among` that match this method and URL for any client.
+    pub(crate) fn match_url(&self, among: RuleSet, input: &RuleInput<'_>) -> RuleSet {
+        let matching = self.enumerate(among).filter(|(_, rule)| rule.matches_url(input));
+        matching.map(|(index, _)| index).collect()
+    }
+
+    /// Whether an origin may read the URL as one that the rule at `index` is for.
+    pub(crate) fn may_match_url(
+        &self,
+        index: usize,
+        input: &RuleInput<'_>,
+        overridden: OverriddenParts,
+    ) -> bool {
+        self.rules.get(index).is_some_and(|rule| rule.when.may_match_url(input, overridden))
+    }
+
+    /// Names all that the cache keeps the clients of this URL apart by.
+    pub(crate) fn list_partitions(&self, input: &RuleInput<'_>, matched: RuleSet) -> Vec<String> {
+        let mut names = Vec::new();
+        for rule in self.select(matched.union(self.match_url(self.by_client, input))) {
+            let headers = rule.key_headers.iter().filter(|name| **name != KEYED_VALUES);
+            names.extend(headers.map(|name| format!("header {name}")));
+            names.extend(rule.key_cookies.iter().map(|name| format!("cookie {name}")));
+            if rule.depends_on_client() && (rule.in_key || rule.affects_request())
+                || rule.keyed_variables.contains(&Variable::Country)
+                || rule.request_templates.iter().any(|(name, _)| self.is_key_header(matched, name))
+            {
+                names.push(format!("rule {}", rule.label));
+            }
+        }
+        names
     }
 
     /// The rules that may keep clients apart on some URLs, but not on others.

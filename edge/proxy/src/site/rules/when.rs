@@ -169,34 +169,40 @@ impl When {
         input: &RuleInput<'_>,
         overridden: OverriddenParts,
     ) -> bool {
-        self.request.iter().all(|matcher| {
-            let is_possible = match matcher {
-                RequestMatcher::Host(_) => overridden.host,
-                RequestMatcher::Method(methods) => {
-                    overridden.method
-                        || *input.method == Method::HEAD && methods.contains(&Method::GET)
-                }
-                RequestMatcher::Header(_)
-                | RequestMatcher::Query(_)
-                | RequestMatcher::Cookie(_)
-                | RequestMatcher::Network(_)
-                | RequestMatcher::Country(_) => false,
-            };
-            is_possible || matcher.matches(input)
-        })
+        self.request.iter().all(|matcher| matcher.may_match(input, overridden))
     }
 
     /// Whether an origin may treat the request as matching.
     pub(crate) fn may_match(&self, input: &RuleInput<'_>, overridden: OverriddenParts) -> bool {
-        let is_path = || {
-            let interpretations = Interpretations::new(input.path);
-            interpretations.is_too_long()
-                || interpretations
-                    .iter()
-                    .any(|path| self.matches_decoded(path) || self.matches_alias(path))
-        };
-        self.may_match_apart_from_path(input, overridden)
-            && (self.path.is_none() || overridden.path || is_path())
+        self.may_match_apart_from_path(input, overridden) && self.may_match_path(input, overridden)
+    }
+
+    fn may_match_path(&self, input: &RuleInput<'_>, overridden: OverriddenParts) -> bool {
+        if self.path.is_none() || overridden.path {
+            return true;
+        }
+        let interpretations = Interpretations::new(input.path);
+        interpretations.is_too_long()
+            || interpretations
+                .iter()
+                .any(|path| self.matches_decoded(path) || self.matches_alias(path))
+    }
+
+    /// Whether it can match only some of the clients that request one URL.
+    pub(super) fn depends_on_client(&self) -> bool {
+        self.request.iter().any(RequestMatcher::depends_on_client)
+    }
+
+    /// Like [`Self::matches_request`], for any client.
+    pub(super) fn matches_url(&self, input: &RuleInput<'_>) -> bool {
+        self.matches_path(input.path)
+            && self.request.iter().all(|one| one.depends_on_client() || one.matches(input))
+    }
+
+    /// Like [`Self::may_match`], for any client.
+    pub(super) fn may_match_url(&self, input: &RuleInput<'_>, overridden: OverriddenParts) -> bool {
+        self.request.iter().all(|one| one.depends_on_client() || one.may_match(input, overridden))
+            && (self.matches_path(input.path) || self.may_match_path(input, overridden))
     }
 
     /// Whether the request matches for every origin that interprets its path as `decoded_path`.
@@ -346,6 +352,28 @@ impl PathMatcher {
 }
 
 impl RequestMatcher {
+    const fn depends_on_client(&self) -> bool {
+        match self {
+            Self::Host(_) | Self::Method(_) | Self::Query(_) => false,
+            Self::Header(_) | Self::Cookie(_) | Self::Network(_) | Self::Country(_) => true,
+        }
+    }
+
+    fn may_match(&self, input: &RuleInput<'_>, overridden: OverriddenParts) -> bool {
+        let is_possible = match self {
+            Self::Host(_) => overridden.host,
+            Self::Method(methods) => {
+                overridden.method || *input.method == Method::HEAD && methods.contains(&Method::GET)
+            }
+            Self::Header(_)
+            | Self::Query(_)
+            | Self::Cookie(_)
+            | Self::Network(_)
+            | Self::Country(_) => false,
+        };
+        is_possible || self.matches(input)
+    }
+
     fn matches(&self, input: &RuleInput<'_>) -> bool {
         match self {
             Self::Host(hosts) => {

@@ -29,6 +29,8 @@ fn purges_only_sites_that_a_fault_can_have_touched() {
         ("rule = [{ response_remove = ['X-*'] }]", [true, true]),
         ("tag_headers = ['My-Tags']\nrule = [{ response_remove = ['my-*'] }]", [true, true]),
         ("fallback_origin = './public'", [true, true]),
+        ("function.file = 'f.js'", [false, false]),
+        ("function.file = 'f.js'\nrule = [{ bypass = true }]", [true, true]),
     ];
     for (site, want) in rows {
         let is_purged = ["", SHIELD].map(|tables| {
