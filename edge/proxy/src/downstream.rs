@@ -32,7 +32,7 @@ pub(crate) mod http2;
 mod idle;
 pub(crate) mod login;
 pub mod node_acceptor;
-pub(crate) mod problem_tracker;
+pub mod problem_tracker;
 pub(crate) mod record;
 pub(crate) mod request_state;
 pub mod serve;

@@ -41,6 +41,7 @@ use meridian_control_wire::site_change::DroppedPaths;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_cache::purge::control_lag::ControlLag;
+use meridian_edge_proxy::downstream::problem_tracker::SITE_REJECTED;
 use meridian_edge_proxy::functions::code_store::CodeStore;
 use meridian_edge_proxy::site::fingerprint::Outdated;
 use meridian_edge_proxy::site::{Site, Sites};
@@ -61,8 +62,6 @@ use crate::control_plane::stored_sites::{self, SITES_FILE, StoredSites, StoredSi
 
 /// Prefix of the configuration keys that hold sites.
 const SITE_PREFIX: &str = "site/";
-/// The problem code of a site whose newest value is not in use.
-const REJECTED: &str = "site_rejected";
 
 /// By the name of the site.
 type OutdatedSites = BTreeMap<String, Outdated>;
@@ -326,7 +325,7 @@ impl SiteRegistry {
         self.decryptor.retain_keys(keys);
         edge.counters
             .problems
-            .retain(REJECTED, |name| keys.contains(&format!("{SITE_PREFIX}{name}")));
+            .retain(SITE_REJECTED, |name| keys.contains(&format!("{SITE_PREFIX}{name}")));
         self.end_other_rollouts(edge, keys);
         if is_new_log {
             self.keep_absent_sites(edge, keys);

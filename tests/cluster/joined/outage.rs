@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use http::Method;
+use meridian_tests::client::Client;
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal, send_signal, wait_for_exits};
@@ -205,4 +207,24 @@ async fn an_upgrade_with_a_failed_disk_is_refused_before_the_edge_notices_the_ou
     let _new = refused.stdout.split(' ').find_map(|word| word.parse().ok()).map(NewProcess);
     assert!(refused.stderr.contains("its disk cache is off"), "{refused:?}");
     assert_pages(&cluster, "fra-1").await;
+}
+
+#[tokio::test]
+async fn a_front_door_avoids_a_new_edge_that_lacks_a_rejected_site() {
+    let mut cluster = InitCluster::start().await;
+    start_outage(&cluster, "fra-1").await;
+    // Outside `origin_networks`.
+    let site = r#"{"hosts": ["shop.example"], "origin": "http://[::1]:9"}"#;
+    cluster.run(&["config", "put", "site/shop", site]).await;
+    cluster.add("edge", "fra").await;
+    wait_for_text(&cluster, "fra-2", "/v1/status", "site_rejected").await;
+    cluster.add("front", "fra").await;
+    assert_eq!(cluster.node("fra-2").get("/0").await.status, 421);
+    assert_pages(&cluster, "front-1").await;
+    for page in 0..12 {
+        let url = format!("{}/{page}", cluster.node("front-1").url);
+        let reply =
+            Client::request(Method::POST, &url, &[("host", "shop.example")], "a".into()).await;
+        assert_ne!(reply.status, 421, "{reply:?}");
+    }
 }

@@ -36,6 +36,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Connections that fail for a shorter time are not reported: the edge may be restarting.
 const RESTART_TIME: Duration = Duration::from_secs(3);
 
+/// How long an edge's refusal of a host is remembered, and for how many hosts.
+const REFUSAL_TIME: Duration = Duration::from_secs(60);
+const MAX_REFUSED_HOSTS: usize = 256;
+
 /// Max idle connections per edge.
 const MAX_IDLE: u32 = 1_024;
 
@@ -67,9 +71,19 @@ pub(super) struct UpstreamEdge {
     pub(super) pool: Pools<AttemptBody>,
     /// Since when no connection has succeeded, and the first error.
     failure: Mutex<Option<(Instant, String)>>,
+    /// When it last refused a request, by `Host`.
+    refusals: Mutex<BTreeMap<Vec<u8>, Instant>>,
 }
 
 impl UpstreamEdge {
+    pub(super) fn record_refusal(&self, host: &[u8]) {
+        let mut refusals = self.refusals.lock();
+        if refusals.len() >= MAX_REFUSED_HOSTS {
+            refusals.clear();
+        }
+        refusals.insert(host.to_vec(), sys::now());
+    }
+
     /// Opens a connection: over TLS, if this front door has an identity.
     pub(super) async fn connect(&self, front: &FrontState) -> io::Result<EdgeConnection> {
         let address = add_port(&self.authority);
@@ -98,6 +112,12 @@ impl EdgePool {
     pub(super) fn is_hung(&self, edge: &Candidate) -> bool {
         self.edges.read().get(&edge.name).is_some_and(|entry| {
             entry.liveness.is_hung() && find_authority(&self.front, edge) == Some(&entry.authority)
+        })
+    }
+
+    pub(super) fn has_refused(&self, edge: &Candidate, host: &[u8]) -> bool {
+        self.edges.read().get(&edge.name).is_some_and(|entry| {
+            entry.refusals.lock().get(host).is_some_and(|at| sys::now() < *at + REFUSAL_TIME)
         })
     }
 
@@ -183,6 +203,7 @@ impl EdgePool {
                 liveness: Liveness::new(self.describe_peer(name, authority)),
                 pool: Pools::new(1, MAX_IDLE, IDLE_TIMEOUT),
                 failure: Mutex::default(),
+                refusals: Mutex::default(),
             });
             edges.insert(name.clone(), Arc::clone(&edge));
             Some(edge)

@@ -68,7 +68,7 @@ enum AttemptError {
     Exchange(ClientError<BoxError>),
     /// The edge did not respond to probes for this long.
     Hung(Duration),
-    /// The edge does not accept this front door, and another one may.
+    /// The edge does not accept this front door or lacks a rejected site, unlike another one perhaps.
     Refused,
 }
 
@@ -113,13 +113,19 @@ impl Failover {
         EdgeBody::new(active, || self.can_fail_over(request, &edge))
     }
 
-    /// The nearest edge that has not been tried yet; one that hangs only if there is no other.
+    /// The nearest edge that has not been tried yet; one that is likely to fail only if there is no other.
     fn select_edge(&self, request: &ProxiedRequest<'_>) -> Option<Arc<UpstreamEdge>> {
         let ProxiedRequest { input: SteeringInput { client, key_target, .. }, tried, .. } = request;
         let view = self.front.view.load();
-        let select = |allow_hung: bool| {
+        let is_replayable = request.is_replayable();
+        // Requests that can fail over find out whether a refusal has ended.
+        let is_risky = |edge: &Candidate| {
+            self.edges.is_hung(edge)
+                || !is_replayable && self.edges.has_refused(edge, request.host())
+        };
+        let select = |allow_risky: bool| {
             let filter = |edge: &Candidate| {
-                self.is_untried(request, edge) && (allow_hung || !self.edges.is_hung(edge))
+                self.is_untried(request, edge) && (allow_risky || !is_risky(edge))
             };
             if tried.is_empty() {
                 let chosen =
@@ -243,8 +249,11 @@ impl Failover {
             let response =
                 conn.read_head(&forward_interim).await.map_err(AttemptError::Exchange)?;
             edge.liveness.record_response();
-            if is_refusal(&response) && self.can_fail_over(request, edge) {
-                return Err(AttemptError::Refused);
+            if is_refusal(&response) {
+                edge.record_refusal(request.host());
+                if self.can_fail_over(request, edge) {
+                    return Err(AttemptError::Refused);
+                }
             }
             let conn = conn.spawn_upload(&self.uploads, self.choose_timeout(request));
             Ok(response.map(|()| ActiveConnection { conn, edge: Arc::clone(edge), reuse }))
@@ -258,9 +267,13 @@ impl Failover {
     }
 }
 
-/// Whether this is an edge's `front_refused`, its only error of this type (RFC 9209).
+/// Whether this is `front_refused`, or the 421 of an edge that lacks a rejected site. Edges have no
+/// other error of this type (RFC 9209).
 fn is_refusal(response: &Response<()>) -> bool {
-    if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+    if !matches!(
+        response.status(),
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::MISDIRECTED_REQUEST
+    ) {
         return false;
     }
     let status = response.headers().get("proxy-status");
@@ -268,6 +281,10 @@ fn is_refusal(response: &Response<()>) -> bool {
 }
 
 impl ProxiedRequest<'_> {
+    fn host(&self) -> &[u8] {
+        self.head.headers.get(header::HOST).map(HeaderValue::as_bytes).unwrap_or_default()
+    }
+
     /// Whether the request can safely be resent: it is idempotent and has no body.
     fn is_replayable(&self) -> bool {
         self.is_idempotent() && self.upload.is_empty()
@@ -302,7 +319,7 @@ impl AttemptError {
                 tracing::debug!(%edge, ?error, "an edge did not answer");
                 "closed the connection"
             }
-            Self::Refused => "does not accept this front door",
+            Self::Refused => "does not accept this front door or this host",
             Self::Hung(limit) => {
                 let detail = format!(
                     "edge {edge} did not respond to probes for {limit:?}: see probe_timeout"

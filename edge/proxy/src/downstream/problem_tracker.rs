@@ -11,6 +11,9 @@ use parking_lot::Mutex;
 
 use crate::downstream::error_window::ErrorWindow;
 
+/// The problem code of a site whose newest value is not in use.
+pub const SITE_REJECTED: &str = "site_rejected";
+
 const EVENT_REPORT_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -57,6 +60,10 @@ impl ProblemTracker {
             Some(message) => subjects.insert(subject.to_owned(), message),
             None => subjects.remove(subject),
         };
+    }
+
+    pub(crate) fn has_subject(&self, code: &str, matches: impl Fn(&str) -> bool) -> bool {
+        self.raised.lock().get(code).is_some_and(|raised| raised.keys().any(|name| matches(name)))
     }
 
     /// Raises a problem for the next minute.

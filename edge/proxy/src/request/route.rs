@@ -14,6 +14,7 @@ use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 use meridian_edge_upstream::shield_protocol::{ChildEdge, ShieldProtocol, has_front_claim};
 
 use crate::downstream::body::Body;
+use crate::downstream::problem_tracker::SITE_REJECTED;
 use crate::downstream::request_state::{Peer, RequestState};
 use crate::request::session::MissingPurges;
 use crate::respond;
@@ -51,7 +52,7 @@ pub(super) fn route_request<'s>(
     peer.check_trust(settings);
     match sites.route(|| host::host(request.uri(), request.headers())) {
         Some(site) => Route::Site(site),
-        None => Route::Rejected(Box::new(reject_unknown_host(core, request.method()))),
+        None => Route::Rejected(Box::new(reject_unknown_host(core, sites, request.method()))),
     }
 }
 
@@ -191,9 +192,12 @@ fn reject_front_door(edge: &Edge, method: &Method, peer: &Peer<'_>) -> Response<
 }
 
 /// The 421 for a host that no site has (RFC 9110 §15.5.20).
-fn reject_unknown_host(core: &Core, method: &Method) -> Response<Body> {
+fn reject_unknown_host(core: &Core, sites: &Sites, method: &Method) -> Response<Body> {
     core.edge.counters.misdirected.fetch_add(1, Ordering::Relaxed);
-    let error = "destination_not_found";
+    // Other edges may have an earlier version of a rejected site, so a front door tries those.
+    let is_missing = |name: &str| sites.by_name(name).is_none();
+    let lacks_site = core.edge.counters.problems.has_subject(SITE_REJECTED, is_missing);
+    let error = if lacks_site { "proxy_configuration_error" } else { "destination_not_found" };
     let status = StatusCode::MISDIRECTED_REQUEST;
     respond::proxy_error(
         &core.edge.name,

@@ -24,6 +24,7 @@ use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_control_wire::frame::Frame;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_purge::find_host;
+use meridian_edge_proxy::downstream::problem_tracker::SITE_REJECTED;
 use meridian_edge_proxy::site::Sites;
 use meridian_edge_proxy::site::fingerprint::{Depth, EdgeOrigins, Outdated, compare_sites};
 use meridian_edge_proxy::state::Edge;
@@ -33,8 +34,8 @@ use tracing::info;
 use crate::control_plane::function_updates::{self, FunctionNotReady};
 use crate::control_plane::site_builder::{SiteBuilder, Stages, index_origins};
 use crate::control_plane::site_updates::{
-    OutdatedSites, REJECTED, SITE_PREFIX, SiteRegistry, SiteUpdateError, classify_fail_closed,
-    count_origins, report_rejection,
+    OutdatedSites, SITE_PREFIX, SiteRegistry, SiteUpdateError, classify_fail_closed, count_origins,
+    report_rejection,
 };
 
 /// Pseudo host of the default site. No real host is empty.
@@ -199,7 +200,7 @@ impl Draft<'_> {
             report_rejection(self.edge, key, error);
         }
         let message = error.map(SiteUpdateError::to_string);
-        self.edge.counters.problems.set(REJECTED, name, message);
+        self.edge.counters.problems.set(SITE_REJECTED, name, message);
         let rejected = match result {
             Err(SiteUpdateError::Function(reason)) => {
                 value.and_then(|value| reason.to_rejected_update(value))
@@ -289,7 +290,7 @@ impl Draft<'_> {
             if let Err(error) = self.swap_sites() {
                 report_rejection(self.edge, "site/*", &error);
                 for name in self.replaced.keys() {
-                    self.edge.counters.problems.set(REJECTED, name, Some(error.to_string()));
+                    self.edge.counters.problems.set(SITE_REJECTED, name, Some(error.to_string()));
                     self.registry.reports.lock().reject(name, &error.to_string());
                 }
                 return self.roll_back();

@@ -12,13 +12,14 @@ use std::sync::atomic::Ordering;
 use meridian_config::edge::Site as SiteConfig;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::rollout::{RolloutState, StoredRollout};
+use meridian_edge_proxy::downstream::problem_tracker::SITE_REJECTED;
 use meridian_edge_proxy::site::fingerprint::Depth;
 use meridian_edge_proxy::site::stage::RolloutStage;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::control_plane::site_updates::draft::Draft;
-use crate::control_plane::site_updates::{REJECTED, SiteUpdateError, report_rejection};
+use crate::control_plane::site_updates::{SiteUpdateError, report_rejection};
 
 impl Draft<'_> {
     /// Applies the register with the rollout of the site `name`. Repeating it changes nothing.
@@ -32,7 +33,7 @@ impl Draft<'_> {
             && let Err(error) = self.leave_stage(key, name, stage.base.clone())
         {
             report_rejection(self.edge, key, &error);
-            self.edge.counters.problems.set(REJECTED, name, Some(error.to_string()));
+            self.edge.counters.problems.set(SITE_REJECTED, name, Some(error.to_string()));
         }
         let entered = staged.map(|(stored, value)| self.enter_stage(key, name, stored, value));
         let mut reports = self.registry.reports.lock();
