@@ -370,7 +370,9 @@ async fn a_purged_page_does_not_return_with_its_host() {
     let alone = "hosts = ['shop.example']";
     let both = "hosts = ['shop.example', 'blog.example']";
     let default = "hosts = ['shop.example']\ndefault = true";
-    for (away, back, restarts) in [(alone, both, false), (default, default, true)] {
+    for (away, back, restarts) in
+        [(alone, both, false), (alone, both, true), (default, default, false)]
+    {
         pages.version.store(0, Ordering::Relaxed);
         put_shop(&cluster, away).await;
         put_site(&cluster, "blog", &pages.origin, "").await;
@@ -386,8 +388,13 @@ async fn a_purged_page_does_not_return_with_its_host() {
         cluster.run_json(&["site", "remove", "blog"]).await;
         purge(&cluster, &["--tag", "none"]).await;
         let report = put_shop(&cluster, back).await;
-        assert_reply(&get(edge, "blog", "/page").await, "1", &[]);
         assert_eq!(report["dropped"] == json!([]), away == back, "{report}");
+        if back == default {
+            // The purge was for the removed site, so the default site keeps its pages.
+            assert_reply(&get(edge, "shop", "/page").await, "0", &["; hit"]);
+            continue;
+        }
+        assert_reply(&get(edge, "blog", "/page").await, "1", &[]);
         // Only once, and the site still caches.
         put_site(&cluster, &format!("other-{restarts}"), &pages.origin, "").await;
         assert_reply(&get(edge, "shop", "/page").await, "1", &["; hit"]);

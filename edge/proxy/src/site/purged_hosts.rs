@@ -1,8 +1,8 @@
 //! The hosts that purges have named, each with the site that got these purges.
 //!
 //! A site without `preserve_host` shares its responses between hosts. If it gets a host, it would
-//! serve them under URLs that were purged at another site, so it is purged then. Doing that with
-//! each purge would let one site empty the cache of the default site.
+//! serve them under URLs that were purged at another site, so it is purged then. That applies only
+//! to hosts that it lists: otherwise, removing a site would empty the cache of the default site.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,13 +42,13 @@ impl PurgedHosts {
         }
     }
 
-    /// Those of `sites` that have missed a purge of a host that they serve. The hosts of `absent` sites
+    /// Those of `sites` that have missed a purge of a host that they list. The hosts of `absent` sites
     /// are expected back there.
     pub fn list_outdated_sites(&self, sites: &Sites, absent: &Sites) -> BTreeSet<String> {
         let owners = self.owners.lock();
         let present = owners.iter().filter(|(_, owner)| absent.by_name(owner).is_none());
         let outdated = present.filter_map(|(host, owner)| {
-            sites.route(|| Some(host.as_str())).filter(|site| has_missed(&site.config, owner))
+            sites.by_host(host).filter(|site| has_missed(&site.config, owner))
         });
         outdated.map(|site| site.name.clone()).collect()
     }
