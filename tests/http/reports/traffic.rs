@@ -168,6 +168,35 @@ fn propose(mut settings: Value) -> Value {
 }
 
 #[tokio::test]
+async fn a_trial_predicts_the_hits_of_conditional_requests() {
+    let site = propose(json!({
+        "name": "default", "default_ttl": "1h", "rule": [{ "cookies": { "remove": ["_ga"] } }],
+    }));
+    let (origin, edge) = start(|_| {}).await;
+    origin.script_fn("/style.css", |seen: &ReceivedRequest| {
+        let response = if seen.header("if-none-match").is_some() { status(304) } else { ok("a") };
+        response.header("etag", "\"a\"")
+    });
+    let changed = EdgeProcess::start(&origin, |edge| {
+        edge.site[0] = serde_json::from_value(site.clone()).unwrap();
+    })
+    .await;
+    start_trial(edge.admin(), "default", &site).await;
+    let headers = [("cookie", "_ga=1"), ("if-none-match", "\"a\"")];
+    let mut hits = 0;
+    for (sent, count) in (1..).zip([2, 2, 1, 2, 2]) {
+        assert!(!edge.get_with("/style.css", &headers[..count]).await.is_hit());
+        hits += u64::from(changed.get_with("/style.css", &headers[..count]).await.is_hit());
+        let trial = wait_for_trial(&edge, sent).await;
+        assert_eq!(
+            [&trial["current"]["hits"], &trial["proposed"]["hits"]],
+            [&json!(0), &json!(hits)]
+        );
+    }
+    assert_eq!(hits, 4);
+}
+
+#[tokio::test]
 async fn one_different_body_in_fifty_is_found() {
     for kind in ["rare", "streamed"] {
         let (_origin, edge) = start(|_| {}).await;

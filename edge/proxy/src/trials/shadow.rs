@@ -38,6 +38,8 @@ pub(crate) struct ShadowResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) digest: Option<Digest>,
+    /// Inferred from a 304 or 206, which has the caching headers of the complete response.
+    pub(crate) is_inferred: bool,
 }
 
 impl ShadowResponse {
@@ -78,7 +80,7 @@ impl ResponseSource {
 fn restore_response(head: &StoredHead, surrogate: HeaderMap) -> ShadowResponse {
     let mut headers = head.original_headers();
     headers.extend(surrogate);
-    ShadowResponse { status: head.status, headers, digest: None }
+    ShadowResponse { status: head.status, headers, digest: None, is_inferred: false }
 }
 
 /// The finished requests of one trial.
@@ -128,13 +130,28 @@ impl Shadow {
     pub(crate) fn set_fetched(self: &Arc<Self>, response: &mut http::Response<UpstreamBody>) {
         let status = response.status();
         if [StatusCode::NOT_MODIFIED, StatusCode::PARTIAL_CONTENT].contains(&status) {
-            return; // not a complete response
+            self.source.lock().get_or_insert_with(|| {
+                let mut headers = response.headers().clone();
+                headers.remove(http::header::CONTENT_RANGE);
+                let status = StatusCode::OK;
+                ResponseSource::Origin(ShadowResponse {
+                    status,
+                    headers,
+                    digest: None,
+                    is_inferred: true,
+                })
+            });
+            return;
         }
         let headers = response.headers().clone();
         let head = HeadDigest::new(status, &headers);
         let shadow = Arc::clone(self);
-        *self.source.lock() =
-            Some(ResponseSource::Origin(ShadowResponse { status, headers, digest: None }));
+        *self.source.lock() = Some(ResponseSource::Origin(ShadowResponse {
+            status,
+            headers,
+            digest: None,
+            is_inferred: false,
+        }));
         // A transient failure does not represent the content of the URL.
         let is_failure = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
         if is_failure || self.request.as_ref().is_none_or(|request| request.method != Method::GET) {

@@ -42,6 +42,8 @@ pub(super) struct SimulatedEntry {
     pub(super) inputs: RequestInputs,
     pub(super) current: CurrentIds,
     pub(super) is_private: bool,
+    /// See [`ShadowResponse::is_inferred`].
+    is_inferred: bool,
 }
 
 /// Which requests the current site treats alike.
@@ -212,12 +214,17 @@ impl Simulation {
             reusable::select_variant(variants, headers).and_then(|index| variants.get(index));
         let found = found.cloned();
         let lookup = found.clone().map_or(Lookup::UriMiss, Lookup::Found);
-        let (hit, fetches) = match decide(&view, lookup, &self.site.policy, request.at) {
+        let (mut hit, mut fetches) = match decide(&view, lookup, &self.site.policy, request.at) {
             Decision::Serve { stored, revalidate, .. } => (Some(stored.0), revalidate.is_some()),
             Decision::Forward(forward) => (None, forward.store),
             Decision::Unsatisfiable => (None, false),
         };
         let head = build_head(&self.site, *matched, headers, response, request.at);
+        // A complete response replaces the guess, so that later ones can be compared with it.
+        if hit.as_ref().is_some_and(|entry| entry.is_inferred) && !response.is_inferred {
+            fetches = true;
+            hit = hit.filter(|_| head.is_some());
+        }
         let id = head.as_ref().map(|head| {
             let values = head.vary.names().filter(|name| **name != header::ACCEPT_ENCODING);
             let values: Vec<_> = values.flat_map(|name| headers.get_all(name)).collect();
@@ -229,7 +236,8 @@ impl Simulation {
         if let Some(head) = head.filter(|_| stores) {
             let digest = response.digest;
             let is_private = response.is_private();
-            let entry = SimulatedEntry { head, digest, inputs, current, is_private };
+            let is_inferred = response.is_inferred;
+            let entry = SimulatedEntry { head, digest, inputs, current, is_private, is_inferred };
             self.insert(hash, entry, headers);
         } else if stores
             && loses_cookies
