@@ -154,7 +154,10 @@ pub(crate) fn advise_on_parameters(
         }
         Advice::Change { toml, hint, .. } => (
             toml,
-            format!("{hint} The change empties the cache, so make it first. Then check again."),
+            format!(
+                "{hint} If the file gets a [query] table from other advice too, merge their lists. \
+                 The change empties the cache, so make it first. Then check again."
+            ),
         ),
     }
 }

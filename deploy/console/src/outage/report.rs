@@ -211,7 +211,10 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
         unknown: compute_share(unknown, checked),
         regions: regions.iter().map(|(name, counts)| build_region(name, counts)).collect(),
         failures,
-        incomplete_pages: list_incomplete_pages(&findings.edges, after),
+        incomplete_pages: list_incomplete_pages(&findings.edges, after)
+            .into_iter()
+            .filter(|page| totals.pages.get(page.url.as_str()) != Some(&false))
+            .collect(),
         urls,
     }
 }

@@ -181,6 +181,22 @@ async fn checks_pages_and_assets_at_the_edge_that_a_front_door_prefers() {
     assert_eq!(Vec::from_iter(missing), ["/lost.js"; 20]);
 }
 
+#[tokio::test]
+async fn a_page_whose_requests_all_fail_is_not_incomplete() {
+    let edges = [build_edge("fra", &["/served", "/failing"], |url| {
+        let page =
+            Verdict { is_page: true, assets: ["/lost.js".to_owned()].into(), ..survive_for(60) };
+        Some(match url {
+            "/served" => page,
+            "/failing" => Verdict { parts: vec![Part::unserved(20, "query")], ..page },
+            _ => fail_with("not-cached"),
+        })
+    })];
+    let report = build_report(&edges, Options::default()).await;
+    let incomplete = Vec::from_iter(report.incomplete_pages.iter().map(|page| page.url.as_str()));
+    assert_eq!((report.pages.surviving, incomplete), (1, vec!["/served"]));
+}
+
 #[test]
 fn a_signed_link_is_checked_at_the_edge_of_its_path() {
     let edges = ["fra-1", "fra-2"].map(|name| Edge {
