@@ -68,8 +68,6 @@ enum AttemptError {
     Exchange(ClientError<BoxError>),
     /// The edge did not respond to probes for this long.
     Hung(Duration),
-    /// The edge does not accept this front door or lacks a rejected site, unlike another one perhaps.
-    Refused,
 }
 
 impl Failover {
@@ -186,10 +184,12 @@ impl Failover {
         }
         let mut retry_edge = None;
         let mut failure = None;
+        // It names the cause, so the client gets it if no other edge responds.
+        let mut refusal = None;
         while request.tried.len() < MAX_ATTEMPTS
             && let Some(edge) = self.select_edge(request).or_else(|| retry_edge.take())
         {
-            if failure.is_some() {
+            if failure.is_some() || refusal.is_some() {
                 self.front.metrics.proxy_retries.inc();
                 self.edges.report_hung(&mut request.head.headers);
             }
@@ -198,11 +198,20 @@ impl Failover {
             let idle = is_pooled.then(|| edge.pool.take(0, sys::now())).flatten();
             let reuse = if is_pooled { Reuse::Pool } else { Reuse::Close };
             let error = match self.try_edge(request, &edge, idle, reuse).await {
+                Ok(response) if is_refusal(&response) => {
+                    edge.record_refusal(request.host());
+                    if !self.can_fail_over(request, &edge) {
+                        return Ok(response);
+                    }
+                    refusal = Some(response);
+                    request.tried.push(edge.name.clone());
+                    continue;
+                }
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             let can_retry = match error {
-                AttemptError::Connect(_) | AttemptError::Refused => true,
+                AttemptError::Connect(_) => true,
                 AttemptError::Hung(_) => self.can_fail_over(request, &edge),
                 AttemptError::Exchange(ClientError::Closed(_)) => {
                     // An idle connection may have closed just as it was reused, so this edge may be
@@ -218,7 +227,7 @@ impl Failover {
             }
             request.tried.push(edge.name.clone());
         }
-        Err(failure.unwrap_or_else(no_edge_error))
+        refusal.ok_or_else(|| failure.unwrap_or_else(no_edge_error))
     }
 
     /// Sends the request to one edge, over an `idle` connection or a new one.
@@ -249,12 +258,6 @@ impl Failover {
             let response =
                 conn.read_head(&forward_interim).await.map_err(AttemptError::Exchange)?;
             edge.liveness.record_response();
-            if is_refusal(&response) {
-                edge.record_refusal(request.host());
-                if self.can_fail_over(request, edge) {
-                    return Err(AttemptError::Refused);
-                }
-            }
             let conn = conn.spawn_upload(&self.uploads, self.choose_timeout(request));
             Ok(response.map(|()| ActiveConnection { conn, edge: Arc::clone(edge), reuse }))
         });
@@ -269,7 +272,7 @@ impl Failover {
 
 /// Whether this is `front_refused`, or the 421 of an edge that lacks a rejected site. Edges have no
 /// other error of this type (RFC 9209).
-fn is_refusal(response: &Response<()>) -> bool {
+fn is_refusal(response: &Response<ActiveConnection>) -> bool {
     if !matches!(
         response.status(),
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::MISDIRECTED_REQUEST
@@ -319,7 +322,6 @@ impl AttemptError {
                 tracing::debug!(%edge, ?error, "an edge did not answer");
                 "closed the connection"
             }
-            Self::Refused => "does not accept this front door or this host",
             Self::Hung(limit) => {
                 let detail = format!(
                     "edge {edge} did not respond to probes for {limit:?}: see probe_timeout"
