@@ -59,23 +59,22 @@ pub(crate) async fn format_steps(
     let stored = stored.ok().flatten().map(|(value, _)| value);
     let is_stored = stored.is_some();
     let loss = timeout(PREVIEW_TIMEOUT, describe_loss(target, site, stored, &edit.toml)).await;
-    let warn = |file: &str| match &loss {
-        Ok(Some(loss)) if !edit.has_choices => loss.clone(),
-        _ => format!("{MAY_DROP}\nSee which: meridian site put {name} {file} --dry-run{flags}\n"),
-    };
+    let loss = loss.ok().flatten().filter(|_| !edit.has_choices);
     // After `site put`, saves of the watched file would have no effect.
     if let Some(file) = up.and_then(find_watched_file).filter(|_| !is_stored) {
         let file = escape_text(file);
         return format!(
             "The site file is {file}. meridian up applies it when you save it.\n{}",
-            warn("EDITED_COPY")
+            loss.unwrap_or_else(|| format!("{MAY_DROP}\n"))
         );
     }
+    let warning = loss.unwrap_or_else(|| {
+        format!("{MAY_DROP}\nSee which: meridian site put {name} site.toml --dry-run{flags}\n")
+    });
     let mut text = format!(
-        "If you have no site file: meridian site get {name}{flags} >site.toml\n{}{}\
+        "If you have no site file: meridian site get {name}{flags} >site.toml\n{}{warning}\
          Apply it: meridian site put {name} site.toml{flags}\n",
-        test("site.toml"),
-        warn("site.toml")
+        test("site.toml")
     );
     if goal == Goal::HitRatio
         && !is_stored
