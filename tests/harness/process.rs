@@ -145,7 +145,9 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("--- process {} on stderr:\n{}", self.pid(), self.stderr());
+            // Its folder may be gone, and a second panic would abort the test.
+            let log = std::fs::read(&self.stderr).unwrap_or_default();
+            eprintln!("--- process {} on stderr:\n{}", self.pid(), String::from_utf8_lossy(&log));
         }
         if !self.is_running() {
             return;

@@ -83,7 +83,7 @@ pub async fn serve(
     stop.run_until_cancelled(handover::wait_for(Step::Accepting)).await;
     // Cancel safe: a connection that was not accepted stays in the backlog.
     let next = async || (idle.acquire_permit(&slots.permits).await, listener.accept().await);
-    while let Some((permit, accepted)) = unless_stopped(&stop, next()).await {
+    while let Some((permit, accepted)) = handover::accept_unless_stopped(&stop, next()).await {
         while let Some(ended) = connections.try_join_next() {
             log_panic(ended);
         }
@@ -117,17 +117,6 @@ pub async fn serve(
             );
             connections.shutdown().await;
         }
-    }
-}
-
-/// Awaits `next`. `None` once this process has to stop, or another process has taken over
-/// accepting.
-async fn unless_stopped<T>(stop: &CancellationToken, next: impl Future<Output = T>) -> Option<T> {
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => None,
-        () = handover::wait_until_replaced() => None,
-        next = next => Some(next),
     }
 }
 

@@ -274,6 +274,20 @@ pub async fn wait_until_replaced() {
     REPLACED.cancelled().await;
 }
 
+/// Awaits `accept`. `None` once this process has to stop or is replaced, even if a connection is
+/// waiting: that one belongs to the new process.
+pub async fn accept_unless_stopped<T>(
+    stop: &CancellationToken,
+    accept: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        () = stop.cancelled() => None,
+        () = wait_until_replaced() => None,
+        accepted = accept => Some(accepted),
+    }
+}
+
 /// Held while this process announces the node to others, such as in the edge registry.
 #[derive(Debug)]
 pub struct AnnounceGuard {

@@ -91,9 +91,8 @@ impl<H: Handler> Listener<H> {
         let mut id = 0_u64;
         let mut outcome = Ok(());
         loop {
+            let accept = accept_with_permit(&socket, &self.slots);
             tokio::select! {
-                () = stop.cancelled() => break,
-                () = handover::wait_until_replaced() => break,
                 _ = sweep.tick() => {
                     self.sweep(&open);
                     self.sweep_idle(&mut idle);
@@ -106,8 +105,9 @@ impl<H: Handler> Listener<H> {
                         tasks.spawn(self.serve_connection(woken, id, &open, stop.clone()));
                     }
                 }
-                accepted = accept_with_permit(&socket, &self.slots) => match accepted {
-                    Ok((stream, client, permit)) => {
+                accepted = handover::accept_unless_stopped(&stop, accept) => match accepted {
+                    None => break,
+                    Some(Ok((stream, client, permit))) => {
                         id += 1;
                         self.handler.count_accepted();
                         let fresh = ParkedConnection { stream, idle: IdleState::new(client, permit, self.clock.millis()) };
@@ -116,7 +116,7 @@ impl<H: Handler> Listener<H> {
                         }
                         tasks.spawn(self.serve_connection(fresh, id, &open, stop.clone()));
                     }
-                    Err(error) => handle_accept_error(&error).await,
+                    Some(Err(error)) => handle_accept_error(&error).await,
                 },
             }
         }
