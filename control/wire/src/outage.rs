@@ -30,6 +30,9 @@ pub const REDIRECT_TARGET: &str = "redirect-target";
 /// A reason: the cache key has a parameter such as a click id, so that no copy fits the next visit.
 pub const TRACKING_PARAMETER: &str = "tracking-parameter";
 
+/// A reason: the URL is cached only for another `Accept`, `Accept-Language` or `User-Agent`.
+pub const NEGOTIATION: &str = "negotiation";
+
 /// Whether `reason` means that the result is unknown, rather than a failure.
 pub fn is_unknown(reason: &str) -> bool {
     [UNRECORDED, NEW_QUERIES, AT_SHIELD, "function"].contains(&reason)
@@ -97,6 +100,9 @@ pub struct Verdict {
     /// Whether it is an HTML page, even if it does not survive; `null` if the edge has seen no
     /// response for it.
     pub is_html: Option<bool>,
+    /// Which of `accept`, `accept-language` and `user-agent` select the response that survives.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub varies_by: Vec<String>,
     /// It redirects to this URL of the same site, in the form of `url`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,

@@ -130,6 +130,9 @@ pub struct Report {
     pub pages: PageSummary,
     /// The sites with an origin that is already failing.
     pub sites_in_outage: BTreeSet<String>,
+    /// The headers that select surviving responses, among `accept`, `accept-language` and `user-agent`.
+    /// Clients with a value that is not cached get less than is reported.
+    pub varies_by: BTreeSet<String>,
     /// The regions, by name.
     pub regions: Vec<RegionRow>,
     /// What does not survive or is unknown, largest share first.

@@ -9,7 +9,7 @@ import { buildQuery, describeUnreachable, getCluster } from "./traffic-common.js
  * @typedef {{ region: string } & Record<"now" | "after_1h" | "after_1d", number | null>} Region
  * @typedef {{ share: number, page_share: number, is_unknown: boolean, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
  * @typedef {{ url: string, regions: string[], missing: Record<string, string> }} Page
- * @typedef {{ pages: { checked: number, surviving: number, regions: Region[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], drained_edges: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
+ * @typedef {{ pages: { checked: number, surviving: number, regions: Region[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], drained_edges: string[], varies_by?: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
  */
 
 const TIMES = [["", "Now"], ["1h", "After 1 h"], ["1d", "After 1 d"]];
@@ -78,6 +78,7 @@ export function outagePage(page, { signal }) {
     note.textContent = `Checked ${many(report.checked_urls, "URL")} at ${clock(Date.now())}, covering ${percent(report.coverage)} of the requests since the edges started.`;
     if (report.unknown > 0) note.append(` For ${percent(report.unknown)} the result is unknown.`);
     note.append(...report.unchecked_shields.map((name) => ` The shield or peer ${name} was not queried.`));
+    if (report.varies_by?.length) note.append(` Some responses vary by ${report.varies_by.join(", ")}, and fail for clients whose value is not cached.`);
     if (report.drained_edges.length > 0) note.append(` Drained: ${report.drained_edges.join(", ")}. The figures show what their clients get at other edges.`);
     results.append(...drawReport(report));
   };

@@ -19,6 +19,7 @@ pub mod counts;
 pub mod findings;
 pub mod history;
 pub(crate) mod inputs;
+pub mod negotiation;
 pub mod outcome;
 pub(crate) mod recent_paths;
 pub mod response_counters;

@@ -316,3 +316,45 @@ async fn a_copy_serves_every_client_that_can_decode_it() {
         assert_eq!(report.status.success(), survives, "{report:?}");
     }
 }
+
+#[tokio::test]
+async fn a_seeded_variant_does_not_count_for_browsers() {
+    let origin = ScriptedOrigin::start().await;
+    let browser =
+        [("accept", "text/html"), ("accept-language", "en-GB, en;q=0.9"), ("user-agent", "A b")];
+    for (name, _) in browser {
+        let page = ok("page").header("content-type", "text/html");
+        origin.script(&format!("/{name}"), page.header("vary", &format!("Cookie, {name}")));
+    }
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let site = format!("default = true\norigin = '{}'\npreserve_host = true", origin.url());
+    append_to_site(&cluster, &site).await;
+    let url = |name: &str| format!("{}/{name}", cluster.file().site);
+    let returning = [&browser[..], &[COOKIE]].concat();
+    for (name, _) in browser {
+        Client::get_with(&url(name), &browser).await;
+        Client::get_with(&url(name), &returning).await;
+    }
+    let report = follow_advice(&cluster, &["outage"]).await;
+    for want in [": 0 of 3 pages", "negotiation: 100.0 %", "languages = [\"en\", \"de\"]"] {
+        assert!(report.contains(want), "{report}");
+    }
+    let report = cluster.run_ok(&["outage", "--url", &url("accept")]).await;
+    assert!(report.contains("Some responses vary by accept, and fail"), "{report}");
+
+    let file = cluster.home().join("site.toml");
+    let site = format!("languages = ['en', 'de']\n{}", fs::read_to_string(&file).unwrap());
+    fs::write(&file, site).unwrap();
+    append_to_site(&cluster, "").await;
+    cluster.run_ok(&["seed", &url("accept-language")]).await;
+    Client::get_with(&url("accept"), &browser).await;
+    let report = cluster.run_ok(&["outage"]).await;
+    assert!(report.contains(": 2 of 3 pages"), "{report}");
+    drop(origin);
+    for (name, _) in browser {
+        for headers in [&browser[..], &returning] {
+            let reply = Client::get_with(&url(name), headers).await;
+            assert_eq!(reply.status == 200, name != "user-agent", "{name}: {reply:?}");
+        }
+    }
+}

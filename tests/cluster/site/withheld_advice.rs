@@ -181,13 +181,20 @@ async fn reports_on_a_site_whose_visitors_all_have_sessions() {
 async fn a_redirect_to_a_login_form_gets_no_rule_and_no_seed() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/edit", status(302).header("location", "/login?next=/edit"));
+    origin.script("/old", status(301).header("location", "/login?next=/edit"));
+    origin.script("/account", ok("own").header("cache-control", "private"));
     origin.script("/login?next=/edit", ok("form").header("set-cookie", "sessionid=1"));
     let cluster =
         Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--console", "off"]).await;
-    for path in ["/edit", "/login?next=/edit"] {
+    for path in ["/edit", "/old", "/account", "/login?next=/edit"] {
         cluster.edge("fra").get(path).await;
     }
-    for (url, want) in [("/edit", "--url '/login?next=/edit'"), ("/login?next=/edit", "CSRF")] {
+    for (url, want) in [
+        ("/edit", "--url '/login?next=/edit'"),
+        ("/old", "redirect-target"),
+        ("/account", "private: 100.0 %"),
+        ("/login?next=/edit", "CSRF"),
+    ] {
         let report = cluster.run_ok(&["outage", "--url", url]).await;
         assert!(report.contains(want), "{report}");
         assert!(!report.contains("[[rule]]") && !report.contains("meridian seed"), "{report}");

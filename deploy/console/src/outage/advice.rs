@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_config::tracking::is_tracking_parameter;
 use meridian_control_wire::outage::{
-    AT_SHIELD, Fix, FixDetail, NEW_QUERIES, REDIRECT, REDIRECT_TARGET, TRACKING_PARAMETER,
-    UNRECORDED,
+    AT_SHIELD, Fix, FixDetail, NEGOTIATION, NEW_QUERIES, REDIRECT, REDIRECT_TARGET,
+    TRACKING_PARAMETER, UNRECORDED,
 };
 use meridian_control_wire::traffic::PARAMETER;
 
@@ -104,6 +104,12 @@ pub(super) fn summarize_failure(
         }
         TRACKING_PARAMETER => {
             "A tracking parameter is in the cache key, so each new value needs the origin"
+        }
+        NEGOTIATION => {
+            "The URL is cached, but not for the Accept, Accept-Language or User-Agent of these requests. \
+             Each value needs its own copy, which a request with it and without cookies makes, but no seed. \
+             For one copy per language, list yours at the top of the site file, as in languages = [\"en\", \"de\"]. \
+             A new seed then fetches the first of them"
         }
         REDIRECT => "The origin redirects without a TTL",
         REDIRECT_TARGET => "A redirect leads to these URLs, which are not served",

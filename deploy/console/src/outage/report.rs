@@ -195,6 +195,7 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
         .map(|(cause, group)| build_failure(cause, group, &totals, &findings, options))
         .collect();
     failures.sort_by(|one, other| other.share.total_cmp(&one.share));
+    let verdicts = findings.edges.iter().flat_map(|edge| &edge.verdicts);
     let drained = options.registry.iter().filter(|edge| edge.intent == Intent::Drained);
     Report {
         site: options.site.clone(),
@@ -208,6 +209,7 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
         share: compute_total_share(regions),
         pages: totals.summarize_pages(),
         sites_in_outage: totals.sites_in_outage.clone(),
+        varies_by: verdicts.flat_map(|verdict| verdict.varies_by.clone()).collect(),
         unknown: compute_share(unknown, checked),
         regions: regions.iter().map(|(name, counts)| build_region(name, counts)).collect(),
         failures,

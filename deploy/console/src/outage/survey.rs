@@ -250,7 +250,8 @@ impl<A: EdgeApi> Survey<'_, A> {
     ) {
         let query = &OutageQuery { any_query: false, ..query.clone() };
         let find_next = |verdict: &Verdict| {
-            verdict.location.clone().filter(|_| verdict.survives || verdict.reason == REDIRECT)
+            let has_fix = verdict.fix.is_some() || verdict.reason == REDIRECT;
+            verdict.location.clone().filter(|_| verdict.survives || has_fix)
         };
         let mut pending: Vec<Vec<(String, &mut Verdict)>> = Vec::new();
         for own in verdicts {
@@ -341,7 +342,8 @@ impl<A: EdgeApi> Survey<'_, A> {
 /// An edge that has not fetched a URL would advise a seed, of which another knows that it fails.
 fn share_reasons(verdicts: &mut [Vec<Verdict>]) {
     let is_uncacheable = |verdict: &&Verdict| {
-        [REDIRECT, "set-cookie", "no-lifetime", "no-validator"].contains(&&*verdict.reason)
+        [REDIRECT, "set-cookie", "no-lifetime", "no-validator", "private", "no-store"]
+            .contains(&&*verdict.reason)
     };
     let uncacheable = verdicts.iter().flatten().filter(is_uncacheable);
     let mut known: BTreeMap<_, _> = uncacheable.map(|it| (it.url.clone(), it.clone())).collect();
@@ -367,7 +369,8 @@ fn limit_to_target(redirect: &mut Verdict, target: &Verdict) {
         && target.fix.is_none()
         && target.reason != REDIRECT
         && !is_unknown(&target.reason);
-    let is_limited = |part: &Part| part.survives_after(end) || is_lost && part.reason == REDIRECT;
+    let has_fix = |part: &Part| part.fix.is_some() || part.reason == REDIRECT;
+    let is_limited = |part: &Part| part.survives_after(end) || is_lost && has_fix(part);
     for part in redirect.parts.iter_mut().filter(|it| it.is_redirect && is_limited(it)) {
         let limited = Part::new(part.requests, target);
         *part = Part {

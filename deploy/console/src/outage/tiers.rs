@@ -93,5 +93,6 @@ fn adopt_result(own: &mut Verdict, other: &Verdict, tier: &str) {
     own.is_page = other.is_page;
     own.is_html = own.is_html.max(other.is_html);
     own.location.clone_from(&other.location);
+    own.varies_by.clone_from(&other.varies_by);
     own.assets.clone_from(&other.assets);
 }

@@ -32,6 +32,17 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         checked += &format!(", covering {} of {all}", format_share(Some(report.coverage)));
     }
     let mut lines = vec![format_headline(report, args)];
+    if let Some(first) = report.varies_by.first().filter(|_| args.headers.is_empty()) {
+        let names = Vec::from_iter(report.varies_by.iter().cloned()).join(", ");
+        lines.extend([
+            format!(
+                "Some responses vary by {names}, and fail for clients whose value is not cached."
+            ),
+            format!(
+                "A seed sends no browser's value. To check one, add --header '{first}: VALUE'."
+            ),
+        ]);
+    }
     if !report.drained_edges.is_empty() {
         let edges = report.drained_edges.join(", ");
         lines.push(format!(
@@ -54,8 +65,7 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         lines.push(note.to_owned());
     }
     if args.headers.is_empty() {
-        let note =
-            "Any cached language or encoding counts, so clients that need another may get less.";
+        let note = "Any cached encoding counts, so clients that cannot decode it may get less.";
         lines.push(note.to_owned());
     }
     if args.after.is_none() && report.regions.iter().any(|row| row.after_1d < row.now) {

@@ -82,7 +82,7 @@ fn record_reason(
     let _first = task.leader.flight.not_stored.set(reason);
     let had_cookies = task.context.client.headers.contains_key(header::COOKIE);
     let is_public_redirect = is_redirect(status)
-        && matches!(reason.0, "status" | "no-lifetime")
+        && matches!(reason.0, "status" | "no-lifetime" | "no-validator")
         && task.context.identity().is_empty();
     let location =
         headers.get(header::LOCATION).filter(|to| is_public_redirect && to.len() <= MAX_LOCATION);

@@ -10,6 +10,7 @@ use http::{HeaderMap, StatusCode, header};
 use meridian_control_wire::traffic::{Cause, OTHER_NAME, TopList, TopRow};
 
 use crate::traffic::inputs::find_parameter_name;
+use crate::traffic::negotiation::parse_negotiation;
 use crate::traffic::top_lists::TopLists;
 
 /// Rows for each row of a top list, since a path can have many queries.
@@ -74,6 +75,8 @@ pub(crate) struct TargetSample<'a> {
     pub(crate) query: &'a [u8],
     /// The names of its cookies, each followed by `;`.
     pub(crate) cookies: &'a [u8],
+    /// The text of its `Negotiation`.
+    pub(crate) negotiation: &'a [u8],
     pub(crate) handling: Handling,
 }
 
@@ -85,6 +88,8 @@ pub struct Target {
     pub authority: String,
     pub cookies: Vec<String>,
     pub query: String,
+    /// The negotiation headers that the response varied by. An empty value means that it was absent.
+    pub negotiation: HeaderMap,
 }
 
 /// The recorded requests for one path.
@@ -109,13 +114,28 @@ impl Targets {
     }
 
     pub(crate) fn add(&self, sample: &TargetSample<'_>, requests: u64) {
-        let TargetSample { site, host, authority, path, query, cookies, handling } = *sample;
-        if query.is_empty() && cookies.is_empty() && handling == Handling::Cached {
+        let TargetSample { site, host, authority, path, query, cookies, negotiation, handling } =
+            *sample;
+        let is_plain = query.is_empty() && cookies.is_empty() && negotiation.is_empty();
+        if is_plain && handling == Handling::Cached {
             return;
         }
         let amounts = [(TopList::Requests, requests)];
         let code = handling.code().as_bytes();
-        let name = [host, path, b" ", code, b" ", authority, b" ", cookies, b" ", query];
+        let name = [
+            host,
+            path,
+            b" ",
+            code,
+            b" ",
+            authority,
+            b" ",
+            cookies,
+            b" ",
+            query,
+            b" ",
+            negotiation,
+        ];
         if site.len() + name.iter().map(|part| part.len()).sum::<usize>() < MAX_ROW {
             self.by_target.add(site, name, &amounts);
         }
@@ -144,16 +164,15 @@ fn read_rows(lists: &TopLists, site: Option<&str>) -> impl Iterator<Item = (Stri
 }
 
 fn parse_row(row: &str, requests: u64) -> Option<(&str, Target)> {
-    let mut fields = row.splitn(5, ' ');
+    let mut fields = row.splitn(6, ' ');
     let name = fields.next()?;
     let code = fields.next()?;
     let handling = Handling::ALL.into_iter().find(|handling| handling.code() == code)?;
     let authority = fields.next()?.to_owned();
     let cookies = fields.next()?.split_terminator(';').map(str::to_owned).collect();
-    Some((
-        name,
-        Target { requests, handling, authority, cookies, query: fields.next()?.to_owned() },
-    ))
+    let query = fields.next()?.to_owned();
+    let negotiation = parse_negotiation(fields.next()?);
+    Some((name, Target { requests, handling, authority, cookies, query, negotiation }))
 }
 
 /// Whether a response is an HTML page; `None` if it does not show what its URL normally has.
@@ -196,6 +215,7 @@ mod tests {
                 path: b"/a",
                 query: query.as_bytes(),
                 cookies: b"",
+                negotiation: b"",
                 handling: Handling::Cached,
             };
             targets.add(&sample, 1);

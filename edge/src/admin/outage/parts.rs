@@ -4,7 +4,9 @@
 use std::collections::{HashMap, HashSet};
 
 use http::{HeaderMap, HeaderValue, header};
-use meridian_control_wire::outage::{AT_SHIELD, Fix, NEW_QUERIES, Part, UNRECORDED, Verdict};
+use meridian_control_wire::outage::{
+    AT_SHIELD, Fix, NEGOTIATION, NEW_QUERIES, Part, UNRECORDED, Verdict,
+};
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::targets::{
@@ -15,6 +17,7 @@ use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::parse_target;
 use crate::admin::outage::verdict::{blame_tracking, failure_verdict, judge_url, resolve_get};
+use crate::admin::resolve::ResolvedUrl;
 
 /// With fewer cached queries, a path is assumed to have a fixed set of them, such as versions.
 const MIN_NEW_QUERIES: usize = 20;
@@ -49,8 +52,9 @@ pub(super) async fn judge_parts(
         // Such as a dropped parameter: what other edges have for the path also applies to these.
         let is_like_path = key == path.key
             && target.cookies.is_empty()
+            && verdict.reason != NEGOTIATION
             && match target.handling {
-                Handling::Cached => may_be_at_owner,
+                Handling::Cached => may_be_at_owner || target.query.is_empty(),
                 Handling::NotStored => target.query.is_empty(),
                 _ => false,
             };
@@ -65,7 +69,9 @@ pub(super) async fn judge_parts(
         if verdict.reason == UNRECORDED && target.handling != Handling::Bypass {
             varying.insert(&target.query);
         }
-        if may_be_at_owner || has_shield && matches!(&*verdict.reason, "not-cached" | "evicted") {
+        if may_be_at_owner
+            || has_shield && matches!(&*verdict.reason, "not-cached" | "evicted" | NEGOTIATION)
+        {
             verdict = failure_verdict(AT_SHIELD, None);
         }
         blame_tracking(&mut verdict, &key);
@@ -139,7 +145,7 @@ impl PathRequests<'_> {
     /// Judges a GET with cookies of these names, unless the operator has described the client.
     async fn judge_request(&self, recorded: &Target, cookies: &[String]) -> (Verdict, String) {
         let Self { edge, sites, site, path, .. } = self;
-        let Target { authority, query, .. } = recorded;
+        let Target { authority, query, negotiation, .. } = recorded;
         let any_variant = self.headers.is_empty();
         let mut headers = self.headers.clone();
         let line = cookies.iter().map(|name| format!("{name}=unknown")).collect::<Vec<_>>();
@@ -149,18 +155,42 @@ impl PathRequests<'_> {
         {
             headers.insert(header::COOKIE, line);
         }
+        for (name, value) in negotiation {
+            if any_variant && !value.is_empty() {
+                headers.insert(name, value.clone());
+            }
+        }
         let scheme = if authority.is_empty() { "" } else { "http://" };
         let separator = if query.is_empty() { "" } else { "?" };
         let url = format!("{scheme}{authority}{path}{separator}{query}");
         let Ok(target) = parse_target(&url) else {
             return (failure_verdict("invalid-url", None), String::new());
         };
-        match resolve_get(edge, sites, site, target, headers).await {
-            Ok((resolved, probe)) => {
-                let (verdict, _) = judge_url(edge, &resolved, &probe, any_variant);
-                (verdict, resolved.key)
-            }
-            Err(reason) => (failure_verdict(reason, None), String::new()),
+        let (mut resolved, probe) = match resolve_get(edge, sites, site, target, headers).await {
+            Ok(found) => found,
+            Err(reason) => return (failure_verdict(reason, None), String::new()),
+        };
+        let (best, _) = judge_url(edge, &resolved, &probe, any_variant);
+        if !best.survives || !any_variant || negotiation.is_empty() {
+            return (best, resolved.key);
         }
+        retain_negotiated(&mut resolved, negotiation, &probe.headers);
+        let (own, _) = judge_url(edge, &resolved, &probe, any_variant);
+        (if own.survives { own } else { failure_verdict(NEGOTIATION, None) }, resolved.key)
+    }
+}
+
+/// Keeps the variants that fit `request` in the `recorded` headers.
+fn retain_negotiated(resolved: &mut ResolvedUrl<'_>, recorded: &HeaderMap, request: &HeaderMap) {
+    resolved.variants.retain(|stored| {
+        let (mut selecting, _) = stored.head().vary.to_headers();
+        for name in recorded.keys() {
+            selecting.remove(name);
+            selecting.extend(request.get(name).map(|value| (name.clone(), value.clone())));
+        }
+        stored.head().vary.matches(&selecting)
+    });
+    if let Some(cookieless) = &mut resolved.cookieless {
+        retain_negotiated(cookieless, recorded, request);
     }
 }

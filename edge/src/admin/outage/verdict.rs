@@ -22,6 +22,7 @@ use meridian_edge_proxy::site::fallback::{
 };
 use meridian_edge_proxy::site::{Site, Sites, evaluate};
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::traffic::negotiation::NEGOTIATION_HEADERS;
 use meridian_edge_proxy::traffic::targets::is_html_page;
 use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
 use meridian_edge_semantics::decide::{Decision, Lookup};
@@ -147,7 +148,11 @@ fn complete_verdict(
     if verdict.fix.is_some() || verdict.reason == REDIRECT {
         verdict.fix_detail = describe_fix(resolved, probe, stored.as_ref(), edge.clock.now());
     }
-    if verdict.survives || verdict.reason == REDIRECT {
+    if let Some(stored) = stored.as_ref().filter(|_| verdict.survives) {
+        let names = stored.head().vary.names().filter(|name| NEGOTIATION_HEADERS.contains(name));
+        verdict.varies_by = names.map(ToString::to_string).collect();
+    }
+    if verdict.survives || verdict.fix.is_some() || verdict.reason == REDIRECT {
         verdict.location = find_location(edge, resolved, stored.as_ref());
     }
     let verdict = add_tiers(edge, resolved, stored.as_ref(), verdict);

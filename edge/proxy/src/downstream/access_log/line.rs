@@ -17,7 +17,6 @@ use crate::downstream::access_log::queue::CoreQueue;
 use crate::downstream::access_log::traffic_report::{RequestExtras, report_request};
 use crate::traffic::TrafficSample;
 use crate::traffic::outcome::Outcome;
-use crate::traffic::targets::is_html_page;
 
 /// The status logged if the client disconnected before there was a response. This is nginx's
 /// convention, which log tools recognize.
@@ -139,7 +138,7 @@ impl PendingLine {
 
     pub(crate) fn record_response<B>(&mut self, response: &Response<B>) {
         if self.targets.sample.is_some() {
-            self.extras.is_html = is_html_page(response.status(), response.headers());
+            self.extras.read_response(response.status(), response.headers());
         }
     }
 

@@ -1,6 +1,6 @@
 //! Reports a finished request to the top lists and the live tails.
 
-use http::{HeaderMap, Uri};
+use http::{HeaderMap, StatusCode, Uri};
 use meridian_control_wire::traffic::{TailLine, TopList};
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::host;
@@ -9,7 +9,8 @@ use crate::downstream::access_log::entry::{EntryView, TextField};
 use crate::tls::unix_time;
 use crate::traffic::TrafficSample;
 use crate::traffic::inputs::{MAX_NAME, filter_name};
-use crate::traffic::targets::{Handling, TargetSample, format_parameter_names};
+use crate::traffic::negotiation::Negotiation;
+use crate::traffic::targets::{Handling, TargetSample, format_parameter_names, is_html_page};
 use crate::traffic::top_lists::PathNote;
 
 /// Longer URLs are truncated in a live tail.
@@ -24,19 +25,26 @@ pub(super) struct RequestExtras {
     authority: String,
     /// The names of the cookies, each followed by `;`.
     cookies: String,
-    pub(super) is_html: Option<bool>,
+    negotiation: Negotiation,
+    is_html: Option<bool>,
 }
 
 impl RequestExtras {
     pub(super) fn read_request(&mut self, target: &Uri, headers: &HeaderMap) {
         host::authority(target, headers).unwrap_or_default().clone_into(&mut self.authority);
         self.is_html = None;
+        self.negotiation.read_request(headers);
         self.cookies.clear();
         for cookie in list_cookies(headers).take(MAX_COOKIES) {
             // Rules match the start of long names, such as `wordpress_logged_in_HASH`.
             let start = cookie.name.get(..MAX_NAME).unwrap_or(cookie.name);
             self.cookies.extend([cookie.value.and(filter_name(start)).unwrap_or("other"), ";"]);
         }
+    }
+
+    pub(super) fn read_response(&mut self, status: StatusCode, headers: &HeaderMap) {
+        self.is_html = is_html_page(status, headers);
+        self.negotiation.read_response(headers);
     }
 }
 
@@ -63,6 +71,7 @@ fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &Request
         authority: extras.authority.as_bytes(),
         // Hits are many, and each combination of names would take a row.
         cookies: if cause.is_some() { extras.cookies.as_bytes() } else { b"" },
+        negotiation: if cause.is_some() { extras.negotiation.text.as_bytes() } else { b"" },
         handling: Handling::classify(
             cause,
             view.text(TextField::Method),
