@@ -230,7 +230,7 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
         region_cache: (edges > 1)
             .then(|| simulation.simulate_peers(&hits, forecaster.policy, edges)),
         disk: simulation.simulate_disks(&resolve_sizes(&options.disk, total_size)),
-        forecast: forecaster.build_forecast(total_size),
+        forecast: forecaster.build_forecast(total_size, &summary),
         assumptions,
     })
 }

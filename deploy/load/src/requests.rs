@@ -45,6 +45,8 @@ pub(crate) struct Read {
     pub(crate) is_counted: bool,
     /// A write has invalidated the object since the previous request at this cache.
     pub(crate) is_invalidated: bool,
+    /// The log shows a miss for the whole object.
+    pub(crate) has_missed: bool,
 }
 
 impl Read {
@@ -168,8 +170,8 @@ pub(crate) struct SampledTrace {
     pub(crate) weights: Vec<u64>,
     /// The cacheability and TTL of each object.
     pub(crate) reuse: Vec<Freshness>,
-    /// The objects that missed repeatedly in the log, and never hit.
-    pub(crate) never_hit: HashSet<u32>,
+    /// Some object missed repeatedly in the log, and never hit.
+    pub(crate) has_hitless_object: bool,
     /// `sizes` are in bytes; otherwise each object counts as 1.
     pub(crate) is_sized: bool,
     /// The sample contains one in `2^sample_shift` objects.
@@ -334,7 +336,7 @@ impl TraceBuilder {
             sizes: sizes.map(|size| size.unwrap_or(fallback)).collect(),
             weights: Vec::new(),
             reuse: self.infer_freshness(),
-            never_hit: self.list_never_hit(),
+            has_hitless_object: self.has_hitless_object(),
             is_sized: default.is_some() || mean.is_some(),
             sample_shift: self.sample_shift,
             slicing: self.choose_slicing(),
@@ -366,7 +368,8 @@ impl TraceBuilder {
             let fetched_at = fetch_times.entry((event.cache, object)).or_insert(event.time);
             match logged {
                 Outcome::Hit => reuse.ttl = reuse.ttl.max((event.time - *fetched_at).floor() + 1.0),
-                Outcome::Shared | Outcome::Miss => *fetched_at = event.time,
+                Outcome::Shared | Outcome::Miss | Outcome::Variant => *fetched_at = event.time,
+                Outcome::Bypass => {}
                 Outcome::Expired => {
                     reuse.lacks_headers = false;
                     *fetched_at = event.time;
@@ -376,20 +379,20 @@ impl TraceBuilder {
         all
     }
 
-    fn list_never_hit(&self) -> HashSet<u32> {
+    fn has_hitless_object(&self) -> bool {
         let mut missed = HashSet::new();
         let mut repeated = HashSet::new();
         let mut cached = HashSet::new();
         for event in &self.events {
             let Some(logged) = event.logged else { continue };
             let Some(&object) = self.numbers.get(&event.key) else { continue };
-            if matches!(logged, Outcome::Hit | Outcome::Shared) {
+            if logged.is_hit() {
                 cached.insert(object);
             } else if event.part.is_none() && !missed.insert((event.cache, object)) {
                 repeated.insert(object);
             }
         }
-        &repeated - &cached
+        !repeated.is_subset(&cached)
     }
 
     /// The size of an object, if it is cached in slices. Without ranges, slices would change little.
@@ -420,6 +423,8 @@ impl TraceBuilder {
                 continue;
             }
             let is_invalidated = !written.is_empty() && written.remove(&(event.cache, object));
+            let has_missed =
+                event.part.is_none() && event.logged.is_some_and(|logged| !logged.is_hit());
             let sliced = self.find_sliced_size(object);
             let size = sliced.or(trace.sizes.get(object as usize).copied()).unwrap_or(0);
             let range = event.part.as_ref().map_or(0..size, |part| part.locate(size));
@@ -435,7 +440,8 @@ impl TraceBuilder {
                     written.insert((event.cache, object)); // it still applies to the whole file
                 }
                 let is_invalidated = is_invalidated && part.is_none();
-                let read = Read { bytes: length as f64, is_counted: true, is_invalidated };
+                let read =
+                    Read { bytes: length as f64, is_counted: true, is_invalidated, has_missed };
                 trace.append_read(event, part.unwrap_or(object), read);
                 continue;
             };
@@ -448,7 +454,7 @@ impl TraceBuilder {
                 trace.append_read(
                     event,
                     slice,
-                    Read { bytes, is_counted: index == 0, is_invalidated },
+                    Read { bytes, is_counted: index == 0, is_invalidated, has_missed },
                 );
             }
         }

@@ -124,17 +124,29 @@ impl<'a> SimulatedCache<'a> {
         self.upscale_hits(self.replay(policy, self.trace.scaled(capacity), reuse))
     }
 
-    /// Like `count_hits_with`, if the origin sends the body of each expired response again.
-    pub(crate) fn count_hits_without_validators(
-        &self,
-        policy: Policy,
-        capacity: u64,
-        reuse: &[Freshness],
-    ) -> Traffic {
-        let outcomes = self.list_outcomes(policy, self.trace.scaled(capacity), reuse);
+    /// The hits if no object has more of them than in the log, and the origin sends the body of each
+    /// expired response again.
+    pub(crate) fn count_min_hits(&self, policy: Policy, capacity: u64) -> Traffic {
+        // Counted by object, because the simulation may expire it at other times than the log did.
+        let mut allowed = vec![0_i64; self.trace.sizes.len()];
+        for (object, .., read) in self.requests.iter() {
+            if let Some(count) = allowed.get_mut(object as usize) {
+                *count += i64::from(!read.has_missed);
+            }
+        }
+        let mut take_hit = |object: u32| {
+            allowed.get_mut(object as usize).is_some_and(|count| {
+                *count -= 1;
+                *count >= 0
+            })
+        };
+        let outcomes = self.list_outcomes(policy, self.trace.scaled(capacity), &self.trace.reuse);
         self.upscale_hits(Traffic::sum(outcomes.map(|(result, object, read)| {
-            let is_expired = matches!(result.outcome, CacheOutcome::Stale | CacheOutcome::Expired);
-            let outcome = if is_expired { CacheOutcome::Evicted } else { result.outcome };
+            let outcome = match result.outcome {
+                CacheOutcome::Hit if !take_hit(object) => CacheOutcome::Uncacheable,
+                CacheOutcome::Stale | CacheOutcome::Expired => CacheOutcome::Evicted,
+                other => other,
+            };
             read.count_saved(outcome, self.size(object))
         })))
     }

@@ -3,6 +3,7 @@
 //! `host user name [10/Oct/2000:13:55:36 -0700] "GET /a.gif HTTP/1.0" 200 2326 ...`
 
 use crate::log_entry::{LogEntry, ParsedLine, split_request_line};
+use crate::outcome::Outcome;
 use crate::time::parse_datetime;
 
 pub(crate) const COLUMNS: &str = "vhost client user time request status bytes referer user_agent";
@@ -33,7 +34,7 @@ pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
     let words: Vec<&str> = prefix.split_ascii_whitespace().collect();
     let client = words.len().checked_sub(3).and_then(|index| words.get(index)).or(words.first());
     Some(LogEntry {
-        outcome: None,
+        outcome: find_outcome(rest),
         method: Some(method),
         host: find_virtual_host(&words),
         range: None,
@@ -45,6 +46,13 @@ pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
         client: client.copied(),
         time: Ok(parse_datetime(time)?),
     })
+}
+
+/// A cache status that a custom format appends: `HIT`, `"HIT"` or `cache=HIT`.
+fn find_outcome(after_request: &str) -> Option<&str> {
+    // Clients choose the two quoted values of the combined format.
+    let appended = after_request.splitn(5, '"').nth(4).unwrap_or(after_request);
+    appended.split([' ', '"', '=']).find(|word| Outcome::parse(word).is_some())
 }
 
 /// The word before the client, unless it is a prefix of syslog or the address of a proxy.

@@ -126,7 +126,7 @@ pub(crate) fn log_column(name: &str) -> Option<Column> {
         "outcome" | "meridianoutcome" | "upstreamcachestatus" | "cachecachestatus" => {
             (Field::Outcome, 0)
         }
-        "cache" | "cachestatus" => (Field::Outcome, 1),
+        "cache" | "cachestatus" | "xedgeresulttype" | "responsestate" => (Field::Outcome, 1),
         "fastlyisedge" => (Field::IsEdge, 0),
         "args" | "querystring" | "csuriquery" => (Field::Query, 0),
         "query" | "urlquery" => (Field::Query, 1),

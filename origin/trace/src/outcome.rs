@@ -1,7 +1,7 @@
 //! What the cache that wrote a log did with a request.
 
 /// The outcome in a log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     /// A fresh response was cached.
     Hit,
@@ -9,23 +9,35 @@ pub enum Outcome {
     Shared,
     /// A cached response had to be revalidated or replaced.
     Expired,
+    /// The URL was cached only for other headers or cookies.
+    Variant,
+    /// The request did not use the cache.
+    Bypass,
     /// The request went upstream for another reason.
     Miss,
 }
 
 impl Outcome {
-    /// Reads the words of Meridian, nginx and Cloudflare.
+    /// Whether the client caused no fetch that it had to wait for.
+    pub fn is_hit(self) -> bool {
+        matches!(self, Self::Hit | Self::Shared)
+    }
+
+    /// Reads the words of Meridian, nginx, Varnish, Cloudflare, CloudFront and Fastly.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if text == "STALE" {
             return Some(Self::Shared); // nginx has served it, while our `stale` is a revalidation
         }
-        Some(match text.to_ascii_lowercase().as_str() {
-            "hit" => Self::Hit,
+        let text = text.to_ascii_lowercase();
+        // Fastly appends how its servers cooperated.
+        let end = ["-cluster", "-wait"].into_iter().filter_map(|suffix| text.find(suffix)).min();
+        Some(match text.get(..end.unwrap_or(text.len()))? {
+            "hit" | "originshieldhit" => Self::Hit,
             "hit-stale" | "collapsed" | "updating" => Self::Shared,
-            "stale" | "expired" | "revalidated" => Self::Expired,
-            "miss" | "uri-miss" | "vary-miss" | "partial" | "request" | "bypass" | "dynamic" => {
-                Self::Miss
-            }
+            "stale" | "expired" | "revalidated" | "refreshhit" => Self::Expired,
+            "vary-miss" => Self::Variant,
+            "request" | "bypass" | "dynamic" | "pass" | "hitpass" => Self::Bypass,
+            "miss" | "uri-miss" | "partial" => Self::Miss,
             _ => return None,
         })
     }

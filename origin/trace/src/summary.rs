@@ -22,9 +22,8 @@ pub struct Summary {
     /// The number of requests that lack each value.
     gaps: BTreeMap<Gap, u64>,
     has_queries: bool,
-    /// The requests that have an outcome, and the hits among them.
-    outcomes: u64,
-    hits: u64,
+    /// The number of requests with each outcome.
+    outcomes: BTreeMap<Outcome, u64>,
 }
 
 /// A value that a request lacks.
@@ -65,8 +64,9 @@ impl Summary {
             return;
         }
         self.requests += 1;
-        self.outcomes += u64::from(row.outcome.is_some());
-        self.hits += u64::from(matches!(row.outcome, Some(Outcome::Hit | Outcome::Shared)));
+        if let Some(outcome) = row.outcome {
+            *self.outcomes.entry(outcome).or_default() += 1;
+        }
         self.has_queries |= row.path.query().is_some();
         if let Some(host) = &row.host {
             self.add_host(host.as_str());
@@ -99,8 +99,9 @@ impl Summary {
             self.columns.record(&name, column);
         }
         self.requests += other.requests;
-        self.outcomes += other.outcomes;
-        self.hits += other.hits;
+        for (outcome, count) in other.outcomes {
+            *self.outcomes.entry(outcome).or_default() += count;
+        }
         self.skipped += other.skipped;
         other.hosts.iter().for_each(|host| self.add_host(host));
         for (gap, count) in other.gaps {
@@ -114,6 +115,18 @@ impl Summary {
         self.hosts.len() > 1
     }
 
+    /// The share of the logged outcomes that `matches` accepts. `None`: the log has no outcomes.
+    pub fn find_share(&self, matches: impl Fn(Outcome) -> bool) -> Option<f64> {
+        let all: u64 = self.outcomes.values().sum();
+        let matching = self.outcomes.iter().filter(|(outcome, _)| matches(**outcome));
+        (all > 0).then(|| matching.map(|(_, count)| count).sum::<u64>() as f64 / all as f64)
+    }
+
+    /// The share of the requests that have no outcome.
+    pub fn find_unknown_share(&self) -> f64 {
+        1.0 - self.outcomes.values().sum::<u64>() as f64 / self.requests.max(1) as f64
+    }
+
     /// The lines for a report. The first is a heading for the others.
     pub fn describe(&self) -> Vec<String> {
         let formats = Vec::from_iter(self.formats.iter().copied()).join(" and ");
@@ -125,11 +138,11 @@ impl Summary {
             let examples = Vec::from_iter(self.hosts.iter().take(2).cloned()).join(" and ");
             lines.push(format!("hosts: {count}{more}, such as {examples}"));
         }
-        if self.outcomes > 0 {
-            let share = self.hits as f64 / self.outcomes as f64 * 100.0;
+        if let Some(share) = self.find_share(Outcome::is_hit) {
+            let count: u64 = self.outcomes.values().sum();
             lines.push(format!(
-                "hits in the log itself: {share:.2} % of {} requests",
-                self.outcomes
+                "hits in the log itself: {:.2} % of {count} requests",
+                share * 100.0
             ));
         }
         if self.skipped > 0 {

@@ -1,6 +1,9 @@
 //! The main result of a plan: the hit ratio of one cache, the causes of its misses, and the gain
 //! from a longer TTL or more memory.
 
+use meridian_origin_trace::outcome::Outcome;
+use meridian_origin_trace::summary::Summary;
+
 use crate::expiry::{CacheOutcome, Freshness};
 use crate::plan::results::{Forecast, HitRatios, Misses, Point, TtlCurve, TtlPoint};
 use crate::plan::simulation::{Simulation, parallel_map};
@@ -14,6 +17,9 @@ const TTLS: [u64; 5] = [60, 600, 3_600, 86_400, 604_800];
 /// Min gain in hit ratio that is worth suggesting.
 const MIN_GAIN: f64 = 0.01;
 
+/// Max difference from the log's own hit ratio that needs no warning.
+const MAX_DIFFERENCE: f64 = 0.02;
+
 /// Simulates the cache for which the forecast is made.
 pub(super) struct Forecaster<'a> {
     pub(super) simulation: &'a Simulation<'a>,
@@ -25,7 +31,7 @@ pub(super) struct Forecaster<'a> {
 
 impl Forecaster<'_> {
     /// `total_size` is the memory needed for all objects.
-    pub(super) fn build_forecast(&self, total_size: u64) -> Forecast {
+    pub(super) fn build_forecast(&self, total_size: u64, log: &Summary) -> Forecast {
         let reuse = &self.simulation.requests.reuse;
         let ratios = self.simulate(self.memory, reuse);
         let is_better = |other: &HitRatios| other.hit_ratio >= ratios.hit_ratio + MIN_GAIN;
@@ -39,7 +45,9 @@ impl Forecaster<'_> {
             .map(|memory| Point { memory, ratios: self.simulate(memory, reuse) })
             .find(|point| is_better(&point.ratios));
         let worst = self.simulate_worst_case();
-        let has_logged_misses = !self.simulation.requests.never_hit.is_empty();
+        let has_logged_misses = self.simulation.requests.has_hitless_object
+            || worst.hit_ratio + MIN_GAIN < ratios.hit_ratio;
+        let misses = self.count_misses();
         Forecast {
             policy: self.policy.to_string(),
             memory: self.memory,
@@ -47,7 +55,9 @@ impl Forecaster<'_> {
             models_expiry: self.has_ttls && self.has_times,
             min_hit_ratio: has_logged_misses.then_some(worst.hit_ratio),
             min_byte_hit_ratio: worst.byte_hit_ratio,
-            misses: self.count_misses(),
+            logged_hit_ratio: log.find_share(Outcome::is_hit),
+            warning: explain_difference(ratios.hit_ratio, misses, log),
+            misses,
             longer_ttl,
             more_memory,
             other_ttls,
@@ -55,18 +65,12 @@ impl Forecaster<'_> {
         }
     }
 
-    /// A log does not show whether a URL lacked only a TTL, or its headers forbid caching.
+    /// A log does not show whether a miss was due to the settings, or to cookies and headers.
     /// Nor does it show whether a response has a validator.
     fn simulate_worst_case(&self) -> HitRatios {
-        let trace = self.simulation.requests;
-        let mut reuse = trace.reuse.clone();
-        for (object, reuse) in (0..).zip(&mut reuse) {
-            reuse.is_cacheable &= !trace.never_hit.contains(&reuse.file.unwrap_or(object));
-        }
         let caches = self.simulation.caches.iter();
-        let hits = caches
-            .map(|cache| cache.count_hits_without_validators(self.policy, self.memory, &reuse));
-        self.simulation.ratios(Traffic::sum(hits), trace.total())
+        let hits = caches.map(|cache| cache.count_min_hits(self.policy, self.memory));
+        self.simulation.ratios(Traffic::sum(hits), self.simulation.requests.total())
     }
 
     /// The candidate TTLs that would change the result.
@@ -122,4 +126,49 @@ impl Forecaster<'_> {
         }
         misses
     }
+}
+
+/// A warning if the log's own hit ratio is far from the `planned` one. It blames the kind of miss in
+/// which the two differ most.
+fn explain_difference(planned: f64, misses: Misses, log: &Summary) -> Option<String> {
+    let logged = log.find_share(Outcome::is_hit)?;
+    let difference = (planned - logged).abs();
+    if difference <= MAX_DIFFERENCE {
+        return None;
+    }
+    let share = |wanted: Outcome| log.find_share(|outcome| outcome == wanted).unwrap_or_default();
+    let expired = share(Outcome::Expired) - misses.expired;
+    let bypassed = share(Outcome::Bypass) - misses.uncacheable;
+    let absent = share(Outcome::Miss) - misses.first - misses.invalidated;
+    let causes = if planned > logged {
+        vec![
+            (
+                share(Outcome::Variant),
+                "responses vary by headers such as Cookie or Accept-Language",
+            ),
+            (bypassed, "requests bypassed the cache, for example those of logged-in users"),
+            (expired, "responses had shorter TTLs than in the plan, or no-cache"),
+            (
+                absent - misses.evicted + bypassed.min(0.0),
+                "responses were not cached (cookies, private, no TTL), or the log has several caches or omits queries",
+            ),
+        ]
+    } else {
+        vec![
+            (misses.served_stale, "the log counts stale responses as hits, and the plan does not"),
+            (-expired, "responses had longer TTLs than in the plan"),
+            (-bypassed - absent.max(0.0), "the site does not cache URLs that had hits"),
+            (misses.evicted, "the plan has less memory"),
+            (-absent, "the cache was already filled when the log began, or ignored parameters"),
+        ]
+    };
+    let causes = causes
+        .into_iter()
+        .chain([(log.find_unknown_share(), "many requests in the log have no cache status")]);
+    let (_, cause) = causes.max_by(|(one, _), (other, _)| one.total_cmp(other))?;
+    Some(format!(
+        "The log itself shows {:.2} % hits, not {:.2} %.\nLikely cause: {cause}.",
+        logged * 100.0,
+        planned * 100.0
+    ))
 }

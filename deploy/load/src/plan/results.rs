@@ -53,8 +53,14 @@ pub struct Forecast {
     pub ratios: HitRatios,
     /// Whether TTLs and times are known. If not, the ratios are upper limits.
     pub models_expiry: bool,
-    /// The hit ratio if the URLs that always missed in the log cannot be cached. Absent if the log
-    /// shows no such URL.
+    /// The hit ratio that the log itself shows. Absent if it has no cache status.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logged_hit_ratio: Option<f64>,
+    /// The likely cause, if that differs from the prediction by more than two percentage points.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// The hit ratio if no URL has more hits than in the log. Absent if the plan explains the log's
+    /// misses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_hit_ratio: Option<f64>,
     /// The byte hit ratio if, in addition, the origin never answers a revalidation with 304. All

@@ -404,3 +404,34 @@ fn only_a_successful_write_invalidates_its_url() {
     let forecast = planned(log, |_| {}).forecast;
     assert_eq!((forecast.ratios.hit_ratio, forecast.misses.invalidated), (0.5, 0.25));
 }
+
+#[test]
+fn a_plan_is_compared_with_the_hits_in_its_log() {
+    let up = r#"2000-10-10T20:55:36.000000Z ::1 "GET /" 200 WORD 9 0.1"#;
+    let nginx =
+        r#"::1 - - [10/Oct/2000:13:55:36 +0000] "GET / HTTP/1.1" 200 9 "-" "a hit" cs=WORD"#;
+    let fastly = r#"{"url":"/","response_state":"WORD-CLUSTER"}"#;
+    let cloudfront = r#"{"cs-uri-stem":"/","x-edge-result-type":"WORD"}"#;
+    for (format, words, logged, min, cause) in [
+        (up, "uri-miss hit hit hit", 0.75, None, None),
+        (up, "uri-miss vary-miss hit vary-miss", 0.25, Some(0.25), Some("Accept-Language")),
+        (up, "uri-miss uri-miss uri-miss hit", 0.25, Some(0.25), Some("not cached")),
+        (up, "hit hit hit hit", 1.0, None, Some("already filled")),
+        (nginx, "MISS BYPASS HIT HIT", 0.5, Some(0.5), Some("bypassed")),
+        (fastly, "MISS PASS HIT HIT", 0.5, Some(0.5), Some("bypassed")),
+        (cloudfront, "Miss Hit RefreshHit Hit", 0.5, Some(0.5), Some("shorter TTLs")),
+    ] {
+        let log: String =
+            words.split(' ').map(|word| format.replace("WORD", word) + "\n").collect();
+        let plan = planned(&log, |_| {});
+        let text = render_forecast(&plan);
+        assert_eq!(
+            (plan.forecast.logged_hit_ratio, plan.forecast.min_hit_ratio),
+            (Some(logged), min),
+            "{text}"
+        );
+        let lines: Vec<&str> = skip_input(&text).lines().collect();
+        assert_eq!(lines[1].starts_with("WARNING: The log itself"), cause.is_some(), "{text}");
+        assert!(lines[2].contains(cause.unwrap_or_default()), "{text}");
+    }
+}

@@ -76,6 +76,15 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         if plan.regions.is_empty() { "" } else { " in each region" },
         if forecast.models_expiry { "" } else { ", if nothing expires" },
     )];
+    if let Some(warning) = &forecast.warning {
+        lines.extend(format!("WARNING: {warning}").lines().map(str::to_owned));
+    }
+    if min.is_some() {
+        lines.push(
+            "Expect the lower figure, unless your settings remove the cause of the log's misses."
+                .to_owned(),
+        );
+    }
     if min_bytes.is_some() && forecast.misses.expired + forecast.misses.served_stale > 0.0 {
         lines.push(NEEDS_VALIDATORS.to_owned());
     }
@@ -89,7 +98,7 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
     if forecast.min_hit_ratio.is_some() {
         gives = "gives at most";
         lines.push(
-            "Some URLs always missed in the log. A TTL may not help them: see meridian traffic misses."
+            "Some URLs kept missing in the log. A TTL may not help them: see meridian traffic misses."
                 .to_owned(),
         );
     }
@@ -109,7 +118,7 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         || "More memory gains less than one point.".to_owned(),
         |point| {
             format!(
-                "More memory ({}) gives {}.",
+                "More memory ({}) {gives} {}.",
                 format_memory(plan.unit, point.memory),
                 percent(&point.ratios)
             )

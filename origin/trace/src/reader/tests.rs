@@ -352,8 +352,9 @@ fn logs_of_all_servers_read_alike() {
             "exported" | "alb" | "fastly" => "shop.example".parse().ok(),
             _ => None,
         };
+        let outcome = (server == "cloudfront").then_some(crate::outcome::Outcome::Hit);
         let want: Vec<Row> =
-            want.iter().map(|row| Row { host: host.clone(), ..row.clone() }).collect();
+            want.iter().map(|row| Row { host: host.clone(), outcome, ..row.clone() }).collect();
         let cut = log.get(1..).unwrap();
         let forms = [log.to_owned(), log.replace('\n', "\r\n"), format!("\u{feff}{log}\n\n")];
         for text in forms {
