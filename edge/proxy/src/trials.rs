@@ -3,6 +3,7 @@
 //! For `meridian site try`. Requests only queue a copy of themselves ([`shadow`]), so nothing here
 //! affects a response. The replay ([`simulation`]) runs on a thread that serves no clients.
 
+mod parts;
 pub(crate) mod shadow;
 mod simulation;
 
@@ -293,7 +294,9 @@ fn count_outcome(counts: &mut TrialCounts, outcome: &SimulatedOutcome) {
     match outcome {
         SimulatedOutcome::Rejected => counts.refused += 1,
         SimulatedOutcome::Redirected => counts.redirected += 1,
-        SimulatedOutcome::Cached(cached) => counts.hits += u64::from(cached.hit.is_some()),
+        SimulatedOutcome::Cached(cached) => {
+            counts.hits += u64::from(cached.hit.is_some() && !cached.lacks_bytes)
+        }
         SimulatedOutcome::Uncached => {}
     }
 }

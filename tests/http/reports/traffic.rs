@@ -10,6 +10,8 @@ use meridian_tests::traffic::{check_causes, read_traffic, read_trial, start_tria
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
+use crate::caching::origin_file::{File, bytes};
+
 const FRESH: &str = "max-age=3600";
 
 fn answer(seen: &ReceivedRequest) -> Script {
@@ -194,6 +196,33 @@ async fn a_trial_predicts_the_hits_of_conditional_requests() {
         );
     }
     assert_eq!(hits, 4);
+}
+
+#[tokio::test]
+async fn a_trial_counts_a_range_as_a_hit_only_if_its_bytes_are_cached() {
+    let (origin, edge) = start(|edge| edge.site[0].range_skip = "1KiB".parse().unwrap()).await;
+    File::at(&origin, "/film", bytes(3 << 20, 1), "\"a\"").says("cache-control", FRESH);
+    let site = propose(json!({ "name": "default", "range_fill": "slices" }));
+    start_trial(edge.admin(), "default", &site).await;
+    // The current site caches each range alone, and the proposed one its slice of 1 MiB.
+    let steps = [(5_000, [0, 0]), (9_000, [0, 1]), (2_500_000, [0, 1]), (5_000, [1, 2])];
+    for (sent, (first, want)) in (1..).zip(steps) {
+        edge.get_with("/film", &[("range", &format!("bytes={first}-{}", first + 99))]).await;
+        let trial = wait_for_trial(&edge, sent).await;
+        assert_eq!(json!([trial["current"]["hits"], trial["proposed"]["hits"]]), json!(want));
+    }
+    assert_eq!(origin.requests("/film").len(), 3);
+}
+
+#[tokio::test]
+async fn a_post_invalidates_its_url_in_a_trial() {
+    let (_origin, edge) = start(|_| {}).await;
+    start_trial(edge.admin(), "default", &propose(json!({ "name": "default" }))).await;
+    let steps = [(Method::GET, 0), (Method::POST, 0), (Method::GET, 0), (Method::GET, 1)];
+    for (sent, (method, hits)) in (1..).zip(steps) {
+        Client::request(method, &format!("{}/topic", edge.url()), &[], Bytes::new()).await;
+        assert_eq!(wait_for_trial(&edge, sent).await["proposed"]["hits"], hits);
+    }
 }
 
 #[tokio::test]

@@ -3,12 +3,14 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderMap, Method, StatusCode, Uri};
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::decide::{Decision, Forward};
+use meridian_edge_semantics::partial::ContentRange;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::body::UpstreamBody;
@@ -43,6 +45,11 @@ pub(crate) struct ShadowResponse {
 }
 
 impl ShadowResponse {
+    /// The length of the complete body.
+    pub(super) fn read_length(&self) -> Option<u64> {
+        self.headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+    }
+
     pub(super) fn is_private(&self) -> bool {
         is_private(&self.headers)
     }
@@ -71,6 +78,9 @@ impl ResponseSource {
                 let mut response = restore_response(&head, stored.surrogate());
                 let head = HeadDigest::new(response.status, &response.headers);
                 response.digest = head.add_body(body.chunks(), body.len());
+                if !body.is_complete() {
+                    response.headers.insert(CONTENT_LENGTH, body.len().into());
+                }
                 response
             }
         }
@@ -132,7 +142,10 @@ impl Shadow {
         if [StatusCode::NOT_MODIFIED, StatusCode::PARTIAL_CONTENT].contains(&status) {
             self.source.lock().get_or_insert_with(|| {
                 let mut headers = response.headers().clone();
-                headers.remove(http::header::CONTENT_RANGE);
+                if let Some(part) = ContentRange::from_headers(&headers) {
+                    headers.insert(CONTENT_LENGTH, part.complete_length.into());
+                }
+                headers.remove(CONTENT_RANGE);
                 let status = StatusCode::OK;
                 ResponseSource::Origin(ShadowResponse {
                     status,

@@ -15,6 +15,7 @@ use meridian_edge_base::message::host;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
 use meridian_edge_semantics::decide::{Decision, Lookup, decide};
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
+use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates};
 use meridian_edge_semantics::reusable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
@@ -28,6 +29,7 @@ use crate::site::verdict::predict_head;
 use crate::site::{Site, evaluate};
 use crate::traffic::inputs::RequestInputs;
 use crate::traffic::tracking::{is_anonymous_visitor, is_tracking_parameter};
+use crate::trials::parts::CachedBytes;
 use crate::trials::shadow::{ShadowRequest, ShadowResponse};
 
 /// Max responses in a simulated cache. Beyond that, about half of them are dropped.
@@ -44,6 +46,7 @@ pub(super) struct SimulatedEntry {
     pub(super) is_private: bool,
     /// See [`ShadowResponse::is_inferred`].
     is_inferred: bool,
+    bytes: CachedBytes,
 }
 
 /// Which requests the current site treats alike.
@@ -78,6 +81,8 @@ pub(super) enum SimulatedOutcome {
 pub(super) struct CacheResult {
     /// The response that the request would get from the cache.
     pub(super) hit: Option<Arc<SimulatedEntry>>,
+    /// Some of the requested bytes would have to be fetched.
+    pub(super) lacks_bytes: bool,
     /// Equal for requests that share a response; `None`: its response is not stored.
     pub(super) id: Option<u64>,
     /// Rules remove all cookies of the request.
@@ -189,12 +194,31 @@ impl Simulation {
             return outcome;
         }
         let effective = make_effective(&site, request, &request.target, headers, matched);
+        if let Some(response) =
+            response.filter(|response| invalidates(&request.method, response.status))
+        {
+            self.invalidate_urls(request, response);
+        }
         match response.filter(|_| !site.rules.bypasses(effective.matched)) {
             Some(response) => {
                 let ids = current.map(|(_, ids)| ids).unwrap_or_default();
                 SimulatedOutcome::Cached(self.use_cache(request, &effective, response, inputs, ids))
             }
             None => SimulatedOutcome::Uncached,
+        }
+    }
+
+    /// Removes the responses for the URL of a write, and for the one that it redirects to.
+    fn invalidate_urls(&mut self, request: &ShadowRequest, response: &ShadowResponse) {
+        let ShadowRequest { target, headers, scheme, .. } = request;
+        let authority = host::authority(target, headers).unwrap_or_default();
+        let path = target.path_and_query().map_or("/", |path| path.as_str());
+        let Ok(url) = format!("{scheme}://{authority}{path}").parse::<Uri>() else { return };
+        for url in invalidated_uris(&url, &response.headers) {
+            let matched = match_rules(&self.site, request, &url, headers);
+            let key = make_effective(&self.site, request, &url, headers.clone(), matched).key;
+            let hash = self.cache.hasher().hash_one(&key);
+            self.responses -= self.cache.remove(&hash).map_or(0, |variants| variants.len());
         }
     }
 
@@ -233,12 +257,19 @@ impl Simulation {
         let stores = fetches && request.method == Method::GET;
         let loses_cookies =
             request.headers.contains_key(header::COOKIE) && !headers.contains_key(header::COOKIE);
+        let cached = found.as_ref().map_or(CachedBytes::Nothing, |entry| entry.0.bytes.clone());
+        let fetched = cached.fetch_missing(&self.site.ranges, headers, response.read_length());
+        let lacks_bytes = fetched.is_some() && request.method == Method::GET;
+        let bytes = fetched.unwrap_or(cached);
         if let Some(head) = head.filter(|_| stores) {
             let digest = response.digest;
             let is_private = response.is_private();
             let is_inferred = response.is_inferred;
-            let entry = SimulatedEntry { head, digest, inputs, current, is_private, is_inferred };
+            let entry =
+                SimulatedEntry { head, digest, inputs, current, is_private, is_inferred, bytes };
             self.insert(hash, entry, headers);
+        } else if let Some(entry) = hit.as_deref().filter(|_| lacks_bytes) {
+            self.insert(hash, SimulatedEntry { bytes, ..entry.clone() }, headers);
         } else if stores
             && loses_cookies
             && response.is_private()
@@ -249,7 +280,7 @@ impl Simulation {
             entry.head.arrived = request.at.mono;
             self.insert(hash, entry, headers);
         }
-        CacheResult { hit, id, loses_cookies }
+        CacheResult { hit, lacks_bytes, id, loses_cookies }
     }
 
     fn insert(&mut self, hash: u64, entry: SimulatedEntry, headers: &HeaderMap) {
