@@ -154,10 +154,7 @@ pub(crate) fn advise_on_parameters(
         }
         Advice::Change { toml, hint, .. } => (
             toml,
-            format!(
-                "{hint} If the file gets a [query] table from other advice too, merge their lists. \
-                 The change empties the cache, so make it first. Then check again."
-            ),
+            format!("{hint} The change empties the cache, so make it first. Then check again."),
         ),
     }
 }
@@ -177,7 +174,13 @@ fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
         };
         let (remedy, advice, hint) = match found {
             Advice::None => (None, None, wording::find_note(detail).map(str::to_owned)),
-            Advice::Withheld(reason) => (None, None, Some(format!("No advice: {reason}."))),
+            Advice::Withheld(reason) => {
+                let hint = match wording::find_note(detail) {
+                    Some(note) => format!("No rule is advised: {reason}. {note}"),
+                    None => format!("No advice: {reason}."),
+                };
+                (None, None, Some(hint))
+            }
             Advice::Change { remedy, toml, hint } => (Some(remedy), toml, Some(hint)),
         };
         CauseRow {

@@ -369,6 +369,8 @@ impl<'t> Advisor<'t> {
                 return Advice::Change { remedy: Remedy::ExtendQuery, toml: None, hint };
             };
             blocks.push(self.format_query_advice(query));
+            // Two tables are invalid, and of two rules only the last applies.
+            hint.push_str(" If another report also advises a drop list, merge the two into one.");
             if *query != Query::default() {
                 hint.push_str(" The advice includes the current query setting.");
             }

@@ -299,3 +299,15 @@ fn failures_have_their_own_cause_whatever_the_version_of_the_edge() {
     let rows: Vec<_> = report.causes.iter().map(|row| (row.cause, row.requests)).collect();
     assert_eq!(rows, [(Cause::Failed, 23), (Cause::NotStored, 5)]);
 }
+
+#[test]
+fn ordinary_misses_have_a_next_step() {
+    let mut edge = make_edge(&[("header:accept-language", 0, "/"), ("?fbclid", 0, "/")]);
+    add_misses(&mut edge, Cause::NotStored, "status", 5, "/");
+    for (detail, want) in
+        [("status", "is normal"), ("header:accept-language", "languages = ["), ("?fbclid", "merge")]
+    {
+        let hint = find_row(&[&edge], detail).hint.unwrap();
+        assert!(hint.contains(want), "{hint}");
+    }
+}

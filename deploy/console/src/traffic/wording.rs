@@ -120,13 +120,26 @@ pub(crate) fn explain_reason(reason: &str) -> String {
     text.to_owned()
 }
 
-/// Where to learn more about misses that have no advice. A note proposes no change.
+/// Whether misses that have no advice are normal, or what only the user can decide about them.
 pub(super) fn find_note(row: &Detail) -> Option<&'static str> {
     Some(match (row.cause, row.detail.as_str()) {
         (Cause::Purged, _) => "This is normal after a purge or a site change.",
         (Cause::NotStored, "private" | "no-store") => {
             "That is right for logged-in users. If it also applies to public pages, see \
              \"Applications that forbid caching\" in meridian help hit-ratio."
+        }
+        (Cause::NotStored, "status") => {
+            "This is normal for temporary redirects, as to a login form, and for errors. To cache \
+             one that is the same for all clients, make the origin send Cache-Control: max-age=60."
+        }
+        (Cause::NotStored, "authorization" | "identity-header" | "event-stream") => {
+            "This is normal, and needs no change."
+        }
+        (Cause::Variant, inputs)
+            if inputs.split(' ').any(|one| one == "header:accept-language") =>
+        {
+            "For one variant per language, list all languages of the site at the top of its file, \
+             the default first, unless it has them already: languages = [\"en\", \"de\"]."
         }
         (Cause::Failed, SERVED_STALE) => "meridian status lists the origins that fail.",
         (Cause::Failed, _) => "meridian traffic top --by errors lists the URLs.",
