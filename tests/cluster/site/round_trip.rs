@@ -9,7 +9,7 @@ use meridian_tests::origin::{PROBE, ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use tokio::process::Command;
 
-use crate::site::files::{save, wait_for_output};
+use crate::site::files::{SMALL, save, wait_for_output};
 
 #[tokio::test]
 async fn up_serves_the_same_site_from_the_output_of_site_get() {
@@ -78,4 +78,25 @@ async fn the_commands_in_the_first_hint_of_up_work() {
     cluster.edge("fra").get("/").await;
     origin.script_default(status(503));
     assert_eq!(cluster.edge("fra").get("/").await.text(), "home");
+}
+
+#[tokio::test]
+async fn site_put_gives_a_file_the_same_purge_allow_as_up() {
+    let origin = ScriptedOrigin::start().await;
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let file = cluster.home().join("site.toml");
+    let read_networks = async || {
+        let site = cluster.run_ok(&["site", "get", "default", "--json"]).await;
+        serde_json::from_str::<serde_json::Value>(&site).unwrap().get("purge_allow").cloned()
+    };
+    let local = read_networks().await;
+    assert!(local.is_some());
+    for (setting, want) in [("", local), ("purge_allow = []", None)] {
+        save(&file, &format!("origin = '{}'\n{setting}", origin.url()));
+        for source in ["the user", "site get"] {
+            cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
+            assert_eq!(read_networks().await, want, "a file from {source}");
+            save(&file, &cluster.run_ok(&["site", "get", "default"]).await);
+        }
+    }
 }

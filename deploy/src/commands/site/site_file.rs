@@ -58,11 +58,11 @@ impl LoadedSite {
             keys.iter().all(|key| stored.get(key) == self.value.get(key))
         };
         let stored = fetch_value(&target.control, &format_key(&site.name)).await?;
-        if stored.is_some_and(|(stored, _)| is_as_written(&stored)) {
+        let value = self.secrets.restore(&without_defaults(&site)).map_err(CommandError::Failed)?;
+        if !is_as_written(&value) && stored.is_some_and(|(stored, _)| is_as_written(&stored)) {
             return Ok(());
         }
-        self.value =
-            self.secrets.restore(&without_defaults(&site)).map_err(CommandError::Failed)?;
+        self.value = value;
         self.site = site;
         print_notice("adapted to this machine as by `meridian up`; `site get --json` shows how");
         Ok(())
@@ -78,8 +78,12 @@ pub(super) fn export_site(
     let Some(cluster) = &target.cluster else { return format_site(stored) };
     let mut site = stored.clone();
     let source = find_source(name.as_str(), cluster, &target.dir);
+    // Without the key, `up` and `site put` would allow local purges.
+    if let Some(keys) = site.as_object_mut().filter(|_| source.is_some()) {
+        keys.entry("purge_allow").or_insert_with(|| Value::Array(Vec::new()));
+    }
     let Some(source) = source.filter(|source| restore_source(&mut site, source)) else {
-        return format_site(stored);
+        return format_site(&site);
     };
     let text = format_site(&site)?;
     // `up` derives these lines from its port, which may be another at the next start.

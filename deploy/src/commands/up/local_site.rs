@@ -2,10 +2,12 @@
 //! would otherwise take the same file for another site, and drop its cache. `site get` reverses it.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use meridian_config::edge::{Edge, Site};
 use meridian_config::load::load;
+use meridian_config::network_set::NetworkSet;
 use meridian_config::origin::Origin;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::violation::KeyPath;
@@ -74,6 +76,17 @@ pub(super) fn use_link(site: &mut Site, server: &WebServer) {
     });
 }
 
+/// The networks that may purge without a token: loopback and the application's address, for its
+/// purge plugin.
+pub(super) fn list_purge_networks(server: Option<&WebServer>) -> NetworkSet {
+    let server = server.and_then(|server| server.address.as_str().parse::<SocketAddr>().ok());
+    let server = server.map(|server| server.ip()).filter(|address| !address.is_loopback());
+    let networks = ["127.0.0.0/8".to_owned(), "::1".to_owned()]
+        .into_iter()
+        .chain(server.map(|address| address.to_string()));
+    networks.filter_map(|network| network.parse().ok()).collect::<Vec<_>>().into()
+}
+
 /// `site` as the `up` in `dir` runs it. `None`: `up` has no site with this name and main origin.
 pub(crate) fn adapt_to_up(
     site: &Site,
@@ -90,6 +103,9 @@ pub(crate) fn adapt_to_up(
     let mut site = site.clone();
     let source = find_source(site.name.as_str(), cluster, dir);
     if let Some(source) = source {
+        if !explicit_keys.contains("purge_allow") {
+            site.purge_allow = list_purge_networks(WebServer::parse(&source).ok().as_ref());
+        }
         if origin.admin.is_none() {
             use_link(&mut site, &WebServer::parse(&source).ok()?);
         } else if site.list_directories().any(|path| path == Path::new(&source)) {

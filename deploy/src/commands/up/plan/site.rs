@@ -1,7 +1,5 @@
 //! The site in the configuration of every edge.
 
-use std::net::SocketAddr;
-
 use meridian_config::edge::Site as EdgeSite;
 use meridian_config::edge::site_file::SiteFile;
 use meridian_config::network_set::NetworkSet;
@@ -10,7 +8,7 @@ use meridian_config::site_rule::SiteRule;
 use meridian_config::tls::CertificateSource;
 
 use crate::commands::up::addresses::to_address;
-use crate::commands::up::local_site::use_link;
+use crate::commands::up::local_site::{list_purge_networks, use_link};
 use crate::commands::up::options::SiteSource;
 use crate::commands::up::plan::{Planner, parse_table};
 use crate::reachable::reachable_addr;
@@ -72,18 +70,11 @@ impl Planner<'_> {
         site
     }
 
-    /// The networks that may purge without a token: loopback and the application's address, for its
-    /// purge plugin.
     fn purge_networks(&self) -> NetworkSet {
-        let server = match &self.options.site {
-            SiteSource::Server(server) => server.address.as_str().parse::<SocketAddr>().ok(),
+        list_purge_networks(match &self.options.site {
+            SiteSource::Server(server) => Some(server),
             SiteSource::Sample | SiteSource::Dir(_) | SiteSource::Trace(_) => None,
-        };
-        let server = server.map(|server| server.ip()).filter(|address| !address.is_loopback());
-        let networks = ["127.0.0.0/8".to_owned(), "::1".to_owned()]
-            .into_iter()
-            .chain(server.map(|address| address.to_string()));
-        networks.filter_map(|network| network.parse().ok()).collect::<Vec<_>>().into()
+        })
     }
 
     /// Describes what the cluster serves, for display.
