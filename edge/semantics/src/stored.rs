@@ -170,6 +170,7 @@ impl DraftHead {
         let lifetime = freshness::compute_lifetime(response, effective, policy, date, received);
         let initial_age = age::initial_age(response.headers, date, times);
         let extra_lifetime = match lifetime.source {
+            LifetimeSource::Rule if lifetime.length.is_zero() => Duration::ZERO, // see `has_ttl`
             LifetimeSource::Rule => initial_age, // a rule's lifetime starts at arrival, whatever the age by then
             LifetimeSource::Targeted
             | LifetimeSource::Surrogate

@@ -253,15 +253,14 @@ impl Candidate<'_> {
 
     /// Whether other clients would get the response although none of its headers allows that.
     fn is_shared_by_default(&self, head: &DraftHead) -> bool {
+        // A response that is revalidated for each request may still be served in place of an error.
+        let replaces_errors = !head.stale_if_error.max(head.stale_if_disconnected).get().is_zero();
         match head.lifetime_source {
-            LifetimeSource::Rule => false,
+            LifetimeSource::Rule => replaces_errors && head.may_depend_on(self.request.identity),
             LifetimeSource::Default | LifetimeSource::Negative => true,
             LifetimeSource::Heuristic => matches!(self.source, Source::CacheApi),
-            // Such a response is revalidated for each request, but may still be served in place of
-            // an error.
             LifetimeSource::Unspecified => {
-                !head.stale_if_error.max(head.stale_if_disconnected).get().is_zero()
-                    && !head.vary.covers(self.request.identity)
+                replaces_errors && !head.vary.covers(self.request.identity)
             }
             // A 304 has the caching headers that a 200 would have (RFC 9110 §15.4.5). The cached ones were for
             // another client, unless this one has its own variant.

@@ -261,3 +261,33 @@ async fn only_listed_hosts_are_reached_and_get_no_credentials() {
     let login = setup.send("/login", &json!({"init": {"redirect": "manual"}}), &[]).await;
     assert_eq!(login.header("location"), Some(url.as_str()));
 }
+
+#[tokio::test]
+async fn a_rule_with_a_zero_ttl_keeps_users_apart() {
+    let origin = ScriptedOrigin::start().await;
+    let file = file(include_str!("function_cache.js"));
+    let edge = EdgeProcess::start(&origin, |edge| {
+        with(&file, "")(edge);
+        rules("[[rule]]\nttl = '0s'")(edge);
+        edge.functions = toml::from_str("cpu = '1m'\nstart = '1m'\nshare = 1.0").unwrap();
+        edge.functions.allow_unsandboxed = true;
+    })
+    .await;
+    for (path, cf) in [
+        ("/plain", json!({})),
+        ("/ttl", json!({"cacheTtl": 600})),
+        ("/status", json!({"cacheTtlByStatus": {"200": 600}})),
+    ] {
+        let plan = json!({"init": {"cf": cf}}).to_string();
+        let visit =
+            async |user: &str| edge.get_with(path, &[("cookie", user), ("x-do", &plan)]).await;
+        origin.script_fn(path, |seen| {
+            ok(seen.header("cookie").unwrap().to_owned()).header("age", "5")
+        });
+        for user in ["session=anna", "session=ben"] {
+            assert_eq!(visit(user).await.text(), user, "{path}");
+        }
+        origin.script(path, status(500));
+        assert_eq!(visit("session=anna").await.status, 500, "{path}");
+    }
+}

@@ -119,9 +119,12 @@ impl CacheOptions {
     pub(crate) fn apply(&self, status: StatusCode, overrides: &mut RuleOverrides) {
         overrides.memory_only |= self.has_own_credentials;
         match self.ttls.iter().find(|(range, _)| range.contains(&status.as_u16())) {
-            Some((_, Some(ttl))) => overrides.lifetime = Some(*ttl),
+            // A rule's TTL of zero may be all that protects a personal page.
+            Some((_, Some(ttl))) if overrides.lifetime != Some(Duration::ZERO) => {
+                overrides.lifetime = Some(*ttl)
+            }
             Some((_, None)) => overrides.bypass = true,
-            None => {}
+            Some(_) | None => {}
         }
     }
 
