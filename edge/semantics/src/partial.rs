@@ -10,7 +10,10 @@
 //! - [`Parts`] are in ascending order, neither overlap nor touch, and stay within the limits for
 //!   their number and bytes.
 
-use http::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, HeaderValue};
+use http::header::{
+    ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, HeaderName,
+    HeaderValue,
+};
 
 use crate::date;
 use crate::list::{self, parse_decimal};
@@ -21,14 +24,9 @@ use crate::vary::Vary;
 /// Max representation length, so that adding positions cannot overflow.
 const MAX_LENGTH: u64 = 1 << 62;
 
-/// Servers list these in `Vary` for only some responses of a file. They select its CORS headers, or
-/// an encoding, which has another length.
-const INCIDENTAL_VARY: [&str; 4] = [
-    "accept-encoding",
-    "access-control-request-headers",
-    "access-control-request-method",
-    "origin",
-];
+/// Servers such as S3 list these in `Vary` only if the request has them.
+const CORS_HEADERS: [&str; 3] =
+    ["access-control-request-headers", "access-control-request-method", "origin"];
 
 /// `Content-Range` of a single part (RFC 9110 §14.4), with the complete length known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,11 +88,20 @@ pub fn is_mislabeled_part(response: &HeaderMap) -> bool {
 /// Whether `one` selects by a header of `request` that `other` ignores. Its bytes may then differ
 /// despite equal validators, and are not for all clients of `other`.
 pub fn varies_by_more(one: &Vary, other: &Vary, request: &HeaderMap) -> bool {
-    one.names().any(|name| {
-        request.contains_key(name)
-            && !INCIDENTAL_VARY.contains(&name.as_str())
-            && !other.names().any(|known| known == name)
-    })
+    one.names().any(|name| is_ignored(name, other, request))
+}
+
+/// Like [`varies_by_more`], apart from the headers of CORS, which rarely select other bytes.
+pub fn varies_beyond_cors(one: &Vary, other: &Vary, request: &HeaderMap) -> bool {
+    one.names()
+        .any(|name| !CORS_HEADERS.contains(&name.as_str()) && is_ignored(name, other, request))
+}
+
+fn is_ignored(name: &HeaderName, vary: &Vary, request: &HeaderMap) -> bool {
+    // Another encoding has another length.
+    *name != ACCEPT_ENCODING
+        && request.contains_key(name)
+        && !vary.names().any(|known| known == name)
 }
 
 /// The headers of the 200 response to which this 206 belongs.

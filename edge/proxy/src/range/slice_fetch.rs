@@ -12,7 +12,7 @@ use http_body::Body as _;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::partial::{
-    ContentRange, complete_headers, if_range, may_combine, varies_by_more,
+    ContentRange, complete_headers, if_range, may_combine, varies_beyond_cors, varies_by_more,
 };
 use meridian_edge_semantics::ranges::ByteRange;
 use meridian_edge_semantics::storable::NotStorable;
@@ -45,6 +45,14 @@ struct SliceResponse {
     /// `false` if the response came from a shield that has not reported which purges it has
     /// applied.
     may_store: bool,
+}
+
+impl SliceResponse {
+    /// Whether all clients of the head of `run` may get this response to `request`.
+    fn is_shared(&self, run: &SliceRun, request: &HeaderMap) -> bool {
+        let cached = &run.object.head().vary;
+        self.head.as_ref().is_ok_and(|head| !varies_by_more(&head.vary, cached, request))
+    }
 }
 
 /// How a `SliceRun` is requested. Each form is the fallback for the previous one.
@@ -186,12 +194,15 @@ fn may_continue(
     let is_same = |validators: &Validators, vary: &Vary| {
         part.content.complete_length == run.object.body().len()
             && may_combine(&cached.validators, validators)
-            && !varies_by_more(vary, &cached.vary, &client.headers)
+            && !varies_beyond_cors(vary, &cached.vary, &client.headers)
     };
+    // Another edge would cache the bytes, so it has to request them with their own head.
+    let must_restart = client.child.is_some() || !run.leader.has_begun.load(Relaxed);
+    if must_restart && !part.is_shared(run, &client.headers) {
+        return false;
+    }
     match &part.head {
         Ok(head) => is_same(&head.validators, &head.vary),
-        // Another edge would cache the bytes, so it has to request them with their own head.
-        Err(_) if client.child.is_some() || !run.leader.has_begun.load(Relaxed) => false,
         // These are precautions. With `private`, the origin itself contradicts the cached head.
         Err(
             NotStorable::Authorization
@@ -217,13 +228,14 @@ async fn receive_run(
 ) {
     let RequestContext { site, client, .. } = &fetch.context;
     let run = &task.run;
-    if part.head.is_err() {
+    let is_shared = part.is_shared(run, &client.headers);
+    if !is_shared {
         run.restrict_to_leader();
         if let Some(sources) = client.cache_sources() {
             sources.forbid_puts("a part of a fetched file was for one client");
         }
     }
-    let head = part.head.ok().filter(|_| part.may_store).map(|mut head| {
+    let head = part.head.ok().filter(|_| is_shared && part.may_store).map(|mut head| {
         head.vary.clone_from(&run.object.head().vary); // a 206 may list fewer headers
         let surrogate = prepare_head(site, &mut head, &received.times);
         SliceHead::new(fetch, head, surrogate)

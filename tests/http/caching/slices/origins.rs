@@ -177,6 +177,7 @@ async fn personal_slices_reach_no_other_client() {
     let rows = [
         (Behavior::Adds(("vary", "cookie")), COOKIE),
         (Behavior::Adds(("vary", "plan")), ("plan", "paid")),
+        (Behavior::Adds(("vary", "origin")), ("origin", "https://example.com")),
         (Behavior::Adds(("cache-control", "private")), COOKIE),
         (Behavior::Adds(("set-cookie", "user=anna")), COOKIE),
         (Behavior::NoTtl, COOKIE),
