@@ -138,6 +138,8 @@ impl RequestContext {
         {
             return;
         }
+        let finding =
+            &if self.site.auth.is_empty() { *finding } else { finding.with_forward_auth() };
         self.apply_to_key(key, ticket, finding, replaced_for);
         // In an outage, this client would get the anonymous copy.
         if finding.withdraws_page(&Identity::default())

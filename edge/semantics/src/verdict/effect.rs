@@ -30,6 +30,7 @@ pub enum CacheEffect {
 #[derive(Clone, Copy, Debug)]
 pub struct UrlFinding {
     kind: Kind,
+    is_redirect: bool,
     /// The status of the response, if it is cached itself.
     stored_status: Option<StatusCode>,
     sent_at: Instant,
@@ -61,9 +62,10 @@ impl UrlFinding {
             let result = check_directives(directives, response.status, false);
             matches!(result, Err(NotStorable::NoStore | NotStorable::Private))
         };
+        let is_redirect = matches!(response.status.as_u16(), 301..=303 | 307 | 308);
         let kind = match response.status.as_u16() {
             401 | 403 | 404 | 410 | 451 => Kind::Rejected,
-            301..=303 | 307 | 308 => Kind::Hidden,
+            _ if is_redirect => Kind::Hidden,
             _ if is_stored => Kind::NoChange,
             200..=299 | 304 if is_private() => Kind::Hidden,
             206 | 304 => Kind::NoChange,
@@ -71,7 +73,19 @@ impl UrlFinding {
             200..=299 => Kind::Newer,
             _ => Kind::NoChange,
         };
-        Self { kind, stored_status: is_stored.then_some(response.status), sent_at: times.sent.mono }
+        Self {
+            kind,
+            is_redirect,
+            stored_status: is_stored.then_some(response.status),
+            sent_at: times.sent.mono,
+        }
+    }
+
+    /// The finding for a site with an auth service. Anonymous requests may never reach its origin
+    /// to withdraw a page, so a user's redirect counts as a refusal.
+    #[must_use]
+    pub fn with_forward_auth(self) -> Self {
+        if self.is_redirect { Self { kind: Kind::Rejected, ..self } } else { self }
     }
 
     /// The status of the response, if it is cached itself. Older ones with that status stay.

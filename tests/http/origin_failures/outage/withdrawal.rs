@@ -545,3 +545,27 @@ async fn a_login_redirect_withdraws_the_copy_of_one_forward_auth_user() {
         assert_eq!(visit("sid=ben").await.text(), "old", "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_login_redirect_withdraws_the_copy_that_forward_auth_users_share() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/auth", status(200));
+    let rule =
+        format!("[[rule]]\nforward_auth = {{ url = '{}/auth', timeout = '1m' }}", origin.url());
+    let edge = start_edge(&origin, rule.leak(), |_| {}).await;
+    for (path, is_closed) in [("/closed", true), ("/open", false)] {
+        let visit = async |user: &str| edge.get_with(path, &[("cookie", user)]).await;
+        origin.script(path, page("old", STALE));
+        visit("sid=anna").await;
+        origin.script_fn(path, move |seen| {
+            if is_closed || seen.header("cookie") == Some("sid=anna") {
+                return status(302).header("location", "/login");
+            }
+            page("old", STALE)
+        });
+        assert_eq!(visit("sid=anna").await.status, 302, "{path}");
+        wait_for_rechecks(&edge).await;
+        origin.script(path, status(500));
+        assert_eq!(visit("sid=ben").await.text() == "old", !is_closed, "{path}");
+    }
+}
