@@ -103,6 +103,7 @@ impl CallSetup<'_> {
         let authority = destination.authority(request.headers()).unwrap_or("localhost");
         let authority = if authority.is_empty() { "localhost" } else { authority }.to_owned();
         let target = destination.format_target();
+        let literal_target = destination.format_literal_target();
         let sees_ranges = function.config.sees_ranges;
         let headers = ClientHeaders::take(&mut request, &authority, client, sees_ranges);
         access.credentials =
@@ -156,6 +157,7 @@ impl CallSetup<'_> {
             handler,
             method,
             target,
+            literal_target,
             authority,
             http,
             headers,

@@ -213,7 +213,8 @@ fn wrong(said: &Conversation, answered: &[RawResponse]) -> Option<String> {
     let (mut from, bytes) = (0, spelled(&said.bytes));
     for reported in reported.into_iter().flatten() {
         let rest = bytes.get(from..).unwrap_or_default();
-        let reported = reported.replace('`', "%60"); // the edge escapes it only in the path
+        // An uncached request keeps some of its escapes.
+        let reported = String::from_utf8(spelled(reported.as_bytes())).unwrap();
         match rest.windows(reported.len().max(1)).position(|window| window == reported.as_bytes()) {
             Some(at) => from += at + reported.len(),
             None => return Some(format!("{reported} was answered, and not asked for (any more)")),

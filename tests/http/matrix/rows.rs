@@ -80,7 +80,7 @@ fn list_targets() -> Vec<Row> {
         Row::new("escapes for the cache", [target("GET /$ID/?f=a%2fb%7E", "GET /$ID/?f=a%2Fb~")]),
         Row::new(
             "escapes in a DELETE",
-            [target("DELETE /$ID/?f=a%2fb%7E", "DELETE /$ID/?f=a%2fb%7E")],
+            [target("DELETE /$ID/%c3%a4%7E?f=a%2fb%7E", "DELETE /$ID/%c3%a4%7E?f=a%2fb%7E")],
         ),
         Row::new("rewrite with redirect", [rewritten]),
         Row::new("dropped parameter with redirect", [dropped]),

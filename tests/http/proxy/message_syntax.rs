@@ -15,6 +15,9 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+use crate::functions::{file, with};
+use crate::rules::rules;
+
 /// Sends the bytes of one request, and reads until the edge closes.
 async fn reported(edge: &EdgeProcess, request: &str) -> String {
     let request = request.replacen("\r\n", "\r\nConnection: close\r\n", 1);
@@ -60,6 +63,31 @@ async fn equivalent_targets_are_equal_for_store_and_origin() {
     }
     for path in ["/a/b", "/a/b?", "/a/b?x=%2F", "/a%2Fb", "/a//b"] {
         assert_eq!(origin.count(path), 1, "{path}: one spelling, one fetch");
+    }
+}
+
+#[tokio::test]
+async fn a_bypass_keeps_the_escapes_that_an_origin_may_sign() {
+    let rows = [
+        ("/pass/a?x=%2f%7E%41", "/pass/a?x=%2f%7E%41"),
+        ("/pass/%c3%a4%7e?x=%2f", "/pass/%c3%a4%7e?x=%2f"),
+        ("/%70ass/b?x=%2f", "/pass/b?x=%2f"),
+        ("/x/%2e%2e/pass/%7E", "/pass/~"),
+        ("/cached/%c3%a4%7e?x=%2f", "/cached/%C3%A4~?x=%2F"),
+    ];
+    let origin = telling(&rows.map(|(_, want)| want)).await;
+    let code = file("export default { fetch: (request) => fetch(request) };");
+    for has_function in [false, true] {
+        let edge = EdgeProcess::start(&origin, |edge| {
+            rules("[[rule]]\nwhen.path = ['/pass/*']\nbypass = true")(edge);
+            if has_function {
+                with(&code, "")(edge);
+            }
+        })
+        .await;
+        for (target, want) in rows {
+            assert_eq!(edge.get(target).await.text(), want, "function: {has_function}");
+        }
     }
 }
 

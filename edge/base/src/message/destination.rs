@@ -1,7 +1,7 @@
 //! The normalised URL of a request.
 //!
 //! Rules, access control, auth services, functions, the cache key and the origin take a
-//! [`Destination`], so all of them see the same URL. Only signatures, logs and the query of an
+//! [`Destination`], so all of them see the same URL. Only signatures, logs and the escapes of an
 //! unshared request use the raw target that the client sent.
 
 use std::borrow::Cow;
@@ -71,6 +71,30 @@ impl<'a> Destination<'a> {
         target
     }
 
+    /// Like [`Self::format_target`], with the client's escapes, which an origin may have signed.
+    /// `None`: it has none.
+    ///
+    /// A path keeps them only if it differs by the case of hex digits or by `%7E`. An origin that
+    /// routes before it decodes would not read `/%70ublic` as the rules did.
+    pub fn format_literal_target(&self) -> Option<String> {
+        if !self.uri.path_and_query()?.as_str().contains('%') {
+            return None;
+        }
+        let sent = self.uri.path();
+        let is_same =
+            sent.to_ascii_uppercase().replace("%7E", "~").eq_ignore_ascii_case(&self.path);
+        let mut target =
+            String::from(if is_same && !self.is_ambiguous() { sent } else { self.path() });
+        let Some(query) = self.query() else { return Some(target) };
+        target.push('?');
+        if query.is_ascii() && !query.contains('"') {
+            target.push_str(query);
+        } else {
+            normalise(&mut target, query);
+        }
+        Some(target)
+    }
+
     /// The URL with another path and query at the same host. `None`: `target` is invalid.
     pub fn replace_target(&self, target: &str) -> Option<Uri> {
         let mut parts = self.uri.clone().into_parts();
@@ -110,6 +134,16 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn a_literal_target_is_the_same_url(target in r"(/|\.|a|\?|%2[eEfF]|%7[3eE]|~|ä){0,12}") {
+            let Ok(uri) = format!("/{target}").parse::<Uri>() else { return Ok(()) };
+            let destination = Destination::resolve(&uri);
+            let Some(literal) = destination.format_literal_target() else { return Ok(()) };
+            let literal: Uri = literal.parse().unwrap();
+            let forwarded = Destination::resolve(&literal);
+            prop_assert_eq!(forwarded.format_target(), destination.format_target());
+        }
+
         #[test]
         fn the_quick_scan_changes_no_result(path in r"(/|\.|a|%2[eEfF]|%73|%|;|\\|ä){0,12}") {
             let Ok(uri) = format!("/{path}").parse::<Uri>() else { return Ok(()) };

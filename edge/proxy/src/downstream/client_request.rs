@@ -63,8 +63,8 @@ pub(crate) struct ClientRequest {
     pub(crate) method: Method,
     /// Path and query, normalized as in the cache key.
     pub(crate) target: String,
-    /// The query as it was sent, if only its escapes differ from those in `target`.
-    pub(crate) literal_query: Option<Box<str>>,
+    /// See [`Destination::format_literal_target`].
+    pub(crate) literal_target: Option<Box<str>>,
     /// Without hop-by-hop headers. The origin does not see a header that `Connection` names, so
     /// that header must not select a variant either.
     pub(crate) headers: HeaderMap,
@@ -127,14 +127,11 @@ impl ClientRequest {
         if kinds.contains(HeaderKinds::HOP_BY_HOP) {
             remove_hop_by_hop(&mut headers);
         }
-        let target = Destination::resolve(&uri).format_target();
-        let literal_query = uri
-            .query()
-            .filter(|query| !target.ends_with(query) && query.is_ascii() && !query.contains('"'));
+        let destination = Destination::resolve(&uri);
         Self {
             method,
-            literal_query: literal_query.map(Box::from),
-            target,
+            target: destination.format_target(),
+            literal_target: destination.format_literal_target().map(Box::from),
             headers,
             kinds,
             authority,
@@ -170,7 +167,7 @@ impl ClientRequest {
         Self {
             method: Method::GET,
             target: self.target.clone(),
-            literal_query: None,
+            literal_target: None,
             kinds: HeaderKinds::classify(&headers),
             headers,
             authority: self.authority.clone(),

@@ -58,6 +58,8 @@ pub(super) struct Invocation {
     pub(super) method: Method,
     /// Path and query of the client's request.
     pub(super) target: String,
+    /// See [`Destination::format_literal_target`].
+    pub(super) literal_target: Option<String>,
     /// Host and port of the client's request.
     pub(super) authority: String,
     /// The HTTP version of the client's request, which interim responses and `Via` depend on.
@@ -147,8 +149,8 @@ impl Invocation {
                 self.bodies.take(CLIENT_BODY_ID, &mut HeaderMap::new()).ok()?.into_request_body()
             }
         };
-        let mut request =
-            self.build_request(self.method.clone(), &self.target, &self.authority, body)?;
+        let target = self.literal_target.as_deref().unwrap_or(&self.target);
+        let mut request = self.build_request(self.method.clone(), target, &self.authority, body)?;
         request.headers_mut().extend(self.headers.restore());
         Some(request)
     }
@@ -299,6 +301,9 @@ impl Invocation {
                 .plan_fetch(&mut call, &url)
                 .inspect_err(|reason| warn(&format!("fetch(): {reason}")))?
         };
+        // A header that the function has set may sign the URL as the function saw it.
+        let is_unchanged = target == self.target && function_key.is_none();
+        let target = self.literal_target.as_deref().filter(|_| is_unchanged).unwrap_or(target);
         let function_key = join_hashes(self.subrequest.function_key.as_ref(), function_key);
         let authority = url.authority().map_or("", |authority| authority.as_str());
         let body = self.bodies.take_for_request(call.body, &mut headers)?;

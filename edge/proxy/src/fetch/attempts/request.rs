@@ -96,9 +96,13 @@ impl<'a> Attempts<'a> {
         let target = if self.purpose.is_shared() {
             strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched))
         } else {
-            // The origin may have signed the query byte for byte.
-            let query = client.literal_query.as_deref();
-            query.map(|query| format!("{}?{query}", split_query(&client.target).0))
+            client.literal_target.as_deref().map(|literal| {
+                if OriginPath::for_origin(site, client, upstream).is_none() {
+                    return literal.to_owned();
+                }
+                // A route matches only the normalised path.
+                join_query(split_query(&client.target).0, split_query(literal).1)
+            })
         };
         let target = target.map_or(Cow::Borrowed(client.target.as_str()), Cow::Owned);
         match self.candidates.first().filter(|_| !upstream.is_shield) {
