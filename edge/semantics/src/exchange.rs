@@ -19,6 +19,19 @@ pub struct ResponseView<'a> {
     pub headers: &'a HeaderMap,
 }
 
+impl ResponseView<'_> {
+    /// The complete response that this one describes: a 206 or 304 has the caching headers of a 200.
+    #[must_use]
+    pub fn to_complete(self) -> Self {
+        match self.status {
+            StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED => {
+                Self { status: StatusCode::OK, ..self }
+            }
+            _ => self,
+        }
+    }
+}
+
 /// When a request was sent and when the head of its response arrived (§4.2.3).
 #[derive(Clone, Copy, Debug)]
 pub struct ExchangeTimes {

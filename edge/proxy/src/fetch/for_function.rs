@@ -92,7 +92,5 @@ fn record_verdict(
         sent.remove(AUTHORIZATION);
     }
     let request = SiteRequest { headers: &sent, options: None, ..context.site_request() };
-    let is_part = matches!(status, StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED);
-    let status = if is_part { StatusCode::OK } else { status };
-    request.record_response(sources, &ResponseView { status, headers }, core.now());
+    request.record_response(sources, &ResponseView { status, headers }.to_complete(), core.now());
 }

@@ -94,10 +94,7 @@ pub(crate) fn record_shareability(
     let core = &context.core;
     let now = core.now();
     let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
-    // A 206 and a 304 have the same caching headers as the complete response.
-    let stands_for_200 = [StatusCode::PARTIAL_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
-    let status = if stands_for_200 { StatusCode::OK } else { status };
-    let response = ResponseView { status, headers };
+    let response = ResponseView { status, headers }.to_complete();
     if context.site_request().judge(Source::Get, &response, &times).new.is_ok() {
         core.edge.collapse.mark_shareable(key, now.mono);
     }

@@ -145,7 +145,7 @@ impl SiteRequest<'_> {
             return;
         }
         let has_rule_ttl = head.lifetime_source == LifetimeSource::Rule && self.options.is_none();
-        if !head.no_cache && !head.lifetime.get().is_zero() {
+        if head.has_ttl() {
             sources.forbid_puts(STALE);
         } else if !self.identity.is_anonymous() || has_rule_ttl {
             sources.forbid_puts(PERSONAL); // only its revalidation keeps it from other clients

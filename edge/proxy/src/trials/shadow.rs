@@ -10,6 +10,7 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::decide::{Decision, Forward};
+use meridian_edge_semantics::exchange::ResponseView;
 use meridian_edge_semantics::partial::ContentRange;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
@@ -139,16 +140,16 @@ impl Shadow {
 
     pub(crate) fn set_fetched(self: &Arc<Self>, response: &mut http::Response<UpstreamBody>) {
         let status = response.status();
-        if [StatusCode::NOT_MODIFIED, StatusCode::PARTIAL_CONTENT].contains(&status) {
+        let complete = ResponseView { status, headers: response.headers() }.to_complete();
+        if complete.status != status {
             self.source.lock().get_or_insert_with(|| {
                 let mut headers = response.headers().clone();
                 if let Some(part) = ContentRange::from_headers(&headers) {
                     headers.insert(CONTENT_LENGTH, part.complete_length.into());
                 }
                 headers.remove(CONTENT_RANGE);
-                let status = StatusCode::OK;
                 ResponseSource::Origin(ShadowResponse {
-                    status,
+                    status: complete.status,
                     headers,
                     digest: None,
                     is_inferred: true,
