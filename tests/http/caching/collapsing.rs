@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use meridian_config::edge::RangeFill;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::raw_h2::RawH2;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
+
+use crate::caching::shield::{Tiers, tiers};
 
 /// Sends `count` concurrent requests.
 fn crowd(edge: &EdgeProcess, path: &str, count: usize) -> JoinSet<Reply> {
@@ -179,6 +182,55 @@ async fn pages_without_a_ttl_are_not_shared_between_users() {
             let is_idle =
                 async || (edge.metric("edge_requests_in_flight").await == 0.0).then_some(());
             eventually("all have ended", WAIT_TIMEOUT, is_idle).await;
+        }
+    }
+}
+
+/// The name of a user, in four letters. A range must start at the first.
+fn answer_with_user(seen: &ReceivedRequest) -> Script {
+    let user = seen.header("cookie").unwrap().replace("session=", "");
+    let etag = format!("\"{user}\"");
+    let response = match seen.header("range") {
+        None => ok(user),
+        Some(range) => {
+            let last = if range == "bytes=0-1" { 1 } else { 3 };
+            let part = status(206).body(Bytes::from(user).slice(..=last));
+            part.header("content-range", &format!("bytes 0-{last}/4"))
+        }
+    };
+    response.header("cache-control", "no-cache").header("etag", &etag)
+}
+
+#[tokio::test]
+async fn shields_and_ranges_share_no_page_without_a_ttl() {
+    for fill in [RangeFill::Whole, RangeFill::Slices, RangeFill::Pass] {
+        let nodes = tiers(|edge| edge.site[0].range_fill = Some(fill)).await;
+        let Tiers { origin, shield, child, .. } = &nodes;
+        // The edges of both users, and the edge at which they meet.
+        let routes = [[child, child, child], [child, shield, shield], [shield, child, shield]];
+        let cases = routes.into_iter().flat_map(|route| [(route, false), (route, true)]);
+        for (number, ([first, second, common], is_range)) in cases.enumerate() {
+            let path = format!("/{number}");
+            let gate = Gate::closed();
+            let held = gate.clone();
+            origin.script_fn(&path, move |seen| answer_with_user(seen).wait_for(&held));
+            let mut visits = JoinSet::new();
+            for (edge, cookie, want) in [
+                (first, "session=anna", if is_range { "an" } else { "anna" }),
+                (second, "session=bert", if is_range { "be" } else { "bert" }),
+            ] {
+                let url = format!("{}{path}", edge.url());
+                let mut headers = vec![("cookie", cookie)];
+                headers.extend(is_range.then_some(("range", "bytes=0-1")));
+                visits.spawn(async move { (want, Client::get_with(&url, &headers).await) });
+                let has_leader = async || (origin.count(&path) > 0).then_some(());
+                eventually("the first fetch", WAIT_TIMEOUT, has_leader).await;
+            }
+            waits_for_origin(common, 2.0).await;
+            gate.open();
+            for (want, reply) in visits.join_all().await {
+                assert_eq!(reply.text(), want, "{fill:?} {path}");
+            }
         }
     }
 }

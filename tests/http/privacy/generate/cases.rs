@@ -10,7 +10,7 @@ use crate::privacy::generate::mix::{Mix, generate_mix};
 use crate::privacy::generate::pages::{change_page, generate_outage, generate_page};
 use crate::privacy::generate::sites::has_site_login;
 use crate::privacy::generate::urls::{generate_path, generate_target};
-use crate::privacy::page::Page;
+use crate::privacy::page::{Login, Page, Protection};
 use crate::privacy::request::{Entrance, OFFICE_ADDRESS, Request, SECRET_SUFFIX};
 use crate::privacy::site::{NEIGHBOR, Site};
 use crate::privacy::url::PAGE_PREFIX;
@@ -57,6 +57,46 @@ impl Audience<'_> {
             held_part: dice.maybe(self.mix.held_share, &[HeldPart::Head, HeldPart::LastByte]),
         }
     }
+
+    /// Two rounds in which other clients arrive during the fetch of a personal page that only
+    /// `no-cache` protects. The second finds the response of the first in the cache.
+    fn generate_crowd(&self, dice: &mut Dice) -> Vec<Step> {
+        let page = Page {
+            version: 0,
+            cache_control: "no-cache",
+            is_expired: false,
+            has_etag: true,
+            vary: None,
+            is_large: dice.chance(0.5),
+            login: Some(Login { header: "cookie", protection: Protection::Undeclared }),
+            personal: None,
+            closure: None,
+            bot_filter: None,
+            outage: None,
+        };
+        let range = dice.maybe(0.6, &[if page.is_large { "bytes=65536-" } else { "bytes=4-" }]);
+        let may_use_shield = self.site.has_shield_clients && self.site.function.is_none();
+        let mut steps = Vec::new();
+        for _ in 0..2 {
+            let mut clients = [Some("anna"), Some("ben"), None].map(|user| {
+                let mut request = self.regular.clone();
+                request.headers.set("range", range);
+                if let Some(user) = user {
+                    add_cookie(&mut request.headers, &format!("session={user}{SECRET_SUFFIX}"));
+                }
+                if may_use_shield && dice.chance(0.4) {
+                    request.entrance = Entrance::Shield;
+                }
+                request
+            });
+            dice.shuffle(&mut clients);
+            let [leader, followers @ ..] = clients;
+            let held_part = Some(dice.pick(&[HeldPart::Head, HeldPart::LastByte]));
+            steps.push(Step { page, requests: vec![leader], held_part });
+            steps.push(Step { page, requests: followers.into(), held_part: None });
+        }
+        steps
+    }
 }
 
 pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
@@ -88,6 +128,11 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
             page = change_page(dice, site, &audience.mix, page);
         }
         steps.push(audience.generate_step(dice, page));
+    }
+    let crowd_dice = &mut Dice::new(seed, 3, number);
+    if site.origin != "bucket" && !site.has_ttl_rule() && crowd_dice.chance(0.08) {
+        steps = audience.generate_crowd(crowd_dice);
+        page = steps[0].page;
     }
     let outages = [dice.chance(0.6).then(|| generate_outage(dice)), None];
     let epilogue = outages.map(|outage| audience.generate_step(dice, Page { outage, ..page }));
