@@ -7,6 +7,8 @@
 //! - An open order is finished before another one begins, unless its site has other names now,
 //!   another CA, has switched to or from DNS-01, or the order has failed for hours.
 
+use meridian_control_tls::site_tls::SiteCertificate;
+
 use crate::certificates::records::{Order, Seconds, SiteState, hash_names};
 
 const MINUTE: Seconds = 60;
@@ -108,6 +110,18 @@ pub(crate) fn renewal_time(site: &SiteState) -> Seconds {
     if !site.names.iter().all(|name| certificate.names.contains(name)) {
         return 0;
     }
+    schedule_renewal(site, certificate)
+}
+
+/// Whether a new certificate would lack a host of the current one, which is not due for renewal.
+pub(crate) fn drops_hosts_early(site: &SiteState, now: Seconds) -> bool {
+    site.certificate.as_ref().is_some_and(|certificate| {
+        now < schedule_renewal(site, certificate)
+            && certificate.names.iter().any(|name| !site.names.contains(name))
+    })
+}
+
+fn schedule_renewal(site: &SiteState, certificate: &SiteCertificate) -> Seconds {
     let lifetime = certificate.expires.saturating_sub(certificate.valid_from);
     // Renew at 90% of the lifetime at the latest, even if the CA suggests a later window.
     let latest = certificate.expires.saturating_sub(lifetime / 10);

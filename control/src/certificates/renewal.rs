@@ -41,7 +41,7 @@ use tokio::task::JoinSet;
 use crate::certificates::ca::{AcmeError, Ca, PendingChallenge, complete_order};
 use crate::certificates::failure::record_failure;
 use crate::certificates::plan::{
-    MAX_PER_SITE, Step, WEEK, next_step, next_window_poll, random_time,
+    MAX_PER_SITE, Step, WEEK, drops_hosts_early, next_step, next_window_poll, random_time,
 };
 use crate::certificates::records::{
     ACCOUNT, Account, Issuance, ORDER, OpenOrder, Order, RecordError, RenewalWindow, Seconds,
@@ -101,6 +101,8 @@ pub(crate) enum StepError {
     /// The CA did not issue a certificate.
     #[error(transparent)]
     Acme(#[from] AcmeError),
+    #[error("an edge rejects the site, and may serve hosts that the new certificate would lack")]
+    SiteRejected,
 }
 
 impl StepError {
@@ -311,6 +313,7 @@ impl<B: AcmeStore> Renewer<B> {
     async fn continue_order(&self, name: &str, site: &SiteState) -> Result<String, StepError> {
         let no_order = || AcmeError::transient("there is no open order");
         let open = site.order.open.clone().ok_or_else(no_order)?;
+        self.check_dropped_hosts(name, site)?;
         let validation = self.ca.validation().with_challenge(site.challenge);
         validation.check_hosts(&site.names).map_err(AcmeError::transient)?;
         let client = self.get_client().await?;
@@ -332,8 +335,19 @@ impl<B: AcmeStore> Renewer<B> {
         };
         let publish = |challenges| self.publish_challenges(name, challenges);
         let sleep = |duration| self.store.delay(duration);
-        Ok(complete_order(&client, &url, &site.names, &open.key.0, validation, publish, sleep)
-            .await?)
+        let chain =
+            complete_order(&client, &url, &site.names, &open.key.0, validation, publish, sleep)
+                .await?;
+        self.check_dropped_hosts(name, site)?; // a rejection takes a heartbeat to arrive
+        Ok(chain)
+    }
+
+    /// An edge that rejects a site keeps serving its earlier hosts, which need their certificate.
+    fn check_dropped_hosts(&self, name: &str, site: &SiteState) -> Result<(), StepError> {
+        if drops_hosts_early(site, self.store.now()) && self.store.is_site_rejected(name) {
+            return Err(StepError::SiteRejected);
+        }
+        Ok(())
     }
 
     /// Publishes the challenge responses to edges and front doors.

@@ -46,6 +46,10 @@ pub(crate) trait AcmeStore: Send + Sync + 'static {
     fn majority_uses<'b>(&'b self, directory: &'b str) -> BoolFuture<'b>;
     /// Waits until all connected edges have applied the entry `seq`, but no longer than `timeout`.
     fn wait_applied(&self, seq: u64, timeout: Duration) -> WaitFuture<'_>;
+    /// Whether an edge reports that it does not use the stored version of a site.
+    fn is_site_rejected(&self, _name: &str) -> bool {
+        false
+    }
     /// The time since 1970.
     fn now(&self) -> Seconds;
     fn delay(&self, duration: Duration) -> WaitFuture<'_>;
@@ -107,6 +111,12 @@ impl AcmeStore for Arc<Context> {
                 .wait_for_delivery(&PurgeWait::Effective, position, connected, timeout)
                 .await;
         })
+    }
+
+    fn is_site_rejected(&self, name: &str) -> bool {
+        let reported = self.registry.table().reported_problems(sys::now());
+        let mut problems = reported.iter().flat_map(|(_, problems)| problems);
+        problems.any(|problem| problem.code == "site_rejected" && problem.subject == name)
     }
 
     fn now(&self) -> Seconds {

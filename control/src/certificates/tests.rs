@@ -62,6 +62,8 @@ struct Memory {
     takes: AtomicU64,
     /// How many they refuse then.
     short: AtomicU64,
+    /// From when an edge reports that it rejects the site.
+    rejected_from: AtomicU64,
 }
 
 impl Memory {
@@ -138,6 +140,10 @@ impl AcmeStore for Arc<Memory> {
         })
     }
 
+    fn is_site_rejected(&self, _name: &str) -> bool {
+        Memory::now(self) >= self.rejected_from.load(Ordering::Relaxed)
+    }
+
     fn now(&self) -> Seconds {
         Memory::now(self)
     }
@@ -187,6 +193,7 @@ impl World {
             agrees: AtomicBool::new(true),
             takes: AtomicU64::new(0),
             short: AtomicU64::new(0),
+            rejected_from: AtomicU64::new(u64::MAX),
         });
         let (edge, clock, known) = (Arc::clone(&board), Arc::clone(&board), Arc::clone(&seals));
         let fetch = move |token: &str| {
@@ -295,6 +302,28 @@ async fn a_killed_leader_costs_no_certificate() {
             assert!(steps > 20, "{steps} steps");
             return;
         }
+    }
+}
+
+#[tokio::test]
+async fn a_rejected_site_keeps_the_certificate_of_its_earlier_hosts() {
+    // The rejection arrives before or during the order. It ends, or the renewal becomes due.
+    for (delay, ends) in [(0, true), (1, true), (0, false)] {
+        let world = World::new(true, |_| ());
+        let read = || world.read::<SiteCertificate>("tls/cert/shop").unwrap();
+        world.pass(600).await;
+        world.put("site/shop", json!({"certificate": "acme", "hosts": ["c.example"]}));
+        world.board.rejected_from.store(world.board.now() + delay, Ordering::Relaxed);
+        world.pass(600).await;
+        assert_eq!(read().names, ["a.example", "b.example"]);
+        if ends {
+            world.board.rejected_from.store(u64::MAX, Ordering::Relaxed);
+        } else {
+            world.board.clock.store((read().expires - START - HOUR) * 1_000, Ordering::Relaxed);
+        }
+        world.pass(600).await;
+        assert_eq!(read().names, ["c.example"]);
+        assert_eq!(world.ca.issued(), 2);
     }
 }
 
