@@ -133,7 +133,7 @@ async fn write_site(
     // Together, so that a hung edge costs one wait.
     let (confirmation, preview) = tokio::try_join!(
         Confirmation::begin(target, &site.name),
-        Preview::fetch(target, &site.name, &value, purge)
+        Preview::fetch_accepted(target, &site.name, &value, purge)
     )?;
     write_register(
         &target.control,

@@ -210,6 +210,18 @@ async fn an_upgrade_with_a_failed_disk_is_refused_before_the_edge_notices_the_ou
 }
 
 #[tokio::test]
+async fn a_put_that_every_edge_rejects_is_not_saved() {
+    let cluster = InitCluster::start().await;
+    start_outage(&cluster, "fra-1").await;
+    let before = cluster.run_json(&["config", "get", "site/shop"]).await;
+    let file = cluster.home().join("rejected.toml");
+    fs::write(&file, "hosts = ['new.example']\norigin = 'http://[::1]:9'").unwrap();
+    let refused = cluster.run(&["site", "put", "shop", file.to_str().unwrap()]).await;
+    assert!(!refused.status.success() && refused.stderr.contains("origin_networks"), "{refused:?}");
+    assert_eq!(cluster.run_json(&["config", "get", "site/shop"]).await, before);
+}
+
+#[tokio::test]
 async fn a_front_door_avoids_a_new_edge_that_lacks_a_rejected_site() {
     let mut cluster = InitCluster::start().await;
     start_outage(&cluster, "fra-1").await;

@@ -2,6 +2,7 @@
 //! can refer to their origins and secrets.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use meridian_config::units::SiteName;
@@ -9,6 +10,7 @@ use meridian_control_wire::site_change::{DroppedPaths, SitePreview};
 use meridian_edge::fingerprint::ALL_PATHS;
 use serde::Serialize;
 use serde_json::Value;
+use tokio::time::sleep;
 
 use crate::cli::site::SitePutArgs;
 use crate::client::error::ClientError;
@@ -20,6 +22,10 @@ use crate::target::Target;
 
 /// Max prefixes, keys or edges in a line of text. The JSON has all.
 const MAX_LISTED: usize = 8;
+
+/// Time for the edges to apply an earlier change, such as the removal of a site with the same host.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The previews of all edges.
 #[derive(Default, Serialize)]
@@ -84,6 +90,32 @@ impl Preview {
             all.dropped = [DroppedPaths { site: site.to_string(), prefixes, keys }].into();
         }
         Ok(all)
+    }
+
+    /// Like [`Self::fetch`], but fails if every edge rejects `value`. Storing that would leave new
+    /// edges without any version of the site.
+    pub(super) async fn fetch_accepted(
+        target: &Target,
+        site: &SiteName,
+        value: &Value,
+        purge: bool,
+    ) -> Result<Self, CommandError> {
+        let deadline = Instant::now() + REJECTION_TIMEOUT;
+        loop {
+            let preview = Self::fetch(target, site, value, purge).await?;
+            let is_rejected =
+                preview.edges.is_empty() && preview.unknown.iter().all(|edge| edge.is_rejection);
+            let Some(first) = preview.unknown.first().filter(|_| is_rejected) else {
+                return Ok(preview);
+            };
+            if Instant::now() >= deadline {
+                return Err(CommandError::Failed(format!(
+                    "site {site} is not saved, because every edge rejects it: {}",
+                    first.error
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// `verb` is a form of "drop".
