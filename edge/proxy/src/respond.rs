@@ -299,9 +299,10 @@ fn serve_representation(
     if matches!(recipient, Recipient::Edge(_)) && head.edits.is_some() {
         let mut original = unpack_head(&head);
         original.undo_edits();
-        return apply_conditions(request, &original, source, allows_ranges, age, status);
+        return apply_conditions(recipient, request, &original, source, allows_ranges, age, status);
     }
-    let mut response = apply_conditions(request, &head, source, allows_ranges, age, status);
+    let mut response =
+        apply_conditions(recipient, request, &head, source, allows_ranges, age, status);
     if let Some(amended) = &head.edits
         && let Some(cache_control) = amended.cache_control(age)
         && response.headers().contains_key(header::CACHE_CONTROL)
@@ -312,7 +313,20 @@ fn serve_representation(
     response
 }
 
+/// Whether a child's cache needs the body despite its validators. The origin has just sent a page
+/// without a TTL in full, so it may differ from the child's copy, as for another user.
+fn must_relay_body<F>(
+    recipient: Recipient<'_>,
+    head: &StoredHead<F>,
+    status: &CacheStatus<'_>,
+) -> bool {
+    matches!(recipient, Recipient::Edge(child) if child.hop.is_shared != Some(false))
+        && status.fwd_status.is_some_and(|code| code.is_success())
+        && !head.has_ttl()
+}
+
 fn apply_conditions(
+    recipient: Recipient<'_>,
     request: &RequestView<'_>,
     head: &StoredHead<impl HeaderFormat>,
     source: BodySource<'_>,
@@ -326,6 +340,7 @@ fn apply_conditions(
         if has_range { evaluate_conditions(request, head) } else { head.precondition(request) };
     match precondition {
         Precondition::Proceed => {}
+        Precondition::NotModified if must_relay_body(recipient, head, status) => {}
         Precondition::NotModified => {
             let headers = not_modified_headers(&head.headers.to_map());
             return build_cached_response(

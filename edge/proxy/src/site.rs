@@ -255,6 +255,12 @@ impl Site {
         self.origins_for(matched).iter().chain(self.find_fallback_origin(matched))
     }
 
+    /// Whether only buckets serve these requests. They get neither queries nor cookies.
+    fn is_for_bucket(&self, matched: RuleSet) -> bool {
+        let is_bucket = |origin: &Arc<Upstream>| origin.bucket.is_some();
+        self.origins.iter().any(is_bucket) && self.list_reachable_origins(matched).all(is_bucket)
+    }
+
     /// The origin's URL, if this site is one of [`Self::external`].
     pub(crate) fn external_url(&self) -> Option<&OriginUrl> {
         let config = &self.config;

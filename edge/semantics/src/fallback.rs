@@ -93,8 +93,7 @@ pub fn compute_stale_limit<F>(
 ) -> Duration {
     let directives = EffectiveDirectives::from_headers(headers, policy).directives;
     // A personal response without a TTL may have been cached only because it had no stale use.
-    let may_be_personal =
-        head.lifetime_source == LifetimeSource::Unspecified && !head.may_be_last_resort();
+    let may_be_personal = !head.has_ttl() && !head.may_be_last_resort();
     let has_lost_directives = head.must_revalidate && !requires_revalidation(&directives);
     if head.no_cache || may_be_personal || has_lost_directives {
         return Duration::ZERO;
@@ -109,6 +108,17 @@ pub fn compute_stale_limit<F>(
 mod tests {
     use super::*;
     use crate::fixtures::{at, secs, store};
+
+    #[test]
+    fn a_raised_limit_needs_a_ttl_or_a_public_response() {
+        let policy = Policy { stale_if_error: secs(60), ..Policy::cdn() };
+        let mut head = store("Cache-Control: max-age=0", &policy).unwrap();
+        for (is_public, want) in [(true, 60), (false, 0)] {
+            head.is_public = is_public;
+            let limit = compute_stale_limit(&head, &head.headers, FallbackCause::Slow, &policy);
+            assert_eq!(limit, secs(want));
+        }
+    }
 
     #[test]
     fn responses_cover_failures_within_their_limits() {

@@ -253,15 +253,13 @@ impl Candidate<'_> {
 
     /// Whether other clients would get the response although none of its headers allows that.
     fn is_shared_by_default(&self, head: &DraftHead) -> bool {
-        // A response that is revalidated for each request may still be served in place of an error.
-        let replaces_errors = !head.stale_if_error.max(head.stale_if_disconnected).get().is_zero();
+        if self.is_shared_when_stale(head) {
+            return true;
+        }
         match head.lifetime_source {
-            LifetimeSource::Rule => replaces_errors && head.may_depend_on(self.request.identity),
+            LifetimeSource::Rule | LifetimeSource::Unspecified => false,
             LifetimeSource::Default | LifetimeSource::Negative => true,
             LifetimeSource::Heuristic => matches!(self.source, Source::CacheApi),
-            LifetimeSource::Unspecified => {
-                replaces_errors && !head.vary.covers(self.request.identity)
-            }
             // A 304 has the caching headers that a 200 would have (RFC 9110 §15.4.5). The cached ones were for
             // another client, unless this one has its own variant.
             LifetimeSource::Targeted
@@ -273,6 +271,21 @@ impl Candidate<'_> {
                     && !head.vary.covers(self.request.identity)
             }
         }
+    }
+
+    /// Whether a response without a TTL would be other clients' stale copy without the origin's consent.
+    fn is_shared_when_stale(&self, head: &DraftHead) -> bool {
+        let limit =
+            head.stale_while_revalidate.max(head.stale_if_error).max(head.stale_if_disconnected);
+        if head.has_ttl() || limit.get().is_zero() || head.vary.covers(self.request.identity) {
+            return false;
+        }
+        let directives = &self.effective.directives;
+        let own_limit = directives.stale_while_revalidate.max(directives.stale_if_error);
+        let has_consent = directives.public || own_limit.is_some_and(|limit| !limit.is_zero());
+        // A rule's TTL of zero declares the page personal, whatever the origin sends.
+        !has_consent
+            || matches!(head.lifetime_source, LifetimeSource::Rule | LifetimeSource::Unspecified)
     }
 
     /// Marks a public response, and makes it a last-resort copy if a rule enables `last_resort`.

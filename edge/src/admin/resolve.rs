@@ -89,7 +89,8 @@ pub(super) async fn resolve_url<'s>(
     if routing.rewritten_to.as_deref().and_then(|to| to.split('?').next())
         == Some(probe.target.path())
     {
-        matched = site.rules.follow_rewrite(routing.client_rules, matched);
+        let bypass = evaluate::must_inherit_bypass(site, routing.client_rules, matched, &sent);
+        matched = matched.inherit_bypass(bypass);
     }
     let (key, variants) =
         find_key_and_variants(edge, site, probe, matched, routing.client_targets.as_deref());

@@ -165,3 +165,26 @@ async fn a_rewrite_is_cached_if_the_new_path_has_the_same_limits() {
     }
     assert_eq!(origin.all_requests().len(), 1);
 }
+
+#[tokio::test]
+async fn a_cookie_that_another_url_removes_makes_no_shared_page() {
+    let ways = [
+        ("/me/", "/new/", rule("/me/*", "rewrite = '/new/$1'")),
+        ("/api/", "/me/", rule("/api/*", "origin = 'origin-1'\nrewrite = '/me/$1'")),
+    ];
+    let removals =
+        rule("/me/a", "request_remove = ['Cookie']") + &rule("/me/b", "cookies.keep = ['lang']");
+    for (from, to, way) in ways {
+        let origin = ScriptedOrigin::start().await;
+        let [edge, _shield] = start_shielded(&origin, &format!("{removals}{way}")).await;
+        for page in ["a", "b"] {
+            let (path, target) = (format!("{from}{page}"), format!("{to}{page}"));
+            echo_header(&origin, &target, "cookie");
+            assert!(!is_shared(&edge, &path).await, "{path}");
+            for _ in 0..2 {
+                assert_eq!(get(&edge, &path, &[]).await.text(), "none", "{path}");
+            }
+            assert_eq!(origin.count(&target), 3, "anonymous clients share {path}");
+        }
+    }
+}

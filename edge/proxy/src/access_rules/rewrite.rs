@@ -47,7 +47,7 @@ pub(super) fn apply_rewrite(
     if method != Method::GET {
         // A HEAD or POST can update the response to a GET.
         let [client, own] = [target, &destination].map(|url| match_rules(&Method::GET, url));
-        matched = matched.inherit_bypass(site.rules.separates_clients(client, own));
+        matched = matched.inherit_bypass(evaluate::must_inherit_bypass(site, client, own, headers));
     }
     progress.follow_rewrite(mem::replace(request.uri_mut(), to), matched, client_targets);
     true

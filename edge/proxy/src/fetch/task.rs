@@ -5,15 +5,18 @@
 
 use std::time::Duration;
 
-use http::header::{LAST_MODIFIED, RANGE};
+use http::header::{CACHE_CONTROL, LAST_MODIFIED, RANGE};
 use http::{Method, Response, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_upstream::hop_response::HopVerdict;
+use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::LeaderGuard;
 use crate::collapse::flight::FetchResult;
@@ -81,7 +84,8 @@ impl Fetch {
         if let (Ok(UpstreamResponse { response, .. }), Some(stored)) = (&reply, validated)
             && response.status() == StatusCode::NOT_MODIFIED
             && (!stored.head().validators.is_confirmed_by(response.headers())
-                || has_other_source(response.headers(), stored))
+                || has_other_source(response.headers(), stored)
+                || confirms_other_page(response, stored))
         {
             validated = None;
             reply = send(purpose(None)).await;
@@ -148,6 +152,19 @@ pub(super) fn may_confirm(context: &RequestContext, stored: &CacheObject) -> boo
     !stored.is_withdrawn()
         || context.identity().is_anonymous()
         || stored.head().vary.has_credential()
+}
+
+/// Whether a parent's 304 is for a cached page with other directives. Without a TTL, `stored` may be
+/// a user's version of that page with the same validator, which the 304 would make public.
+fn confirms_other_page<B>(response: &Response<B>, stored: &CacheObject) -> bool {
+    let is_cached =
+        |fill: ShieldFill| fill.verdict == HopVerdict::Shared && fill.lifetime().is_some();
+    if stored.head().has_ttl() || !ShieldFill::from_response(response).is_some_and(is_cached) {
+        return false;
+    }
+    let mut own = unpack_head(stored.head());
+    own.undo_edits();
+    own.headers.get_all(CACHE_CONTROL) != response.headers().get_all(CACHE_CONTROL)
 }
 
 /// Whether a response shows that its URL fails. A 5xx with `Last-Modified` is a document, which must not be reused

@@ -255,7 +255,8 @@ impl Invocation {
                 evaluate::match_rules(&self.site, method, url, headers, &self.state.visitor)
             };
             let new = if is_own_site { match_rules(target) } else { RuleSet::NONE };
-            self.site.rules.separates_clients(match_rules(&Destination::resolve(&own_url)), new)
+            let old = match_rules(&Destination::resolve(&own_url));
+            evaluate::must_inherit_bypass(&self.site, old, new, headers)
         };
         // A HEAD or POST can update the response to a GET.
         self.state.matched.inherits_bypass()

@@ -67,7 +67,7 @@ pub fn write_key(out: &mut String, site: &Site, input: &KeyInput<'_>) {
     };
     let origins = || site.list_reachable_origins(input.matched);
     if evaluate::has_files(site) && origins().any(|origin| origin.has_only_files()) {
-        let is_for_bucket = evaluate::is_for_bucket(site, input.matched);
+        let is_for_bucket = site.is_for_bucket(input.matched);
         // Only a bucket reads an encoded slash as a slash.
         let is_foldable = is_for_bucket || !parts.path.contains("%2F");
         let folded = is_foldable.then(|| fold_path(parts.path));

@@ -12,10 +12,12 @@ use meridian_edge_semantics::decide::{
     Decision, Forward, Fwd, Lookup, decide, decide_with_validation,
 };
 use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::identity::is_credential_header;
 use meridian_edge_semantics::time::Now;
 
 use crate::site::Site;
 use crate::site::function::SiteFunction;
+use crate::site::identity::identify;
 use crate::site::resolved::{Alias, Resolved};
 use crate::site::rules::{RuleInput, RuleSet};
 use crate::site::visitor::Visitor;
@@ -49,7 +51,8 @@ fn has_personal_alias(
 ) -> bool {
     let rules = &site.rules;
     let separating = rules.list_separating();
-    if separating.is_empty() || rules.bypasses(matched) {
+    let may_expose = may_expose_credentials(site, matched, input.headers);
+    if separating.is_empty() && !may_expose || rules.bypasses(matched) {
         return false;
     }
     let Resolved { aliases, is_unknown } =
@@ -58,12 +61,58 @@ fn has_personal_alias(
         let url = Destination::resolve(url);
         rules.match_alias(&rule_input(input.method, &url, input.headers, input.visitor), input.path)
     };
+    let match_client = |url: &Uri| {
+        let url = Destination::resolve(url);
+        rules.match_request(&rule_input(input.method, &url, input.headers, input.visitor))
+    };
+    let exposes = |other| exposes_credentials(site, other, matched, input.headers);
+    let is_anonymized = |alias: &Alias| {
+        let exempt = alias.whole_route.as_ref().map(match_client).unwrap_or_default();
+        exposes(match_client(&alias.url).without(exempt.without(matched)))
+    };
+    if may_expose && (is_unknown && exposes(rules.withholding) || aliases.iter().any(is_anonymized))
+    {
+        return true;
+    }
     let is_personal = |alias: &Alias| {
         let exempt = alias.whole_route.as_ref().map(match_url).unwrap_or_default();
         rules.separates_clients(match_url(&alias.url).without(exempt), matched)
     };
     let may_apply = |index| rules.separates_clients(RuleSet::NONE.with(index), matched);
     is_unknown && separating.indices().any(may_apply) || aliases.iter().any(is_personal)
+}
+
+/// Whether a request with the rules `own` must bypass the cache, because it was rewritten from a URL
+/// with the rules `other`.
+pub fn must_inherit_bypass(site: &Site, other: RuleSet, own: RuleSet, headers: &HeaderMap) -> bool {
+    site.rules.separates_clients(other, own) || exposes_credentials(site, other, own, headers)
+}
+
+/// The cheap conditions of [`exposes_credentials`].
+fn may_expose_credentials(site: &Site, own: RuleSet, headers: &HeaderMap) -> bool {
+    site.policy.store_with_identity
+        && !site.rules.withholding.without(own).is_empty()
+        && !site.rules.bypasses(own)
+        && headers.keys().any(is_credential_header)
+        && !site.list_reachable_origins(own).all(|origin| origin.has_only_files())
+}
+
+/// Whether a shared response could be made for credentials that the rules `other` remove.
+fn exposes_credentials(site: &Site, other: RuleSet, own: RuleSet, headers: &HeaderMap) -> bool {
+    let rules = &site.rules;
+    let withholds = other.without(own).indices().any(|index| rules.withholding.contains(index));
+    if !withholds || !may_expose_credentials(site, own, headers) {
+        return false;
+    }
+    let mut sent = headers.clone();
+    rules.edit_request_headers(own, &mut sent, None);
+    if identify(site, own, &sent, &[]).is_anonymous() {
+        return false;
+    }
+    let mut allowed = sent.clone();
+    rules.edit_request_headers(other, &mut allowed, None);
+    sent.keys()
+        .any(|name| is_credential_header(name) && sent.get_all(name) != allowed.get_all(name))
 }
 
 pub(super) fn rule_input<'a>(
@@ -95,11 +144,6 @@ pub(crate) fn has_bucket(site: &Site) -> bool {
 /// Whether any origin of `site` is a bucket or a directory.
 pub(super) fn has_files(site: &Site) -> bool {
     site.origins.iter().any(|origin| origin.has_only_files())
-}
-
-/// Whether only buckets serve these requests. They get neither queries nor cookies.
-pub(super) fn is_for_bucket(site: &Site, matched: RuleSet) -> bool {
-    has_bucket(site) && site.list_reachable_origins(matched).all(|origin| origin.bucket.is_some())
 }
 
 /// The query parameters that are part of the key.

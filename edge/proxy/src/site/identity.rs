@@ -5,8 +5,8 @@ use http::header::{COOKIE, HeaderMap, HeaderName};
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
 
+use crate::site::Site;
 use crate::site::rules::RuleSet;
-use crate::site::{Site, evaluate};
 
 /// The identity of a request. `headers` are those after the site's rules, and
 /// `function_credentials` names the credentials among them that the site's function has set.
@@ -33,7 +33,7 @@ pub(crate) fn identify(
             credentials.push(Credential::Unkeyed(name.clone()));
         }
     }
-    if !credentials.is_empty() && evaluate::is_for_bucket(site, matched) {
+    if !credentials.is_empty() && site.is_for_bucket(matched) {
         // Unkeyed credentials are never sent to a bucket.
         credentials.retain(|credential| !matches!(credential, Credential::Unkeyed(_)));
     }

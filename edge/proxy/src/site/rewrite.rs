@@ -8,7 +8,7 @@ use meridian_edge_cache::purge::client_targets::ClientTargets;
 
 use crate::site::Site;
 use crate::site::cache_key::format_purge_target;
-use crate::site::evaluate::request_url;
+use crate::site::evaluate::{must_inherit_bypass, request_url};
 use crate::site::rules::RuleSet;
 
 /// A request after its rewrite.
@@ -32,7 +32,8 @@ pub fn rewrite_request(
 ) -> Option<Rewritten> {
     let (target, client_targets) =
         rewrite_target(site, matched, scheme, target, headers, client_targets)?;
-    let matched = site.rules.follow_rewrite(matched, match_rules(&target));
+    let own = match_rules(&target);
+    let matched = own.inherit_bypass(must_inherit_bypass(site, matched, own, headers));
     Some(Rewritten { target, client_targets, matched })
 }
 

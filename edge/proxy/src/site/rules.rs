@@ -115,6 +115,8 @@ pub struct SiteRules {
     /// See [`keeps_anonymous_content`].
     anonymizing: RuleSet,
     separating: RuleSet,
+    /// The rules that keep credentials from the origin on some URLs, but not on others.
+    pub(super) withholding: RuleSet,
     /// The rules with a condition on the client.
     pub(super) by_client: RuleSet,
     /// Whether a condition or variable needs a [`crate::site::visitor::Visitor`].
@@ -171,7 +173,11 @@ impl SiteRules {
         let is_separating = |(index, rule): &(usize, &CompiledRule)| {
             rule.may_separate_clients() && config.get(*index).is_some_and(depends_on_url)
         };
+        let is_withholding = |(index, rule): &(usize, &CompiledRule)| {
+            rule.withholds_credentials() && config.get(*index).is_some_and(depends_on_url)
+        };
         Self {
+            withholding: all().filter(is_withholding).map(|(index, _)| index).collect(),
             separating: all().filter(is_separating).map(|(index, _)| index).collect(),
             by_client: all()
                 .filter(|(_, rule)| rule.depends_on_client())

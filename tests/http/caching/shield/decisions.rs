@@ -228,3 +228,64 @@ async fn an_expired_part_adds_no_origin_request_to_a_full_get() {
     assert_eq!(tiers.child.get("/a").await.text(), "page");
     assert_eq!(tiers.origin.count("/a"), 2);
 }
+
+#[tokio::test]
+async fn a_shield_confirms_no_users_page_by_a_common_validator() {
+    let tiers = tiers(|_| {}).await;
+    let validators = [("etag", "W/\"7\""), ("last-modified", "Mon, 01 Jan 2024 00:00:00 GMT")];
+    let strict = "max-age=0, must-revalidate";
+    let policies = [("no-cache", "no-cache"), (strict, strict), ("no-cache", "max-age=600")];
+    for (name, value) in validators {
+        for (row, (personal, public)) in policies.into_iter().enumerate() {
+            let path = format!("/{name}/{row}");
+            tiers.origin.script_fn(&path, move |seen| {
+                let policy = if seen.header("cookie").is_some() { personal } else { public };
+                greet(seen).header("cache-control", policy).header(name, value)
+            });
+            for user in [ANNA, ("cookie", "session=ben")] {
+                assert_eq!(ask(&tiers.child, &path, &[user]).await.text(), user.1, "{path}");
+            }
+            assert_eq!(tiers.child.get(&path).await.text(), "stranger", "{path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_users_page_without_a_ttl_is_served_stale_only_with_consent() {
+    let rows = [
+        ("cache-control", "max-age=0", false),
+        ("expires", "0", false),
+        ("cache-control", "public, max-age=0", true),
+        ("cache-control", "max-age=0, stale-if-error=600", true),
+        ("cache-control", "max-age=0, stale-while-revalidate=600", true),
+    ];
+    for rule in [
+        "stale_if_error = '1h'",
+        "stale_while_revalidate = '1h'",
+        "ttl = '0s'\nstale_while_revalidate = '1h'",
+    ] {
+        let tiers = tiers(|edge| add_rule(edge, rule)).await;
+        for (row, (name, value, _)) in rows.into_iter().enumerate() {
+            let path = format!("/{row}");
+            tiers.origin.script_fn(&path, move |seen| greet(seen).header(name, value));
+            assert_eq!(ask(&tiers.child, &path, &[ANNA]).await.text(), ANNA.1);
+            tiers.origin.script(&path, status(500));
+        }
+        for (row, (_, value, has_consent)) in rows.into_iter().enumerate() {
+            let is_shared = tiers.child.get(&format!("/{row}")).await.text() == ANNA.1;
+            assert_eq!(is_shared, has_consent && !rule.starts_with("ttl"), "{value} with {rule}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_404_for_one_user_does_not_hide_the_page_of_another() {
+    let tiers = tiers(|edge| add_rule(edge, "try_files = ['$path', '/shell']")).await;
+    tiers.origin.script("/shell", ok("shell").header("cache-control", "max-age=600"));
+    tiers.origin.script_fn("/doc", |seen| {
+        let script = if seen.header("cookie") == Some(ANNA.1) { ok("doc") } else { status(404) };
+        script.header("cache-control", "private, no-store").header("vary", "Cookie")
+    });
+    assert_eq!(ask(&tiers.child, "/doc", &[("cookie", "session=ben")]).await.text(), "shell");
+    assert_eq!(ask(&tiers.child, "/doc", &[ANNA]).await.text(), "doc");
+}

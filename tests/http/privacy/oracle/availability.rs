@@ -44,7 +44,15 @@ fn may_inherit_bypass(visit: &Visit<'_>) -> bool {
         matches!(
             rule.action,
             Action::Bypass | Action::KeyCookie(_) | Action::KeyHeader(_) | Action::SendCountry(_)
-        )
+        ) || rule.path != "/*"
+            && !own.headers.is_anonymous(None)
+            && matches!(
+                rule.action,
+                Action::SetHeader(..)
+                    | Action::RemoveHeader(_)
+                    | Action::KeepCookie(_)
+                    | Action::RemoveCookie(_)
+            )
     })
 }
 

@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use meridian_edge_access::target::{join_query, split_query};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_kinds::{HeaderKinds, SURROGATE_SOURCE};
+use meridian_edge_semantics::identity::is_credential_header;
 use meridian_edge_semantics::targeted::SURROGATE_CONTROL;
 use meridian_edge_upstream::server::Upstream;
 
@@ -24,7 +25,7 @@ use crate::state::request_context::RequestContext;
 
 impl Attempts<'_> {
     /// Withdraws the page if `reply` shows that its source has deleted it, and moves on to the next
-    /// source. `false`: `reply` is final. `tags` collects the tag headers of the 404s.
+    /// source. `false`: `reply` is final. `tags` collects the tags and `Vary` of the 404s.
     pub(super) fn prepare_next_round(
         &mut self,
         context: &RequestContext,
@@ -44,6 +45,9 @@ impl Attempts<'_> {
         }
         if next_rank.is_some() {
             collect_tags(site, response.headers(), tags);
+            tags.extend(
+                list_varied_credentials(response.headers()).map(|name| (VARY, name.into())),
+            );
         } else if !upstream.is_shield {
             let is_update = status == StatusCode::NOT_MODIFIED || client.method == Method::HEAD;
             add_tags(response.headers_mut(), tags, is_update);
@@ -130,6 +134,14 @@ fn collect_tags(site: &Site, missing: &HeaderMap, tags: &mut Vec<(HeaderName, He
     for name in names.filter(|name| *name != SURROGATE_CONTROL && *name != SURROGATE_SOURCE) {
         tags.extend(missing.get_all(&name).iter().map(|line| (name.clone(), line.clone())));
     }
+}
+
+/// The credentials in the `Vary` of a 404. The page may exist for other users, so the next source's
+/// response depends on them too.
+fn list_varied_credentials(missing: &HeaderMap) -> impl Iterator<Item = HeaderName> {
+    let lines = missing.get_all(VARY).into_iter().filter_map(|line| line.to_str().ok());
+    let names = lines.flat_map(|line| line.split(','));
+    names.filter_map(|name| HeaderName::try_from(name.trim()).ok()).filter(is_credential_header)
 }
 
 /// Adds the tags of the 404s, which an origin purges when it gets the file, as for a new release.

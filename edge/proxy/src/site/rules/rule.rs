@@ -17,6 +17,7 @@ use meridian_config::site_rule::{SetCookie, SiteRule, split_header};
 use meridian_edge_access::target::Template as PathTemplate;
 use meridian_edge_cache::purge::control_lag::LagLimit;
 use meridian_edge_semantics::accept::ImageTypes;
+use meridian_edge_semantics::identity::is_credential_header;
 use meridian_edge_semantics::policy::RuleOverrides;
 
 use crate::site::rules::cookie_patterns::CookiePatterns;
@@ -257,6 +258,13 @@ impl CompiledRule {
     /// Whether the rule has a setting that keeps one client's response from others.
     pub(super) fn may_separate_clients(&self) -> bool {
         self.declares_personal() || self.overrides.lifetime == Some(Duration::ZERO)
+    }
+
+    /// Whether the rule may keep a client's credentials from the origin.
+    pub(super) fn withholds_credentials(&self) -> bool {
+        self.cookies.is_some()
+            || !self.request_patterns.is_empty()
+            || self.request.iter().any(|(name, _)| is_credential_header(name))
     }
 
     /// Whether the rule says that responses differ between clients.

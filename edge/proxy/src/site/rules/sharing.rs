@@ -12,15 +12,11 @@ use crate::site::rules::variables::KEYED_VALUES;
 use crate::site::rules::{RuleInput, RuleSet, SiteRules, When};
 
 impl SiteRules {
-    /// The rules for a rewritten request: `client` match its old URL, and `own` the new one.
-    pub fn follow_rewrite(&self, client: RuleSet, own: RuleSet) -> RuleSet {
-        own.inherit_bypass(self.separates_clients(client, own))
-    }
-
     /// Whether the rule at `index`, which matches the old URL, is why `own` inherits a bypass.
     pub fn passes_on_bypass(&self, index: usize, own: RuleSet) -> bool {
         own.inherits_bypass()
-            && self.separates_clients(RuleSet::NONE.with(index), own.indices().collect())
+            && (self.withholding.without(own).contains(index)
+                || self.separates_clients(RuleSet::NONE.with(index), own.indices().collect()))
     }
 
     /// Whether a candidate of `try_files` with the rules `other` may be personal under `own`.
