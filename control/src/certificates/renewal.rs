@@ -26,7 +26,7 @@ use meridian_control_node::sys;
 use meridian_control_replication::command::{CommandRejection, Condition, RegisterChange};
 use meridian_control_replication::store::OperationError;
 use meridian_control_tls::authority::new_key;
-use meridian_control_tls::certificate::Certificate;
+use meridian_control_tls::certificate::{Certificate, parse_info};
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::error::{EncryptionError, TlsError};
 use meridian_control_tls::site_tls::{
@@ -660,11 +660,13 @@ fn parse_certificate(
     }
     let parsed = Certificate::from_pem(chain.as_bytes(), key.0.as_bytes());
     let parsed = parsed.map_err(|error| error.to_string())?;
+    // Renewals follow the leaf: an earlier order may return the same intermediate again.
+    let leaf = parse_info(parsed.chain()).map_err(|error| error.to_string())?;
     let id = parsed.chain().first().and_then(|first| CertificateIdentifier::try_from(first).ok());
     Ok(SiteCertificate {
         names: parsed.names.clone(),
-        valid_from: parsed.valid_from.as_secs(),
-        expires: parsed.expires.as_secs(),
+        valid_from: leaf.not_before.as_secs(),
+        expires: leaf.not_after.as_secs(),
         renewal_id: id.map(|id| id.to_string()),
         directory: Some(directory.to_owned()),
         chain,

@@ -223,18 +223,24 @@ impl CertResolver {
     }
 
     /// The names whose certificate should have been renewed by `now`, and when it expires; both since 1970.
+    /// The local CA is listed under its configuration key.
     pub fn list_expiring(&self, now: Duration) -> BTreeMap<String, Duration> {
         // Renewal is usually due with a third of the lifetime left.
-        let is_expiring = |certificate: &&Certificate| {
-            let lifetime = certificate.expires.saturating_sub(certificate.valid_from);
-            certificate.expires.saturating_sub(now) <= MAX_EXPIRY_WARNING.min(lifetime / 6)
+        let is_expiring = |valid_from: Duration, expires: Duration| {
+            let lifetime = expires.saturating_sub(valid_from);
+            expires.saturating_sub(now) <= MAX_EXPIRY_WARNING.min(lifetime / 6)
         };
         let table = self.table.load();
         let expiring = table.by_name.iter().filter_map(|(name, listed)| {
-            let expires = listed.iter().filter(is_expiring).map(|entry| entry.expires).min()?;
+            let due = listed.iter().filter(|entry| is_expiring(entry.valid_from, entry.expires));
+            let expires = due.map(|entry| entry.expires).min()?;
             Some((name.clone(), expires))
         });
-        expiring.collect()
+        let local =
+            self.local.as_ref().filter(|ca| is_expiring(ca.validity.start, ca.validity.end));
+        expiring
+            .chain(local.map(|ca| ("tls.local_authority".to_owned(), ca.validity.end)))
+            .collect()
     }
 
     /// Whether a connection that was opened for the name `sni` may carry requests for `host`.

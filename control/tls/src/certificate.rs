@@ -19,7 +19,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, SignatureScheme};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use crate::chain_order::find_order;
+use crate::chain_order::{find_intermediate, find_order};
 use crate::error::TlsError;
 use crate::pem::{Block, find_certificates, find_key};
 
@@ -52,7 +52,7 @@ pub struct Certificate {
     pub names: Vec<String>,
     /// The start of its validity, as Unix time.
     pub valid_from: Duration,
-    /// The end of its validity, as Unix time.
+    /// The end of its validity, or of its intermediate certificate if that is earlier, as Unix time.
     pub expires: Duration,
 }
 
@@ -93,7 +93,12 @@ impl Certificate {
         let key_type = key.choose_scheme(&KEY_TYPES).map(|signer| signer.scheme());
         let order = find_order(&chain, key.public_key().as_deref().unwrap_or_default())?;
         let chain: Vec<_> = order.into_iter().filter_map(|at| chain.get(at).cloned()).collect();
-        let CertificateInfo { names, not_before, not_after } = parse_info(&chain)?;
+        let CertificateInfo { names, mut not_before, mut not_after } = parse_info(&chain)?;
+        if let Some(intermediate) = find_intermediate(&chain) {
+            let issuer = parse_info(std::slice::from_ref(intermediate))?;
+            not_before = not_before.max(issuer.not_before);
+            not_after = not_after.min(issuer.not_after);
+        }
         let certified = CertifiedKey::new(chain, key);
         match certified.keys_match() {
             Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {}
@@ -141,10 +146,12 @@ impl Certificate {
     /// Checks the validity period at the Unix time `now`.
     ///
     /// # Errors
-    /// If the certificate has expired, or is not valid yet.
+    /// If the certificate or its intermediate has expired, or is not valid yet.
     pub fn check_validity(&self, now: Duration) -> Result<(), TlsError> {
         if now >= self.expires {
-            Err(TlsError::Expired(timestamp::format_date(self.expires)))
+            let date = timestamp::format_date(self.expires);
+            let is_issuer = self.expires < parse_info(self.chain())?.not_after;
+            Err(if is_issuer { TlsError::IssuerExpired(date) } else { TlsError::Expired(date) })
         } else if now < self.valid_from {
             Err(TlsError::NotYetValid(timestamp::format_date(self.valid_from)))
         } else {
@@ -286,6 +293,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+    use crate::authority::tests::below;
     use crate::authority::{Authority, Scope, new_key};
     use crate::pem::tests::list_variants;
 
@@ -374,6 +382,29 @@ mod tests {
         assert_eq!(said(NOW), Ok(()));
         assert_eq!(said(NOW + DAY), Err("the certificate expired on 2027-01-16".to_owned()));
         assert!(said(NOW - DAY * 2).unwrap_err().contains("not valid before 2027-01-14"));
+    }
+
+    #[test]
+    fn expires_with_its_intermediate_but_not_with_a_cross_signed_root() {
+        let root = Authority::new("root", Scope::Everything, NOW).unwrap();
+        let (expired, valid) = (below(&root, NOW - DAY * 3_651), below(&root, NOW));
+        let former = rcgen::Issuer::new(rcgen::CertificateParams::default(), new_key().unwrap());
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "root");
+        params.not_after = rcgen::date_time_ymd(2021, 9, 30);
+        let root_key = rcgen::KeyPair::from_pem(&root.key).unwrap();
+        let cross_signed = params.signed_by(&root_key, &former).unwrap().pem();
+        let load = |issuer: &Authority, other: &str| {
+            let leaf = issuer.issue(&["a.example"], DAY, NOW).unwrap();
+            let chain = [leaf.chain.as_str(), other, issuer.certificate.as_str()].concat();
+            Certificate::from_pem(chain.as_bytes(), leaf.key.as_bytes()).unwrap()
+        };
+        let broken = load(&expired, "");
+        assert_eq!(broken.expires, NOW - DAY);
+        assert!(matches!(broken.check_validity(NOW), Err(TlsError::IssuerExpired(_))));
+        for unused in [&cross_signed, &expired.certificate] {
+            assert_eq!(load(&valid, unused).expires, NOW + DAY);
+        }
     }
 
     #[test]

@@ -33,6 +33,18 @@ pub(crate) fn find_order(
     Ok(order)
 }
 
+/// The intermediate certificate that has issued the first one; of several, the last to expire.
+/// Clients may not need those above it: they replace a cross-signed root with their own copy.
+pub(crate) fn find_intermediate<'c>(
+    chain: &'c [CertificateDer<'static>],
+) -> Option<&'c CertificateDer<'static>> {
+    let mut parsed =
+        chain.iter().filter_map(|der| Some((der, X509Certificate::from_der(der).ok()?.1)));
+    let (_, leaf) = parsed.next()?;
+    let issuers = parsed.filter(|(_, other)| is_issuer(other, &leaf) && !is_issuer(other, other));
+    issuers.max_by_key(|(_, issuer)| issuer.validity().not_after.timestamp()).map(|(der, _)| der)
+}
+
 fn is_issuer(issuer: &X509Certificate<'_>, of: &X509Certificate<'_>) -> bool {
     issuer.subject().as_raw() == of.issuer().as_raw()
 }

@@ -31,6 +31,9 @@ pub enum TlsError {
     /// The certificate has expired.
     #[error("the certificate expired on {0}")]
     Expired(String),
+    /// The certificate of the issuing CA has expired.
+    #[error("the certificate of the issuing CA expired on {0}")]
+    IssuerExpired(String),
     /// The certificate is not valid yet.
     #[error("the certificate is not valid before {0}: is the clock of this machine right?")]
     NotYetValid(String),

@@ -7,16 +7,18 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use meridian_config::host_pattern::list_parents;
+use meridian_config::timestamp;
 use parking_lot::Mutex;
 
 use crate::authority::Authority;
-use crate::certificate::{Certificate, read_file, read_secret};
+use crate::certificate::{Certificate, parse_chain, parse_info, read_file, read_secret};
 use crate::error::TlsError;
 
 /// The file with the CA certificate, in the CA's directory.
@@ -38,7 +40,10 @@ const LOCALHOST: &str = "localhost";
 pub struct LocalCa {
     authority: Authority,
     clock: fn() -> Duration,
-    issued: Mutex<HashMap<String, Certificate>>,
+    /// The validity period of the CA's own certificate, as Unix time.
+    pub(crate) validity: Range<Duration>,
+    /// Each with the time of its renewal. Its expiry may be that of the CA, which no renewal extends.
+    issued: Mutex<HashMap<String, (Certificate, Duration)>>,
     /// The hosts of sites that use this CA.
     hosts: ArcSwap<BTreeSet<String>>,
     /// The hosts that the CA's name constraints exclude.
@@ -55,10 +60,23 @@ impl LocalCa {
         let key = read_secret(&dir.join(CA_KEY_FILE))?;
         let authority = Authority::from_pem(&certificate, &key)
             .map_err(|error| TlsError::File { path: dir.to_owned(), source: Box::new(error) })?;
+        let info = parse_info(&parse_chain(authority.certificate.as_bytes())?)?;
+        let validity = info.not_before..info.not_after;
         let issued = Mutex::default();
         let hosts = ArcSwap::default();
         let rejected = Mutex::default();
-        Ok(Self { authority, clock, issued, hosts, rejected })
+        Ok(Self { authority, clock, validity, issued, hosts, rejected })
+    }
+
+    /// Checks the CA's own certificate at the Unix time `now`.
+    ///
+    /// # Errors
+    /// If it has expired.
+    pub fn check_expiry(&self, now: Duration) -> Result<(), TlsError> {
+        if now < self.validity.end {
+            return Ok(());
+        }
+        Err(TlsError::IssuerExpired(timestamp::format_date(self.validity.end)))
     }
 
     /// Sets the hosts of sites that use this CA. Returns the hosts that its name constraints
@@ -95,15 +113,14 @@ impl LocalCa {
         }
         let now = (self.clock)();
         let mut issued = self.issued.lock();
-        if let Some(cached) = issued.get(&host).filter(|cached| cached.expires > now + RENEW_BEFORE)
-        {
+        if let Some((cached, _)) = issued.get(&host).filter(|(_, renew_at)| now < *renew_at) {
             return Some(cached.clone());
         }
         let certificate = self.issue(&host, now).ok()?;
         if issued.len() >= MAX_CERTIFICATES {
             issued.clear();
         }
-        issued.insert(host, certificate.clone());
+        issued.insert(host, (certificate.clone(), now + LIFETIME.saturating_sub(RENEW_BEFORE)));
         Some(certificate)
     }
 
@@ -147,6 +164,7 @@ mod tests {
     use super::*;
     use crate::authority::Scope;
     use crate::authority::tests::below;
+    use crate::cert_resolver::CertResolver;
 
     static DAYS: AtomicU64 = AtomicU64::new(20_000);
 
@@ -199,6 +217,26 @@ mod tests {
             fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
             let local = LocalCa::read(folder.path(), || DAY * 20_000).unwrap();
             assert_eq!(local.certificate(None).unwrap().chain().len(), length);
+        }
+    }
+
+    #[test]
+    fn an_expired_authority_is_reported() {
+        let (created, expires, now) = (DAY * 16_000, DAY * 19_650, DAY * 20_000);
+        let root = Authority::new("root", Scope::Everything, created).unwrap();
+        for authority in [below(&root, created), root] {
+            let folder = tempfile::tempdir().unwrap();
+            let key = folder.path().join(CA_KEY_FILE);
+            fs::write(folder.path().join(CA_CERT_FILE), &authority.certificate).unwrap();
+            fs::write(&key, &authority.key).unwrap();
+            fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
+            let local = LocalCa::read(folder.path(), || DAY * 20_000).unwrap();
+            assert!(local.check_expiry(created).is_ok() && local.check_expiry(now).is_err());
+            let first = local.certificate(None).unwrap();
+            assert_eq!(local.certificate(None).unwrap().chain(), first.chain(), "issued once");
+            let names = CertResolver::new(Some(local));
+            assert!(names.list_expiring(created).is_empty());
+            assert_eq!(names.list_expiring(now)["tls.local_authority"], expires);
         }
     }
 

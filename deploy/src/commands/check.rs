@@ -20,6 +20,7 @@ use meridian_control_node::sys;
 use meridian_control_tls::certificate::Certificate;
 use meridian_control_tls::client_roots::ClientRoots;
 use meridian_control_tls::error::TlsError;
+use meridian_control_tls::local_ca::LocalCa;
 use meridian_control_tls::roots;
 use serde::Serialize;
 
@@ -220,10 +221,10 @@ fn check_roots(site: &Site, at: &KeyPath<'_>) -> Vec<Violation> {
 
 /// Checks the files of certificates as the node will read them.
 fn check_certificates(path: &Path, role: &AnyRole, sources: &Sources) -> Result<(), Violations> {
-    let files = match role {
-        AnyRole::Edge(edge) => edge.certificate.as_slice(),
-        AnyRole::Front(front) => front.certificate.as_slice(),
-        AnyRole::Origin(_) | AnyRole::Control(_) => &[],
+    let (files, tls) = match role {
+        AnyRole::Edge(edge) => (edge.certificate.as_slice(), edge.tls.as_ref()),
+        AnyRole::Front(front) => (front.certificate.as_slice(), front.tls.as_ref()),
+        AnyRole::Origin(_) | AnyRole::Control(_) => return Ok(()),
     };
     let file = path.display().to_string();
     let now = sys::wall();
@@ -238,7 +239,12 @@ fn check_certificates(path: &Path, role: &AnyRole, sources: &Sources) -> Result<
             });
             Some(sources.relocate(key_path.index(index).error(usable.err()?.to_string())))
         });
-    Violations::check_empty(invalid.collect())
+    let expired_ca = tls.and_then(|tls| {
+        let local = LocalCa::read(tls.local_authority.as_deref()?, sys::wall).ok()?;
+        let rule = local.check_expiry(now).err()?.to_string();
+        Some(KeyPath::root(&file).key("tls").key("local_authority").error(rule))
+    });
+    Violations::check_empty(invalid.chain(expired_ca).collect())
 }
 
 fn name_node(role: &AnyRole) -> String {
