@@ -289,6 +289,11 @@ pub trait ControlStore: std::fmt::Debug + Send + Sync {
     }
     /// Classifies a cursor as known or foreign.
     fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState>;
+    /// Whether a known cursor, received at `since`, includes operations that no replica has any
+    /// more. `None` until all replicas have reported. Only AP replicas can lose operations.
+    fn has_lost_operations(&self, _cursor: &Cursor, _since: Instant) -> Option<bool> {
+        Some(false)
+    }
     /// The cursor of an entry.
     fn cursor(&self, seq: u64) -> Cursor;
     /// The incarnations of the log, if it has several.

@@ -205,7 +205,7 @@ impl Broadcaster {
         let Some(cursor) = cursor else { return Ok(StreamStart::Empty) };
         let numbering = self.store.numbering();
         Ok(match self.store.cursor_state(&cursor).await? {
-            CursorState::Known(seq) => StreamStart::After(LogPosition { numbering, seq }),
+            CursorState::Known(seq) => StreamStart::After(LogPosition { numbering, seq }, cursor),
             CursorState::Foreign => StreamStart::Foreign(cursor),
         })
     }
@@ -250,7 +250,7 @@ impl Broadcaster {
         let final_chunk = Arc::new(OnceLock::new());
         drop(self.streams().insert(edge.clone(), close_tx)); // dropping the sender ends the old stream
         let numbering = match &from {
-            StreamStart::After(position) => position.numbering,
+            StreamStart::After(position, _) => position.numbering,
             StreamStart::Empty | StreamStart::Foreign(_) => self.store.numbering(),
         };
         let sent_seq = self.store.state().last;
@@ -263,6 +263,7 @@ impl Broadcaster {
             sites: self.site_store.as_ref().map(SiteTracker::new),
             sent_seq,
             reported: None,
+            unconfirmed: None,
             incarnation: None,
             last_sent_at: sys::now(),
             batch_delay: self.limits.batch_delay.get(),
@@ -303,8 +304,8 @@ fn record_spans(delivered: Vec<DeliveryEvent>) {
 pub(crate) enum StreamStart {
     /// The edge's cache is empty.
     Empty,
-    /// The edge has applied everything up to this entry.
-    After(LogPosition),
+    /// The edge has applied everything up to this entry. Its cursor may be ahead of this replica.
+    After(LogPosition, Cursor),
     /// The edge's cached responses belong to another history.
     Foreign(Cursor),
 }
@@ -323,6 +324,9 @@ struct StreamWriter {
     sent_seq: u64,
     /// The last entry whose cursor was sent.
     reported: Option<u64>,
+    /// The edge's first cursor and when it arrived, until it is known whether the replicas have all
+    /// its operations.
+    unconfirmed: Option<(Cursor, Instant)>,
     /// The incarnation whose lineage was sent.
     incarnation: Option<u64>,
     /// When data was last sent.
@@ -360,10 +364,11 @@ impl StreamWriter {
         self.write_lineage(&mut first);
         match from {
             StreamStart::Empty => self.write_initial_state(&mut first),
-            StreamStart::After(position) => {
+            StreamStart::After(position, cursor) => {
                 // An edge reports only positions that it has applied.
                 self.broadcaster.record_position(&self.edge, position, sys::now());
                 self.sent_seq = position.seq;
+                self.unconfirmed = Some((cursor, sys::now()));
             }
             StreamStart::Foreign(cursor) => {
                 tracing::warn!(edge = %self.edge, "the edge has the purges of another log: it must \
@@ -373,6 +378,7 @@ impl StreamWriter {
         }
         self.enqueue(first).await?;
         loop {
+            self.revert_lost_operations().await?;
             self.send_changed_sites().await?;
             match self.broadcaster.store.recent(self.sent_seq) {
                 RecentFrames::Frames(frames, seq) => {

@@ -1,4 +1,4 @@
-//! Purges in `cp` mode with other data in `ap` mode.
+//! Data in `ap` mode, mostly with purges in `cp` mode.
 
 use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
@@ -76,6 +76,44 @@ async fn streams_ap_sites_with_cp_purges() {
     while reported(&mut again).await.1.is_some() {}
     drop((there, again));
     cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn an_edge_gets_the_sites_again_only_if_its_changes_are_lost() {
+    for is_lost in [false, true] {
+        let cluster =
+            Cluster::configured(3, |config| config.consistency = "ap".parse().unwrap()).await;
+        for n in 0..3 {
+            cluster.resume(n);
+            eventually("the replica runs", async || cluster.status(n).await).await;
+        }
+        let edge = FakeEdge::start(cluster.address(0), "iad-1", "iad").await;
+        assert_eq!(cluster.put(0, "site/a", &site("one")).send().await.status, 200);
+        let found = eventually("the site is replicated", async || {
+            Some(cluster.get(2, "/v1/config/site/a").send().await).filter(|got| got.status == 200)
+        })
+        .await;
+        cluster.isolate(2, true);
+        let put = cluster.put(2, "site/a", &site("two")).header("if-match", found.header("etag"));
+        assert_eq!(put.send().await.status, 200);
+        let (_, ahead) =
+            Listening::open(cluster.address(2), &edge, None).await.until_bookmark().await;
+        cluster.stop(2).await;
+
+        let is_snapshot = |frame: &Frame| matches!(frame, Frame::SnapBegin { .. });
+        let mut stream = Listening::open(cluster.address(0), &edge, Some(&ahead)).await;
+        assert!(!stream.until_bookmark().await.0.iter().any(is_snapshot), "it may only be ahead");
+        if is_lost {
+            std::fs::remove_dir_all(cluster.data(2)).unwrap();
+        }
+        cluster.isolate(2, false);
+        cluster.resume(2);
+        let want = site(if is_lost { "one" } else { "two" });
+        assert_eq!(reported(&mut stream).await.1, Some(want));
+        assert_eq!(stream.until_bookmark().await.0.iter().any(is_snapshot), is_lost);
+        drop(stream);
+        cluster.stop_all().await;
+    }
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_control_node::sys;
-use meridian_control_wire::cursor::Cursor;
+use meridian_control_wire::cursor::{Cursor, CursorPosition};
 use meridian_control_wire::frame::Mode;
 use meridian_control_wire::lineage::Lineage;
 use serde_json::Value;
@@ -319,6 +319,16 @@ impl ControlStore for ApStore {
             self.catch_up().await?; // with a new disk, this replica may not yet know the replicas in the cursor
             Ok(self.log.cursor_state(cursor))
         })
+    }
+
+    fn has_lost_operations(&self, cursor: &Cursor, since: Instant) -> Option<bool> {
+        let table = self.exchange.peer_table();
+        if table.count_synced_since(since) < table.replica_count() {
+            return None;
+        }
+        drop(table);
+        let CursorPosition::Vv(vector) = cursor.decode()?.at else { return Some(false) };
+        Some(!self.log.vector().covers(&Vector(vector)))
     }
 
     fn cursor(&self, seq: u64) -> Cursor {

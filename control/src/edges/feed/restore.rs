@@ -13,6 +13,22 @@ use meridian_control_wire::selector::Selector;
 use crate::edges::feed::{EndReason, PAGE_SIZE, StreamWriter};
 
 impl StreamWriter {
+    /// Sends the snapshot if the edge has applied operations that were lost with a replica's disk.
+    /// That shows only once all replicas are reachable, which may be long after the stream began.
+    pub(super) async fn revert_lost_operations(&mut self) -> Result<(), EndReason> {
+        let Some((cursor, since)) = &self.unconfirmed else { return Ok(()) };
+        let Some(is_lost) = self.broadcaster.store.has_lost_operations(cursor, *since) else {
+            return Ok(());
+        };
+        let Some((cursor, _)) = self.unconfirmed.take().filter(|_| is_lost) else { return Ok(()) };
+        tracing::warn!(edge = %self.edge, "the edge has changes that no replica has: it gets all \
+            sites again, and must revalidate its whole cache");
+        self.sent_seq = self.broadcaster.store.state().last;
+        let mut out = Vec::new();
+        self.send_restore(&cursor, &mut out).await?;
+        self.enqueue(out).await
+    }
+
     /// Sends `out`, the sites and all purges. The end of the snapshot stays in `out`.
     pub(super) async fn send_restore(
         &mut self,

@@ -63,7 +63,7 @@ async fn catches_up_with_many_purges() {
     );
     let mut body = hub.open_stream(
         "fra-1".parse().unwrap(),
-        StreamStart::After(LogPosition { numbering: 0, seq: 0 }),
+        StreamStart::After(LogPosition { numbering: 0, seq: 0 }, "start".parse().unwrap()),
     );
     let (mut decoder, mut seen) = (FrameDecoder::default(), 0);
     let catching_up = async {
@@ -114,7 +114,7 @@ async fn many_changes_are_sent_together() {
     );
     let mut body = hub.open_stream(
         "fra-1".parse().unwrap(),
-        StreamStart::After(LogPosition { numbering: 0, seq: 0 }),
+        StreamStart::After(LogPosition { numbering: 0, seq: 0 }, "start".parse().unwrap()),
     );
     let mut decoder = FrameDecoder::default();
     let mut operations = Vec::new(); // each with any number of operations
