@@ -365,10 +365,11 @@ impl Inner {
         let file = self.config.certificate_file();
         let file = file.display();
         let days = days_left(&files.loaded);
+        let advice = "unless the node joined by invitation, run meridian identity renew";
         if left.is_zero() {
-            tracing::error!(%file, "node certificate has expired: meridian identity renew");
+            tracing::error!(%file, "node certificate has expired: {advice}");
         } else {
-            tracing::warn!(%file, days, "node certificate expires soon: meridian identity renew");
+            tracing::warn!(%file, days, "node certificate expires soon: {advice}");
         }
     }
 }

@@ -78,6 +78,10 @@ impl Node {
     pub(crate) fn expires(&self) -> Option<u64> {
         (self.role != JoinRole::Control).then_some(self.issued + CERTIFICATE_LIFETIME.as_secs())
     }
+
+    pub(crate) fn is_expired(&self, now: u64) -> bool {
+        self.expires().is_some_and(|expires| expires <= now)
+    }
 }
 
 /// All nodes of the cluster, whether or not they were added by an invitation.
@@ -113,9 +117,12 @@ fn require(condition: bool, rule: impl Into<String>) -> Result<(), JoinError> {
 }
 
 impl Roster {
+    /// An expired node stays unless the roster is full, or its failure would no longer be reported.
     pub(crate) fn remove_expired(&mut self, now: u64) {
         self.invitations.retain(|_, invitation| now < invitation.expires);
-        self.nodes.retain(|_, node| node.expires().is_none_or(|expires| now < expires));
+        if self.nodes.len() + self.invitations.len() >= MAX_ENTRIES {
+            self.nodes.retain(|_, node| !node.is_expired(now));
+        }
     }
 
     /// The replicas that have joined.
@@ -208,7 +215,8 @@ impl Roster {
     ) -> Result<(NodeName, Node), JoinError> {
         let hash = hash_credentials(credentials);
         let found = self.nodes.iter_mut().find(|(_, node)| node.credentials_hash == hash);
-        let (name, node) = found.ok_or(JoinError::NoNode)?;
+        let (name, node) =
+            found.filter(|(_, node)| !node.is_expired(now)).ok_or(JoinError::NoNode)?;
         if now.abs_diff(node.issued) >= DAY {
             node.issued = now;
         }
@@ -225,8 +233,8 @@ impl Roster {
     pub(crate) fn into_backup(mut self, now: u64) -> Self {
         self.invitations.clear();
         self.nodes.retain(|_, node| node.role != JoinRole::Control);
-        for node in self.nodes.values_mut() {
-            // A node may renew its certificate after the backup, and must not be forgotten early.
+        for node in self.nodes.values_mut().filter(|node| !node.is_expired(now)) {
+            // A node may renew its certificate after the backup, and must not expire early.
             node.issued = node.issued.max(now);
         }
         self
@@ -349,6 +357,17 @@ mod tests {
         assert!(restored.invitations.is_empty());
         restored.remove_expired(91 * DAY); // it has renewed on day 45
         assert!(restored.renew(&request(1).credentials, 91 * DAY).is_ok());
+    }
+
+    #[test]
+    fn an_expired_node_stays_listed_and_no_backup_revives_it() {
+        let mut roster = invite(1);
+        let name = join(&mut roster, 1, 0).unwrap();
+        roster.remove_expired(91 * DAY);
+        let mut restored = roster.into_backup(91 * DAY);
+        assert!(restored.nodes[name.as_str()].is_expired(91 * DAY));
+        assert!(restored.renew(&request(1).credentials, 91 * DAY).is_err());
+        assert!(restored.remove(&name));
     }
 
     #[test]

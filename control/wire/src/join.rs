@@ -189,7 +189,7 @@ pub struct NodeView {
     /// Its role.
     pub role: JoinRole,
     /// `invited` or `joined`; then for a replica `leader`, `follower`, `learner` or `unreachable`, and for an edge
-    /// `healthy`, `unhealthy` or `drained`.
+    /// `healthy`, `unhealthy` or `drained`. `expired` if its certificate has expired.
     pub state: String,
     /// When the invitation expires, or the certificate of a joined edge or front door (RFC 3339).
     pub expires: Option<String>,

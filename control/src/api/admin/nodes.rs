@@ -131,7 +131,8 @@ async fn list_nodes(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         let invited_until = roster.invitations.get(&name).map(|invitation| invitation.expires);
         let expires = invited_until.or_else(|| node?.expires()).map(format_time);
         let joined = node.map(|node| format_time(node.joined));
-        let state = state.to_owned();
+        let is_expired = node.is_some_and(|node| node.is_expired(sys::wall().as_secs()));
+        let state = if is_expired { "expired" } else { state }.to_owned();
         nodes.insert(name.clone(), NodeView { name, role, state, expires, joined });
     };
     for (id, invitation) in &roster.invitations {
