@@ -157,7 +157,7 @@ async fn dispatch(
     };
     auth::check_certificate(&context.identity, &route.endpoint, connection)?;
     auth::check_revocation(context, &route.endpoint, connection).await?;
-    auth::record_front_door(context, connection);
+    auth::record_node(context, connection);
     auth::site_tokens::check_route(context, route, name, request.headers())?;
     auth::authorize_read(context, route, request.headers(), connection)?;
     if route.resource == "replicas" && !request.headers().contains_key(forward::FORWARDED) {

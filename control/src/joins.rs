@@ -81,11 +81,11 @@ pub(crate) struct Joins {
     pub(crate) membership: watch::Sender<Replicas>,
     /// The revision of the revocations in `membership`.
     revoked_revision: Mutex<Option<u64>>,
-    /// Front doors that have called this replica, with the issue time of their certificates, until
-    /// they are found in the roster or revoked.
-    pub(crate) seen_fronts: Mutex<BTreeMap<NodeName, u64>>,
+    /// Edges and front doors that have called this replica, with the issue time of their
+    /// certificates, until they are found in the roster or revoked.
+    pub(crate) seen_nodes: Mutex<BTreeMap<NodeName, (NodeRole, u64)>>,
     /// Those that the roster lacks: they joined after the backup that this cluster is restored from.
-    pub(crate) unlisted_fronts: Mutex<Vec<NodeName>>,
+    pub(crate) unlisted_nodes: Mutex<Vec<(NodeName, NodeRole)>>,
     /// Ends the requests that wait for a change of `membership`.
     pub(crate) stopping: CancellationToken,
 }
@@ -134,8 +134,8 @@ impl Joins {
             update_lock: tokio::sync::Mutex::default(),
             membership: watch::Sender::default(),
             revoked_revision: Mutex::default(),
-            seen_fronts: Mutex::default(),
-            unlisted_fronts: Mutex::default(),
+            seen_nodes: Mutex::default(),
+            unlisted_nodes: Mutex::default(),
             stopping: CancellationToken::new(),
         })
     }

@@ -99,7 +99,7 @@ impl ReplicaList {
         {
             return Ok(());
         }
-        update_unlisted_fronts(joins, &self.names);
+        update_unlisted_nodes(joins, &self.names);
         let voters = members.iter().filter(|member| member.voter);
         context.registry.set_replicas(voters.map(|member| member.name.clone()).collect());
         let mut replicas = self.joined.clone();
@@ -120,14 +120,15 @@ impl ReplicaList {
     }
 }
 
-/// A front door stays on the list when it stops calling, or its failure would clear the problem.
-fn update_unlisted_fronts(joins: &Joins, joined: &BTreeSet<NodeName>) {
+/// A node stays on the list when it stops calling, or its failure would clear the problem.
+fn update_unlisted_nodes(joins: &Joins, joined: &BTreeSet<NodeName>) {
     let membership = joins.membership.borrow();
-    let mut seen = joins.seen_fronts.lock();
-    seen.retain(|name, issued| {
+    let mut seen = joins.seen_nodes.lock();
+    seen.retain(|name, (_, issued)| {
         !joined.contains(name) && membership.revoked.get(name).is_none_or(|until| *issued > *until)
     });
-    *joins.unlisted_fronts.lock() = seen.keys().cloned().collect();
+    *joins.unlisted_nodes.lock() =
+        seen.iter().map(|(name, (role, _))| (name.clone(), *role)).collect();
 }
 
 /// While this replica is the leader, adds the joined replicas that are running as voters.

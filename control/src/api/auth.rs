@@ -65,14 +65,15 @@ pub(super) async fn check_revocation(
     checked.map_err(|error| ApiError::new(ErrorCode::Forbidden, error.to_string()))
 }
 
-/// Records a caller that is a front door, since those do not register.
-pub(super) fn record_front_door(context: &Context, connection: &Connection) {
+/// Records a caller that is an edge or a front door, to find those that the roster lacks.
+pub(super) fn record_node(context: &Context, connection: &Connection) {
     if let (Some(joins), Some(handshake)) = (&context.joins, connection.handshake())
-        && NodeRole::from_names(&handshake.peer_names) == Some(NodeRole::Front)
-        && let Some(name) = handshake.peer_names.iter().find(|name| *name != NodeRole::Front.name())
+        && let Some(role @ (NodeRole::Edge | NodeRole::Front)) =
+            NodeRole::from_names(&handshake.peer_names)
+        && let Some(name) = handshake.peer_names.iter().find(|name| *name != role.name())
         && let Ok(name) = name.parse()
     {
-        joins.seen_fronts.lock().insert(name, handshake.peer_issued);
+        joins.seen_nodes.lock().insert(name, (role, handshake.peer_issued));
     }
 }
 

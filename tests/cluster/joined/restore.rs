@@ -152,23 +152,34 @@ async fn a_restore_in_an_outage_loses_only_purged_pages() {
 
 #[tokio::test]
 async fn a_front_door_that_the_backup_lacks_is_reported_until_it_is_removed() {
+    check_unlisted_node("front", "front-2", Signal::KILL).await;
+}
+
+#[tokio::test]
+async fn an_edge_that_the_backup_lacks_is_reported_until_it_is_removed() {
+    check_unlisted_node("edge", "fra-2", Signal::TERM).await;
+}
+
+async fn check_unlisted_node(role: &str, name: &str, signal: Signal) {
     let mut cluster = InitCluster::start().await;
     cluster.add("front", "fra").await;
     let backup = cluster.home().join("backup.json");
     cluster.run_json(&["backup", backup.to_str().unwrap()]).await;
     let key = cluster.home().join("key");
     write_key(&key, &cluster.node("control-1").read_secret("encryption-key"));
-    cluster.add("front", "fra").await;
+    cluster.add(role, "fra").await;
 
     let replica = cluster.node_mut("control-1");
     lose_replica(replica).await;
     assert!(restore(replica, &backup, &key, &[]).await.status.success());
     replica.start().await;
-    let unlisted = ["control-1 front_not_joined front-2"];
+    let problem = format!("control-1 {role}_not_joined {name}");
+    let unlisted = [problem.as_str()];
     wait_for_problems(&cluster, &unlisted).await;
-    cluster.node_mut("front-2").stop(Signal::KILL).await;
+    cluster.node_mut(name).stop(signal).await;
     wait_for_problems(&cluster, &unlisted).await;
-    cluster.run_json(&["node", "remove", "front-2"]).await;
+    assert_ne!(cluster.add(role, "fra").await, name);
+    cluster.run_json(&["node", "remove", name]).await;
     wait_for_problems(&cluster, &[]).await;
 }
 

@@ -135,7 +135,9 @@ async fn list_existing(context: &Context, joins: &Joins) -> Result<ExistingNodes
     let revoked = joins.read(store).await?;
     let replicas = list_replicas(context)?;
     let edges = context.registry.table().members().into_iter().map(|(name, _)| name);
-    Ok(ExistingNodes { names: edges.chain(replicas.keys().cloned()).collect(), replicas, revoked })
+    let unlisted = joins.unlisted_nodes.lock().clone().into_iter().map(|(name, _)| name);
+    let names = edges.chain(unlisted).chain(replicas.keys().cloned()).collect();
+    Ok(ExistingNodes { names, replicas, revoked })
 }
 
 /// Requires a token with all scopes except `edge`, for a request that returns secrets which are

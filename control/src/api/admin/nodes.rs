@@ -30,7 +30,7 @@ use crate::api::admin::membership_error;
 use crate::api::consistency::store_error;
 use crate::api::input::{query_param, read_json};
 use crate::api::route::{Call, Route};
-use crate::api::status::problems::is_unlisted_front;
+use crate::api::status::problems::is_unlisted_node;
 use crate::context::Context;
 use crate::joins::directory::hash_hex;
 use crate::joins::roster::{Roster, revoke};
@@ -177,7 +177,7 @@ async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     store.barrier(ReadLevel::Linearizable).await.map_err(store_error)?;
     let joined = joins.read::<Roster>(store).await?.nodes.remove(&name);
     let is_registered = context.registry.table().member(name.as_str()).is_some();
-    let is_unlisted = is_unlisted_front(context, &name);
+    let is_unlisted = is_unlisted_node(context, &name);
     let raft = context
         .raft
         .as_deref()

@@ -6,6 +6,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_replication::quorum_status::ReplicationView;
+use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::node_problem::{NodeProblem, Problems};
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
@@ -19,6 +20,7 @@ const MAX_LAG: u64 = 1_000;
 /// Max nodes whose problems are listed in the status.
 const MAX_REPORTING_NODES: usize = 200;
 const FRONT_NOT_JOINED: &str = "front_not_joined";
+const EDGE_NOT_JOINED: &str = "edge_not_joined";
 
 /// The problems that only this replica can detect. Cheap enough to compute for every
 /// `/v1/observations` request.
@@ -44,19 +46,23 @@ pub(crate) fn list_local(context: &Context) -> Problems {
         let message = "its registration is refused, so it gets no purges: check its token";
         problems.add("edge_refused", edge.as_str(), message);
     }
-    for front in context.joins.iter().flat_map(|joins| joins.unlisted_fronts.lock().clone()) {
-        let message = "it is not in the list of nodes, so it is not monitored and may be down: \
+    for (name, role) in context.joins.iter().flat_map(|joins| joins.unlisted_nodes.lock().clone()) {
+        let message = "it is not in the list of joined nodes, so it may be down unnoticed: \
                        remove it, and let it join again";
-        problems.add(FRONT_NOT_JOINED, front.as_str(), message);
+        let code = if role == NodeRole::Edge { EDGE_NOT_JOINED } else { FRONT_NOT_JOINED };
+        problems.add(code, name.as_str(), message);
     }
     problems
 }
 
-/// Whether any replica reports `name` as a front door that the roster lacks.
-pub(crate) fn is_unlisted_front(context: &Context, name: &NodeName) -> bool {
+/// Whether any replica reports `name` as a node that the roster lacks.
+pub(crate) fn is_unlisted_node(context: &Context, name: &NodeName) -> bool {
     let (own, reported) = list_all(context, &[]);
     let mut all = own.iter().chain(reported.values().flatten());
-    all.any(|problem| problem.code == FRONT_NOT_JOINED && problem.subject == name.as_str())
+    all.any(|problem| {
+        [EDGE_NOT_JOINED, FRONT_NOT_JOINED].contains(&problem.code.as_str())
+            && problem.subject == name.as_str()
+    })
 }
 
 /// All problems of this replica, and those that other nodes have reported to it.

@@ -210,6 +210,12 @@ const WORDINGS: &[Wording] = &[
         "They may lose their caches, and get purges late.",
     ),
     warning(
+        "edge_not_joined",
+        About::Peer,
+        "Edge {} must join again",
+        "It cannot renew its certificate.",
+    ),
+    warning(
         "front_not_joined",
         About::Peer,
         "Front door {} must join again",
