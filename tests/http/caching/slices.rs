@@ -181,6 +181,21 @@ async fn changed_objects_cut_or_restart_the_response() {
 }
 
 #[tokio::test]
+async fn slices_of_a_file_with_another_length_are_not_reused() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, slices).await;
+    for (path, length) in [("/shorter", SLICE * 4 - 7), ("/longer", SLICE * 4 + 7)] {
+        let file = File::at(&origin, path, bytes(SLICE * 4, 1), "\"v\"");
+        // One slice arrives with the head, and one in a later response.
+        assert_eq!(range(&edge, path, "0-131071").await.status, 206);
+        let new = bytes(length, 2);
+        file.becomes(new.clone(), "\"v\"");
+        assert_eq!(range(&edge, path, "200000-200009").await.body, new.slice(200_000..200_010));
+        assert_eq!(edge.get(path).await.body, new, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn concurrent_requests_for_a_slice_share_a_fetch() {
     let origin = ScriptedOrigin::start().await;
     let content = bytes(SLICE * 2, 1);

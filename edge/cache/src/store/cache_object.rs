@@ -6,8 +6,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use http::HeaderMap;
 use meridian_edge_semantics::dictionary::USE_AS_DICTIONARY;
+use meridian_edge_semantics::partial::may_combine;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::{CompactDuration, Now};
+use meridian_edge_semantics::validate::Validators;
 
 use crate::purge::epochs::PurgeMark;
 use crate::store::body::StoredBody;
@@ -221,6 +223,19 @@ impl CacheObject {
 
     pub fn head(&self) -> &StoredHead<HeaderLines> {
         &self.0.head
+    }
+
+    /// Whether bytes of a file with these validators and this length belong to this file.
+    pub fn is_same_version(&self, validators: &Validators, length: u64) -> bool {
+        self.body().len() == length && may_combine(&self.head().validators, validators)
+    }
+
+    /// Whether this slice, or head of a sliced file, belongs to the version of `file`.
+    pub fn has_version_of(&self, file: &Self) -> bool {
+        let head = self.head();
+        // Slices that earlier releases wrote to disk lack the length of their file.
+        let length = head.headers.parse_content_length().unwrap_or_else(|| file.body().len());
+        file.is_same_version(&head.validators, length)
     }
 
     /// Whether it has a `Content-Length` header.

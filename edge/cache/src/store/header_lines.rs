@@ -195,6 +195,12 @@ impl HeaderLines {
         self.template.has_content_length
     }
 
+    pub(super) fn parse_content_length(&self) -> Option<u64> {
+        let lines = self.to_lines();
+        let (_, value) = split_lines(&lines).find(|(name, _)| *name == b"content-length")?;
+        str::from_utf8(value).ok()?.parse().ok()
+    }
+
     pub fn contains(&self, name: &HeaderName) -> bool {
         let name = name.as_str().as_bytes();
         self.template.may_contain(name)

@@ -103,9 +103,10 @@ pub(crate) fn build_entry(
     NewEntry::new(key, head, surrogate, body, mark).with_encodings(encodings)
 }
 
-/// Reduces the head of a file to that of its slices: validators, `Vary`, and the groups, which the
-/// disk restores from their header.
+/// Reduces the head of a file to that of its slices: validators, `Vary`, the length of the file,
+/// and the groups, which the disk restores from their header.
 pub(super) fn strip_slice_head(head: &mut StoredHead) {
-    let groups = head.headers.get_all(CACHE_GROUPS).iter();
-    head.headers = groups.map(|value| (CACHE_GROUPS, value.clone())).collect();
+    let names = [header::CONTENT_LENGTH, CACHE_GROUPS];
+    let kept = head.headers.iter().filter(|(name, _)| names.contains(name));
+    head.headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
 }

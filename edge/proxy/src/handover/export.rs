@@ -7,7 +7,6 @@ use meridian_edge_cache::purge::tags::merge_tags;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::{CacheKey, ERROR_PAGE, find_cache_api_site, split_subkey};
-use meridian_edge_semantics::partial::may_combine;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 
 use crate::downstream::body::Body;
@@ -87,9 +86,7 @@ pub(crate) async fn export_copy(
 }
 
 fn is_slice_of(slice: &CacheObject, file: &CacheObject) -> bool {
-    may_move(file)
-        && file.head().vary == slice.head().vary
-        && may_combine(&file.head().validators, &slice.head().validators)
+    may_move(file) && file.head().vary == slice.head().vary && slice.has_version_of(file)
 }
 
 fn build_body(body: &StoredBody) -> Body {

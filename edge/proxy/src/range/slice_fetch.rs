@@ -12,7 +12,7 @@ use http_body::Body as _;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::partial::{
-    ContentRange, complete_headers, if_range, may_combine, varies_beyond_cors, varies_by_more,
+    ContentRange, complete_headers, if_range, varies_beyond_cors, varies_by_more,
 };
 use meridian_edge_semantics::ranges::ByteRange;
 use meridian_edge_semantics::storable::NotStorable;
@@ -192,8 +192,7 @@ fn may_continue(
     let RequestContext { site, client, .. } = context;
     let cached = run.object.head();
     let is_same = |validators: &Validators, vary: &Vary| {
-        part.content.complete_length == run.object.body().len()
-            && may_combine(&cached.validators, validators)
+        run.object.is_same_version(validators, part.content.complete_length)
             && !varies_beyond_cors(vary, &cached.vary, &client.headers)
     };
     // Another edge would cache the bytes, so it has to request them with their own head.

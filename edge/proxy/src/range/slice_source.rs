@@ -2,7 +2,7 @@
 //! one.
 //!
 //! # Invariants
-//! - Every slice has the strong validator of the file's head, and belongs to the same variant.
+//! - Every slice has the strong validator, the file length and the variant of the file's head.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -14,7 +14,7 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::Lookup;
-use meridian_edge_semantics::partial::{may_combine, varies_by_more};
+use meridian_edge_semantics::partial::varies_by_more;
 use meridian_edge_semantics::ranges::{ByteRange, RangeSpec, requested_ranges};
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Receiver;
@@ -156,11 +156,11 @@ impl SliceSource {
     fn has_same_content(&self, other: &CacheObject) -> bool {
         let request = &self.context.client.headers;
         let head = self.object.head();
-        let other = other.head();
-        may_combine(&other.validators, &head.validators)
-            && other.vary.matches(request)
-            && !varies_by_more(&other.vary, &head.vary, request)
-            && !varies_by_more(&head.vary, &other.vary, request)
+        let vary = &other.head().vary;
+        other.has_version_of(&self.object)
+            && vary.matches(request)
+            && !varies_by_more(vary, &head.vary, request)
+            && !varies_by_more(&head.vary, vary, request)
     }
 
     /// The slice with the first byte of `range`.
@@ -357,7 +357,7 @@ impl SliceSource {
         let tags = run.object.mark().tags();
         !core.is_rehearsal()
             && (client.child.is_none() || run.flight.owner().is_none()) // see `crate::collapse`
-            && (run.slice_size, run.object.body().len()) == (self.size, self.object.body().len())
+            && run.slice_size == self.size
             && self.has_same_content(&run.object)
             && run.is_open_to(&self.run_client)
             && core.edge.epochs.may_share(

@@ -4,7 +4,7 @@
 //! are fetched in runs of consecutive slices ([`crate::collapse::slice_runs`]).
 //!
 //! # Invariants
-//! - All slices of a response have the same strong validator. If the origin has another
+//! - All slices of a response have the same validator and file length. If the origin has another
 //!   representation, the head is dropped; a response that has not begun starts again, and one in
 //!   progress is aborted before its announced end.
 //! - A slice is usable unless a hard purge removed it. Only the object's head has a freshness
@@ -23,7 +23,6 @@ use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
-use meridian_edge_semantics::partial::may_combine;
 use meridian_edge_semantics::ranges::{
     BodySegment, ByteRange, RangeSelection, RangeSpec, requested_ranges as asked_for,
 };
@@ -547,8 +546,7 @@ fn has_slice(edge: &Edge, object: &CacheObject, key: &CacheKey) -> bool {
             .is_some_and(|disk| disk.is_writing(key) || disk.may_contain(key));
     }
     slices.iter().any(|slice| {
-        may_combine(&slice.head().validators, &object.head().validators)
-            && edge.store.purge_state(key, slice) != PurgeState::Purged
+        slice.has_version_of(object) && edge.store.purge_state(key, slice) != PurgeState::Purged
     })
 }
 
