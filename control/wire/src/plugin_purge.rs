@@ -8,6 +8,7 @@
 use crate::pattern::{Prefix, regex_prefix, strip_query, wildcard_prefix};
 use crate::purge::PurgeSpec;
 use crate::selector::{Selector, check_batch};
+use crate::tag::{ALL_SEPARATORS, list_separators};
 
 /// The methods that purge.
 pub const METHODS: [&str; 6] = ["PURGE", "BAN", "PURGEKEYS", "SOFTPURGE", "PURGETAGS", "URIBAN"];
@@ -112,10 +113,10 @@ impl PluginRequest<'_> {
     fn read_tags(&self) -> Result<Vec<Selector>, Option<String>> {
         let mut tags = Vec::new();
         for (name, line) in self.headers {
-            // Tag headers of responses are split into words, so split these tags the same way.
+            // A response may have its tags in this header, or in one with all separators.
             let found = self.read_tag_line(name, line)?;
-            let words = found.iter().flat_map(|tag| tag.split([' ', '\t', ',']));
-            let phrases = line.split(',').filter(|_| *name == "cache-tag");
+            let words = found.iter().flat_map(|tag| tag.split(ALL_SEPARATORS));
+            let phrases = found.iter().flat_map(|tag| tag.split(list_separators(name)));
             for tag in words.chain(phrases).filter(|tag| !tag.trim().is_empty()) {
                 tags.push(Selector::tag(tag)?);
             }
@@ -340,6 +341,7 @@ mod tests {
             ("PURGE /blog/.*", "[prefix:a.example/blog/]"),
             ("PURGE /p/[0-9]+\nx-purge-method: regex", "[prefix:a.example/p/] widened"),
             ("PURGE /a\nx-purge-method: new", "[prefix:a.example/] widened"),
+            ("PURGE /\nsurrogate-key: a,x b", "[tag:a,tag:a,x,tag:b,tag:x]"),
             ("PURGE /\nxkey: a b", "[tag:a,tag:b]"),
             ("PURGE /\ncache-tag: a b, c", "[tag:a,tag:a b,tag:b,tag:c]"),
             ("PURGEKEYS /\nxkey-softpurge: a", "[tag:a] soft"),

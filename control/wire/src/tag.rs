@@ -31,6 +31,18 @@ impl InvalidTag {
     }
 }
 
+/// The separators of most tag headers.
+pub const ALL_SEPARATORS: &[char] = &[' ', '\t', ','];
+
+/// The separators of tags in the header `name`, which is in lower case.
+pub fn list_separators(name: &str) -> &'static [char] {
+    match name {
+        "surrogate-key" => &[' ', '\t'],
+        "cache-tag" => &[','],
+        _ => ALL_SEPARATORS,
+    }
+}
+
 /// The canonical tag in `text`, without surrounding white space. Case matters.
 ///
 /// # Errors

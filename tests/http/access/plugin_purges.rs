@@ -20,7 +20,7 @@ const PAGES: [(&str, &str, &str); 6] = [
     ("/", "xkey", "home list"),
     ("/blog/a", "x-cache-tags", "post-1,list"),
     ("/blog/b?p=2", "cache-tags", "node:2 config:system.site list"),
-    ("/shop", "surrogate-key", "shop"),
+    ("/shop", "surrogate-key", "shop size,9"),
     ("/shoe.html", "x-magento-tags", "cat_p_1,cat_c_3"),
     ("/books/1", "cache-tags", "/books/1,/authors/7"),
 ];
@@ -82,6 +82,7 @@ const DIALECTS: &[(&str, &str, &str)] = &[
     ("a VCL of its own", "PURGE /shop;;X-Purge-Key: secret", "/shop"),
     ("a VCL of its own", "PURGE /;;X-Purge-Key: shop", "widened"),
     ("a VCL of its own", "PURGE /;;Surrogate-Key: shop", "/shop"),
+    ("a VCL of its own", "PURGE /;;Surrogate-Key: size,9", "/shop"),
     ("a VCL of its own", "PURGE /;;X-Purge-Tags: shop", "widened"),
     ("a VCL of its own", "BAN /ban;;X-Ban-Url: ^/blog/", "widened"),
 ];

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::str::from_utf8;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use meridian_control_wire::tag::{InvalidTag, normalize_tag};
+use meridian_control_wire::tag::{InvalidTag, list_separators, normalize_tag};
 use meridian_edge_base::message::header_kinds::SURROGATE_SOURCE;
 use meridian_edge_semantics::groups::{CACHE_GROUPS, parse_groups};
 use meridian_edge_semantics::stored::StoredHead;
@@ -16,7 +16,6 @@ use meridian_edge_semantics::stored::StoredHead;
 use crate::purge::epochs::{Epochs, Tags};
 use crate::purge::selector::Resource;
 
-const CACHE_TAG: HeaderName = HeaderName::from_static("cache-tag");
 /// Tag headers that earlier releases left among the client headers, where responses on disk still
 /// have them.
 const LEGACY_TAG_HEADERS: [&str; 2] = ["xkey", "x-cache-tags"];
@@ -96,18 +95,13 @@ fn list_tag_lines(surrogate: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &
     surrogate.iter().filter(|(name, _)| *name != "surrogate-control" && *name != SURROGATE_SOURCE)
 }
 
-/// `Surrogate-Key` is separated by white space, `Cache-Tag` by commas, and other headers by both.
 fn split_line<'h>(
     name: &HeaderName,
     line: &'h HeaderValue,
 ) -> impl Iterator<Item = Cow<'h, str>> + use<'h> {
-    let separators: &[u8] = match name {
-        name if name == "surrogate-key" => b" \t",
-        name if name == CACHE_TAG => b",",
-        _ => b" \t,",
-    };
+    let separators = list_separators(name.as_str());
     line.as_bytes()
-        .split(move |byte| separators.contains(byte))
+        .split(move |byte| separators.contains(&char::from(*byte)))
         .map(|value| decode_text(value.trim_ascii()))
 }
 
