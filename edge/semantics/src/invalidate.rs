@@ -1,6 +1,8 @@
 //! What an unsafe request invalidates (§4.4), and when its response may be stored for GET (RFC 9110
 //! §9.3.3).
 
+use std::fmt::Write as _;
+
 use http::header::{CONTENT_ENCODING, CONTENT_LOCATION, HeaderMap, LOCATION};
 use http::{Method, StatusCode, Uri};
 
@@ -26,15 +28,30 @@ fn is_safe(method: &Method) -> bool {
 pub fn invalidated_uris(target: &Uri, response: &HeaderMap) -> Vec<Uri> {
     let mut uris = vec![target.clone()];
     for name in [LOCATION, CONTENT_LOCATION] {
-        let reference = list::single_value(response, &name).and_then(|line| line.to_str().ok());
-        let resolved = reference.and_then(|reference| resolve(target, reference));
-        if let Some(uri) = resolved.filter(|uri| is_same_origin(uri, target))
-            && !uris.contains(&uri)
-        {
-            uris.push(uri);
+        let Some(line) = list::single_value(response, &name) else { continue };
+        // Browsers escape the reference; other clients send it as it is.
+        let escaped = escape_reference(line.as_bytes());
+        let references = [escaped.as_str()].into_iter().chain(str::from_utf8(line.as_bytes()).ok());
+        for uri in references.filter_map(|reference| resolve(target, reference)) {
+            if is_same_origin(&uri, target) && !uris.contains(&uri) {
+                uris.push(uri);
+            }
         }
     }
     uris
+}
+
+/// Percent-encodes the bytes that browsers encode in both path and query.
+fn escape_reference(reference: &[u8]) -> String {
+    let mut escaped = String::with_capacity(reference.len());
+    for byte in reference.trim_ascii() {
+        if byte.is_ascii_graphic() && !b"\"<>".contains(byte) {
+            escaped.push(char::from(*byte));
+        } else {
+            write!(escaped, "%{byte:02X}").expect("a String accepts all text");
+        }
+    }
+    escaped
 }
 
 /// Whether the response to a POST declares that a GET of `target` would return the same (RFC 9110
@@ -169,9 +186,11 @@ mod tests {
     #[test]
     fn invalidates_locations_of_the_same_origin() {
         let target: Uri = "http://example.org/a/b?q".parse().unwrap();
-        let rows: [(&str, &[&str]); 20] = [
+        let rows: [(&str, &[&str]); 22] = [
             ("", &[]),
             ("Location: /c", &["http://example.org/c"]),
+            ("Location: /é", &["http://example.org/%C3%A9", "http://example.org/é"]),
+            ("Content-Location: /c d?<", &["http://example.org/c%20d?%3C"]),
             ("Location: c?x#y", &["http://example.org/a/c?x"]),
             ("Location: ../c", &["http://example.org/c"]),
             ("Location: ../../../c/./d/..", &["http://example.org/c/"]),
