@@ -69,6 +69,7 @@ impl Site {
             let here = at.key("rule").index(index);
             add_wildcard_warnings(rule, &here, warnings);
             add_error_ttl_warnings(rule, &here, warnings);
+            add_cookie_warnings(rule, &here, warnings);
         }
         for (index, upstream) in self.upstream.iter().enumerate() {
             let is_route = |rule: &SiteRule| {
@@ -128,6 +129,21 @@ fn add_error_ttl_warnings(rule: &SiteRule, at: &KeyPath<'_>, warnings: &mut Vec<
     }
 }
 
+/// Warns about `Set-Cookie` in `response_set` of a rule for responses of the origin.
+fn add_cookie_warnings(rule: &SiteRule, at: &KeyPath<'_>, warnings: &mut Vec<Violation>) {
+    if rule.respond.is_some() {
+        return;
+    }
+    for (index, line) in rule.response_set.iter().enumerate() {
+        let (name, _) = split_header(line);
+        if name.eq_ignore_ascii_case("set-cookie") {
+            let text = "replaces all cookies that the origin sets, including those of sessions: \
+                        set this cookie at the origin or in a function";
+            warnings.push(at.key("response_set").index(index).invalid(&name, text));
+        }
+    }
+}
+
 fn has_long_ttl(line: &str) -> bool {
     let line = line.to_ascii_lowercase();
     let (name, value) = split_header(&line);
@@ -151,6 +167,7 @@ mod tests {
             (long.to_owned(), "also goes out with errors"),
             (format!("{long}\nwhen.status = ['2xx', '3xx']"), ""),
             ("response_set = ['Cache-Control: max-age=60']".to_owned(), ""),
+            ("response_set = ['Set-Cookie: a=1']".to_owned(), "replaces all cookies"),
             ("key_cookies = ['wp_*']".to_owned(), "not a wildcard"),
             ("key_headers = ['X-*']".to_owned(), "not a wildcard"),
             ("cors = { origins = ['*'], expose = ['X-*'] }".to_owned(), "not a wildcard"),
