@@ -214,7 +214,7 @@ fn coalesce_ranges(requested: Vec<ByteRange>) -> RangeSelection {
 #[derive(Clone, Debug)]
 pub struct Multipart {
     boundary: String,
-    content_type: Option<String>,
+    content_type: Option<HeaderValue>,
     ranges: Vec<ByteRange>,
     complete_length: u64,
 }
@@ -223,11 +223,11 @@ pub struct Multipart {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BodySegment {
     /// Text before a part.
-    Head(String),
+    Head(Vec<u8>),
     /// These bytes of the representation.
     Body(ByteRange),
     /// Text at the end.
-    Tail(String),
+    Tail(Vec<u8>),
 }
 
 impl Multipart {
@@ -241,7 +241,7 @@ impl Multipart {
     ) -> Self {
         Self {
             boundary: boundary.chars().filter(char::is_ascii_alphanumeric).take(70).collect(),
-            content_type: content_type.and_then(|value| value.to_str().ok()).map(str::to_owned),
+            content_type: content_type.cloned(),
             ranges,
             complete_length,
         }
@@ -269,20 +269,22 @@ impl Multipart {
         let parts = self.ranges.iter().enumerate().flat_map(|(at, range)| {
             [BodySegment::Head(self.format_part_head(at == 0, *range)), BodySegment::Body(*range)]
         });
-        parts.chain([BodySegment::Tail(format!("\r\n--{}--\r\n", self.boundary))])
+        parts.chain([BodySegment::Tail(format!("\r\n--{}--\r\n", self.boundary).into_bytes())])
     }
 
-    fn format_part_head(&self, is_first: bool, range: ByteRange) -> String {
+    fn format_part_head(&self, is_first: bool, range: ByteRange) -> Vec<u8> {
         let start = if is_first { "" } else { "\r\n" };
         let boundary = &self.boundary;
-        let content_type = self.content_type.as_deref().map(|t| format!("Content-Type: {t}\r\n"));
-        let content_type = content_type.unwrap_or_default();
+        let mut head = format!("{start}--{boundary}\r\n").into_bytes();
+        if let Some(content_type) = &self.content_type {
+            head.extend_from_slice(b"Content-Type: ");
+            head.extend_from_slice(content_type.as_bytes());
+            head.extend_from_slice(b"\r\n");
+        }
         let ByteRange { first, last } = range;
         let complete = self.complete_length;
-        format!(
-            "{start}--{boundary}\r\n{content_type}\
-             Content-Range: bytes {first}-{last}/{complete}\r\n\r\n"
-        )
+        head.extend(format!("Content-Range: bytes {first}-{last}/{complete}\r\n\r\n").bytes());
+        head
     }
 }
 
@@ -434,9 +436,7 @@ mod tests {
         let content = b"0123456789";
         let body = multipart.segments().fold(Vec::new(), |mut body, piece| {
             match piece {
-                BodySegment::Head(text) | BodySegment::Tail(text) => {
-                    body.extend_from_slice(text.as_bytes())
-                }
+                BodySegment::Head(text) | BodySegment::Tail(text) => body.extend_from_slice(&text),
                 BodySegment::Body(ByteRange { first, last }) => {
                     let [first, last] = [first, last].map(|at| usize::try_from(at).unwrap());
                     body.extend_from_slice(&content[first..=last]);
@@ -453,6 +453,14 @@ mod tests {
         let untyped = Multipart::new("b", None, parts, 10);
         let head = BodySegment::Head("--b\r\nContent-Range: bytes 2-3/10\r\n\r\n".into());
         assert_eq!(untyped.segments().next(), Some(head));
+    }
+
+    #[test]
+    fn parts_keep_a_content_type_that_is_not_ascii() {
+        let value = HeaderValue::from_bytes(b"a/b; n=\xe9").unwrap();
+        let multipart = Multipart::new("b", Some(&value), vec![ByteRange { first: 2, last: 3 }], 9);
+        let want = b"--b\r\nContent-Type: a/b; n=\xe9\r\nContent-Range: bytes 2-3/9\r\n\r\n";
+        assert_eq!(multipart.segments().next(), Some(BodySegment::Head(want.to_vec())));
     }
 
     #[test]
