@@ -6,6 +6,7 @@
 
 use http::Uri;
 use meridian_config::host_pattern::HostPattern;
+use serde_json::Value;
 
 use crate::purge::PurgeSpec;
 use crate::selector::Selector;
@@ -26,6 +27,12 @@ pub struct AllowedSite<'s> {
 pub fn pick_host(hosts: &[HostPattern]) -> String {
     let best = hosts.iter().min_by_key(|host| host.is_wildcard());
     best.map_or(DEFAULT_HOST.to_owned(), |host| host.as_str().replace('*', "wildcard"))
+}
+
+/// The `hosts` of a stored site, which may be invalid otherwise.
+pub fn read_hosts(site: &Value) -> Vec<HostPattern> {
+    let hosts = site.get("hosts").and_then(Value::as_array).into_iter().flatten();
+    hosts.filter_map(|host| host.as_str()?.parse().ok()).collect()
 }
 
 /// The host of `selector`, normalized like the `hosts` of sites; empty for the default site.

@@ -242,6 +242,9 @@ async fn a_purge_covers_the_other_urls_of_a_page() {
     let rules = [
         rule("/docs/*", &format!("origin = '{}'\nttl = '1h'", directory.path().display())),
         rule("/rq/*", "rewrite = '/q/$1'"),
+        "[[rule]]\nwhen = { path = ['/if/*'], header = [{ name = 'x-beta', regex = '1' }] }\n\
+         rewrite = '/q/$1'\n"
+            .to_owned(),
         rule("/q/*", "query.drop = ['u']"),
     ];
     let edge = EdgeProcess::start(&origin, site(&rules.concat())).await;
@@ -253,13 +256,15 @@ async fn a_purge_covers_the_other_urls_of_a_page() {
         ("/docs/?a", json!({"prefix": "/docs/index."}), true),
         ("/docs/", json!({"url": "/docs/index"}), false),
         ("/docs/", json!({"prefix": "/docs/img"}), false),
+        ("/if/k?u=1", json!({"url": "/if/k"}), true),
         ("/rq/k?u=1", json!({"url": "/rq/k"}), true),
         ("/rq/k?u=1", json!({"url": "/rq/k?v=1"}), false),
     ];
     let mut wrong = Mismatches::default();
     for (path, order, is_purged) in rows {
-        let is_hit = async || edge.get(path).await.cache_status().contains("; hit");
-        edge.get(path).await;
+        let headers = [("x-beta", "1")];
+        let is_hit = async || edge.get_with(path, &headers).await.cache_status().contains("; hit");
+        edge.get_with(path, &headers).await;
         assert!(is_hit().await, "{path}");
         let url = format!("{}/v1/purges", edge.admin());
         Client::request(Method::POST, &url, &[], order.to_string().into()).await;

@@ -1,12 +1,13 @@
 //! The hosts that purges have named, each with the site that got these purges.
 //!
-//! A site without `preserve_host` shares its responses between hosts. If it gets a host, it would
-//! serve them under URLs that were purged at another site, so it is purged then. That applies only
+//! A purge can arrive before the version of a site that has its host. So a site that gets a host is
+//! purged if those purges would have covered the responses for its other hosts. That applies only
 //! to hosts that it lists: otherwise, removing a site would empty the cache of the default site.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_config::edge::Site as SiteConfig;
+use meridian_config::host_pattern::HostPattern;
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_purge::find_host;
 use meridian_edge_cache::purge::journal::PurgeJournal;
@@ -23,30 +24,59 @@ const ENTRY_PREFIX: &str = " purged host ";
 
 #[derive(Default)]
 pub struct PurgedHosts {
-    /// The name of the site by host; empty if no site had it.
-    owners: Mutex<BTreeMap<String, String>>,
+    owners: Mutex<BTreeMap<String, Owner>>,
+    /// By site, the hosts of its newest version, if this edge does not run that.
+    pending: Mutex<BTreeMap<String, Vec<HostPattern>>>,
+}
+
+/// The site that got the purges of a host.
+struct Owner {
+    /// Empty if no site had the host.
+    name: String,
+    /// One of them was by host or prefix, which covers all hosts of a site.
+    is_site_wide: bool,
 }
 
 impl PurgedHosts {
     /// Call it before applying a purge of `selectors`.
     pub fn record_purge(&self, sites: &Sites, selectors: &[Selector], journal: &PurgeJournal) {
         let mut owners = self.owners.lock();
-        for host in selectors.iter().filter_map(find_host) {
+        for selector in selectors {
+            let Some(host) = find_host(selector) else { continue };
+            let is_site_wide = !matches!(selector, Selector::Url(_));
             let has_room = owners.len() < MAX_HOSTS || sites.by_host(&host).is_some();
-            if !has_room || host.len() > MAX_HOST_LENGTH || owners.contains_key(&host) {
-                continue;
-            }
-            let owner = find_owner(sites, &host);
-            journal.update_key_rules(&BTreeMap::new(), &[format_entry(&host, owner)].into());
-            owners.insert(host, owner.to_owned());
+            let name = match owners.get(&host) {
+                Some(known) if is_site_wide && !known.is_site_wide => known.name.clone(),
+                None if has_room && host.len() <= MAX_HOST_LENGTH => {
+                    find_owner(sites, &host).to_owned()
+                }
+                Some(_) | None => continue,
+            };
+            let owner = Owner { name, is_site_wide };
+            journal.update_key_rules(&BTreeMap::new(), &[format_entry(&host, &owner)].into());
+            owners.insert(host, owner);
         }
+    }
+
+    /// Sets the `hosts` of a version of `site` that is rejected or waits for its function.
+    pub fn set_pending(&self, site: &str, hosts: Option<Vec<HostPattern>>) {
+        let mut pending = self.pending.lock();
+        pending.remove(site);
+        pending.extend(hosts.map(|hosts| (site.to_owned(), hosts)));
+    }
+
+    /// The names of the sites that have `host` in such a version.
+    pub(super) fn list_pending_sites(&self, host: &str) -> Vec<String> {
+        let pending = self.pending.lock();
+        let found = pending.iter().filter(|(_, hosts)| hosts.iter().any(|own| own.matches(host)));
+        found.map(|(site, _)| site.clone()).collect()
     }
 
     /// Those of `sites` that have missed a purge of a host that they list. The hosts of `absent` sites
     /// are expected back there.
     pub fn list_outdated_sites(&self, sites: &Sites, absent: &Sites) -> BTreeSet<String> {
         let owners = self.owners.lock();
-        let present = owners.iter().filter(|(_, owner)| absent.by_name(owner).is_none());
+        let present = owners.iter().filter(|(_, owner)| absent.by_name(&owner.name).is_none());
         let outdated = present.filter_map(|(host, owner)| {
             sites.by_host(host).filter(|site| has_missed(&site.config, owner))
         });
@@ -64,10 +94,10 @@ impl PurgedHosts {
     pub fn record_moves(&self, sites: &Sites, absent: &Sites, journal: &PurgeJournal) {
         for (host, owner) in self.owners.lock().iter_mut() {
             let new = find_owner(sites, host);
-            if owner.as_str() != new && absent.by_name(owner).is_none() {
+            if owner.name != new && absent.by_name(&owner.name).is_none() {
                 let old = [format_entry(host, owner)].into();
-                journal.update_key_rules(&old, &[format_entry(host, new)].into());
-                new.clone_into(owner);
+                new.clone_into(&mut owner.name);
+                journal.update_key_rules(&old, &[format_entry(host, owner)].into());
             }
         }
     }
@@ -75,23 +105,25 @@ impl PurgedHosts {
     /// Restores the hosts of an earlier process, and removes them from its journal `entries`.
     pub fn take_entries(&self, entries: &mut BTreeMap<String, u64>) {
         let mut owners = self.owners.lock();
-        entries.retain(|entry, _| {
+        entries.retain(|entry, value| {
             let parts = entry.strip_prefix(ENTRY_PREFIX).and_then(|rest| rest.split_once(' '));
-            owners.extend(parts.map(|(owner, host)| (host.to_owned(), owner.to_owned())));
+            owners.extend(parts.map(|(name, host)| {
+                (host.to_owned(), Owner { name: name.to_owned(), is_site_wide: *value != 0 })
+            }));
             parts.is_none()
         });
     }
 }
 
 /// Whether `site` may have responses that the purges of a host at `owner` should have removed.
-fn has_missed(site: &SiteConfig, owner: &str) -> bool {
-    site.name.as_str() != owner && !site.preserves_host()
+fn has_missed(site: &SiteConfig, owner: &Owner) -> bool {
+    site.name.as_str() != owner.name && (owner.is_site_wide || !site.preserves_host())
 }
 
 fn find_owner<'s>(sites: &'s Sites, host: &str) -> &'s str {
     sites.route(|| Some(host)).map_or("", |site| site.name.as_str())
 }
 
-fn format_entry(host: &str, owner: &str) -> (String, u64) {
-    (format!("{ENTRY_PREFIX}{owner} {host}"), 0)
+fn format_entry(host: &str, owner: &Owner) -> (String, u64) {
+    (format!("{ENTRY_PREFIX}{} {host}", owner.name), u64::from(owner.is_site_wide))
 }

@@ -36,6 +36,7 @@ use crate::site::cache_key::list_purge_keys;
 use crate::site::purged_hosts::PurgedHosts;
 use crate::site::resolved::find_index;
 use crate::site::rewrite::rewrite_target;
+use crate::site::rules::RuleSet;
 use crate::site::signatures::without_signature;
 use crate::site::try_suffixes::{list_purged_paths, shorten_prefix};
 use crate::site::{Site, Sites, evaluate, try_files};
@@ -216,6 +217,7 @@ impl Purger {
             }
             translated.extend(self.translate_or_warn(sites, selector));
             translated.extend(select_shadowed(sites, selector));
+            translated.extend(self.select_pending(sites, selector));
             // Sites without a `signed` rule cache a signed link under its full path: purge that too.
             if let WireSelector::Prefix { host: None, path } = selector
                 && strip_token(path) != path
@@ -263,6 +265,16 @@ impl Purger {
         recent.order.get(index).map(|(_, id)| id.to_string())
     }
 
+    /// What `selector` means at the edges that run a version of a site that this one does not.
+    fn select_pending(&self, sites: &Sites, selector: &WireSelector) -> Vec<KeySelector> {
+        // A version that claims the host of another site must not get the purges of that one.
+        let unlisted = find_host(selector).filter(|host| sites.by_host(host).is_none());
+        let Some(host) = unlisted else { return Vec::new() };
+        let names = self.hosts.list_pending_sites(&host);
+        let translate = |name: &String| translate_with(sites, selector, |_| sites.by_name(name));
+        names.iter().filter_map(|name| translate(name).ok().flatten()).collect()
+    }
+
     fn translate_or_warn(&self, sites: &Sites, selector: &WireSelector) -> Option<KeySelector> {
         match translate_selector(sites, selector) {
             Ok(translated) => translated,
@@ -293,7 +305,14 @@ fn translate_selector(
     sites: &Sites,
     selector: &WireSelector,
 ) -> Result<Option<KeySelector>, http::uri::InvalidUri> {
-    let find_site = |host: Option<&str>| sites.route(|| host.and_then(host::without_port));
+    translate_with(sites, selector, |host| sites.route(|| host.and_then(host::without_port)))
+}
+
+fn translate_with<'s>(
+    sites: &'s Sites,
+    selector: &WireSelector,
+    find_site: impl Fn(Option<&str>) -> Option<&'s Arc<Site>>,
+) -> Result<Option<KeySelector>, http::uri::InvalidUri> {
     let read_prefix = |path: &str, may_be_signed: bool| {
         key::normalize_prefix(if may_be_signed { strip_token(path) } else { path })
     };
@@ -332,7 +351,7 @@ fn translate_selector(
 fn translate_url(site: &Site, host: Option<&str>, url: &Uri) -> KeySelector {
     let select = |url: &Uri| {
         let mut keys = list_purge_keys(site, host, url);
-        if let Some(rewritten) = follow_query_rewrite(site, url) {
+        for rewritten in list_query_rewrites(site, url) {
             keys.extend(list_purge_keys(site, host, &rewritten));
         }
         KeySelector::Url(keys)
@@ -366,15 +385,25 @@ fn find_directory<'p>(
     path.get(..=slash).filter(|_| indexes.any(|index| matches(&fold_prefix(&index), &name)))
 }
 
-/// The URL that `url` is rewritten to, if that has other `query` settings: in a cache key, only the
-/// rewritten URL lacks the parameters that they drop.
-fn follow_query_rewrite(site: &Site, url: &Uri) -> Option<Uri> {
+/// The URLs with other `query` settings that `url` may be rewritten to: in a cache key, only the
+/// rewritten URL lacks the parameters that they drop. A purge has no headers and no client, so every
+/// rule for its path may apply.
+fn list_query_rewrites(site: &Site, url: &Uri) -> Vec<Uri> {
+    let find_policy = |url: &Uri| {
+        evaluate::query_policy(site, evaluate::match_rules_by_url(site, &Destination::resolve(url)))
+    };
     let target = Destination::resolve(url);
-    let matched = evaluate::match_rules_by_url(site, &target);
-    let (rewritten, _) = rewrite_target(site, matched, "http", &target, &HeaderMap::new(), None)?;
-    let after = evaluate::match_rules_by_url(site, &Destination::resolve(&rewritten));
-    (evaluate::query_policy(site, after) != evaluate::query_policy(site, matched))
-        .then_some(rewritten)
+    let headers = HeaderMap::new();
+    let rules = site.access_rules.iter().enumerate();
+    rules
+        .filter(|(index, rule)| {
+            rule.rewrite.is_some() && site.rules.matches_path(*index, target.path())
+        })
+        .map(|(index, _)| RuleSet::NONE.with(index))
+        .filter_map(|rule| rewrite_target(site, rule, "http", &target, &headers, None))
+        .map(|(rewritten, _)| rewritten)
+        .filter(|rewritten| find_policy(rewritten) != find_policy(url))
+        .collect()
 }
 
 #[cfg(test)]
@@ -409,7 +438,7 @@ mod tests {
             upgrade: Vec::new(),
             forwards_interims: false,
             auth: crate::site::forward_auth::SiteAuth::default(),
-            access_control_rules: crate::site::rules::RuleSet::NONE,
+            access_control_rules: RuleSet::NONE,
             tag_headers: Box::default(),
             expose_surrogate_headers: false,
             query: config.query.clone(),

@@ -23,7 +23,7 @@ use meridian_config::tls::CertificateSource;
 use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_control_wire::frame::Frame;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
-use meridian_control_wire::site_purge::find_host;
+use meridian_control_wire::site_purge::{find_host, read_hosts};
 use meridian_edge_proxy::downstream::problem_tracker::SITE_REJECTED;
 use meridian_edge_proxy::site::Sites;
 use meridian_edge_proxy::site::fingerprint::{Depth, EdgeOrigins, Outdated, compare_sites};
@@ -201,6 +201,8 @@ impl Draft<'_> {
         }
         let message = error.map(SiteUpdateError::to_string);
         self.edge.counters.problems.set(SITE_REJECTED, name, message);
+        let pending = value.filter(|_| result.is_err()).map(read_hosts);
+        self.edge.purger.hosts.set_pending(name, pending);
         let rejected = match result {
             Err(SiteUpdateError::Function(reason)) => {
                 value.and_then(|value| reason.to_rejected_update(value))

@@ -155,6 +155,43 @@ fn a_tag_of_one_site_is_never_purged_in_others() {
     }
 }
 
+fn put_hosts(n: usize, hosts: &[&str], origin: &str) -> Frame {
+    set(n, "a", Some(json!({"hosts": hosts, "origins": [origin], "preserve_host": true})))
+}
+
+#[test]
+fn a_purge_that_precedes_its_host_covers_the_other_hosts() {
+    for (selector, want) in [
+        (json!({"host": "new"}), true),
+        (json!({"prefix": "new/x"}), true),
+        (json!({"url": "new/x"}), false),
+        (json!({"host": "unknown"}), false),
+    ] {
+        for restarts in [false, true] {
+            let folder = tempfile::tempdir().unwrap();
+            let mut stream = start(folder.path(), "");
+            stream.hear([put_hosts(0, &["a"], "o"), Frame::Bookmark { cursor: cursor(1) }]);
+            stream.hear([purge(2, &json!({"url": "new/first"})), purge(3, &selector)]);
+            if restarts {
+                drop(stream);
+                stream = start(folder.path(), "");
+            }
+            stream.hear([put_hosts(4, &["a", "new"], "o")]);
+            assert_eq!(stream.find_purge(Selector::Site("a")) > 0, want, "{selector} {restarts}");
+        }
+    }
+}
+
+#[test]
+fn a_site_gets_the_purges_of_a_host_in_its_rejected_version() {
+    let stream = start_with_site();
+    stream.hear([put(2, "b", "b"), put_hosts(3, &["a", "b", "new"], "unknown")]);
+    for (n, host, want) in [(4, "b", false), (5, "other", false), (6, "new", true)] {
+        stream.hear([purge(n, &json!({"host": host}))]);
+        assert_eq!(stream.find_purge(Selector::Site("a")) > 0, want, "{host}");
+    }
+}
+
 #[test]
 fn a_later_change_does_not_redirect_a_purge() {
     let stream = start_with_site();
