@@ -11,7 +11,7 @@ use meridian_tests::process::freeze;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
-use super::{Conditions, World, first, loaded};
+use super::{Conditions, REQUESTS, World, first, loaded, written};
 
 /// A restarted edge without contact asks the origin for a page whose purge it cannot know.
 #[tokio::test]
@@ -104,6 +104,47 @@ async fn a_folder_from_an_older_copy_brings_nothing_back() {
         assert!(!reply.is_hit(), "{path}: {}", reply.cache_status());
     }
     world.cluster.wait_for_restart(&killed).await;
+}
+
+/// In this mode, a returning edge gets only the last version of each site.
+#[tokio::test]
+async fn an_edge_that_skips_versions_of_a_site_keeps_nothing_purged() {
+    let mode = "purges=cp,config=ap";
+    let words = ["--regions", "fra", "--replicas", "1", "--direct", "--consistency", mode];
+    let mut world = World::start(&words).await;
+    world.be_patient("fra-1");
+    world.offer("/page", Conditions::Hold, &[]);
+    let edge = world.cluster.edge("fra");
+    let url = format!("{}/page", edge.url);
+    let sites = [("aliased", "version 1"), ("removed", "version 1"), ("same", "version 0")];
+    for (name, _) in sites {
+        put_site(&world, name, &[name]).await;
+        for _ in 0..REQUESTS {
+            Client::get_with(&url, &[("host", name)]).await;
+        }
+    }
+    written(&edge, sites.len()).await;
+    let away = world.kill("fra-1").await;
+    let killed = away.killed.clone();
+    world.change();
+    put_site(&world, "aliased", &["alias", "aliased"]).await;
+    world.control.purge(&json!({"host": "alias"}), "ack=none").await;
+    world.cluster.run_ok(&["site", "remove", "removed"]).await;
+    for (name, _) in sites {
+        put_site(&world, name, &[name]).await;
+    }
+    drop(away);
+    loaded(&world.cluster.wait_for_restart(&killed).await).await;
+    world.control.purge_everywhere(&json!({"tag": "none"})).await;
+    for (name, want) in sites {
+        assert_eq!(Client::get_with(&url, &[("host", name)]).await.text(), want, "{name}");
+    }
+}
+
+async fn put_site(world: &World, name: &str, hosts: &[&str]) {
+    let file = world.cluster.home().join("site.toml");
+    fs::write(&file, format!("origin = 'origin-1'\nhosts = {hosts:?}")).unwrap();
+    world.cluster.run_ok(&["site", "put", name, file.to_str().unwrap()]).await;
 }
 
 /// Waits until the control plane knows that the edge has invalidated something itself.
