@@ -361,7 +361,7 @@ impl FromStr for DiskArg {
 pub(crate) enum ProfileArg {
     /// The defaults of a typical CDN
     Cdn,
-    /// Strict RFC 9111, with every optional feature
+    /// Strict RFC 9111 for responses
     Rfc,
 }
 

@@ -442,6 +442,6 @@ pub enum Profile {
     /// The safe defaults of a typical CDN.
     #[default]
     Cdn,
-    /// Exactly RFC 9111, with every option that the standards allow.
+    /// Strict RFC 9111. The directives of requests also need `honour_client_directives`.
     Rfc,
 }

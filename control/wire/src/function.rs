@@ -35,7 +35,7 @@ pub struct RejectedCode {
     /// The line of the error, from 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub line: Option<u32>,
-    /// Its column, from 1.
+    /// Its column in bytes, from 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub column: Option<u32>,
 }
