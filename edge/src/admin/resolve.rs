@@ -341,7 +341,11 @@ fn find_key_and_variants(
         (other_scheme, authority),
         (other_scheme, default_host),
     ];
-    let found = || candidates.into_iter().map(|(scheme, host)| lookup(scheme, host));
+    // If the edge knows no host for a bare path, clients may have used its address.
+    let addresses = edge.authorities.iter().filter(|_| default_host.is_none());
+    let candidates =
+        candidates.into_iter().chain(addresses.map(|own| (scheme, Some(own.as_str()))));
+    let found = || candidates.clone().map(|(scheme, host)| lookup(scheme, host));
     let is_on_disk =
         |key: &str| edge.disk.as_ref().is_some_and(|disk| may_be_on_disk(disk, site, key));
     let in_memory = found().find(|(_, variants)| !variants.is_empty());

@@ -225,3 +225,14 @@ async fn explain_names_the_rule_behind_an_inherited_bypass() {
     let ended = Process::run(&["explain", "/me/a", "--edge", edge.admin()]).await;
     assert!(ended.stdout.contains("bypass: the rule members keeps clients apart"), "{ended:?}");
 }
+
+#[tokio::test]
+async fn a_bare_path_is_found_at_an_edge_that_caches_by_host() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    let edge = EdgeProcess::start(&origin, |edge| edge.site[0].preserve_host = true).await;
+    edge.get("/page").await;
+    let ended = Process::run(&["explain", "/page", "--edge", edge.admin(), "--json"]).await;
+    let explained: serde_json::Value = serde_json::from_str(&ended.stdout).unwrap();
+    assert_eq!(explained[0]["outage"]["survives"], true, "{explained}");
+}
