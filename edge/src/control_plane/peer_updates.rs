@@ -6,7 +6,8 @@
 //! # Invariants
 //! - The lists come from the replica that answers the pings, so replicas that disagree on the
 //!   health of an edge do not make them alternate.
-//! - While no replica answers, the last lists stay. A replica of an earlier version has none.
+//! - While no replica answers, the last lists stay, with a disk even after a restart. A replica of
+//!   an earlier version has none.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -25,6 +26,10 @@ use crate::control_plane::replica_connection::{
 /// The time in which all edges register with a restored control plane.
 const RETURN_TIME: Duration = Duration::from_secs(10);
 
+/// The journal keeps the lists among the registers. No real key has a space, and earlier releases
+/// ignore this one.
+pub(super) const PEERS_KEY: &str = " peers";
+
 /// The version of the lists that the edge uses.
 #[derive(Debug, Default)]
 pub(crate) struct PeerUpdates {
@@ -41,6 +46,18 @@ impl PeerUpdates {
     /// return, and meanwhile their pages would be missing.
     pub(crate) fn wait_for_others(&mut self, now: Instant) {
         self.kept_until = Some(now + RETURN_TIME);
+    }
+
+    /// Uses the lists of the previous process, whose cache may have moved to these edges. Call it
+    /// only if no replica has a current one.
+    pub(crate) fn restore_list(&mut self, edge: &Edge) {
+        if self.version.is_some() || edge.shield_protocol.is_none() {
+            return;
+        }
+        let stored = edge.journal.resume_state().and_then(|state| state.registers.get(PEERS_KEY));
+        if let Some(Ok(list)) = stored.cloned().map(serde_json::from_value::<PeerList>) {
+            self.replace_list(edge, &list, Some(String::new())); // no replica has this version
+        }
     }
 
     /// Updates the lists, unless they have the version `latest`.
@@ -97,6 +114,12 @@ impl PeerUpdates {
         }
         self.kept_until = None;
         self.names = names;
+        let stored = serde_json::to_value(list).ok().filter(|_| version.is_some());
+        edge.journal.record_register(PEERS_KEY, stored.as_ref());
+        self.replace_list(edge, list, version);
+    }
+
+    fn replace_list(&mut self, edge: &Edge, list: &PeerList, version: Option<String>) {
         if version != self.version {
             edge.replace_peers(list);
             self.version = version;

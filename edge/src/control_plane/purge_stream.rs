@@ -47,6 +47,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
+use crate::control_plane::peer_updates::PEERS_KEY;
 use crate::control_plane::purge_stream::batch::Batch;
 use crate::control_plane::replica_connection::{
     CALL_TIMEOUT, Identity, Replica, ReplicaConnection, ReplicaError,
@@ -474,7 +475,7 @@ impl ChangeStream {
     fn retain_keys(&self, mut keys: BTreeSet<String>, is_new_log: bool) {
         self.registry.retain_keys(&self.edge, &keys, is_new_log);
         self.edge.secrets.retain_keys(&keys);
-        keys.extend([LINEAGE_KEY, restore::STAMP_KEY].map(str::to_owned));
+        keys.extend([LINEAGE_KEY, PEERS_KEY, restore::STAMP_KEY].map(str::to_owned));
         self.edge.journal.retain_registers(&keys);
     }
 

@@ -219,10 +219,13 @@ impl Registrar {
             self.edge.counters.control_reachable.store(0, Ordering::Relaxed);
             self.edge.counters.rotations.fetch_add(1, Ordering::Relaxed);
             let delay = state.ring.record_failure(&mut rand::rng());
-            // At the start, the control plane may come up a moment after its edges.
-            let is_outage = state.ring.have_all_failed()
-                && (state.has_succeeded || state.ring.is_at_max_backoff())
+            let is_alone = state.ring.have_all_failed()
                 && self.edge.counters.control_rejection.lock().is_none();
+            if is_alone && !state.has_succeeded {
+                state.peers.restore_list(&self.edge);
+            }
+            // At the start, the control plane may come up a moment after its edges.
+            let is_outage = is_alone && (state.has_succeeded || state.ring.is_at_max_backoff());
             if is_outage && !std::mem::replace(&mut state.is_outage_logged, true) {
                 warn!(
                     target: "event",

@@ -62,6 +62,22 @@ async fn a_removal_waits_until_the_cache_has_moved() {
     assert_pages(&cluster, "fra-2").await;
 }
 
+#[tokio::test]
+async fn an_edge_that_restarts_without_a_replica_serves_the_pages_of_its_sibling() {
+    let mut cluster = InitCluster::start().await;
+    cluster.add("edge", "fra").await;
+    for edge in ["fra-1", "fra-2"] {
+        wait_for_text(&cluster, edge, "/metrics", "edge_peers 2").await;
+    }
+    start_outage(&cluster, "fra-1").await;
+    cluster.node_mut("control-1").stop(Signal::TERM).await;
+    cluster.node_mut("fra-2").stop(Signal::TERM).await;
+    cluster.node_mut("fra-2").start().await;
+    wait_for_text(&cluster, "fra-2", "/metrics", "edge_peers 2").await;
+    assert_pages(&cluster, "fra-2").await;
+    assert_pages(&cluster, "fra-1").await;
+}
+
 async fn start_sibling_without_handovers() -> InitCluster {
     let mut cluster = InitCluster::start().await;
     let edge = cluster.node_mut("fra-1");

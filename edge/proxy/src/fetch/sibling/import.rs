@@ -13,6 +13,7 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use meridian_edge_cache::purge::disk_validity::DiskUsability;
 use meridian_edge_cache::purge::epochs::PurgeMark;
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::CacheObject;
@@ -57,8 +58,11 @@ impl Import<'_> {
     pub(crate) async fn fetch_variants(&self, key: &CacheKey) -> MoveResult {
         let Self { core, site, sibling, .. } = *self;
         let edge = &core.edge;
-        // Until it has caught up, this edge does not know which purges to require.
-        if edge.counters.caught_up.load(Relaxed) == 0
+        // Until it has caught up, this edge does not know which purges to require. Without a
+        // replica, a copy may still replace a failure, like a response from its own disk.
+        let is_alone = edge.disk_validity.usability(core.mono()) == DiskUsability::Lagging
+            && edge.cursors.required_cursor().is_some();
+        if !(self.has_caught_up() || is_alone && self.accepts_hot_copy)
             || edge.peers.backlogs.affects(sibling.name(), key.as_str()) && sibling.is_owner
         {
             return MoveResult::Failed;
@@ -81,6 +85,10 @@ impl Import<'_> {
             }
         }
         overall
+    }
+
+    fn has_caught_up(&self) -> bool {
+        self.core.edge.counters.caught_up.load(Relaxed) == 1
     }
 
     fn count_result(&self, result: MoveResult) {
@@ -145,6 +153,7 @@ impl Import<'_> {
     ) -> Result<(CopyHead, UpstreamBody), MoveResult> {
         let Self { core, site, sibling, accepts_hot_copy } = *self;
         let protocol = core.edge.shield_protocol.as_ref().ok_or(MoveResult::Refused)?;
+        let has_caught_up = self.has_caught_up();
         let hop = HopRequest {
             fingerprint: Some(site.fingerprint.to_wire(&protocol.secrets.load().digest)),
             rollout: site.stage.as_ref().map(|stage| stage.id),
@@ -168,6 +177,7 @@ impl Import<'_> {
         let json = response.headers().get(COPY);
         let copy = json.and_then(|json| serde_json::from_slice(json.as_bytes()).ok());
         let mut copy: CopyHead = copy.ok_or(MoveResult::Refused)?;
+        copy.is_unconfirmed |= !has_caught_up;
         // A sibling that has not noticed a restore yet confirms nothing.
         let cursors = &core.edge.cursors;
         copy.is_unconfirmed |= hop.required_cursor.is_some_and(|it| cursors.is_before_restore(&it));
