@@ -62,7 +62,10 @@ async fn the_edge_identifies_the_client_to_the_origin() {
 #[tokio::test]
 async fn shared_fetches_use_no_private_fields() {
     let origin = ScriptedOrigin::start().await;
-    origin.script("/a", ok("a").header("cache-control", "max-age=0").header("etag", "\"ours\""));
+    origin.script(
+        "/a",
+        ok("a").header("cache-control", "public, max-age=0").header("etag", "\"ours\""),
+    );
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let date = "Sun, 06 Nov 1994 08:49:37 GMT";
     let fields = [
