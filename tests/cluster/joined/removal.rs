@@ -89,7 +89,6 @@ async fn shields_and_edges_refuse_removed_nodes_also_without_the_control_plane()
     origin.script_default(ok("page").header("cache-control", "max-age=60"));
     let mut cluster = InitCluster::start().await;
     cluster.add("edge", "nrt").await;
-    cluster.add("front", "fra").await;
     let shield = cluster.node("fra-1").url.replace("http://", "");
     let child = cluster.node_mut("nrt-1");
     child.edit_config(&format!(
@@ -100,9 +99,10 @@ async fn shields_and_edges_refuse_removed_nodes_also_without_the_control_plane()
     cluster.put_site(&origin.url(), "").await;
     wait_for_route(cluster.node("nrt-1"), "fra-1", true).await;
 
-    wait_for_route(cluster.node("front-1"), "fra-1", true).await;
-
     cluster.run_json(&["node", "remove", "nrt-1"]).await;
+    // Only now, or it might keep using the removed edge, which learns of no further removal.
+    cluster.add("front", "fra").await;
+    wait_for_route(cluster.node("front-1"), "fra-1", true).await;
     cluster.run_json(&["node", "remove", "front-1"]).await;
     wait_for_route(cluster.node("nrt-1"), "fra-1", false).await;
     let front = cluster.node("front-1");
