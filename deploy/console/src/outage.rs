@@ -17,6 +17,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 pub mod tiers;
+mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

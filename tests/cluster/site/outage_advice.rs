@@ -358,3 +358,33 @@ async fn a_seeded_variant_does_not_count_for_browsers() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_failing_redirect_costs_the_views_of_its_page() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/", status(302).header("location", "/shop/"));
+    let page = ok("page").header("content-type", "text/html");
+    origin.script("/shop/", page.header("cache-control", "max-age=600"));
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let site = cluster.file().site;
+    let count_served = async || {
+        let mut served = 0;
+        // Half of the requests for the page have a cookie, so its one view must not be rounded twice.
+        for (number, path) in ["/", "/", "/", "/shop/"].into_iter().enumerate() {
+            let mut reply = Client::get(&format!("{site}{path}")).await;
+            if reply.status == 302 {
+                let cookies = &[COOKIE][..usize::from(number > 0)];
+                reply = Client::get_with(&format!("{site}/shop/"), cookies).await;
+            }
+            served += u32::from(reply.status == 200);
+        }
+        served
+    };
+    assert_eq!(count_served().await, 4);
+    let report = cluster.run_ok(&["outage", "--min-pages", "25%"]).await;
+    for want in [": 1 of 2 pages", "redirect: 75.0 % of page views"] {
+        assert!(report.contains(want), "{report}");
+    }
+    drop(origin);
+    assert_eq!(count_served().await, 1);
+}

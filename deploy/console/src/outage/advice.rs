@@ -161,10 +161,14 @@ pub(super) fn summarize_failure(
     };
     let timing = match fix {
         Some(_) if !needs_origin => " The rule applies at once, even while the origin is down.",
-        Some(_) if is_in_outage => " No rule or seed helps until the origin is back.",
+        Some(_) if is_in_outage => {
+            " No rule or seed helps until the origin is back. Check again after this step: another may follow."
+        }
         None => "",
         // The edge may have seen only the responses to clients with cookies.
-        Some(Fix::Seed) => " Then check again: that response may need a rule, or allow no copy.",
+        Some(Fix::Seed) => {
+            " Do that after any rule of this report. Then check again: that response may need a rule, or allow no copy."
+        }
         Some(_) => " The rule applies from the next fetch without cookies. Then check again.",
     };
     format!("{cause}.{remedy}{timing}")

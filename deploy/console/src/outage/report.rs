@@ -11,8 +11,8 @@ use meridian_control_wire::outage::{
 use crate::outage::advice::{
     RuleNeeds, build_advice, format_check, is_due_to_query, list_tracking_inputs, summarize_failure,
 };
-use crate::outage::steering::find_path;
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
+use crate::outage::views::PageViews;
 use crate::outage::{
     Edge, EdgeApi, Failure, IncompletePage, Options, PageSummary, RegionRow, Report, UrlRow,
     WeightedUrl,
@@ -20,8 +20,6 @@ use crate::outage::{
 use crate::traffic::{advise_on_parameters, compute_share};
 
 const MAX_EXAMPLES: usize = 5;
-
-const PAGE_EXTENSIONS: [&str; 8] = ["html", "htm", "xhtml", "php", "asp", "aspx", "jsp", "cgi"];
 
 /// The number of checked requests, and how many would be served at each point of the outage.
 #[derive(Debug, Default)]
@@ -66,6 +64,7 @@ struct Group<'v> {
 /// The sums over all edges.
 #[derive(Debug, Default)]
 struct Totals<'v> {
+    views: PageViews<'v>,
     requests: BTreeMap<&'v str, Counts>,
     page_requests: BTreeMap<&'v str, Counts>,
     /// Whether each page survives everywhere.
@@ -86,13 +85,16 @@ impl<'v> Totals<'v> {
         after: u64,
     ) -> UrlRow {
         let parts = split_requests(url, verdict);
-        let is_view = |part: &Part| is_page(verdict) && part.reason != "method";
+        let mut is_page = false;
         for part in &parts {
             let mut name = format!("{}{}", url.url, part.query);
             self.checked_urls.insert(name.clone());
             self.requests.entry(&edge.region).or_default().add_part(part, after);
-            if is_view(part) {
-                self.page_requests.entry(&edge.region).or_default().add_part(part, after);
+            let views = self.views.count_views(&edge.region, verdict, part);
+            if let Some(requests) = views {
+                is_page = true;
+                let viewed = Part { requests, ..part.clone() };
+                self.page_requests.entry(&edge.region).or_default().add_part(&viewed, after);
             }
             if part.survives_after(after) {
                 continue;
@@ -113,7 +115,7 @@ impl<'v> Totals<'v> {
             self.needs.entry(cause.site).or_default().add_url(&name, &part.fix_detail, after);
             let group = self.groups.entry(cause).or_default();
             group.regions.insert(&edge.region);
-            group.page_requests += if is_view(part) { part.requests } else { 0 };
+            group.page_requests += views.unwrap_or_default();
             *group.urls.entry(name).or_default() += part.requests;
         }
         if verdict.is_origin_down {
@@ -126,7 +128,7 @@ impl<'v> Totals<'v> {
             region: edge.region.clone(),
             edge: edge.name.clone(),
             survives: main.is_some_and(|part| part.survives_after(after)),
-            is_page: parts.iter().any(is_view),
+            is_page,
             reason: main.map(|part| find_reason(part, after)).unwrap_or_default().to_owned(),
         };
         if row.is_page {
@@ -159,15 +161,6 @@ fn compute_total_share(regions: &BTreeMap<&str, Counts>) -> Option<f64> {
     (checked > 0).then(|| compute_share(surviving, checked))
 }
 
-/// If no edge has seen a response, the URL decides.
-fn is_page(verdict: &Verdict) -> bool {
-    verdict.is_html.unwrap_or_else(|| {
-        let name = find_path(&verdict.url).rsplit('/').next().unwrap_or_default();
-        let extension = name.rsplit_once('.').map(|(_, end)| end.to_ascii_lowercase());
-        verdict.is_page || extension.is_none_or(|end| PAGE_EXTENSIONS.contains(&&*end))
-    })
-}
-
 /// Builds the outage report by querying `edges` concurrently. This causes no requests to origins.
 pub async fn build_report<A: EdgeApi>(edges: &[Edge<A>], options: Options) -> Report {
     summarize_findings(survey_edges(edges, &options).await, &options)
@@ -177,6 +170,9 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
     let after = options.after_seconds;
     let mut urls = Vec::new();
     let mut totals = Totals::default();
+    if options.urls.is_none() {
+        totals.views = PageViews::from_top_lists(&findings.edges);
+    }
     for edge in &findings.edges {
         totals.requests.entry(&edge.region).or_default();
         totals.page_requests.entry(&edge.region).or_default();

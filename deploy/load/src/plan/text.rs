@@ -85,6 +85,11 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
                 .to_owned(),
         );
     }
+    if min.is_some() && by_bytes.is_some() {
+        let note =
+            "Bytes assume one size per URL. If only hits are compressed, their share is lower.";
+        lines.push(note.to_owned());
+    }
     if min_bytes.is_some() && forecast.misses.expired + forecast.misses.served_stale > 0.0 {
         lines.push(NEEDS_VALIDATORS.to_owned());
     }

@@ -43,6 +43,10 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
             ),
         ]);
     }
+    if args.trace.is_some() {
+        let note = "The log's redirects are not checked, so visits that begin with one may fail.";
+        lines.push(note.to_owned());
+    }
     if !report.drained_edges.is_empty() {
         let edges = report.drained_edges.join(", ");
         lines.push(format!(
@@ -59,6 +63,11 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         }
     }
     lines.extend([String::new(), format!("{checked}.")]);
+    if has_weights && args.trace.is_none() {
+        lines.push(
+            "Shares are estimates if an edge had over 64 requests per second and core.".to_owned(),
+        );
+    }
     if args.headers.is_empty() && (!has_weights || args.trace.is_some()) {
         let note =
             "The figures are for clients without cookies. For others, add --header 'Cookie: a=1'.";

@@ -152,7 +152,8 @@ fn complete_verdict(
         let names = stored.head().vary.names().filter(|name| NEGOTIATION_HEADERS.contains(name));
         verdict.varies_by = names.map(ToString::to_string).collect();
     }
-    if verdict.survives || verdict.fix.is_some() || verdict.reason == REDIRECT {
+    // The redirect of one user may contain a secret.
+    if verdict.survives || stored.as_ref().is_none_or(|stored| !stored.head().is_personal) {
         verdict.location = find_location(edge, resolved, stored.as_ref());
     }
     let verdict = add_tiers(edge, resolved, stored.as_ref(), verdict);
