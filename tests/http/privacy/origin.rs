@@ -151,12 +151,12 @@ fn serve_page(
 }
 
 /// A response that is declared personal has the `ETag` of the public one, like a static file to
-/// which a middleware adds a token. All other contents have their own (RFC 9110 §8.8.1).
+/// which a middleware adds a token. Other contents mostly have their own (RFC 9110 §8.8.1).
 fn compute_etag(resource: (&str, &str), page: &Page, answer: &Answer) -> Option<String> {
     let mut hasher = DefaultHasher::new();
     let is_declared = answer.is_private()
         || page.login.is_some_and(|login| login.protection == Protection::SetCookie);
-    let user = answer.content.user.as_ref().filter(|_| !is_declared);
+    let user = answer.content.user.as_ref().filter(|_| !is_declared && !page.has_common_etag);
     (resource, page.version, user, &answer.content.variant).hash(&mut hasher);
     (page.has_etag && answer.content.status == 200).then(|| format!("\"{:x}\"", hasher.finish()))
 }
@@ -168,7 +168,7 @@ fn evaluate_conditions(page: &Page, answer: &Answer, etag: Option<&str>, headers
         answer.content.status
     } else if matches("if-match") == Some(false) {
         412
-    } else if matches("if-none-match") == Some(true) {
+    } else if matches("if-none-match") == Some(true) && !page.has_common_etag {
         304
     } else if page.is_large && headers.get("range").is_some() && matches("if-range") != Some(false)
     {

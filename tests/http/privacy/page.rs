@@ -16,6 +16,8 @@ pub(super) struct Page {
     /// It arrives with an `Age` above its TTL.
     pub(super) is_expired: bool,
     pub(super) has_etag: bool,
+    /// All users get the same `ETag`, and never a 304.
+    pub(super) has_common_etag: bool,
     /// A request header that selects a variant, and is declared in `Vary`.
     pub(super) vary: Option<&'static str>,
     /// Its body has two slices.

@@ -2,6 +2,7 @@
 //! The others are strangers, with their own URL, credentials and headers.
 
 use crate::privacy::case::{Case, Step};
+use crate::privacy::effective::compute_effective;
 use crate::privacy::generate::clients::{
     add_cookie, add_forgeries, add_identity, add_options, generate_client,
 };
@@ -15,6 +16,22 @@ use crate::privacy::request::{Entrance, OFFICE_ADDRESS, Request, SECRET_SUFFIX};
 use crate::privacy::site::{NEIGHBOR, Site};
 use crate::privacy::url::PAGE_PREFIX;
 use crate::privacy::world::HeldPart;
+
+/// Only `no-cache` protects it.
+const PERSONAL_PAGE: Page = Page {
+    version: 0,
+    cache_control: "no-cache",
+    is_expired: false,
+    has_etag: true,
+    has_common_etag: false,
+    vary: None,
+    is_large: false,
+    login: Some(Login { header: "cookie", protection: Protection::Undeclared }),
+    personal: None,
+    closure: None,
+    bot_filter: None,
+    outage: None,
+};
 
 /// The clients of a case.
 struct Audience<'s> {
@@ -61,29 +78,14 @@ impl Audience<'_> {
     /// Two rounds in which other clients arrive during the fetch of a personal page that only
     /// `no-cache` protects. The second finds the response of the first in the cache.
     fn generate_crowd(&self, dice: &mut Dice) -> Vec<Step> {
-        let page = Page {
-            version: 0,
-            cache_control: "no-cache",
-            is_expired: false,
-            has_etag: true,
-            vary: None,
-            is_large: dice.chance(0.5),
-            login: Some(Login { header: "cookie", protection: Protection::Undeclared }),
-            personal: None,
-            closure: None,
-            bot_filter: None,
-            outage: None,
-        };
+        let page = Page { is_large: dice.chance(0.5), ..PERSONAL_PAGE };
         let range = dice.maybe(0.6, &[if page.is_large { "bytes=65536-" } else { "bytes=4-" }]);
         let may_use_shield = self.site.has_shield_clients && self.site.function.is_none();
         let mut steps = Vec::new();
         for _ in 0..2 {
             let mut clients = [Some("anna"), Some("ben"), None].map(|user| {
-                let mut request = self.regular.clone();
+                let mut request = add_session(&self.regular, user);
                 request.headers.set("range", range);
-                if let Some(user) = user {
-                    add_cookie(&mut request.headers, &format!("session={user}{SECRET_SUFFIX}"));
-                }
                 if may_use_shield && dice.chance(0.4) {
                     request.entrance = Entrance::Shield;
                 }
@@ -97,6 +99,38 @@ impl Audience<'_> {
         }
         steps
     }
+}
+
+fn add_session(client: &Request, user: Option<&str>) -> Request {
+    let mut request = client.clone();
+    if let Some(user) = user {
+        add_cookie(&mut request.headers, &format!("session={user}{SECRET_SUFFIX}"));
+    }
+    request
+}
+
+/// Three clients request a page in turn. Then the origin fails, and the first two return.
+fn generate_turns(dice: &mut Dice, client: &Request, page: Page) -> Vec<Step> {
+    let mut users = [Some("anna"), Some("ben"), None];
+    dice.shuffle(&mut users);
+    let failing = Page { outage: Some(generate_outage(dice)), ..page };
+    let turns = [page, page, page, failing, failing].into_iter().zip(users.into_iter().cycle());
+    turns
+        .map(|(page, user)| Step {
+            page,
+            requests: vec![add_session(client, user)],
+            held_part: None,
+        })
+        .collect()
+}
+
+/// A client of a rewrite or route, if the other URL of its page removes the session.
+fn find_indirect_client(dice: &mut Dice, site: &Site, name: &str) -> Option<Request> {
+    ["/en/public", "/app"].into_iter().find_map(|area| {
+        let client = generate_client(dice, site, &format!("{area}/{name}"), 1.0);
+        let rules = compute_effective(site, &client, "GET", None).other_rules;
+        rules.iter().any(|rule| rule.feature == "remove-session").then_some(client)
+    })
 }
 
 pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
@@ -130,9 +164,28 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
         steps.push(audience.generate_step(dice, page));
     }
     let crowd_dice = &mut Dice::new(seed, 3, number);
-    if site.origin != "bucket" && !site.has_ttl_rule() && crowd_dice.chance(0.08) {
+    let has_logins = site.origin != "bucket";
+    if has_logins && !site.has_ttl_rule() && crowd_dice.chance(0.08) {
         steps = audience.generate_crowd(crowd_dice);
         page = steps[0].page;
+    } else if has_logins
+        && site.function.is_none()
+        && crowd_dice.chance(0.25)
+        && let Some(client) = find_indirect_client(crowd_dice, site, &audience.name)
+    {
+        // rules.md: only the removal protects this page, so no client may take another way to it.
+        page = Page { cache_control: "max-age=3600", ..PERSONAL_PAGE };
+        return Case {
+            number,
+            steps: generate_turns(crowd_dice, &client, page),
+            epilogue: Vec::new(),
+        };
+    } else if has_logins && !site.has_ttl_rule() && crowd_dice.chance(0.12) {
+        page = crowd_dice.pick(&[
+            Page { has_common_etag: true, ..PERSONAL_PAGE },
+            Page { cache_control: "max-age=0", ..PERSONAL_PAGE },
+        ]);
+        steps = generate_turns(crowd_dice, &audience.regular, page);
     }
     let outages = [dice.chance(0.6).then(|| generate_outage(dice)), None];
     let epilogue = outages.map(|outage| audience.generate_step(dice, Page { outage, ..page }));

@@ -65,6 +65,7 @@ pub(super) fn generate_page(dice: &mut Dice, site: &Site, mix: &Mix) -> Page {
         cache_control: typical.unwrap_or_else(|| dice.pick(&CACHE_CONTROLS)),
         is_expired: dice.chance(0.7),
         has_etag: dice.chance(0.8),
+        has_common_etag: false,
         vary: None,
         is_large: dice.chance(0.08),
         login: None,

@@ -70,21 +70,15 @@ fn add_staff_route(rules: &mut Vec<Rule>) {
     }
 }
 
-/// A route to pages whose own URLs have a rule that keeps clients apart.
-fn add_personal_route(site: &mut Site) {
+/// A route to pages whose own URLs have a rule that keeps clients apart, or makes them anonymous.
+fn add_personal_route(site: &mut Site, feature: &'static str, actions: [Action; 2]) {
     let is_plain = site.function.is_none() && site.backup.is_none() && site.origin == "main";
     if !is_plain || site.has_action(Action::uses_api) {
         return;
     }
     add_staff_route(&mut site.rules);
-    let action =
-        if site.number.is_multiple_of(2) { Action::Bypass } else { Action::KeyCookie("session") };
-    site.rules.push(Rule {
-        feature: "behind-route",
-        path: "/staff/pg*",
-        condition: Condition::Always,
-        action,
-    });
+    let action = actions[usize::from(!site.number.is_multiple_of(2))];
+    site.rules.push(Rule { feature, path: "/staff/pg*", condition: Condition::Always, action });
 }
 
 fn generate_function(dice: &mut Dice, rules: &[Rule]) -> Function {
@@ -212,8 +206,18 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
         function,
     };
     add_function_rules(dice, &mut site);
+    let removals = [Action::RemoveHeader("cookie"), Action::KeepCookie("theme")];
     if number % 5 == 3 {
-        add_personal_route(&mut site);
+        add_personal_route(
+            &mut site,
+            "behind-route",
+            [Action::Bypass, Action::KeyCookie("session")],
+        );
+    } else if number % 5 == 1 {
+        add_personal_route(&mut site, "remove-session", removals);
+    } else if site.rules.iter().any(|rule| rule.feature == "strip-prefix") {
+        let removal = rule("remove-session", Condition::Always, dice.pick(&removals));
+        site.rules.push(Rule { path: "/en/*", ..removal });
     }
     site
 }
