@@ -17,11 +17,8 @@ use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 
-use crate::site::advice::cases::{CASES, Case, FRESH, answer};
+use crate::site::advice::cases::{CASES, Case, FRESH, REQUESTS, answer};
 use crate::site::files::wait_for_output;
-
-/// Requests of one workload.
-const REQUESTS: usize = 30;
 
 /// Advice for the edges: its kind, the size of responses, and the number of URLs.
 const EDGE_CASES: [(&str, usize, usize); 2] =
@@ -121,15 +118,19 @@ impl<'c> Site<'c> {
     }
 
     async fn send_requests(&self, round: usize) {
-        for (number, request) in self.case.requests.iter().cycle().take(REQUESTS).enumerate() {
+        for (number, request) in self.case.requests.iter().cycle().take(self.case.count).enumerate()
+        {
             self.get(&request.replace('#', &format!("{round}x{number}"))).await;
         }
     }
 
     async fn measure(&self, round: usize) -> Value {
         self.send_requests(round).await;
-        read_report(&[self.case.name, "--dir", self.cluster.dir().to_str().unwrap()], REQUESTS)
-            .await
+        read_report(
+            &[self.case.name, "--dir", self.cluster.dir().to_str().unwrap()],
+            self.case.count,
+        )
+        .await
     }
 
     /// The arguments of the printed `meridian site VERB`.
@@ -153,7 +154,7 @@ impl<'c> Site<'c> {
         }
         let file = Process::run(&self.read_command(text, "get")).await.stdout;
         fs::write(&self.file, edit_file(file, text)).unwrap();
-        let limit = format!("--requests={REQUESTS}");
+        let limit = format!("--requests={}", self.case.count);
         let logs = tempfile::tempdir().unwrap();
         let words = [self.read_command(text, "try"), vec![&limit]].concat();
         let mut trial = Process::start(logs.path(), &words);

@@ -318,9 +318,10 @@ impl<'t> Advisor<'t> {
             "[\n    {{ name = \"Cache-Control\", regex = \"{directive}\", ignore_case = true }},"
         );
         let mut streams = BYPASS_STREAMS.replacen('[', &test, 1);
+        // The advice for both kinds of client may be applied, and neither rule must hide the other.
+        streams.insert_str(0, if has_cookies { READS_ONLY } else { "when.status = [\"200\"]\n" });
         let mut rules = vec![format_rule(scope, &settings)];
         if has_cookies {
-            streams.insert_str(0, READS_ONLY);
             // The condition accepts any one Cookie line, and another may have a session.
             let removal = format!("{READS_ONLY}{clients}request_remove = [\"Cookie\"]");
             rules.push(format_rule(scope, &removal));

@@ -4,6 +4,9 @@ use meridian_tests::origin::{Gate, ReceivedRequest, Script, ok, status};
 
 pub(super) const FRESH: &str = "max-age=3600";
 
+/// Requests that suffice for advice on one cause.
+pub(super) const REQUESTS: usize = 30;
+
 pub(super) struct Case {
     pub(super) name: &'static str,
     pub(super) remedy: &'static str,
@@ -11,12 +14,14 @@ pub(super) struct Case {
     pub(super) site: &'static str,
     /// A path and an optional header. `#` is another value each time.
     pub(super) requests: &'static [&'static str],
+    /// The number of requests in one workload.
+    pub(super) count: usize,
     /// Requests that must still reach the origin afterwards.
     pub(super) uncached: &'static [&'static str],
 }
 
 const fn case(name: &'static str, remedy: &'static str, requests: &'static [&'static str]) -> Case {
-    Case { name, remedy, site: "", requests, uncached: &[] }
+    Case { name, remedy, site: "", requests, count: REQUESTS, uncached: &[] }
 }
 
 pub(super) const CASES: &[Case] = &[
@@ -100,6 +105,14 @@ pub(super) const CASES: &[Case] = &[
             "/private cookie: _ga=1",
         ],
         ..case("analytics-max-age-0", "override-ttl", &["/zero cookie: _ga=#; _ga_A1=#"])
+    },
+    Case {
+        count: 2 * REQUESTS,
+        ..case(
+            "both-kinds-of-client",
+            "override-no-cache",
+            &["/no-cache cookie: _ga=#", "/no-cache"],
+        )
     },
     case("session", "origin-ttl", &["/no-cache cookie: id=#"]),
     case("repeated-query", "drop-parameters", &["/link?fbclid=#"]),
