@@ -30,8 +30,11 @@ pub const REDIRECT_TARGET: &str = "redirect-target";
 /// A reason: the cache key has a parameter such as a click id, so that no copy fits the next visit.
 pub const TRACKING_PARAMETER: &str = "tracking-parameter";
 
-/// A reason: the URL is cached only for another `Accept`, `Accept-Language` or `User-Agent`.
+/// A reason: the URL is cached only for another `Accept` or `User-Agent`.
 pub const NEGOTIATION: &str = "negotiation";
+
+/// A reason: the URL is cached only for another `Accept-Language`.
+pub const LANGUAGE: &str = "language";
 
 /// Whether `reason` means that the result is unknown, rather than a failure.
 pub fn is_unknown(reason: &str) -> bool {

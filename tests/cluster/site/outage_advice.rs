@@ -336,7 +336,12 @@ async fn a_seeded_variant_does_not_count_for_browsers() {
         Client::get_with(&url(name), &returning).await;
     }
     let report = follow_advice(&cluster, &["outage"]).await;
-    for want in [": 0 of 3 pages", "negotiation: 100.0 %", "languages = [\"en\", \"de\"]"] {
+    for want in [
+        ": 0 of 3 pages",
+        "negotiation: 66.7 %",
+        "language: 33.3 %",
+        "languages = [\"en\", \"de\"]",
+    ] {
         assert!(report.contains(want), "{report}");
     }
     let report = cluster.run_ok(&["outage", "--url", &url("accept")]).await;
@@ -357,6 +362,16 @@ async fn a_seeded_variant_does_not_count_for_browsers() {
             assert_eq!(reply.status == 200, name != "user-agent", "{name}: {reply:?}");
         }
     }
+    // Requests that fail now count too, although no response shows what they vary by.
+    for _ in 0..3 {
+        assert_eq!(
+            Client::get_with(&url("accept"), &[("accept", "*/*")]).await.status.as_u16() / 100,
+            5
+        );
+    }
+    let report = cluster.run_ok(&["outage"]).await;
+    assert!(report.contains("negotiation: 43.8 %"), "7 of 16 fail: {report}");
+    assert!(!report.contains("languages"), "{report}");
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_config::tracking::is_tracking_parameter;
 use meridian_control_wire::outage::{
-    AT_SHIELD, Fix, FixDetail, NEGOTIATION, NEW_QUERIES, REDIRECT, REDIRECT_TARGET,
+    AT_SHIELD, Fix, FixDetail, LANGUAGE, NEGOTIATION, NEW_QUERIES, REDIRECT, REDIRECT_TARGET,
     TRACKING_PARAMETER, UNRECORDED,
 };
 use meridian_control_wire::traffic::PARAMETER;
@@ -106,8 +106,12 @@ pub(super) fn summarize_failure(
             "A tracking parameter is in the cache key, so each new value needs the origin"
         }
         NEGOTIATION => {
-            "The URL is cached, but not for the Accept, Accept-Language or User-Agent of these requests. \
-             Each value needs its own copy, which a request with it and without cookies makes, but no seed. \
+            "The URL is cached, but not for the Accept or User-Agent of these requests. \
+             Each value needs its own copy, which only a request with it and without cookies makes"
+        }
+        LANGUAGE => {
+            "The URL is cached, but not for the Accept-Language of these requests. \
+             Each value needs its own copy, which a request with it and without cookies makes. \
              For one copy per language, list yours at the top of the site file, as in languages = [\"en\", \"de\"]. \
              A new seed then fetches the first of them"
         }

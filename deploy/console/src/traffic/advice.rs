@@ -523,7 +523,7 @@ fn judge_evidence<'t>(
     };
     if !input.starts_with(PARAMETER) && rows.iter().any(is_uncompared) {
         return Err(format!(
-            "other responses are not cached, and may be personal and under {scope}"
+            "other responses are not cached, and some under {scope} may be personal"
         ));
     }
     Ok(IgnorableInput { scope, pairs: Some(evidence.equal) })

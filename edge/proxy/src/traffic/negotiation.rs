@@ -2,7 +2,7 @@
 //! them to know which variant a client would get.
 
 use http::header::{ACCEPT, ACCEPT_LANGUAGE, USER_AGENT, VARY};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 pub static NEGOTIATION_HEADERS: [HeaderName; 3] = [ACCEPT, ACCEPT_LANGUAGE, USER_AGENT];
 
@@ -10,7 +10,8 @@ pub static NEGOTIATION_HEADERS: [HeaderName; 3] = [ACCEPT, ACCEPT_LANGUAGE, USER
 #[derive(Debug, Default)]
 pub(crate) struct Negotiation {
     values: [String; 3],
-    /// `name:value` and a tab for each header that the response varies by.
+    /// `name:value` and a tab for each header that the response varies by. An error does not show
+    /// that, so it gets all.
     pub(crate) text: String,
 }
 
@@ -23,11 +24,13 @@ impl Negotiation {
         }
     }
 
-    pub(crate) fn read_response(&mut self, response: &HeaderMap) {
+    pub(crate) fn read_response(&mut self, status: StatusCode, response: &HeaderMap) {
         for (name, value) in NEGOTIATION_HEADERS.iter().zip(&self.values) {
             let lines = response.get_all(VARY).iter().filter_map(|line| line.to_str().ok());
             let mut members = lines.flat_map(|line| line.split(','));
-            if members.any(|member| member.trim().eq_ignore_ascii_case(name.as_str())) {
+            if status.is_server_error()
+                || members.any(|member| member.trim().eq_ignore_ascii_case(name.as_str()))
+            {
                 self.text.extend([name.as_str(), ":", value, "\t"]);
             }
         }

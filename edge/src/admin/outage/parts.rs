@@ -3,9 +3,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use meridian_control_wire::outage::{
-    AT_SHIELD, Fix, NEGOTIATION, NEW_QUERIES, Part, UNRECORDED, Verdict,
+    AT_SHIELD, Fix, LANGUAGE, NEGOTIATION, NEW_QUERIES, Part, UNRECORDED, Verdict,
 };
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
@@ -52,7 +52,7 @@ pub(super) async fn judge_parts(
         // Such as a dropped parameter: what other edges have for the path also applies to these.
         let is_like_path = key == path.key
             && target.cookies.is_empty()
-            && verdict.reason != NEGOTIATION
+            && !matches!(&*verdict.reason, NEGOTIATION | LANGUAGE)
             && match target.handling {
                 Handling::Cached => may_be_at_owner || target.query.is_empty(),
                 Handling::NotStored => target.query.is_empty(),
@@ -70,7 +70,8 @@ pub(super) async fn judge_parts(
             varying.insert(&target.query);
         }
         if may_be_at_owner
-            || has_shield && matches!(&*verdict.reason, "not-cached" | "evicted" | NEGOTIATION)
+            || has_shield
+                && matches!(&*verdict.reason, "not-cached" | "evicted" | NEGOTIATION | LANGUAGE)
         {
             verdict = failure_verdict(AT_SHIELD, None);
         }
@@ -170,27 +171,32 @@ impl PathRequests<'_> {
             Ok(found) => found,
             Err(reason) => return (failure_verdict(reason, None), String::new()),
         };
-        let (best, _) = judge_url(edge, &resolved, &probe, any_variant);
-        if !best.survives || !any_variant || negotiation.is_empty() {
-            return (best, resolved.key);
+        let (mut verdict, _) = judge_url(edge, &resolved, &probe, any_variant);
+        // The language comes last, because its advice helps only if the other headers fit.
+        for (name, reason) in [
+            (header::ACCEPT, NEGOTIATION),
+            (header::USER_AGENT, NEGOTIATION),
+            (header::ACCEPT_LANGUAGE, LANGUAGE),
+        ] {
+            if verdict.survives && any_variant && negotiation.contains_key(&name) {
+                retain_fitting(&mut resolved, &name, &probe.headers);
+                let (own, _) = judge_url(edge, &resolved, &probe, any_variant);
+                verdict = if own.survives { own } else { failure_verdict(reason, None) };
+            }
         }
-        retain_negotiated(&mut resolved, negotiation, &probe.headers);
-        let (own, _) = judge_url(edge, &resolved, &probe, any_variant);
-        (if own.survives { own } else { failure_verdict(NEGOTIATION, None) }, resolved.key)
+        (verdict, resolved.key)
     }
 }
 
-/// Keeps the variants that fit `request` in the `recorded` headers.
-fn retain_negotiated(resolved: &mut ResolvedUrl<'_>, recorded: &HeaderMap, request: &HeaderMap) {
+/// Keeps the variants that fit the header `name` of `request`.
+fn retain_fitting(resolved: &mut ResolvedUrl<'_>, name: &HeaderName, request: &HeaderMap) {
     resolved.variants.retain(|stored| {
         let (mut selecting, _) = stored.head().vary.to_headers();
-        for name in recorded.keys() {
-            selecting.remove(name);
-            selecting.extend(request.get(name).map(|value| (name.clone(), value.clone())));
-        }
+        selecting.remove(name);
+        selecting.extend(request.get(name).map(|value| (name.clone(), value.clone())));
         stored.head().vary.matches(&selecting)
     });
     if let Some(cookieless) = &mut resolved.cookieless {
-        retain_negotiated(cookieless, recorded, request);
+        retain_fitting(cookieless, name, request);
     }
 }

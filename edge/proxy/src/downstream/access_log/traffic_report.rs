@@ -4,12 +4,14 @@ use http::{HeaderMap, StatusCode, Uri};
 use meridian_control_wire::traffic::{TailLine, TopList};
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::host;
+use meridian_edge_semantics::decide::Fwd;
 
 use crate::downstream::access_log::entry::{EntryView, TextField};
 use crate::tls::unix_time;
 use crate::traffic::TrafficSample;
 use crate::traffic::inputs::{MAX_NAME, filter_name};
 use crate::traffic::negotiation::Negotiation;
+use crate::traffic::outcome::Outcome;
 use crate::traffic::targets::{Handling, TargetSample, format_parameter_names, is_html_page};
 use crate::traffic::top_lists::PathNote;
 
@@ -44,7 +46,7 @@ impl RequestExtras {
 
     pub(super) fn read_response(&mut self, status: StatusCode, headers: &HeaderMap) {
         self.is_html = is_html_page(status, headers);
-        self.negotiation.read_response(headers);
+        self.negotiation.read_response(status, headers);
     }
 }
 
@@ -63,6 +65,9 @@ pub(super) fn report_request(sample: &TrafficSample, view: &EntryView<'_>, extra
 
 fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &RequestExtras) {
     let cause = view.entry.cause;
+    // Other errors are the same for every browser, and each would take a row.
+    let may_vary =
+        view.entry.status < 500 || view.entry.outcome == Outcome::Forwarded(Fwd::VaryMiss).as_str();
     let target = TargetSample {
         site: str::from_utf8(view.text(TextField::Site)).unwrap_or_default(),
         host: view.text(TextField::Host),
@@ -71,7 +76,11 @@ fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &Request
         authority: extras.authority.as_bytes(),
         // Hits are many, and each combination of names would take a row.
         cookies: if cause.is_some() { extras.cookies.as_bytes() } else { b"" },
-        negotiation: if cause.is_some() { extras.negotiation.text.as_bytes() } else { b"" },
+        negotiation: if cause.is_some() && may_vary {
+            extras.negotiation.text.as_bytes()
+        } else {
+            b""
+        },
         handling: Handling::classify(
             cause,
             view.text(TextField::Method),
