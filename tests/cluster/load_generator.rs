@@ -530,6 +530,24 @@ async fn a_plan_caches_without_a_ttl_only_what_the_log_shows() {
 }
 
 #[tokio::test]
+async fn a_plan_predicts_the_gain_of_a_dropped_parameter() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "max-age=3600"));
+    let setting = "drop = ['fbclid']";
+    let edge =
+        EdgeProcess::start(&origin, |edge| edge.site[0].query = toml::from_str(setting).unwrap())
+            .await;
+    // Without the setting, each of these requests has missed.
+    let mut log = "time,url,bytes,outcome\n".to_owned();
+    for number in 0..10 {
+        edge.get(&format!("/a?fbclid={number}")).await;
+        writeln!(log, "{number},/a?fbclid={number},4,uri-miss").unwrap();
+    }
+    assert_eq!(origin.count("/a"), 1);
+    compare_plan(&log, &format!("query.{setting}"), [0.1; 2]).await;
+}
+
+#[tokio::test]
 async fn a_plan_fetches_seeks_into_a_cold_file_like_an_edge() {
     let origin = ScriptedOrigin::start().await;
     origin.script_fn("/film", |seen| {

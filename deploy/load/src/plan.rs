@@ -336,6 +336,7 @@ fn read_traces(
                 time,
                 reuse,
                 logged: row.outcome,
+                url: hash(&*row.format_url()),
             };
             if row.is_write {
                 builder.add_write(cache, request.key, time);

@@ -257,7 +257,8 @@ fn collect_requests(
                 builder.add_write(arrival.cache, key, time);
             }
         }
-        builder.add_request(arrival, Request { key, size, part, time, reuse, logged: None });
+        builder
+            .add_request(arrival, Request { key, url: key, size, part, time, reuse, logged: None });
     }
     builder.sort_by_time();
     Ok(builder.finish(None, overhead))

@@ -35,6 +35,8 @@ pub(crate) struct Request {
     /// Only that of an object's first request is used.
     pub(crate) reuse: Freshness,
     pub(crate) logged: Option<Outcome>,
+    /// The hash of the URL in the log. The site may give several URLs one `key`.
+    pub(crate) url: u64,
 }
 
 /// What a request reads of one object or slice.
@@ -188,6 +190,7 @@ struct Event {
     time: f64,
     part: Option<Box<Part>>,
     logged: Option<Outcome>,
+    url: u64,
     is_write: bool,
     is_warm_up: bool,
 }
@@ -230,14 +233,21 @@ impl TraceBuilder {
     /// Adds a request for a whole object that never expires.
     #[cfg(test)]
     pub(crate) fn add(&mut self, arrival: impl Into<Arrival>, key: u64, size: Option<u64>) {
-        let request =
-            Request { key, size, part: None, time: 0.0, reuse: Freshness::FOREVER, logged: None };
+        let request = Request {
+            key,
+            url: key,
+            size,
+            part: None,
+            time: 0.0,
+            reuse: Freshness::FOREVER,
+            logged: None,
+        };
         self.add_request(arrival.into(), request);
     }
 
     pub(crate) fn add_request(&mut self, arrival: Arrival, request: Request) {
         let Arrival { cache, edges, route } = arrival;
-        let Request { key, size, part, time, reuse, logged } = request;
+        let Request { key, url, size, part, time, reuse, logged } = request;
         let index = usize::from(cache);
         if self.caches.len() <= index {
             self.caches.resize(index + 1, CacheRequests { edges: 1, ..CacheRequests::default() });
@@ -269,6 +279,7 @@ impl TraceBuilder {
             time,
             part,
             logged,
+            url,
             is_write: false,
             is_warm_up: false,
         });
@@ -285,6 +296,7 @@ impl TraceBuilder {
                 time,
                 part: None,
                 logged: None,
+                url: key,
                 is_write: true,
                 is_warm_up: false,
             });
@@ -330,13 +342,14 @@ impl TraceBuilder {
         let known = sizes.clone().flatten();
         let mean = known.clone().fold(0, u64::saturating_add).checked_div(known.count() as u64);
         let fallback = default.or(mean).unwrap_or(1);
+        let refetched = self.list_refetched();
         let mut trace = SampledTrace {
             caches: std::mem::take(&mut self.caches),
             order: Vec::new(),
             sizes: sizes.map(|size| size.unwrap_or(fallback)).collect(),
             weights: Vec::new(),
-            reuse: self.infer_freshness(),
-            has_hitless_object: self.has_hitless_object(),
+            reuse: self.infer_freshness(&refetched),
+            has_hitless_object: self.has_hitless_object(&refetched),
             is_sized: default.is_some() || mean.is_some(),
             sample_shift: self.sample_shift,
             slicing: self.choose_slicing(),
@@ -355,8 +368,8 @@ impl TraceBuilder {
     }
 
     /// The freshness of each object. Without known headers, its TTL is the shortest that explains
-    /// the hits in the log.
-    fn infer_freshness(&self) -> Vec<Freshness> {
+    /// the hits in the log; or unlimited, unless it is among `refetched`.
+    fn infer_freshness(&self, refetched: &HashSet<u64>) -> Vec<Freshness> {
         let mut all: Vec<Freshness> = self.objects.iter().map(|(.., reuse)| *reuse).collect();
         let mut fetch_times = HashMap::new();
         for event in &self.events {
@@ -367,6 +380,7 @@ impl TraceBuilder {
             let Some(reuse) = all.get_mut(object as usize).filter(|_| is_unknown) else { continue };
             let fetched_at = fetch_times.entry((event.cache, object)).or_insert(event.time);
             match logged {
+                _ if !refetched.contains(&event.key) => reuse.ttl = f64::INFINITY,
                 Outcome::Hit => reuse.ttl = reuse.ttl.max((event.time - *fetched_at).floor() + 1.0),
                 Outcome::Shared | Outcome::Miss | Outcome::Variant => *fetched_at = event.time,
                 Outcome::Bypass => {}
@@ -379,11 +393,25 @@ impl TraceBuilder {
         all
     }
 
-    fn has_hitless_object(&self) -> bool {
+    /// The keys with a miss in the log that a first request for its URL does not explain.
+    fn list_refetched(&self) -> HashSet<u64> {
+        let mut seen = HashSet::new();
+        let mut refetched = HashSet::new();
+        for event in &self.events {
+            let Some(logged) = event.logged else { continue };
+            let is_first = seen.insert((event.cache, event.url)) && logged == Outcome::Miss;
+            if !is_first && !logged.is_hit() {
+                refetched.insert(event.key);
+            }
+        }
+        refetched
+    }
+
+    fn has_hitless_object(&self, refetched: &HashSet<u64>) -> bool {
         let mut missed = HashSet::new();
         let mut repeated = HashSet::new();
         let mut cached = HashSet::new();
-        for event in &self.events {
+        for event in self.events.iter().filter(|event| refetched.contains(&event.key)) {
             let Some(logged) = event.logged else { continue };
             let Some(&object) = self.numbers.get(&event.key) else { continue };
             if logged.is_hit() {

@@ -89,7 +89,7 @@ impl<'a> TtlSources<'a> {
                 format!("the origin sends a TTL of {} (--ttl)", HumanDuration::from(ttl))
             }
             (None, Some(_)) if self.has_outcomes => {
-                "where the site sets no TTL, a URL is cached as long as its hits in the log show"
+                "where the site sets no TTL, a URL is cached as long as its hits and misses in the log show"
                     .to_owned()
             }
             (None, Some(_)) => "the origin sends no TTL (set one with --ttl)".to_owned(),

@@ -150,7 +150,7 @@ fn explain_difference(planned: f64, misses: Misses, log: &Summary) -> Option<Str
             (expired, "responses had shorter TTLs than in the plan, or no-cache"),
             (
                 absent - misses.evicted + bypassed.min(0.0),
-                "responses were not cached (cookies, private, no TTL), or the log has several caches or omits queries",
+                "responses were not cached (cookies, private, no TTL), or had other caches or query settings",
             ),
         ]
     } else {
