@@ -102,7 +102,8 @@ pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::R
     let mut parameters = parse_query(query, &["site", "after", "url"])?;
     let after = parameters.get("after").map(|text| humantime::parse_duration(text)).transpose();
     let after = after.map_err(|error| bad_query(format!("after: {error}")))?;
-    let url = parameters.remove("url").map(|url| WeightedUrl { url, requests: 1, misses: 0 });
+    let url =
+        parameters.remove("url").map(|url| WeightedUrl { url, requests: 1, misses: 0, errors: 0 });
     let options = Options {
         lists_urls: url.is_some(),
         urls: url.map(|url| UrlList { urls: vec![url], requests: 1 }),

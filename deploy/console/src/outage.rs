@@ -101,6 +101,8 @@ pub struct WeightedUrl {
     pub requests: u64,
     /// The number of those requests that missed the cache, if the URL is from a top list.
     pub misses: u64,
+    /// The number of those requests that failed, likewise.
+    pub errors: u64,
 }
 
 /// What the edges would answer if the origins failed now. Shares refer to the checked requests.

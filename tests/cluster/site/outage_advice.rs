@@ -401,5 +401,9 @@ async fn a_failing_redirect_costs_the_views_of_its_page() {
         assert!(report.contains(want), "{report}");
     }
     drop(origin);
-    assert_eq!(count_served().await, 1);
+    for _ in 0..2 {
+        assert_eq!(count_served().await, 1);
+        let report = cluster.run_ok(&["outage"]).await;
+        assert!(report.contains(": 75.0 % of page views"), "{report}");
+    }
 }

@@ -430,8 +430,8 @@ async fn query_edge(
 /// may have inherited a large count from an evicted row.
 fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
     let list_rows = |list| traffic.top.get(&list).into_iter().flatten();
-    let misses: BTreeMap<&str, u64> =
-        list_rows(TopList::Misses).map(|row| (&*row.name, row.value)).collect();
+    let [misses, errors]: [BTreeMap<&str, u64>; 2] = [TopList::Misses, TopList::Errors]
+        .map(|list| list_rows(list).map(|row| (&*row.name, row.value)).collect());
     let rows = list_rows(TopList::Requests).filter(|row| row.value > row.error);
     let urls = rows.map(|row| {
         let scheme = if row.name.starts_with('/') { "" } else { "http://" };
@@ -439,6 +439,7 @@ fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
             url: format!("{scheme}{}", row.name),
             requests: row.value - row.error,
             misses: misses.get(&*row.name).copied().unwrap_or_default(),
+            errors: errors.get(&*row.name).copied().unwrap_or_default(),
         }
     });
     UrlList { urls: urls.collect(), requests: traffic.totals.requests }

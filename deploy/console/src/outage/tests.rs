@@ -173,6 +173,7 @@ async fn checks_pages_and_assets_at_the_edge_that_a_front_door_prefers() {
         url: format!("/{page}?fbclid=1"),
         requests: 1,
         misses: 0,
+        errors: 0,
     });
     let urls = Some(UrlList { urls: urls.collect(), requests: 40 });
     let report = build_report(&edges, Options { urls, ..Options::default() }).await;
@@ -209,6 +210,7 @@ fn a_signed_link_is_checked_at_the_edge_of_its_path() {
         url,
         requests: 1,
         misses: 0,
+        errors: 0,
     });
     let keys = steering::Steering::default();
     let parts =

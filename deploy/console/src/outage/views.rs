@@ -18,6 +18,8 @@ struct PageRequests {
     all: u64,
     /// The requests for redirects to the page.
     redirected: u64,
+    /// Those of `redirected` that have failed, and so are views without a request for the page.
+    failed: u64,
     /// How many of `all` and of `redirected` have been counted.
     counted: (u64, u64),
 }
@@ -40,6 +42,7 @@ impl<'v> PageViews<'v> {
                     page.all += reads;
                 } else {
                     page.redirected += reads;
+                    page.failed += url.errors.min(reads);
                 }
             }
         }
@@ -59,11 +62,11 @@ impl<'v> PageViews<'v> {
             return is_page(verdict).then_some(part.requests);
         };
         // Not every client follows a redirect.
-        let followed = page.redirected.min(page.all);
+        let followed = (page.redirected - page.failed).min(page.all);
         let (views, requests, counted) = if is_page(verdict) {
             (page.all - followed, page.all, &mut page.counted.0)
         } else {
-            (followed, page.redirected, &mut page.counted.1)
+            (followed + page.failed, page.redirected, &mut page.counted.1)
         };
         // Rounding the running total keeps the sum of a page's parts exact.
         let scale =

@@ -52,7 +52,7 @@ pub(super) async fn read_urls(args: &OutageArgs) -> Result<Option<UrlList>, Comm
 fn weigh_equally(mut urls: Vec<String>) -> UrlList {
     let mut seen = BTreeSet::new();
     urls.retain(|url| seen.insert(url.clone()));
-    let urls = urls.into_iter().map(|url| WeightedUrl { url, requests: 1, misses: 0 });
+    let urls = urls.into_iter().map(|url| WeightedUrl { url, requests: 1, misses: 0, errors: 0 });
     UrlList { requests: urls.len() as u64, urls: urls.collect() }
 }
 
@@ -90,7 +90,7 @@ fn read_trace(file: &Path) -> Result<UrlList, TraceError> {
     }
     let mut urls: Vec<WeightedUrl> = counts
         .into_iter()
-        .map(|(url, requests)| WeightedUrl { url, requests, misses: 0 })
+        .map(|(url, requests)| WeightedUrl { url, requests, misses: 0, errors: 0 })
         .collect();
     urls.sort_by_key(|url| Reverse(url.requests));
     Ok(UrlList { urls, requests })
