@@ -6,7 +6,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
-use crate::outage_steps::case::Id::{Edge, Shield};
+use crate::outage_steps::case::Id::{Edge, Remote, Shield};
 use crate::outage_steps::case::Step::{
     Delete, Drain, FloodWithPosts, Purge, Restore, ShowMaintenance, SoftPurge, Start, Stop,
     StopOrigin, ToggleBotRule, Upgrade, Withdraw,
@@ -87,6 +87,13 @@ async fn replacing_the_only_edge_keeps_all_but_purged_pages() {
 async fn replacing_the_only_shield_keeps_every_page() {
     let steps = [StopOrigin, Start(Shield(2)), Stop(Shield(1))];
     assert_safe(Setup { shields: 1, ..ONE_EDGE }, &steps).await;
+}
+
+/// The shield gets most pages from the other members, and only after the origin has failed.
+#[tokio::test]
+async fn a_new_shield_serves_every_page_of_its_region() {
+    let steps = [StopOrigin, Start(Shield(1)), Start(Remote(1))];
+    assert_safe(Setup { edges: 2, has_local_shields: true, ..ONE_EDGE }, &steps).await;
 }
 
 #[tokio::test]

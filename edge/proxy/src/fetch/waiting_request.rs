@@ -77,40 +77,22 @@ pub(crate) struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// Waits for the fetch and builds the client's response. `None`: the fetched response cannot
-    /// serve this request.
-    pub(crate) async fn wait_for_response(&self, guard: &WaiterGuard) -> Option<Response<Body>> {
-        let result = match self.wait_for_result(guard).await {
-            Ok(result) => result,
-            Err(response) => return Some(response),
-        };
-        if matches!(result, FetchResult::AlreadyCached | FetchResult::Cancelled)
-            && let Ok(response) = repeat_lookup(self.context, self.key)
-        {
-            return Some(response);
-        }
-        self.serve_result(guard, result)
-    }
-
-    /// Like `wait_for_response`, for a leader that polls its fetch inline.
+    /// Like `wait_for_result`, for a leader that polls its fetch inline.
     pub(crate) async fn run_inline(
         &self,
         guard: &WaiterGuard,
         inline: InlineFetch<'_>,
-    ) -> Option<Response<Body>> {
+    ) -> FetchResult {
         let running = inline.run_until_result(guard);
         // A fetch that times out first saves this request a timer.
         let has_limit = has_earlier_deadline(self.context, guard.started_at());
         let outcome =
             if has_limit { Ok(running.await) } else { with_deadline(self.context, running).await };
-        match outcome {
-            Ok(result) => self.serve_result(guard, result),
-            Err(error) => self.serve_result(guard, FetchResult::Failed(Arc::new(error))),
-        }
+        outcome.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error)))
     }
 
-    /// The result of `flight`. If the client's timeout expires first, returns a stale response or a
-    /// timeout error. The fetch continues.
+    /// The result of `flight`. It is a failure if the client's timeout expires first, although the
+    /// fetch continues. `Err`: a cached response makes the fetch unnecessary.
     pub(crate) async fn wait_for_result(
         &self,
         flight: &Flight,
@@ -122,7 +104,7 @@ impl Waiter<'_> {
                 .with_stale_timeout(stale_after, flight.started_at(), wait_for_first_bytes(flight))
                 .await;
             let reason = match result {
-                Some(Some(result)) => return Ok(result),
+                Some(Some(result)) => return self.check_cached(result),
                 Some(None) => INCOMPLETE,
                 None => SLOW,
             };
@@ -132,16 +114,24 @@ impl Waiter<'_> {
             }
         }
         let result = self.with_deadline(flight.wait_for_result()).await;
-        let has_failed =
-            matches!(result, Err(_) | Ok(FetchResult::Failed(_) | FetchResult::ServerError { .. }));
+        let result = result.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error)));
+        let has_failed = matches!(result, FetchResult::Failed(_) | FetchResult::ServerError { .. });
         // The fetch has not searched if it had a stale response, which may have moved away since.
         if has_failed && flight.owner().is_none() {
             let is_absent = sibling::is_absent(self.forward);
             Box::pin(sibling::load_fallbacks(self.context, self.key, is_absent)).await;
         }
-        result.map_err(|error| {
-            self.stale_for_error(&error).unwrap_or_else(|| self.serve_error(&error))
-        })
+        self.check_cached(result)
+    }
+
+    #[expect(clippy::result_large_err, reason = "the response is returned at once")]
+    fn check_cached(&self, result: FetchResult) -> Result<FetchResult, Response<Body>> {
+        if matches!(result, FetchResult::AlreadyCached | FetchResult::Cancelled)
+            && let Ok(response) = repeat_lookup(self.context, self.key)
+        {
+            return Err(response);
+        }
+        Ok(result)
     }
 
     /// The result of `waiting`, or `None` once a client with a stale fallback should stop waiting

@@ -44,7 +44,7 @@ use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
-use crate::range::slices::serve_fetched;
+use crate::range::slices::serve_result;
 use crate::respond::control_lag_policy::UNRESTRICTED;
 use crate::respond::from_store::find_again;
 use crate::respond::negotiate::{init_encodings, vary_if_compressible};
@@ -114,9 +114,9 @@ impl SharedFetch for RangeRequest<'_> {
         let Self { context, key, ref forward, required, .. } = *self;
         let waiter =
             Waiter { context, key, forward, required, is_leader, lag_policy: &UNRESTRICTED };
-        let response = match waiter.wait_for_response(&guard).await {
-            None => serve_fetched(&waiter, &guard).await,
-            response => response,
+        let response = match waiter.wait_for_result(&guard).await {
+            Ok(result) => serve_result(&waiter, &guard, result).await,
+            Err(cached) => Some(cached),
         };
         // Another shared fetch would lack the client's conditions again.
         let passes =

@@ -35,6 +35,7 @@ use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::fetch::fallback::find_fallback;
+use crate::fetch::sibling;
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::{Waiter, with_deadline};
 use crate::functions::cache_sources::STALE;
@@ -74,13 +75,28 @@ pub(crate) async fn serve(
     join_or_lead(&mut fetch).await.unwrap_or(RangeOutcome::Pass)
 }
 
+/// Like [`Waiter::serve_result`], but also for a file that turns out to be cached in slices.
+pub(crate) async fn serve_result(
+    waiter: &Waiter<'_>,
+    guard: &WaiterGuard,
+    result: FetchResult,
+) -> Option<Response<Body>> {
+    // After a failure, the head may have come from a sibling or the disk.
+    if let Some(failure) = find_failure(&result)
+        && let Some(stale) = Box::pin(serve_stale(waiter, failure)).await
+    {
+        return Some(stale);
+    }
+    if let Some(response) = waiter.serve_result(guard, result) {
+        return Some(response);
+    }
+    Box::pin(serve_fetched(waiter, guard)).await
+}
+
 /// Serves a request whose fetch has received or revalidated the head of a sliced file. `None`: it
 /// has not, or the head does not match this request. `guard` keeps the fetch's `SliceRun` alive
 /// until the client has joined it.
-pub(crate) async fn serve_fetched(
-    waiter: &Waiter<'_>,
-    guard: &WaiterGuard,
-) -> Option<Response<Body>> {
+async fn serve_fetched(waiter: &Waiter<'_>, guard: &WaiterGuard) -> Option<Response<Body>> {
     let Waiter { context, key, forward, required, is_leader, .. } = *waiter;
     let (object, status) = match guard.result().as_ref()? {
         FetchResult::Sliced { object, status } => (object.clone(), *status),
@@ -107,18 +123,39 @@ pub(crate) async fn serve_fetched(
     Some(response)
 }
 
-/// Replaces the failure of a request that was forwarded alone, if the slices for it are cached.
+/// Replaces the failure of a request, if the slices for it are cached here or at siblings.
 pub(crate) async fn serve_stale(
     waiter: &Waiter<'_>,
     failure: FallbackCause,
 ) -> Option<Response<Body>> {
     let Waiter { context, key, forward, required, is_leader, .. } = *waiter;
     let request = SlicedRequest { context, key, required };
+    let found = request.find_fallback(forward, failure)?;
+    search_slices(context, found.stored()).await;
+    // Again, because a purge or withdrawal may have come meanwhile.
     let fallback = request.find_fallback(forward, failure)?;
     if !is_probable_hit(&context.core.edge, &context.view(), fallback.stored()) {
         return None;
     }
     request.serve_fallback(&fallback, forward.reason, is_leader).await
+}
+
+/// Caches the first requested slices of `stored` from siblings, up to one that none of them has.
+async fn search_slices(context: &RequestContext, stored: &CacheObject) {
+    let RequestContext { core, site, .. } = context;
+    let StoredBody::Sliced { size, .. } = *stored.body() else { return };
+    let file = CacheKey::from(stored.key());
+    let wanted =
+        Vec::from_iter(list_first_slices(&requested_ranges(&context.view(), stored), size));
+    for index in wanted {
+        let key = file.for_slice(size, index);
+        if !has_slice(&core.edge, stored, &key) {
+            sibling::search(core, site, &key, true).await;
+            if !has_slice(&core.edge, stored, &key) {
+                return;
+            }
+        }
+    }
 }
 
 /// The head of a sliced file in memory for this client, fresh or not. Does not count as an access
@@ -267,10 +304,7 @@ impl SharedFetch for HeadFetch<'_> {
                     Some(fallback) => fallback,
                     None => {
                         let is_private = matches!(result, FetchResult::Private);
-                        let response = match waiter.serve_result(&guard, result) {
-                            None => serve_fetched(&waiter, &guard).await,
-                            response => response,
-                        };
+                        let response = serve_result(&waiter, &guard, result).await;
                         let passes = is_leader
                             && is_private
                             && !core.edge.collapse.is_uncacheable(key, core.mono());

@@ -23,7 +23,7 @@ use crate::fetch::diagnosis::record_not_stored;
 use crate::fetch::fallback::find_fallback;
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
-use crate::range::slices::serve_fetched;
+use crate::range::slices::serve_result;
 use crate::request::pass::forward_request;
 use crate::request::unchanged_request::choose_uncached_purpose;
 use crate::respond::control_lag_policy::ControlLagPolicy;
@@ -225,17 +225,19 @@ impl SharedFetch for FullFetch<'_> {
         if !is_leader && !self.lag_policy.allows(guard.started_at(), self.context.core.mono()) {
             return None;
         }
-        let response = match self.inline.get_mut().take() {
-            Some(inline) => self.waiter(is_leader).run_inline(&guard, inline).await,
-            None => self.waiter(is_leader).wait_for_response(&guard).await,
-        };
-        if response.is_some() {
-            return response;
-        }
-        // The fetch may have found a large file, and cached it in slices.
+        // The fetch may find a large file, and cache it in slices.
         if self.slices == SliceCheck::NotDue {
             self.slices = SliceCheck::Due;
         }
-        Box::pin(serve_fetched(&self.waiter(is_leader), &guard)).await
+        let inline = self.inline.get_mut().take();
+        let waiter = self.waiter(is_leader);
+        let result = match inline {
+            Some(inline) => waiter.run_inline(&guard, inline).await,
+            None => match waiter.wait_for_result(&guard).await {
+                Ok(result) => result,
+                Err(cached) => return Some(cached),
+            },
+        };
+        serve_result(&waiter, &guard, result).await
     }
 }
