@@ -38,12 +38,19 @@ const MAX_RECORDS: usize = 1_000;
 /// How long the lists of peers are reused. Every ping needs them, and building them visits all edges.
 const DIRECTORY_TTL: Duration = Duration::from_millis(100);
 
+#[derive(Debug)]
+struct CachedDirectory {
+    directory: Arc<PeerDirectory>,
+    /// The keys of the drains that it reflects. A stopping edge must see an undrain at once.
+    drains: Vec<String>,
+    until: Instant,
+}
+
 /// The state of the edges.
 #[derive(Debug)]
 pub(crate) struct EdgeRegistry {
     table: Mutex<EdgeTable>,
-    /// The lists of peers, and when they expire.
-    directory: Mutex<Option<(Arc<PeerDirectory>, Instant)>>,
+    directory: Mutex<Option<CachedDirectory>>,
     pub(crate) rejections: Mutex<Rejections>,
     /// The replicas that observe the edges.
     pub(crate) replicas: watch::Sender<Vec<NodeName>>,
@@ -103,16 +110,22 @@ impl EdgeRegistry {
     /// only steers clients away: those that still come need its cache, and others its shields.
     pub(crate) fn load_directory(&self, config: &dyn ControlStore) -> Arc<PeerDirectory> {
         let now = sys::now();
-        if let Some((directory, _)) =
-            self.directory.lock().as_ref().filter(|(_, until)| now < *until)
+        let drains =
+            Vec::from_iter(config.registers(DRAINED_PREFIX).into_iter().map(|(key, _)| key));
+        if let Some(cached) = &*self.directory.lock()
+            && now < cached.until
+            && cached.drains == drains
         {
-            return Arc::clone(directory);
+            return Arc::clone(&cached.directory);
         }
-        let registers = config.registers(DRAINED_PREFIX);
         let drained: BTreeSet<&str> =
-            registers.iter().filter_map(|(key, _)| key.strip_prefix(DRAINED_PREFIX)).collect();
+            drains.iter().filter_map(|key| key.strip_prefix(DRAINED_PREFIX)).collect();
         let directory = Arc::new(PeerDirectory::new(self.table().list_serving(now), &drained));
-        *self.directory.lock() = Some((Arc::clone(&directory), now + DIRECTORY_TTL));
+        *self.directory.lock() = Some(CachedDirectory {
+            directory: Arc::clone(&directory),
+            drains,
+            until: now + DIRECTORY_TTL,
+        });
         directory
     }
 

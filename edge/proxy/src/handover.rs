@@ -36,6 +36,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 const MAX_IDLE_ATTEMPTS: u32 = 8;
 /// The time for the last report of a stopping edge.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a stopping edge waits for the current owners.
+const PEERS_TIMEOUT: Duration = Duration::from_secs(1);
 const STALLED: &str = "handover_stalled";
 
 /// Runs the handovers of this edge and its exchange of tombstones on `core`, until `stop`.
@@ -63,9 +65,21 @@ async fn hand_over(edge: &Edge) {
     if !edge.handover.is_enabled() {
         return;
     }
+    refresh_peers(edge).await;
     edge.peers.update(|roster| roster.is_leaving = true);
     let limit = edge.handover.timeout + REPORT_TIMEOUT;
     drop(timeout(limit, edge.handover.has_left.cancelled()).await);
+}
+
+/// The only edge that can take the cache may have been undrained since the last ping.
+async fn refresh_peers(edge: &Edge) {
+    let has_drained = edge.peers.load().siblings.siblings.iter().any(|it| !it.is_owner);
+    if !has_drained || edge.counters.control_reachable.load(Relaxed) == 0 {
+        return;
+    }
+    let mut needs_peers = edge.handover.needs_peers.subscribe();
+    edge.handover.needs_peers.send_replace(true);
+    drop(timeout(PEERS_TIMEOUT, needs_peers.wait_for(|is_needed| !is_needed)).await);
 }
 
 /// Whether this edge is drained and has moved its cache. `None`: handovers are off here, or at all

@@ -381,6 +381,7 @@ impl Registrar {
         let usual = self.interval.min(identity.heartbeat_interval);
         loop {
             state.sequence += 1;
+            let needs_peers = *self.edge.handover.needs_peers.borrow();
             let declaration = self.stream.next_declaration();
             let ping = Ping {
                 // It acknowledges purges, which the old process of an upgrade does not get.
@@ -434,6 +435,9 @@ impl Registrar {
                 }
             }
             self.record_success(replica, state);
+            if needs_peers {
+                self.edge.handover.needs_peers.send_replace(false);
+            }
             self.wait_for_next_ping(interval, declaration).await;
             let is_leader = |other: &Replica| {
                 leader.as_ref().is_some_and(|leader| leader.as_str() == other.name)
@@ -464,6 +468,7 @@ impl Registrar {
     /// Waits for `interval`. Returns early if the sites have changed since `declaration`, or the
     /// stream is behind the last ping: either may need an earlier one.
     async fn wait_for_next_ping(&self, interval: Duration, declaration: RouteDeclaration) {
+        let mut needs_peers = self.edge.handover.needs_peers.subscribe();
         let urgent = async {
             loop {
                 sleep(QUICK_INTERVAL).await;
@@ -477,6 +482,7 @@ impl Registrar {
             biased;
             // A notification between two pings is kept for the next wait.
             () = self.identity_rejected.notified() => {}
+            _ = needs_peers.wait_for(|is_needed| *is_needed) => {}
             () = sleep(interval) => {}
             () = urgent => {}
         }

@@ -179,7 +179,7 @@ impl Player {
         self.nodes.wait_for_membership().await;
     }
 
-    async fn set_drained(&mut self, id: Id, is_drained: bool) {
+    pub(super) async fn set_drained(&mut self, id: Id, is_drained: bool) {
         let action = if is_drained { "drain" } else { "undrain" };
         self.nodes.replica.run(&["node", action, &id.name()]).await;
         self.nodes.edge_mut(id).is_drained = is_drained;

@@ -13,7 +13,7 @@ use crate::outage_steps::case::Step::{
 };
 use crate::outage_steps::case::{Case, Setup, Step};
 use crate::outage_steps::pages::{Pages, RULES, SITE};
-use crate::outage_steps::player::play_case;
+use crate::outage_steps::player::{Player, play_case};
 
 const ONE_EDGE: Setup = Setup {
     edges: 1,
@@ -94,6 +94,20 @@ async fn replacing_the_only_shield_keeps_every_page() {
 async fn a_new_shield_serves_every_page_of_its_region() {
     let steps = [StopOrigin, Start(Shield(1)), Start(Remote(1))];
     assert_safe(Setup { edges: 2, has_local_shields: true, ..ONE_EDGE }, &steps).await;
+}
+
+#[tokio::test]
+async fn stopping_an_edge_right_after_an_undrain_keeps_every_page() {
+    let mut player = Player::new(ONE_EDGE).await;
+    for step in [Start(Edge(2)), Drain(Edge(2))] {
+        player.take_step(step).await;
+    }
+    player.begin_outage(ONE_EDGE).await;
+    // Not as a step, which would wait until the other edge knows.
+    player.set_drained(Edge(2), false).await;
+    player.take_step(Stop(Edge(1))).await;
+    player.visit_edges(|_| true).await;
+    player.report_violations("at the end").unwrap_or_else(|report| panic!("{report}"));
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use meridian_config::edge::shield::Shield;
 use meridian_edge_cache::store::key::CacheKey;
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::state::announcements::Announcements;
@@ -24,6 +24,8 @@ pub struct HandoverState {
     pub(crate) process: u64,
     /// This edge is drained and has moved its cache, so what it still has are only copies.
     pub(crate) is_retired: AtomicBool,
+    /// Set to request a ping, which updates the lists of peers. That ping resets it.
+    pub needs_peers: watch::Sender<bool>,
     pub(crate) has_left: CancellationToken,
     /// Running and recent searches, by key and by whether upstream had failed.
     pub(crate) searches: Mutex<HashMap<(CacheKey, bool), Search>>,
