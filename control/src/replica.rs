@@ -184,8 +184,16 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
     let purges = Arc::clone(stores.get(DataClass::Purges));
     let needs_site_store = config.consistency.is_ap_with_cp_purges(DataClass::Config);
     let site_store = ap.clone().filter(|_| needs_site_store);
-    let broadcaster =
-        Broadcaster::new(purges, site_store, name, limits, lease, Arc::clone(&metrics));
+    let config_store = Arc::clone(stores.get(DataClass::Config));
+    let broadcaster = Broadcaster::new(
+        purges,
+        config_store,
+        site_store,
+        name,
+        limits,
+        lease,
+        Arc::clone(&metrics),
+    );
     registry.set_broadcaster(&broadcaster);
     if let (Some(store), Engine::Ap) = (&ap, config.consistency.purges) {
         store.exchange.set_ack_exchange(Arc::new(AckGossip::new(

@@ -141,6 +141,7 @@ mod tests {
         let name = config.name.clone();
         let hub = Broadcaster::new(
             Arc::clone(&store) as _,
+            Arc::clone(&store) as _,
             None,
             name,
             Stream::default(),

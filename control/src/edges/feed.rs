@@ -34,6 +34,7 @@ use meridian_control_replication::store::{
 };
 use meridian_control_wire::cursor::{Cursor, Position};
 use meridian_control_wire::frame::{Bye, ByeReason, Frame, Hello};
+use meridian_control_wire::site_history::{HISTORY_PREFIX, RESET_PREFIX};
 use meridian_control_wire::wait::PurgeWait;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
@@ -42,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::edges::delivery::{DeliveryEvent, DeliveryTracker, Member};
-use crate::edges::feed::ap_sites::{SiteTracker, wait_for_sites};
+use crate::edges::feed::ap_sites::{SiteTracker, read_reset, wait_for_sites};
 use crate::edges::leases::Leases;
 use crate::metrics::ControlMetrics;
 
@@ -59,6 +60,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct Broadcaster {
     store: Arc<dyn ControlStore>,
+    /// The store of the sites' histories.
+    config_store: Arc<dyn ControlStore>,
     /// The store of the sites, if it differs from `store`.
     site_store: Option<Arc<ApStore>>,
     server: NodeName,
@@ -77,6 +80,7 @@ impl Broadcaster {
     /// Creates a broadcaster for the log of `store`. Sites come from `site_store` if it is set.
     pub(crate) fn new(
         store: Arc<dyn ControlStore>,
+        config_store: Arc<dyn ControlStore>,
         site_store: Option<Arc<ApStore>>,
         server: NodeName,
         limits: Limits,
@@ -86,6 +90,7 @@ impl Broadcaster {
         let tracked = usize::try_from(limits.tracked.get()).unwrap_or(usize::MAX);
         Arc::new(Self {
             store,
+            config_store,
             site_store,
             server,
             limits,
@@ -363,7 +368,7 @@ impl StreamWriter {
         let mut first = self.broadcaster.hello_frame().to_bytes();
         self.write_lineage(&mut first);
         match from {
-            StreamStart::Empty => self.write_initial_state(&mut first),
+            StreamStart::Empty => self.write_initial_state(&mut first).await?,
             StreamStart::After(position, cursor) => {
                 // An edge reports only positions that it has applied.
                 self.broadcaster.record_position(&self.edge, position, sys::now());
@@ -399,10 +404,11 @@ impl StreamWriter {
     }
 
     /// Writes the sites and the current position, for an empty edge.
-    fn write_initial_state(&mut self, out: &mut Vec<u8>) {
+    async fn write_initial_state(&mut self, out: &mut Vec<u8>) -> Result<(), EndReason> {
         // The edge's cursor stays at the beginning until all sites are sent.
         let beginning = self.broadcaster.store.cursor(0);
         self.write_sites(&beginning, out);
+        self.write_resets(&beginning, out).await
     }
 
     fn write_sites(&mut self, cursor: &Cursor, out: &mut Vec<u8>) {
@@ -410,6 +416,22 @@ impl StreamWriter {
             Some(tracker) => write_site_frames(tracker.take_all(), cursor, out),
             None => write_site_frames(self.broadcaster.store.sites(self.sent_seq), cursor, out),
         }
+    }
+
+    /// Writes the last reset of each site in the log. A [`SiteTracker`] has those of its sites.
+    async fn write_resets(&self, cursor: &Cursor, out: &mut Vec<u8>) -> Result<(), EndReason> {
+        if self.sites.is_some() {
+            return Ok(());
+        }
+        for (key, _) in self.broadcaster.store.sites(self.sent_seq) {
+            let Some(site) = key.strip_prefix("site/") else { continue };
+            let read = self.broadcaster.config_store.register(&format!("{HISTORY_PREFIX}{site}"));
+            let history = read.await.map_err(|_unreadable| Some(ByeReason::Broken))?;
+            if let Some(reset) = history.and_then(|stored| read_reset(stored.value.as_ref()?)) {
+                write_site_frames([(format!("{RESET_PREFIX}{site}"), Some(reset))], cursor, out);
+            }
+        }
+        Ok(())
     }
 
     /// If sites are not in the log, sends those that changed since the last call.
@@ -451,6 +473,7 @@ impl StreamWriter {
         let edge_cursor = self.broadcaster.store.cursor(self.sent_seq);
         self.sent_seq = seq;
         self.write_sites(&edge_cursor, &mut out);
+        self.write_resets(&edge_cursor, &mut out).await?;
         let cursor = self.broadcaster.store.cursor(seq);
         let purge_all = items.is_none();
         Frame::SnapBegin { cursor: cursor.clone(), purge_all, restored: false }.write(&mut out);
@@ -570,7 +593,7 @@ fn write_site_frames(
     out: &mut Vec<u8>,
 ) {
     for (key, value) in sites {
-        debug_assert!(is_sent_to_edges(&key));
+        debug_assert!(is_sent_to_edges(&key) || key.starts_with(RESET_PREFIX));
         Frame::Config { cursor: cursor.clone(), key, value }.write(out);
     }
 }

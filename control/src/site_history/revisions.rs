@@ -5,6 +5,7 @@
 
 use meridian_control_tls::encrypted_sites::reencrypt_secrets;
 use meridian_control_tls::encryption::Keyring;
+use meridian_control_wire::site_purge::read_hosts;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -15,6 +16,10 @@ pub(crate) struct Revisions {
     pub(crate) records: Vec<Record>,
     /// The highest revision number so far, even if that revision was too large to store.
     pub(crate) newest: u64,
+    /// The Unix time of the last reset in milliseconds, raised where needed so that it grows.
+    /// Earlier releases ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_reset: Option<u64>,
 }
 
 /// One revision of a site.
@@ -42,6 +47,14 @@ impl Record {
     }
 }
 
+/// Whether purges of the site `before` may name a host that does not lead to the site `after`.
+fn loses_host(before: &Value, after: &Value) -> bool {
+    let is_default = |site: &Value| site.get("default") == Some(&Value::Bool(true));
+    let kept = read_hosts(after);
+    is_default(before) && !is_default(after)
+        || read_hosts(before).iter().any(|host| !kept.contains(host))
+}
+
 impl Revisions {
     /// The union of stored histories.
     pub(crate) fn merge<'v>(stored: impl IntoIterator<Item = &'v Value>) -> Self {
@@ -50,6 +63,7 @@ impl Revisions {
             history.records.retain(|new| !merged.records.iter().any(|old| old.is_same_change(new)));
             merged.records.append(&mut history.records);
             merged.newest = merged.newest.max(history.newest);
+            merged.last_reset = merged.last_reset.max(history.last_reset);
         }
         merged.records.sort_by(|a, b| (a.revision, &a.at).cmp(&(b.revision, &b.at)));
         // Concurrent writers may have used the same number: make the numbers strictly increasing.
@@ -59,6 +73,16 @@ impl Revisions {
             record.revision = last;
         }
         Self { newest: merged.newest.max(last), ..merged }
+    }
+
+    /// Records a reset if `site`, the next revision, loses a host or follows a removal. Edges purge
+    /// the site then, but one that skips versions cannot see the cause.
+    pub(crate) fn record_reset(&mut self, site: &Value, now_ms: u64) {
+        let Some(last) = self.records.last() else { return };
+        if last.parse_value().is_none_or(|before| loses_host(&before, site)) {
+            self.last_reset =
+                Some(now_ms.max(self.last_reset.unwrap_or_default().saturating_add(1)));
+        }
     }
 
     /// Adds `record` with the next number.

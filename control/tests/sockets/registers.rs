@@ -148,12 +148,12 @@ async fn validates_sites_and_sends_them_to_edges() {
     }
     drop(before);
     put(&replica, "site/shop", good.clone()).send().await;
-    // A new edge gets the current value, not the earlier ones.
+    // A new edge gets the current value, not the earlier ones, and the time of the site's return.
     let mut after = Listening::open(replica.address, &edge, None).await;
     let (frames, _) = after.until_bookmark().await;
     assert!(
-        matches!(&frames[..], [Frame::Config { key, value: Some(value), .. }]
-            if key == "site/shop" && *value == good),
+        matches!(&frames[..], [Frame::Config { key, value: Some(value), .. }, Frame::Config { key: reset, .. }]
+            if key == "site/shop" && *value == good && reset == "site_reset/shop"),
         "{frames:?}"
     );
     replica.stop().await;

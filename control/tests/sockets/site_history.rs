@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 
+use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::harness::{Answer, CONFIGURER, Replica, ask, count, eventually};
+use crate::harness::{Answer, CONFIGURER, FakeEdge, Replica, ask, count, eventually};
 use crate::secrets::modes;
+use crate::stream_client::Listening;
 
 const SITE: &str = "/v1/config/site/shop";
 
@@ -152,4 +154,43 @@ async fn both_sides_of_a_partition_stay_in_the_history() {
     put_site(here, build_site(4)).await;
     await_history(there, "4 ops 4d, 3 ops 3d, 2 ops 2d, 1 ops 1d -> 3").await;
     cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_snapshot_reports_a_lost_host_that_the_history_no_longer_has() {
+    for mode in ["cp", "ap", "purges=ap,config=cp", "purges=cp,config=ap"] {
+        let mut replica = Replica::start_with(|config| {
+            config.consistency = mode.parse().unwrap();
+            config.journal.keep = count(2);
+            config.journal.site_revisions = count(2);
+        })
+        .await;
+        let edge = FakeEdge::start(replica.address, "fra-1", "fra").await;
+        let (_, start) = Listening::open(replica.address, &edge, None).await.until_bookmark().await;
+        for hosts in [&["shop.example"][..], &["shop.example", "alias.example"]] {
+            put_site(replica.address, json!({"hosts": hosts, "origins": ["o"]})).await;
+            for days in 1..4 {
+                put_site(replica.address, build_site(days)).await;
+            }
+            for _ in 0..8 {
+                let answer =
+                    replica.purge("/v1/purges", json!({"host": "alias.example"})).send().await;
+                assert_eq!(answer.status, 202, "{answer:?}");
+            }
+            replica = replica.pause().await.resume().await; // its memory has the whole log
+            let mut stream = Listening::open(replica.address, &edge, Some(&start)).await;
+            let mut has_reset = false;
+            loop {
+                match stream.news().await {
+                    Frame::Config { key, .. } => has_reset |= key == "site_reset/shop",
+                    Frame::SnapBegin { .. } => break,
+                    // Every stream begins with all sites there.
+                    Frame::Op { .. } if mode == "purges=cp,config=ap" => break,
+                    other => panic!("{mode}: {other:?}"),
+                }
+            }
+            assert_eq!(has_reset, hosts.len() == 2, "{mode}");
+        }
+        replica.stop().await;
+    }
 }

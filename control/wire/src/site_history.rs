@@ -9,6 +9,10 @@ use crate::purge::PurgeReceipt;
 /// Prefix of the configuration keys with histories. Only backups list them.
 pub const HISTORY_PREFIX: &str = "site_history/";
 
+/// Prefix of keys that exist only in the streams to edges that may have skipped versions of a site.
+/// The value grows when the site loses a host or returns after a removal, and the edge then purges it.
+pub const RESET_PREFIX: &str = "site_reset/";
+
 /// `GET /v1/sites/{name}/history`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SiteHistory {

@@ -5,7 +5,6 @@ mod history;
 pub(crate) mod preview;
 mod rollout;
 mod site_file;
-mod skipped_versions;
 pub(crate) mod test;
 mod trial;
 
@@ -131,7 +130,6 @@ async fn write_site(
     let key = format_key(&site.name);
     check_origins(target, &key, &value).await?;
     let before = fetch_value(&target.control, &key).await?.map(|(before, _)| before);
-    let needs_purge = skipped_versions::needs_purge(target, site, before.as_ref()).await;
     // Together, so that a hung edge costs one wait.
     let (confirmation, preview) = tokio::try_join!(
         Confirmation::begin(target, &site.name),
@@ -149,8 +147,6 @@ async fn write_site(
         purge_paths(target, site, &[ALL_PATHS.to_owned()], false, args.timeout)
             .await
             .inspect_err(|_| print_notice(&format!("site {} is saved", site.name)))?;
-    } else if needs_purge {
-        skipped_versions::purge_site(target, site).await;
     } else if preview.dropped.is_empty()
         && before.is_some_and(|before| list_upstream_urls(&before) != list_upstream_urls(&value))
     {

@@ -20,6 +20,7 @@
 
 mod batch;
 mod batching;
+mod resets;
 mod restore;
 
 use std::collections::BTreeSet;
@@ -49,6 +50,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::control_plane::peer_updates::PEERS_KEY;
 use crate::control_plane::purge_stream::batch::Batch;
+use crate::control_plane::purge_stream::resets::SiteResets;
 use crate::control_plane::replica_connection::{
     CALL_TIMEOUT, Identity, Replica, ReplicaConnection, ReplicaError,
 };
@@ -102,6 +104,7 @@ struct Progress {
     shared_entries: u64,
     /// Whether the current snapshot is that of another log.
     is_new_log: bool,
+    resets: SiteResets,
 }
 
 impl Progress {
@@ -143,7 +146,8 @@ impl ChangeStream {
             edge.cursors.set_lineage(lineage);
         }
         restore::resume(&edge);
-        let progress = Mutex::new(Progress { cursor, ..Progress::default() });
+        let resets = SiteResets::resume(&edge);
+        let progress = Mutex::new(Progress { cursor, resets, ..Progress::default() });
         Self {
             edge,
             registry: registry.into(),
@@ -430,7 +434,11 @@ impl ChangeStream {
             }
             Frame::SnapEnd { cursor } => {
                 edge.purger.forget_operations();
-                let received_keys = std::mem::take(&mut progress.received_keys);
+                let mut received_keys = std::mem::take(&mut progress.received_keys);
+                if progress.is_new_log {
+                    received_keys.extend(progress.resets.list_keys()); // a restore brings them back
+                }
+                progress.resets.retain_keys(&received_keys);
                 self.retain_keys(received_keys, progress.is_new_log);
                 self.set_cursor(&mut progress, cursor);
             }
@@ -454,6 +462,8 @@ impl ChangeStream {
             }
             Frame::Config { cursor, key, value } => {
                 edge.secrets.apply(&key, value.as_ref());
+                let is_new = progress.cursor.is_none();
+                progress.resets.apply_key(edge, &key, value.as_ref(), is_new);
                 edge.journal.record_register(&key, value.as_ref());
                 progress.received_keys.insert(key);
                 self.advance_cursor(&mut progress, cursor);

@@ -118,7 +118,10 @@ async fn an_edge_that_skips_versions_of_a_site_keeps_nothing_purged() {
     let url = format!("{}/page", edge.url);
     let sites = [("aliased", "version 1"), ("removed", "version 1"), ("same", "version 0")];
     for (name, _) in sites {
+        // A change that the edge has seen must not purge the site again after the restart.
+        put_site(&world, name, &[name, "former"]).await;
         put_site(&world, name, &[name]).await;
+        world.control.purge_everywhere(&json!({"tag": "none"})).await;
         for _ in 0..REQUESTS {
             Client::get_with(&url, &[("host", name)]).await;
         }
@@ -142,9 +145,8 @@ async fn an_edge_that_skips_versions_of_a_site_keeps_nothing_purged() {
 }
 
 async fn put_site(world: &World, name: &str, hosts: &[&str]) {
-    let file = world.cluster.home().join("site.toml");
-    fs::write(&file, format!("origin = 'origin-1'\nhosts = {hosts:?}")).unwrap();
-    world.cluster.run_ok(&["site", "put", name, file.to_str().unwrap()]).await;
+    let site = json!({"origins": ["origin-1"], "hosts": hosts}).to_string();
+    world.cluster.run_ok(&["config", "put", &format!("site/{name}"), &site]).await;
 }
 
 /// Waits until the control plane knows that the edge has invalidated something itself.

@@ -112,6 +112,9 @@ impl<'c> SiteRecorder<'c> {
         let last = self.history.revisions.records.last().and_then(Record::parse_value);
         let is_new = !self.is_same(last.as_ref(), value);
         if is_new {
+            if let Some(site) = value {
+                self.history.revisions.record_reset(site, sys::millis(sys::wall()));
+            }
             self.history.revisions.push(Record { site: value.map(Value::to_string), ..record });
         }
         is_new

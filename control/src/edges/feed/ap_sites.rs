@@ -14,6 +14,7 @@ use meridian_control_replication::ap::registers::Registers;
 use meridian_control_replication::ap::siblings::Register;
 use meridian_control_replication::ap::store::ApStore;
 use meridian_control_replication::store::is_sent_to_edges;
+use meridian_control_wire::site_history::{HISTORY_PREFIX, RESET_PREFIX};
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -58,18 +59,30 @@ pub(crate) async fn wait_for_sites(tracker: &mut Option<SiteTracker>) {
     }
 }
 
-/// The sites whose effective value, which `merge` computes, differs between `before` and `now`.
+/// The time of the last reset in the stored history of a site.
+pub(super) fn read_reset(history: &Value) -> Option<Value> {
+    history.get("last_reset").cloned()
+}
+
+/// The sites and resets whose effective value, which `merge` computes, differs between `before` and `now`.
 fn find_changes(
     before: &Registers,
     now: &Registers,
     merge: impl Fn(&str, &Register) -> Option<Value>,
 ) -> Sites {
-    let keys = now.find_changes(before).into_iter().filter(|key| is_sent_to_edges(key));
     let change = |key: &String| {
-        let [old, new] = [before, now].map(|all| all.get(key).map(|register| merge(key, register)));
+        let read = |all: &Registers| all.get(key).map(|register| merge(key, register));
+        if let Some(site) = key.strip_prefix(HISTORY_PREFIX) {
+            let [old, new] = [before, now].map(|all| read_reset(&read(all)??));
+            return (old != new).then(|| (format!("{RESET_PREFIX}{site}"), new));
+        }
+        if !is_sent_to_edges(key) {
+            return None;
+        }
+        let [old, new] = [before, now].map(read);
         (old != new).then(|| (key.clone(), new.flatten()))
     };
-    keys.filter_map(change).collect()
+    now.find_changes(before).into_iter().filter_map(change).collect()
 }
 
 #[cfg(test)]

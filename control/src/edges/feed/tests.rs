@@ -54,6 +54,7 @@ async fn catches_up_with_many_purges() {
     let shared: Arc<dyn ControlStore> = Arc::clone(&store) as _;
     let metrics = Arc::new(ControlMetrics::new(&[]));
     let hub = Broadcaster::new(
+        Arc::clone(&shared),
         shared,
         None,
         "c".parse().unwrap(),
@@ -105,6 +106,7 @@ async fn many_changes_are_sent_together() {
     };
     let metrics = Arc::new(ControlMetrics::new(&[]));
     let hub = Broadcaster::new(
+        Arc::clone(&shared),
         shared,
         None,
         "c".parse().unwrap(),

@@ -183,6 +183,24 @@ fn a_purge_that_precedes_its_host_covers_the_other_hosts() {
 }
 
 #[test]
+fn only_a_newer_reset_purges_a_site() {
+    let reset = |time: u64| Frame::Config {
+        cursor: cursor(1),
+        key: "site_reset/a".to_owned(),
+        value: Some(json!(time)),
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let stream = start(folder.path(), "");
+    stream.hear([put(0, "a", "a"), reset(5), Frame::Bookmark { cursor: cursor(1) }]);
+    drop(stream);
+    let stream = start(folder.path(), "");
+    for (time, want) in [(5, false), (4, false), (6, true)] {
+        stream.hear([reset(time)]);
+        assert_eq!(stream.find_purge(Selector::Site("a")) > 0, want, "{time}");
+    }
+}
+
+#[test]
 fn a_site_gets_the_purges_of_a_host_in_its_rejected_version() {
     let stream = start_with_site();
     stream.hear([put(2, "b", "b"), put_hosts(3, &["a", "b", "new"], "unknown")]);
