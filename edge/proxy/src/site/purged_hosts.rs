@@ -2,7 +2,8 @@
 //!
 //! A purge can arrive before the version of a site that has its host. So a site that gets a host is
 //! purged if those purges would have covered the responses for its other hosts. That applies only
-//! to hosts that it lists: otherwise, removing a site would empty the cache of the default site.
+//! to hosts that it lists, or takes with a wildcard: otherwise, removing a site would empty the
+//! cache of the site that its hosts fall back to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,8 @@ use crate::site::Sites;
 /// Beyond this, only hosts that a site lists are added.
 const MAX_HOSTS: usize = 10_000;
 const MAX_HOST_LENGTH: usize = 253;
+/// The rank of a host that a site lists by name.
+const EXACT: usize = usize::MAX;
 
 /// Among the site entries of the journal. It names no site, so earlier releases just remove it.
 const ENTRY_PREFIX: &str = " purged host ";
@@ -72,22 +75,20 @@ impl PurgedHosts {
         found.map(|(site, _)| site.clone()).collect()
     }
 
-    /// Those of `sites` that have missed a purge of a host that they list. The hosts of `absent` sites
+    /// Those of `sites` that have missed a purge of one of their hosts. The hosts of `absent` sites
     /// are expected back there.
     pub fn list_outdated_sites(&self, sites: &Sites, absent: &Sites) -> BTreeSet<String> {
         let owners = self.owners.lock();
         let present = owners.iter().filter(|(_, owner)| absent.by_name(&owner.name).is_none());
         let outdated = present.filter_map(|(host, owner)| {
-            sites.by_host(host).filter(|site| has_missed(&site.config, owner))
+            sites.route(|| Some(host)).filter(|site| has_missed(&site.config, host, owner, sites))
         });
         outdated.map(|site| site.name.clone()).collect()
     }
 
-    /// Whether `site`, which is not running yet, has missed a purge of a host that it lists.
-    pub fn is_outdated(&self, site: &SiteConfig) -> bool {
-        let owners = self.owners.lock();
-        let mut purged = site.hosts.iter().filter_map(|host| owners.get(host.as_str()));
-        purged.any(|owner| has_missed(site, owner))
+    /// Whether `site`, which is not among `sites` yet, has missed a purge of one of its hosts.
+    pub fn is_outdated(&self, site: &SiteConfig, sites: &Sites) -> bool {
+        self.owners.lock().iter().any(|(host, owner)| has_missed(site, host, owner, sites))
     }
 
     /// Call it after purging the outdated sites.
@@ -115,9 +116,25 @@ impl PurgedHosts {
     }
 }
 
-/// Whether `site` may have responses that the purges of a host at `owner` should have removed.
-fn has_missed(site: &SiteConfig, owner: &Owner) -> bool {
-    site.name.as_str() != owner.name && (owner.is_site_wide || !site.preserves_host())
+/// Whether `site` may have responses that the purges of `host` at `owner` should have removed.
+fn has_missed(site: &SiteConfig, host: &str, owner: &Owner, sites: &Sites) -> bool {
+    if site.name.as_str() == owner.name || !owner.is_site_wide && site.preserves_host() {
+        return false;
+    }
+    let Some(rank) = rank_match(site, host) else { return false };
+    if rank == EXACT || owner.name.is_empty() {
+        return true;
+    }
+    sites.by_name(&owner.name).is_some_and(|former| match rank_match(&former.config, host) {
+        Some(former_rank) => former_rank < rank,
+        None => former.config.default,
+    })
+}
+
+/// How specific the best of the site's patterns for `host` is.
+fn rank_match(site: &SiteConfig, host: &str) -> Option<usize> {
+    let matching = site.hosts.iter().filter(|pattern| pattern.matches(host));
+    matching.map(|it| if it.is_wildcard() { it.as_str().len() } else { EXACT }).max()
 }
 
 fn find_owner<'s>(sites: &'s Sites, host: &str) -> &'s str {

@@ -183,6 +183,20 @@ fn a_purge_that_precedes_its_host_covers_the_other_hosts() {
 }
 
 #[test]
+fn a_new_wildcard_is_purged_for_the_hosts_that_it_takes() {
+    let stream = start_with_site();
+    stream.hear([put(2, "b", "b.one.test"), purge(3, &json!({"host": "b.one.test"}))]);
+    stream.hear([purge(4, &json!({"host": "c.two.test"}))]);
+    stream.hear([put_hosts(5, &["a"], "o")]);
+    let before = stream.find_purge(Selector::Site("a"));
+    stream.hear([put_hosts(6, &["a", "*.one.test"], "o")]);
+    stream.hear([set(7, "b", None)]);
+    assert_eq!(stream.find_purge(Selector::Site("a")), before, "that purge was for b");
+    stream.hear([put_hosts(8, &["a", "*.one.test", "*.two.test"], "o")]);
+    assert!(stream.find_purge(Selector::Site("a")) > before);
+}
+
+#[test]
 fn only_a_newer_reset_purges_a_site() {
     let reset = |time: u64| Frame::Config {
         cursor: cursor(1),

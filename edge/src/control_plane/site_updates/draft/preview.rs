@@ -44,7 +44,8 @@ impl Draft<'_> {
         if let Some(old) = self.registry.absent.load().by_name(name) {
             outdated.merge(old.fingerprint.find_outdated(&Fingerprint::new(&site, &self.origins)));
         }
-        if self.live.by_name(name).is_some() && self.edge.purger.hosts.is_outdated(&site) {
+        if self.live.by_name(name).is_some() && self.edge.purger.hosts.is_outdated(&site, self.live)
+        {
             outdated.merge(Outdated::for_moved_host());
         }
         let dropped = outdated.into_paths(name);
