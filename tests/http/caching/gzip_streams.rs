@@ -8,6 +8,7 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
+use meridian_tests::variant::keep_clients_on_http;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -85,6 +86,7 @@ async fn pages_of_a_user_stay_uncompressed() {
 /// HTTP/1.0 has no chunks, so only gzip shows where the body ends.
 #[tokio::test]
 async fn a_stream_holds_nothing_back_and_shows_a_cut() {
+    keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     for is_cut in [false, true] {

@@ -77,11 +77,13 @@ async fn all_clients_get_the_same_bytes() {
         }
         assert_eq!(origin.count(path), 1);
     }
-    assert_eq!(
-        edge.metric(FILES).await,
-        if IS_PORTABLE { 0.0 } else { 5.0 },
-        "all but the smallest"
-    );
+    // Clients can read the last body while it is still being copied to its file.
+    let want = if IS_PORTABLE { 0.0 } else { 5.0 };
+    eventually("all but the smallest are in files", WAIT_TIMEOUT, async || {
+        (edge.metric(FILES).await >= want).then_some(())
+    })
+    .await;
+    assert_eq!(edge.metric(FILES).await, want);
 }
 
 #[tokio::test]
