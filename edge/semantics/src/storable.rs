@@ -205,6 +205,7 @@ mod tests {
             // Useful only after validation:
             ("Cache-Control: no-cache\nETag: \"a\"", Ok(()), Ok(())),
             ("Cache-Control: max-age=0\nETag: \"a\"", Ok(()), Ok(())),
+            ("Cache-Control: no-cache", Err(NoValidator), Err(NoValidator)),
             ("Cache-Control: no-cache, max-age=60", Err(NoValidator), Err(NoValidator)),
             ("Cache-Control: max-age=0, must-revalidate", Err(NoValidator), Err(NoValidator)),
             ("Cache-Control: s-maxage=0", Err(NoValidator), Err(NoValidator)),

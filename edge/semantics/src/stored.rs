@@ -229,7 +229,8 @@ impl DraftHead {
         if !self.validators.is_empty() {
             return Ok(());
         }
-        if self.lifetime_source == LifetimeSource::Unspecified {
+        // With `no-cache`, a TTL would not help.
+        if self.lifetime_source == LifetimeSource::Unspecified && !self.no_cache {
             return Err(NotStorable::NoLifetime);
         }
         let longest_stale =

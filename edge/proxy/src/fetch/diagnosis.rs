@@ -173,7 +173,7 @@ pub(super) fn record_unchanged(context: &RequestContext, reason: Fwd, head: &Sto
 pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReason) {
     let RequestContext { site, client, .. } = context;
     // A request that is forwarded alone has no response yet.
-    let is_stream = reason.0 == NotStorable::NoLifetime.token()
+    let is_stream = matches!(reason.0, "no-lifetime" | "no-validator")
         && client.headers.get(header::ACCEPT).is_some_and(|types| types == "text/event-stream");
     let detail = if is_stream { EVENT_STREAM.0 } else { reason.0 };
     *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, detail));
@@ -200,7 +200,7 @@ pub(super) fn refine_reason(
     response: &HeaderMap,
 ) -> NotStoredReason {
     let request = &context.client.headers;
-    if !matches!(reason.0, "cookie" | "no-lifetime")
+    if !matches!(reason.0, "cookie" | "no-lifetime" | "no-validator")
         || !request.contains_key(header::COOKIE)
         || is_anonymous_visitor(request)
     {

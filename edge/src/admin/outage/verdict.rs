@@ -440,7 +440,7 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
     let may_start_session =
         not_stored.is_some_and(|entry| entry.had_session || entry.had_cookies && has_sessions());
     match not_stored.map(|not_stored| not_stored.reason.0) {
-        Some("status" | "no-lifetime")
+        Some("status" | "no-lifetime" | "no-validator")
             if is_redirect && not_stored.is_some_and(|entry| entry.is_no_cache_redirect) =>
         {
             failure_verdict("no-cache", None)

@@ -117,6 +117,7 @@ pub(super) const CASES: &[Case] = &[
     case("session", "origin-ttl", &["/no-cache cookie: id=#"]),
     case("repeated-query", "drop-parameters", &["/link?fbclid=#"]),
     case("no-validator", "origin-ttl", &["/no-validator"]),
+    case("only-no-cache", "origin-ttl", &["/only-no-cache"]),
 ];
 
 pub(super) fn answer(seen: &ReceivedRequest) -> Script {
@@ -139,6 +140,7 @@ pub(super) fn answer(seen: &ReceivedRequest) -> Script {
         "/strict" => tagged.header("cache-control", "s-maxage=60").header("age", "61"),
         "/zero" => tagged.header("cache-control", "public, max-age=0, must-revalidate"),
         "/no-cache" => tagged.header("cache-control", "no-cache"),
+        "/only-no-cache" => page("no-cache"),
         "/no-validator" => page("no-cache, max-age=0"),
         "/private" => page("no-cache, max-age=0").header("cache-control", "Private"),
         "/events" => stream_events(),

@@ -163,7 +163,7 @@ async fn verdicts_name_the_time_the_reason_and_the_fix() {
     origin.script("/login", status(302).header("cache-control", "no-cache, max-age=0"));
     edge.get("/login").await;
     let verdict = &query(&edge, json!({ "urls": ["/login"] })).await[0];
-    assert!(verdict["reason"] == "status" && verdict["fix"].is_null(), "{verdict}");
+    assert!(verdict["reason"] == "no-cache" && verdict["fix"].is_null(), "{verdict}");
     for any_query in [false, true] {
         let verdict = &query(&edge, json!({ "urls": ["/g"], "any_query": any_query })).await[0];
         assert!(verdict["survives"] == any_query && verdict["by_query"] == any_query, "{verdict}");
