@@ -31,6 +31,7 @@ RECORDED = HERE / "instructions.json"
 MARGIN = 1.03
 NOW = 4_000_000_000  # seconds on all clocks of the edge
 REQUESTS = 1000
+UNSAMPLED_REQUESTS = 4096  # a new edge counts these exactly, which a busy one does not
 BODY = b"x" * 1024
 # Name: path, and requests at the origin for each.
 ROWS = {
@@ -195,6 +196,9 @@ def count_rows(options: argparse.Namespace, rows: list[str], folder: pathlib.Pat
     try:
         if "stopped_clock.so" not in (edge.proc / "maps").read_text():
             sys.exit("cannot stop the clock of a statically linked program")
+        client = http.client.HTTPConnection(edge.address, timeout=60 * TIME_SCALE)
+        send_requests(edge, client, "uncacheable", range(UNSAMPLED_REQUESTS))
+        client.close()
         edge.control("--instr=on")
         return {row: count_instructions(edge, row, folder / f"{rows[0]}.{at}") for at, row in enumerate(rows, 1)}
     finally:

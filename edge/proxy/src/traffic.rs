@@ -45,7 +45,7 @@ use crate::traffic::top_lists::TopLists;
 /// Requests per core and second that the top lists count without sampling, so that the lists of a
 /// quiet edge are exact.
 const EXACT_PER_SECOND: u32 = 64;
-/// An unused budget accumulates up to this, so that a burst at a quiet edge is exact, too.
+/// An unused budget accumulates up to this, so that a burst at a quiet or new edge is exact, too.
 const MAX_EXACT: u32 = 4_096;
 /// Further requests are sampled at one in this many.
 const SAMPLE_RATE: u32 = 32;
@@ -81,7 +81,7 @@ pub(crate) struct TrafficSample {
 
 impl TrafficAnalytics {
     pub fn new(config: &Config, cores: usize) -> Arc<Self> {
-        let sampler = |()| Sampler { unsampled: EXACT_PER_SECOND.into(), to_skip: 0.into() };
+        let sampler = |()| Sampler { unsampled: MAX_EXACT.into(), to_skip: 0.into() };
         Arc::new(Self {
             recent_paths: RecentPaths::new(config.remembered),
             top_lists: TopLists::new(config.top),
@@ -140,8 +140,8 @@ mod tests {
         let add = |count| {
             (0..count).filter_map(|_| traffic.sample_request(0)).map(|one| one.weight).sum()
         };
-        let (exact, sampled): (u32, u32) = (add(EXACT_PER_SECOND), add(1_000_000));
-        assert_eq!(exact, EXACT_PER_SECOND);
+        let (exact, sampled): (u32, u32) = (add(MAX_EXACT), add(1_000_000));
+        assert_eq!(exact, MAX_EXACT);
         assert!(sampled.abs_diff(1_000_000) < 30_000, "{sampled}"); // 9 standard deviations
         (0..1_000).for_each(|_| traffic.refill_samplers());
         let is_exact = |_: &u32| traffic.sample_request(0).is_some_and(|one| one.weight == 1);
