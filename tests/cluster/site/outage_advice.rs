@@ -375,6 +375,38 @@ async fn a_seeded_variant_does_not_count_for_browsers() {
 }
 
 #[tokio::test]
+async fn page_views_agree_with_clients_that_follow_any_redirect() {
+    let origin = ScriptedOrigin::start().await;
+    let fresh = |script: Script| script.header("cache-control", "max-age=600");
+    let redirect = |to| status(302).header("location", to);
+    origin.script("/page", fresh(ok("page").header("content-type", "text/html")));
+    origin.script("/second", fresh(redirect("/page")));
+    origin.script("/first", redirect("/second"));
+    origin.script("/session", redirect("/page").header("set-cookie", "id=1"));
+    origin.script("/private", redirect("/page?key=secret").header("cache-control", "private"));
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let site = cluster.file().site;
+    let count_served = async || {
+        let mut served = 0;
+        for path in ["/first", "/second", "/session", "/private", "/page"] {
+            let mut reply = Client::get(&format!("{site}{path}")).await;
+            while let Some(next) = reply.header("location") {
+                reply = Client::get(&format!("{site}{}", next.split('?').next().unwrap())).await;
+            }
+            served += u32::from(reply.status == 200);
+        }
+        served
+    };
+    assert_eq!(count_served().await, 5);
+    let report = cluster.run_ok(&["outage", "--min-pages", "40%", "--json"]).await;
+    assert!(!report.contains("secret"), "{report}");
+    let ended = cluster.run(&["outage", "--min-pages", "41%"]).await;
+    assert!(ended.stderr.contains("serves 40.0 %"), "{ended:?}");
+    drop(origin);
+    assert_eq!(count_served().await, 2);
+}
+
+#[tokio::test]
 async fn a_failing_redirect_costs_the_views_of_its_page() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/", status(302).header("location", "/shop/"));

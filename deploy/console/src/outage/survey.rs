@@ -27,7 +27,7 @@ const MAX_TOP_ROWS: usize = 4_096;
 const MAX_PAGES: usize = 200;
 
 /// Max redirects in a row that are followed.
-const MAX_REDIRECTS: usize = 5;
+pub(super) const MAX_REDIRECTS: usize = 5;
 
 /// Max bytes of URLs per query, so that long URLs fit into its body.
 const MAX_QUERY_BYTES: usize = 256 << 10;

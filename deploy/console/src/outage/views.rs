@@ -6,48 +6,84 @@ use std::collections::BTreeMap;
 use meridian_control_wire::outage::{Part, Verdict};
 
 use crate::outage::steering::find_path;
-use crate::outage::survey::EdgeFindings;
+use crate::outage::survey::{EdgeFindings, MAX_REDIRECTS};
 
 const PAGE_EXTENSIONS: [&str; 8] = ["html", "htm", "xhtml", "php", "asp", "aspx", "jsp", "cgi"];
 
-/// The region, site and path of a page.
-type PageId<'v> = (&'v str, Option<&'v str>, &'v str);
+/// The region, site and path of a URL, and whether it is a page. Otherwise it is a redirect.
+type StepId<'v> = (&'v str, Option<&'v str>, &'v str, bool);
 
+/// The requests for a page, or for a redirect on the way to one.
 #[derive(Debug, Default)]
-struct PageRequests {
-    all: u64,
-    /// The requests for redirects to the page.
-    redirected: u64,
-    /// Those of `redirected` that have failed, and so are views without a request for the page.
+struct Step<'v> {
+    requests: u64,
+    /// A redirect that has failed is a view without a request for its target.
     failed: u64,
-    /// How many of `all` and of `redirected` have been counted.
-    counted: (u64, u64),
+    location: Option<&'v str>,
+    /// The views that begin here.
+    views: u64,
+    /// How many of `requests` have been counted.
+    counted: u64,
 }
 
 /// The default knows no redirects.
 #[derive(Debug, Default)]
-pub(super) struct PageViews<'v>(BTreeMap<PageId<'v>, PageRequests>);
+pub(super) struct PageViews<'v>(BTreeMap<StepId<'v>, Step<'v>>);
 
 impl<'v> PageViews<'v> {
     /// Finds the redirects to pages in the top lists of `edges`.
     pub(super) fn from_top_lists(edges: &'v [EdgeFindings]) -> Self {
-        let mut pages = BTreeMap::<_, PageRequests>::new();
+        let mut steps = BTreeMap::<_, Step<'_>>::new();
         for edge in edges {
             for (url, verdict) in edge.list.urls.iter().zip(&edge.verdicts) {
-                let Some(id) = find_page(&edge.region, verdict) else { continue };
                 let writes = verdict.parts.iter().filter(|part| !is_read(part));
                 let reads = url.requests.saturating_sub(writes.map(|part| part.requests).sum());
-                let page = pages.entry(id).or_default();
-                if is_page(verdict) {
-                    page.all += reads;
-                } else {
-                    page.redirected += reads;
-                    page.failed += url.errors.min(reads);
-                }
+                let step = steps.entry(identify_step(&edge.region, verdict)).or_default();
+                step.requests += reads;
+                step.failed += url.errors.min(reads);
+                step.location = step.location.or(verdict.location.as_deref().map(find_path));
             }
         }
-        pages.retain(|_, page| page.all > 0);
-        Self(pages)
+        let (mut pages, mut others): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            steps.into_iter().partition(|((.., is_page), _)| *is_page);
+        pages.values_mut().for_each(|page| page.views = page.requests);
+        let mut views = Self(pages);
+        for _ in 0..MAX_REDIRECTS {
+            others = views.add_redirects(others);
+        }
+        views
+    }
+
+    /// Adds those of `steps` that lead to a known one, and moves their views. Returns the others.
+    fn add_redirects(
+        &mut self,
+        steps: BTreeMap<StepId<'v>, Step<'v>>,
+    ) -> BTreeMap<StepId<'v>, Step<'v>> {
+        let mut others = BTreeMap::new();
+        let mut by_target = BTreeMap::<_, Vec<_>>::new();
+        for (id @ (region, site, ..), step) in steps {
+            let Some(path) = step.location else { continue };
+            let targets = [true, false].map(|is_page| (region, site, path, is_page));
+            if let Some(target) = targets.into_iter().find(|target| self.0.contains_key(target)) {
+                by_target.entry(target).or_default().push((id, step));
+            } else {
+                others.insert(id, step);
+            }
+        }
+        for (target, redirects) in by_target {
+            let Some(target) = self.0.get_mut(&target) else { continue };
+            let sent: u64 = redirects.iter().map(|(_, step)| step.requests - step.failed).sum();
+            // Not every client follows a redirect.
+            let followed = sent.min(target.views);
+            target.views -= followed;
+            let mut counted = 0;
+            for (id, mut step) in redirects {
+                let own = take_share(&mut counted, step.requests - step.failed, sent, followed);
+                step.views = own + step.failed;
+                self.0.insert(id, step);
+            }
+        }
+        others
     }
 
     /// The page views among the requests of `part`. `None`: they are not for a page.
@@ -57,34 +93,33 @@ impl<'v> PageViews<'v> {
         verdict: &'v Verdict,
         part: &Part,
     ) -> Option<u64> {
-        let id = find_page(region, verdict).filter(|_| is_read(part))?;
-        let Some(page) = self.0.get_mut(&id) else {
-            return is_page(verdict).then_some(part.requests);
-        };
-        // Not every client follows a redirect.
-        let followed = (page.redirected - page.failed).min(page.all);
-        let (views, requests, counted) = if is_page(verdict) {
-            (page.all - followed, page.all, &mut page.counted.0)
-        } else {
-            (followed + page.failed, page.redirected, &mut page.counted.1)
-        };
-        // Rounding the running total keeps the sum of a page's parts exact.
-        let scale =
-            |count: u64| (u128::from(count) * u128::from(views)).checked_div(requests.into());
-        let before = scale(*counted)?;
-        *counted += part.requests;
-        u64::try_from(scale(*counted)? - before).ok()
+        if !is_read(part) {
+            return None;
+        }
+        match self.0.get_mut(&identify_step(region, verdict)).filter(|step| step.requests > 0) {
+            Some(step) => {
+                Some(take_share(&mut step.counted, part.requests, step.requests, step.views))
+            }
+            None => is_page(verdict).then_some(part.requests),
+        }
     }
+}
+
+/// The share of `amount` for the next `count` of `total`. Rounding the running total `counted` keeps
+/// the sum of all shares exact.
+fn take_share(counted: &mut u64, count: u64, total: u64, amount: u64) -> u64 {
+    let scale = |count: u64| u128::from(count) * u128::from(amount) / u128::from(total.max(1));
+    let before = scale(*counted);
+    *counted += count;
+    u64::try_from(scale(*counted) - before).unwrap_or(u64::MAX)
 }
 
 fn is_read(part: &Part) -> bool {
     part.reason != "method"
 }
 
-/// The page of `verdict`, or the target of its redirect.
-fn find_page<'v>(region: &'v str, verdict: &'v Verdict) -> Option<PageId<'v>> {
-    let url = if is_page(verdict) { &verdict.url } else { verdict.location.as_ref()? };
-    Some((region, verdict.site.as_deref(), find_path(url)))
+fn identify_step<'v>(region: &'v str, verdict: &'v Verdict) -> StepId<'v> {
+    (region, verdict.site.as_deref(), find_path(&verdict.url), is_page(verdict))
 }
 
 /// If no edge has seen a response, the URL decides.

@@ -52,7 +52,7 @@ pub struct NotStoredEntry {
     pub may_strip_cookies: bool,
     /// A rule with `ttl` has no effect on such a redirect.
     pub is_no_cache_redirect: bool,
-    /// The target of a redirect that lacked only a TTL, for a request without credentials.
+    /// The target of a redirect for a request without credentials. Only its path, if it may be personal.
     pub location: Option<Arc<str>>,
 }
 

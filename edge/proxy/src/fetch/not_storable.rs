@@ -81,11 +81,6 @@ fn record_reason(
 ) {
     let _first = task.leader.flight.not_stored.set(reason);
     let had_cookies = task.context.client.headers.contains_key(header::COOKIE);
-    let is_public_redirect = is_redirect(status)
-        && matches!(reason.0, "status" | "no-lifetime" | "no-validator")
-        && task.context.identity().is_empty();
-    let location =
-        headers.get(header::LOCATION).filter(|to| is_public_redirect && to.len() <= MAX_LOCATION);
     let entry = NotStoredEntry {
         reason,
         at: received.mono,
@@ -98,7 +93,25 @@ fn record_reason(
             && judge_set_cookies(&task.context, headers),
         is_no_cache_redirect: is_redirect(status)
             && CacheControl::from_headers(headers).no_cache.is_unqualified(),
-        location: location.and_then(|to| to.to_str().ok()).map(Arc::from),
+        location: read_location(task, reason, headers)
+            .filter(|_| is_redirect(status))
+            .map(Arc::from),
     };
     task.context.core.edge.not_stored.record(&task.key, entry);
+}
+
+/// As much of `Location` as reports may show. The redirect of one client may have a secret.
+fn read_location<'h>(
+    task: &Fetch,
+    reason: NotStoredReason,
+    headers: &'h HeaderMap,
+) -> Option<&'h str> {
+    let location = headers.get(header::LOCATION)?.to_str().ok()?;
+    if location.len() > MAX_LOCATION || !task.context.identity().is_empty() {
+        return None;
+    }
+    if matches!(reason.0, "status" | "no-lifetime" | "no-validator") {
+        return Some(location);
+    }
+    location.split(['?', ';', '#']).next() // top lists have its path anyway
 }

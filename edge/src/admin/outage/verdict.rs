@@ -172,7 +172,8 @@ fn find_location(
         return resolve(location);
     }
     if stored.is_none() && resolved.find_rule_decision().is_none() {
-        return resolve(&find_not_stored(edge, key)?.location?);
+        let of_anonymous = || edge.not_stored.find_anonymous(&key.as_str().into())?.location;
+        return resolve(&find_not_stored(edge, key)?.location.or_else(of_anonymous)?);
     }
     let headers =
         stored.filter(|stored| is_redirect(stored.head().status))?.head().headers.to_map();
