@@ -85,10 +85,14 @@ pub(super) fn summarize_failure(
         "not-cached" => "The URL is not cached",
         "evicted" => "The response was evicted to make room",
         "purged" => "The response was purged",
-        "withdrawn" => "The origin has since denied or deleted the page",
+        "withdrawn" => "The origin has denied the page, or does not have it",
         "expired" => "The cached response is too old",
         "expires" => "The cached response is served at first, but expires too soon",
         "must-revalidate" => "must-revalidate or s-maxage forbids serving the response stale",
+        "no-cache" if fix.is_none() => {
+            "no-cache forbids serving the response without the origin. \
+             If it is the same for all clients, make the origin send max-age instead"
+        }
         "no-cache" => "no-cache forbids serving the response without the origin",
         "bypass" => "These requests bypass the cache, for example because of a login cookie",
         "control-loss" => {
