@@ -375,6 +375,33 @@ async fn a_seeded_variant_does_not_count_for_browsers() {
 }
 
 #[tokio::test]
+async fn the_report_gives_the_range_for_new_and_returning_visitors() {
+    let origin = ScriptedOrigin::start().await;
+    let page = || ok("page").header("content-type", "text/html").header("vary", "cookie");
+    origin.script("/", page().header("set-cookie", "csrftoken=1"));
+    origin.script_fn("/help", move |seen| {
+        page().header("cache-control", seen.header("cookie").map_or("max-age=600", |_| "private"))
+    });
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let site = cluster.file().site;
+    let count_served = async |jar: &mut Vec<(&str, &str)>| {
+        let mut served = u32::from(Client::get(&format!("{site}/help")).await.status == 200);
+        for path in ["/", "/help", "/help"] {
+            let reply = Client::get_with(&format!("{site}{path}"), jar).await;
+            jar.extend(reply.header("set-cookie").map(|_| ("cookie", "csrftoken=1")));
+            served += u32::from(reply.status == 200);
+        }
+        served
+    };
+    let mut returning = Vec::new();
+    assert_eq!(count_served(&mut returning).await, 4);
+    let report = cluster.run_ok(&["outage", "--min-pages", "25%"]).await;
+    assert!(report.contains("up to 50.0 % of page views more"), "{report}");
+    drop(origin);
+    assert_eq!((count_served(&mut returning).await, count_served(&mut Vec::new()).await), (1, 3));
+}
+
+#[tokio::test]
 async fn page_views_agree_with_clients_that_follow_any_redirect() {
     let origin = ScriptedOrigin::start().await;
     let fresh = |script: Script| script.header("cache-control", "max-age=600");

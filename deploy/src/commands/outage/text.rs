@@ -67,6 +67,7 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         lines.push(
             "Shares are estimates if an edge had over 64 requests per second and core.".to_owned(),
         );
+        lines.extend(describe_new_visitors(report).into_iter().flatten());
     }
     if args.headers.is_empty() && (!has_weights || args.trace.is_some()) {
         let note =
@@ -105,6 +106,21 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         lines.push("  For advice on these files: meridian outage --url URL...".to_owned());
     }
     lines.iter().map(|line| escape_text(line)).collect::<Vec<_>>().join("\n")
+}
+
+/// The report cannot know which visitors got their cookies only during the visit.
+fn describe_new_visitors(report: &Report) -> Option<[String; 2]> {
+    let by_cookie = report
+        .failures
+        .iter()
+        .filter(|failure| ["variant", "bypass", "cookie-rule"].contains(&&*failure.reason));
+    let share: f64 = by_cookie.map(|failure| failure.page_share).sum();
+    (share > 0.0).then(|| {
+        [
+            "The figures assume that visitors have their cookies already. A failed origin sets none,".to_owned(),
+            format!("so with new visitors, up to {} of page views more may be served.", format_percent(share)),
+        ]
+    })
 }
 
 fn format_headline(report: &Report, args: &OutageArgs) -> String {
@@ -207,7 +223,8 @@ fn format_failure(
     lines.extend((*url_count > examples.len()).then(|| "    ...".to_owned()));
     if let (Some(advice), Some(site)) = (&failure.advice, &failure.site) {
         if !printed.insert(format!("{site} {advice}")) {
-            lines.push("  The advice above covers these too.".to_owned());
+            let time = if must_wait(report, failure) { ", once the origin is back" } else { "" };
+            lines.push(format!("  The advice above covers these too{time}."));
             return lines;
         }
         lines.push(match (failure.fix, must_wait(report, failure)) {
