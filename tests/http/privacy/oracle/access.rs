@@ -2,7 +2,7 @@
 //! and to the resource that the origin really read.
 
 use crate::privacy::auth::admits;
-use crate::privacy::effective::{Hop, match_rules, route_path};
+use crate::privacy::effective::{Hop, compute_effective, match_rules, route_path};
 use crate::privacy::history::Fetch;
 use crate::privacy::oracle::provenance::list_error_page_hops;
 use crate::privacy::oracle::verdict::Property::Access;
@@ -44,7 +44,10 @@ pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
 fn list_hops(visit: &Visit<'_>, fetch: &Fetch) -> Vec<Hop> {
     let (site, own) = (visit.site, &visit.effective);
     let (mut hops, path) = (own.hops.clone(), split_target(&fetch.target).0);
-    let (cause, path) = match route_path(&own.rules, own.last_hop()) {
+    // RFC 9110 §9.3.2: a HEAD may get the headers that this client would get for a GET, by its route.
+    let as_get = (visit.request.method == "HEAD" && fetch.method == "GET")
+        .then(|| compute_effective(site, visit.request, "GET", visit.response.function.as_deref()));
+    let (cause, path) = match route_path(&as_get.as_ref().unwrap_or(own).rules, own.last_hop()) {
         Some(_) => ("route", normalize_path(path)),
         None if fetch.origin == "bucket" => ("bucket", resolve_object(path)),
         None => ("origin", normalize_path(path)),
