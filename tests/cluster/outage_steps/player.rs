@@ -66,7 +66,7 @@ pub(super) async fn play_case(case: &Case) -> Result<(), String> {
 pub(super) struct Player {
     pub(super) nodes: Nodes,
     pub(super) pages: Rc<Pages>,
-    origin: Option<ScriptedOrigin>,
+    pub(super) origin: Option<ScriptedOrigin>,
     rules: String,
 }
 

@@ -1,18 +1,20 @@
 //! The usual steps of an operator, each on the smallest cluster that shows its effect.
 
 use std::fs;
+use std::rc::Rc;
 
+use meridian_tests::client::metric;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::origin::ScriptedOrigin;
+use meridian_tests::origin::{Gate, ScriptedOrigin, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::outage_steps::case::Id::{Edge, Remote, Shield};
 use crate::outage_steps::case::Step::{
-    Delete, Drain, FloodWithPosts, Purge, Restore, ShowMaintenance, SoftPurge, Start, Stop,
-    StopOrigin, ToggleBotRule, Upgrade, Withdraw,
+    ChangeOtherPaths, Delete, Drain, FloodWithPosts, Purge, Restore, ShowMaintenance, SoftPurge,
+    Start, Stop, StopOrigin, ToggleBotRule, Upgrade, Withdraw,
 };
 use crate::outage_steps::case::{Case, Setup, Step};
-use crate::outage_steps::pages::{Pages, RULES, SITE};
+use crate::outage_steps::pages::{Kind, Page, Pages, RULES, SITE};
 use crate::outage_steps::player::{Player, play_case};
 
 const ONE_EDGE: Setup = Setup {
@@ -94,6 +96,32 @@ async fn replacing_the_only_shield_keeps_every_page() {
 async fn a_new_shield_serves_every_page_of_its_region() {
     let steps = [StopOrigin, Start(Shield(1)), Start(Remote(1))];
     assert_safe(Setup { edges: 2, has_local_shields: true, ..ONE_EDGE }, &steps).await;
+}
+
+#[tokio::test]
+async fn a_site_change_during_a_request_hides_no_page_of_a_sibling() {
+    let setup = Setup { edges: 2, has_local_shields: true, ..ONE_EDGE };
+    let mut player = Player::new(setup).await;
+    player.begin_outage(setup).await;
+    for step in [Start(Shield(1)), Start(Remote(1))] {
+        player.take_step(step).await;
+    }
+    let shield = &player.nodes.edges[&Shield(1)].admin;
+    let is_idle = async || (metric(shield, "edge_handovers_running").await == 0.0).then_some(());
+    eventually("the handovers end", WAIT_TIMEOUT, is_idle).await;
+
+    let (origin, gate) = (player.origin.take().unwrap(), Gate::closed());
+    let pages = Rc::clone(&player.pages);
+    pages.all.iter().for_each(|page| origin.script(&page.path, status(500).wait_for(&gate)));
+    let before = origin.all_requests().len();
+    let url = player.nodes.edges[&Remote(1)].url.clone();
+    tokio::join!(pages.visit("nrt-1", &url, |page: &Page| page.kind == Kind::NoCache), async {
+        let is_waiting = async || (origin.all_requests().len() > before).then_some(());
+        eventually("a request waits for the origin", WAIT_TIMEOUT, is_waiting).await;
+        player.take_step(ChangeOtherPaths).await;
+        gate.open();
+    });
+    player.report_violations("at the end").unwrap_or_else(|report| panic!("{report}"));
 }
 
 #[tokio::test]

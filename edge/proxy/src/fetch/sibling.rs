@@ -10,13 +10,16 @@ pub(crate) mod import;
 pub(crate) mod message;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use meridian_edge_base::error::FetchError;
+use meridian_edge_cache::purge::epochs::Tags;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Forward, Fwd};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::disk_read::read_after_failure;
@@ -34,6 +37,9 @@ const SEARCH_TTL: Duration = Duration::from_secs(1);
 const MAX_SEARCHES: usize = 1_024;
 /// How long clients do not wait for a sibling that has hung.
 const SKIP_TIME: Duration = Duration::from_secs(10);
+/// How long a failed request waits for a version of its site that a sibling may have already.
+const SITE_TIMEOUT: Duration = Duration::from_millis(500);
+const SITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Whether `key` may be on its way to this edge, so that a miss should ask for it before it goes upstream.
 pub(crate) fn may_be_moving(core: &Core, site: &Site, key: &str, is_from_edge: bool) -> bool {
@@ -97,13 +103,37 @@ pub(crate) async fn search(core: &Arc<Core>, site: &Arc<Site>, key: &CacheKey, h
     let id = (key.clone(), has_failed);
     let Some(search) = join_search(edge, &id) else { return };
     let run = async || {
-        ask_in_order(core, site, key, has_failed).await;
+        let has_conflict = &AtomicBool::new(false);
+        let is_found = ask_in_order(core, site, key, has_failed, has_conflict).await;
+        // Edges change a site at different moments, and requests keep their version.
+        if has_failed
+            && !is_found
+            && (has_conflict.load(Relaxed) || site.retired.get().is_some())
+            && let Ok(Some(next)) =
+                timeout(SITE_TIMEOUT, wait_for_next_version(edge, site, key)).await
+        {
+            ask_in_order(core, &next, key, has_failed, has_conflict).await;
+        }
         if !has_failed {
             edge.handover.searches.lock().remove(&id);
         }
         core.mono()
     };
     search.get_or_init(run).await;
+}
+
+/// The version that replaces `site`. `None` if their responses for `key` may differ, which the
+/// purge of that change shows.
+async fn wait_for_next_version(edge: &Edge, site: &Site, key: &CacheKey) -> Option<Arc<Site>> {
+    loop {
+        let next = Arc::clone(edge.sites.load().by_name(&site.name)?);
+        if let Some(retired) = site.retired.get().filter(|_| next.retired.get().is_none()) {
+            let is_purged =
+                edge.epochs.newest(&key.resource(), &Tags::default()).hard > retired.epoch();
+            return (!is_purged && next.stage.is_none() && next.may_use_edges()).then_some(next);
+        }
+        sleep(SITE_POLL_INTERVAL).await;
+    }
 }
 
 /// `None`: there are too many searches.
@@ -131,24 +161,32 @@ fn join_search(edge: &Edge, id: &(CacheKey, bool)) -> Option<Search> {
     Some(search)
 }
 
-async fn ask_in_order(core: &Arc<Core>, site: &Arc<Site>, key: &CacheKey, has_failed: bool) {
+/// Returns whether a sibling had the responses of `key`.
+async fn ask_in_order(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    key: &CacheKey,
+    has_failed: bool,
+    has_conflict: &AtomicBool,
+) -> bool {
     let edge = &core.edge;
-    let Some(protocol) = &edge.shield_protocol else { return };
+    let Some(protocol) = &edge.shield_protocol else { return false };
     let peers = edge.peers.load_full();
     let mut has_waited = false;
     for sibling in peers.siblings.list_sources(key.as_str(), has_failed, core.mono()) {
-        let import = Import { core, site, sibling, accepts_hot_copy: has_failed };
+        let import = Import { core, site, sibling, accepts_hot_copy: has_failed, has_conflict };
         match timeout(protocol.probe_timeout, import.fetch_variants(key)).await {
-            Ok(MoveResult::Moved) => return,
+            Ok(MoveResult::Moved) => return true,
             Ok(_) => {}
             Err(_elapsed) => {
                 let until = Some(core.mono() + SKIP_TIME);
                 edge.peers
                     .update(|roster| roster.edit_contact(sibling.name()).skipped_until = until);
                 if std::mem::replace(&mut has_waited, true) {
-                    return; // this edge may be cut off from all of them
+                    break; // this edge may be cut off from all of them
                 }
             }
         }
     }
+    false
 }

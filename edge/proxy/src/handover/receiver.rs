@@ -84,7 +84,13 @@ async fn accept_key(core: &Arc<Core>, sibling: &Sibling, entry: OfferedKey) -> M
     let is_leaving = sibling.contact.leaving_until.is_some();
     let is_cached =
         edge.store.contains(key.as_str()) || find_disk(core, site, key.as_str()).is_some();
-    let import = Import { core, site, sibling, accepts_hot_copy: is_leaving && !is_cached };
+    let import = Import {
+        core,
+        site,
+        sibling,
+        accepts_hot_copy: is_leaving && !is_cached,
+        has_conflict: &false.into(),
+    };
     let fetch = async |key: &CacheKey| {
         let result = import.fetch_variants(key).await;
         edge.store.raise_uses(key.as_str(), entry.uses);

@@ -6,6 +6,7 @@
 //! - A copy undoes nothing newer: no response, withdrawal or invalidation.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ pub(crate) struct Import<'a> {
     pub(crate) site: &'a Arc<Site>,
     pub(crate) sibling: &'a Sibling,
     pub(crate) accepts_hot_copy: bool,
+    /// Set if the sibling has another version of the site, or lacks purges.
+    pub(crate) has_conflict: &'a AtomicBool,
 }
 
 impl Import<'_> {
@@ -151,7 +154,7 @@ impl Import<'_> {
         key: &CacheKey,
         variant: usize,
     ) -> Result<(CopyHead, UpstreamBody), MoveResult> {
-        let Self { core, site, sibling, accepts_hot_copy } = *self;
+        let Self { core, site, sibling, accepts_hot_copy, has_conflict } = *self;
         let protocol = core.edge.shield_protocol.as_ref().ok_or(MoveResult::Refused)?;
         let has_caught_up = self.has_caught_up();
         let hop = HopRequest {
@@ -168,6 +171,7 @@ impl Import<'_> {
                 debug!(sibling = sibling.name(), %error, "cannot fetch a cached response");
                 MoveResult::Failed
             })?;
+        has_conflict.fetch_or(response.status() == StatusCode::CONFLICT, Relaxed);
         if response.status() == StatusCode::NOT_FOUND {
             return Err(MoveResult::Absent);
         }
