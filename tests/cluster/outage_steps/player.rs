@@ -19,7 +19,7 @@ use crate::outage_steps::nodes::{DOWNLOAD_HOST, MAX_SELECTORS, Nodes};
 use crate::outage_steps::pages::{HOST, Kind, Page, Pages, RULES, State};
 
 /// An edge copies one in ten of the owners' hits.
-const REQUESTS_FOR_A_COPY: usize = 10;
+pub(super) const REQUESTS_FOR_A_COPY: usize = 10;
 
 /// The client's pause between requests, which leaves the CPU to the step.
 const THINK_TIME: Duration = Duration::from_millis(20);
@@ -100,7 +100,7 @@ impl Player {
         }
     }
 
-    async fn visit_edge(&self, id: Id, select: impl Fn(&Page) -> bool) {
+    pub(super) async fn visit_edge(&self, id: Id, select: impl Fn(&Page) -> bool) {
         self.pages.visit(&id.name(), &self.nodes.edges[&id].url, select).await;
     }
 

@@ -15,7 +15,7 @@ use crate::outage_steps::case::Step::{
 };
 use crate::outage_steps::case::{Case, Setup, Step};
 use crate::outage_steps::pages::{Kind, Page, Pages, RULES, SITE};
-use crate::outage_steps::player::{Player, play_case};
+use crate::outage_steps::player::{Player, REQUESTS_FOR_A_COPY, play_case};
 
 const ONE_EDGE: Setup = Setup {
     edges: 1,
@@ -121,6 +121,23 @@ async fn a_site_change_during_a_request_hides_no_page_of_a_sibling() {
         player.take_step(ChangeOtherPaths).await;
         gate.open();
     });
+    player.report_violations("at the end").unwrap_or_else(|report| panic!("{report}"));
+}
+
+#[tokio::test]
+async fn hot_copies_at_two_edges_replace_the_variants_of_a_dead_owner() {
+    let setup = Setup { edges: 4, ..ONE_EDGE };
+    let mut player = Player::new(setup).await;
+    player.begin_outage(setup).await;
+    for page in player.pages.all.iter().filter(|page| page.kind == Kind::Vary) {
+        let edge = &player.nodes.edges[&Edge(if page.theme == "light" { 2 } else { 3 })];
+        for _ in 0..REQUESTS_FOR_A_COPY {
+            assert_eq!(page.request(&edge.url).await.unwrap().status, 200);
+        }
+    }
+    player.take_step(StopOrigin).await;
+    player.nodes.edges.remove(&Edge(1)); // kills it
+    player.visit_edge(Edge(4), |page| page.kind == Kind::Vary).await;
     player.report_violations("at the end").unwrap_or_else(|report| panic!("{report}"));
 }
 

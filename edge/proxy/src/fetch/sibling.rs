@@ -176,7 +176,7 @@ async fn ask_in_order(
     for sibling in peers.siblings.list_sources(key.as_str(), has_failed, core.mono()) {
         let import = Import { core, site, sibling, accepts_hot_copy: has_failed, has_conflict };
         match timeout(protocol.probe_timeout, import.fetch_variants(key)).await {
-            Ok(MoveResult::Moved) => return true,
+            Ok(MoveResult::Moved) if !may_lack_variants(edge, key) => return true,
             Ok(_) => {}
             Err(_elapsed) => {
                 let until = Some(core.mono() + SKIP_TIME);
@@ -189,4 +189,12 @@ async fn ask_in_order(
         }
     }
     false
+}
+
+/// An edge makes hot copies of single variants, so another sibling may have more.
+fn may_lack_variants(edge: &Edge, key: &CacheKey) -> bool {
+    let is_partial = |stored: &CacheObject| {
+        stored.head().is_hot_copy && stored.head().vary.names().next().is_some()
+    };
+    edge.store.variants(key.as_str()).iter().any(is_partial)
 }
