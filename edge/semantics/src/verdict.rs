@@ -244,6 +244,13 @@ impl Candidate<'_> {
             return Err(NotStorable::VaryByEdge);
         }
         self.allow_last_resort(&mut head)?;
+        // Only its revalidation keeps such a page from other clients.
+        if !request.identity.is_anonymous()
+            && !head.is_public
+            && head.may_depend_on(request.identity)
+        {
+            head.memory_only = true;
+        }
         if request.identity.is_in_key() {
             head.memory_only = true; // a record on disk contains its key
             head.is_personal = true;

@@ -160,3 +160,17 @@ fn credentials_in_vary_stay_off_the_disk() {
         assert_eq!(head.memory_only, memory_only, "{request}");
     }
 }
+
+#[test]
+fn a_page_that_may_be_personal_stays_off_the_disk() {
+    for (request, directives, want) in [
+        ("Cookie: session=1", "no-cache", true),
+        ("Cookie: session=1", "public, no-cache", false),
+        ("Cookie: session=1", "max-age=60", false),
+        ("", "no-cache", false),
+    ] {
+        let response = format!("Cache-Control: {directives}\nETag: \"a\"");
+        let head = judge_get(request, &response, &Policy::cdn()).new.unwrap();
+        assert_eq!(head.memory_only, want, "{request} {directives}");
+    }
+}
