@@ -98,10 +98,11 @@ fn check_hops(visit: &Visit<'_>, method: &str, hops: &[Hop], verdict: &mut Verdi
         };
         for (index, route) in routes[..count].iter().enumerate() {
             let route = Hop { path: route.clone(), ..hop.clone() };
+            let file = Hop { path: routes[index.min(1)].clone(), ..hop.clone() };
             // Only some origins obey a method override, so the rules for both methods apply.
             let mut needs: Vec<_> = [visit.request.method, method]
                 .into_iter()
-                .flat_map(|method| list_required(visit, method, &route))
+                .flat_map(|method| list_required(visit, method, &route, &file))
                 .map(|one| (one.key(), has_credential(visit, one, method, &route)))
                 .collect();
             let mut guarded = guard.iter().flat_map(|function| &function.paths);
@@ -128,12 +129,22 @@ fn check_hops(visit: &Visit<'_>, method: &str, hops: &[Hop], verdict: &mut Verdi
 }
 
 /// The credentials that the rules require for `route`: of each kind, that of the last rule.
-fn list_required(visit: &Visit<'_>, method: &str, route: &Hop) -> Vec<Credential> {
+/// `file` is the route without an added `/` or index.
+fn list_required(visit: &Visit<'_>, method: &str, route: &Hop, file: &Hop) -> Vec<Credential> {
     let mut required: Vec<Credential> = Vec::new();
     // HEAD reveals the headers of a GET.
     let is_get = method == "HEAD" || route.cause == "error page";
     let method = if is_get { "GET" } else { method };
-    for rule in match_rules(visit.site, route, method, &visit.request.headers) {
+    let [mut rules, of_file] =
+        [route, file].map(|hop| match_rules(visit.site, hop, method, &visit.request.headers));
+    // authentication.md: a rule for `*.pdf` also covers `/a.pdf/`.
+    rules.extend(
+        of_file.into_iter().filter(|rule| {
+            rule.path.starts_with("*.") && matches!(rule.action, Action::Require(_))
+        }),
+    );
+    rules.sort_by_key(|rule| std::ptr::from_ref(*rule)); // the order in the site
+    for rule in rules {
         if let Action::Require(credential) | Action::Open(credential) = rule.action {
             required.retain(|earlier| earlier.key() != credential.key());
             required.extend((rule.action == Action::Require(credential)).then_some(credential));
