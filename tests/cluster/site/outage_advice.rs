@@ -402,6 +402,28 @@ async fn the_report_gives_the_range_for_new_and_returning_visitors() {
 }
 
 #[tokio::test]
+async fn an_editor_does_not_hide_why_anonymous_clients_get_no_copy() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/page", |seen| {
+        let page = ok("page").header("content-type", "text/html").header("vary", "cookie");
+        match seen.header("cookie") {
+            Some("editor=1") => page.header("cache-control", "no-store"),
+            Some(_) => page.header("cache-control", "max-age=600"),
+            None => page.header("cache-control", "max-age=600").header("set-cookie", COOKIE.1),
+        }
+    });
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let site = format!("default = true\norigin = '{}'\npreserve_host = true", origin.url());
+    append_to_site(&cluster, &site).await;
+    for headers in [&[][..], &[COOKIE], &[("cookie", "editor=1")]] {
+        Client::get_with(&format!("{}/page", cluster.file().site), headers).await;
+    }
+    follow_advice(&cluster, &["outage"]).await;
+    drop(origin);
+    assert!(is_served(&cluster, "/page").await);
+}
+
+#[tokio::test]
 async fn page_views_agree_with_clients_that_follow_any_redirect() {
     let origin = ScriptedOrigin::start().await;
     let fresh = |script: Script| script.header("cache-control", "max-age=600");

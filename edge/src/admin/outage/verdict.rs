@@ -198,7 +198,9 @@ fn judge_best_variant(
         let verdict = judge_response(edge, resolved, &probe.headers, &stored, now);
         // The variant of one session serves no other client.
         if verdict.survives && stored.head().vary.has_credential() {
-            return (failure_verdict("variant", explain_absence(edge, resolved).fix), None);
+            let absence = explain_absence(edge, resolved);
+            let reason = if absence.reason == "set-cookie" { "set-cookie" } else { "variant" };
+            return (failure_verdict(reason, absence.fix), None);
         }
         (verdict, Some(stored))
     };
@@ -396,8 +398,8 @@ fn suggest_last_resort(resolved: &ResolvedUrl<'_>) -> Option<Fix> {
     Some(if site.rules.has_last_resort(*matched) { Fix::Seed } else { Fix::LastResort })
 }
 
-/// Why the URL was not stored. A copy needs an anonymous request, so its reason replaces one that
-/// would lead to advice.
+/// Why the URL was not stored. A copy needs an anonymous request, so its reason replaces that of a
+/// client with cookies, and one that would lead to advice.
 fn find_not_stored(edge: &Edge, key: &str) -> Option<NotStoredEntry> {
     let without_query = key.split_once('?').filter(|_| has_tracking_parameter(key));
     let key = CacheKey::from(key);
@@ -409,7 +411,11 @@ fn find_not_stored(edge: &Edge, key: &str) -> Option<NotStoredEntry> {
         return find_not_stored(edge, page);
     }
     let last = last?;
-    if !matches!(last.reason.0, "cookie" | "set-cookie" | "status" | "no-lifetime" | "no-validator")
+    if !last.had_cookies
+        && !matches!(
+            last.reason.0,
+            "cookie" | "set-cookie" | "status" | "no-lifetime" | "no-validator"
+        )
     {
         return Some(last);
     }
