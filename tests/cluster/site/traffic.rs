@@ -254,6 +254,7 @@ async fn a_trial_names_stripped_cookies_and_no_parameter_that_is_dropped_already
         edge.get(&format!("/{cookie}?fbclid=1")).await;
         let ProcessOutput { stdout, stderr, .. } = trial.wait().await;
         assert!(stdout.contains(&format!("strips the cookie {cookie}")), "{stdout}");
+        assert!(stderr.contains("the real hit ratio may be lower"), "{stderr}");
         assert!(stderr.contains(verdict) && !stdout.contains("fbclid"), "{stdout}{stderr}");
     }
 }

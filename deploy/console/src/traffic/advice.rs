@@ -356,9 +356,7 @@ impl<'t> Advisor<'t> {
         }
         let mut hint = match found.iter().filter_map(|one| one.pairs).min() {
             Some(pairs) => format!("{pairs} pairs of responses were equal, and none differed."),
-            None => {
-                "Only analytics scripts in the browser use it, so the advice removes it.".to_owned()
-            }
+            None => "The advice removes what only analytics scripts in the browser use.".to_owned(),
         };
         let mut blocks = Vec::new();
         if inputs.iter().any(|input| input.starts_with(PARAMETER)) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::without_defaults;
+use meridian_config::site_rule::SetCookie;
 use meridian_config::violation::KeyPath;
 use meridian_console::traffic::wording::describe_inputs;
 use meridian_console::traffic::{Unreachable, compute_share};
@@ -126,6 +127,12 @@ pub(super) async fn try_site(args: &SiteTryArgs, loaded: LoadedSite) -> Result<(
     let outcome = trial.summarize(args.name.as_str());
     warn_of_edges(&outcome.unreachable);
     write_escaped(&outcome, Format::from_flag(args.target.json), format_outcome)?;
+    if site.rule.iter().any(|rule| rule.set_cookie == Some(SetCookie::Strip)) {
+        print_notice(
+            "warning: the requests of the trial had the cookies that the site sets now. If the file strips \
+             more,\nvisitors reach other pages without them, so the real hit ratio may be lower or higher",
+        );
+    }
     check_outcome(&outcome).map_err(CommandError::Failed)
 }
 
