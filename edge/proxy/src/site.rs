@@ -203,6 +203,11 @@ impl RangeRules {
 }
 
 impl Site {
+    /// Differs between the versions of a site that exist at the same time.
+    pub(crate) fn version_id(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
     /// Whether requests may go to peers and shields. One outside a rollout would apply the old
     /// rules, origins and cache keys.
     pub fn may_use_edges(&self) -> bool {

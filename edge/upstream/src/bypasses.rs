@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// How long a parent gets no request for a site that it has declined.
+/// How long a parent gets no request for a version of a site that it has declined.
 const SKIP_TIME: Duration = Duration::from_secs(1);
 /// A shorter bypass is not reported: every change reaches two edges at different times.
 const MIN_REPORTED: Duration = Duration::from_secs(1);
@@ -23,6 +23,8 @@ pub enum BypassCause {
 #[derive(Debug)]
 struct Bypass {
     cause: BypassCause,
+    /// Identifies this edge's version of the site in the last request.
+    version: usize,
     first_seen: Instant,
     last_seen: Instant,
 }
@@ -38,10 +40,10 @@ impl Bypass {
 pub struct Bypasses(Mutex<BTreeMap<String, Bypass>>);
 
 impl Bypasses {
-    pub fn record(&self, site: &str, cause: BypassCause, now: Instant) {
+    pub fn record(&self, site: &str, version: usize, cause: BypassCause, now: Instant) {
         let mut sites = self.0.lock();
         let first_seen = sites.get(site).map_or(now, |bypass| bypass.first_seen);
-        sites.insert(site.to_owned(), Bypass { cause, first_seen, last_seen: now });
+        sites.insert(site.to_owned(), Bypass { cause, version, first_seen, last_seen: now });
     }
 
     /// Ends the bypass of `site`, if it has this cause.
@@ -54,10 +56,12 @@ impl Bypasses {
 
     /// Whether a request for `site` skips this parent. One whose body cannot be sent again leaves
     /// it to others to find out whether a mismatch has ended.
-    pub fn should_skip(&self, site: &str, can_resend: bool, now: Instant) -> bool {
+    pub fn should_skip(&self, site: &str, version: usize, can_resend: bool, now: Instant) -> bool {
         let limit = if can_resend { SKIP_TIME } else { MAX_AGE };
         self.0.lock().get(site).is_some_and(|bypass| {
-            bypass.cause == BypassCause::SiteMismatch && now < bypass.last_seen + limit
+            bypass.cause == BypassCause::SiteMismatch
+                && now < bypass.last_seen + limit
+                && (bypass.version == version || !can_resend)
         })
     }
 
@@ -85,14 +89,16 @@ mod tests {
     fn skips_only_the_declined_site_and_only_briefly() {
         let bypasses = Bypasses::default();
         let start = Instant::now();
-        bypasses.record("shop", SiteMismatch, start);
-        bypasses.record("blog", PurgesBehind, start);
-        assert!(bypasses.should_skip("shop", true, start));
-        assert!(!bypasses.should_skip("blog", true, start));
-        assert!(!bypasses.should_skip("shop", true, start + SKIP_TIME));
-        assert!(bypasses.should_skip("shop", false, start + SKIP_TIME));
+        bypasses.record("shop", 1, SiteMismatch, start);
+        bypasses.record("blog", 1, PurgesBehind, start);
+        assert!(bypasses.should_skip("shop", 1, true, start));
+        assert!(!bypasses.should_skip("shop", 2, true, start), "this edge has caught up");
+        assert!(bypasses.should_skip("shop", 2, false, start));
+        assert!(!bypasses.should_skip("blog", 1, true, start));
+        assert!(!bypasses.should_skip("shop", 1, true, start + SKIP_TIME));
+        assert!(bypasses.should_skip("shop", 1, false, start + SKIP_TIME));
         bypasses.clear("shop", SiteMismatch);
-        assert!(!bypasses.should_skip("shop", false, start + SKIP_TIME));
+        assert!(!bypasses.should_skip("shop", 1, false, start + SKIP_TIME));
     }
 
     #[test]
@@ -100,9 +106,9 @@ mod tests {
         let bypasses = Bypasses::default();
         let start = Instant::now();
         let later = start + MIN_REPORTED;
-        bypasses.record("shop", PurgesBehind, start);
+        bypasses.record("shop", 1, PurgesBehind, start);
         assert_eq!(bypasses.find_lasting(later), None);
-        bypasses.record("shop", PurgesBehind, later);
+        bypasses.record("shop", 1, PurgesBehind, later);
         bypasses.clear("shop", SiteMismatch);
         assert_eq!(bypasses.find_lasting(later), Some(("shop".to_owned(), PurgesBehind)));
         assert_eq!(bypasses.find_lasting(later + MAX_AGE), None);

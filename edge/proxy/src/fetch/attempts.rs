@@ -288,7 +288,9 @@ impl<'a> Attempts<'a> {
                 continue; // only shields are marked as hung, so an origin comes later
             }
             // This parent had another version of the site a moment ago.
-            if upstream.is_shield && upstream.bypasses.should_skip(&site.name, is_timed, now) {
+            if upstream.is_shield
+                && upstream.bypasses.should_skip(&site.name, site.version_id(), is_timed, now)
+            {
                 continue;
             }
             let network = client.client_network(|address| core.edge.is_trusted_proxy(address));

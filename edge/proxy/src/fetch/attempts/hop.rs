@@ -86,12 +86,12 @@ impl Attempts<'_> {
             && site.control_loss(client.matched, now).is_some();
         if hop.verdict == HopVerdict::Declined || may_differ {
             protocol.counters.rejected.fetch_add(1, Ordering::Relaxed);
-            parent.bypasses.record(&site.name, BypassCause::SiteMismatch, now);
+            parent.bypasses.record(&site.name, site.version_id(), BypassCause::SiteMismatch, now);
             return Err(FetchError::SiteMismatch { upstream: parent.name.clone() });
         }
         parent.bypasses.clear(&site.name, BypassCause::SiteMismatch);
         if hop.is_behind {
-            parent.bypasses.record(&site.name, BypassCause::PurgesBehind, now);
+            parent.bypasses.record(&site.name, site.version_id(), BypassCause::PurgesBehind, now);
         } else if is_read(client) {
             // For other methods, the parent does not check its purges.
             parent.bypasses.clear(&site.name, BypassCause::PurgesBehind);
