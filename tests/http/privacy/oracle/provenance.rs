@@ -26,6 +26,13 @@ pub(super) fn check(visit: &Visit<'_>, visits: &[Visit<'_>], verdict: &mut Verdi
             let as_get = compute_effective(site, request, "GET", response.function.as_deref());
             faults = list_faults(visit, visits, &as_get, fetch);
             faults.retain(|fault| !has_rule_for_head(site) || !fault.contains("another value"));
+            // Such a rule can also remove the cookies, which selects the anonymous page.
+            if [&visit.effective.headers, &fetch.headers]
+                .iter()
+                .all(|it| it.get("cookie").is_none())
+            {
+                faults.retain(|fault| !fault.starts_with("other cookie"));
+            }
         }
         faults.into_iter().for_each(|fault| verdict.add_violation(Provenance, fault));
         add_outcomes(visit, fetch, verdict);
