@@ -175,7 +175,7 @@ async fn in_an_outage_only_what_works_without_the_origin_is_advised() {
     }
     let report = follow_advice(&cluster, &["outage"]).await;
     assert!(report.starts_with("The origin is down: 6 of 11 pages still served."), "{report}");
-    for heading in ["Once the origin is back", "For the next outage"] {
+    for heading in ["If it is back, request", "Once the origin is back", "For the next outage"] {
         assert!(report.contains(heading), "{report}");
     }
     for (path, _, is_saved) in PAGES {

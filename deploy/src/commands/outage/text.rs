@@ -32,6 +32,11 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         checked += &format!(", covering {} of {all}", format_share(Some(report.coverage)));
     }
     let mut lines = vec![format_headline(report, args)];
+    if !report.sites_in_outage.is_empty() {
+        let note =
+            "Its last request failed. If it is back, request an uncached page, and check again.";
+        lines.push(note.to_owned());
+    }
     if let Some(first) = report.varies_by.first().filter(|_| args.headers.is_empty()) {
         let names = Vec::from_iter(report.varies_by.iter().cloned()).join(", ");
         lines.extend([
