@@ -53,7 +53,8 @@ impl SiteModel {
     }
 
     /// Evaluates a GET for `uri` without cookies. The origin answers 200 with an `ETag`, and with
-    /// this `max-age` if there is one.
+    /// this `max-age` if there is one. Otherwise, a rule that replaces `no-cache` or `max-age=0`
+    /// shows that the origin sends those.
     pub fn predict(&self, uri: &Uri, max_age: Option<Duration>) -> CachePrediction {
         let site = &self.site;
         let headers = &self.request_headers;
@@ -81,11 +82,19 @@ impl SiteModel {
         let mut key = String::new();
         write_key(&mut key, site, &input);
 
-        let response = ResponseView { status: StatusCode::OK, headers: &build_headers(max_age) };
         let times = ExchangeTimes { sent: self.now, received: self.now, is_age_reliable: true };
         let is_bypassed = site.rules.bypasses(matched) || destination.is_ambiguous();
-        let head = predict_head(site, matched, headers, &response, &times);
-        let head = head.ok().filter(|_| !is_bypassed);
+        let judge = |directives: Option<&str>| {
+            let response =
+                ResponseView { status: StatusCode::OK, headers: &build_headers(directives) };
+            predict_head(site, matched, headers, &response, &times).ok().filter(|_| !is_bypassed)
+        };
+        let mut head = judge(max_age.map(|age| format!("max-age={}", age.as_secs())).as_deref());
+        if max_age.is_none() && head.as_ref().is_some_and(|head| !head.has_ttl()) {
+            let mut replaced =
+                ["no-cache", "max-age=0"].into_iter().filter_map(|it| judge(Some(it)));
+            head = replaced.find(|head| head.has_ttl()).or(head);
+        }
         let stale = head.as_ref().map(|head| head.stale_while_revalidate.get());
         CachePrediction {
             key,
@@ -95,8 +104,8 @@ impl SiteModel {
     }
 }
 
-fn build_headers(max_age: Option<Duration>) -> HeaderMap {
-    let value = max_age.and_then(|age| format!("max-age={}", age.as_secs()).try_into().ok());
+fn build_headers(directives: Option<&str>) -> HeaderMap {
+    let value = directives.and_then(|text| HeaderValue::from_str(text).ok());
     let cache_control = value.map(|value| (CACHE_CONTROL, value));
     [(ETAG, HeaderValue::from_static("\"1\""))].into_iter().chain(cache_control).collect()
 }
@@ -170,6 +179,20 @@ mod tests {
         when = { path = ["/logo"] }
         rewrite = "/img/logo"
     "#;
+
+    #[test]
+    fn a_rule_against_no_cache_applies_unless_the_ttl_is_known() {
+        let site = "name = 'a'\norigins = []\n[[rule]]\nname = 'b'\nwhen.path = ['/static/*']\n\
+            when.response_header = [{ name = 'Cache-Control', regex = 'no-cache' }]\n\
+            ttl = '1m'\noverride_no_store = true";
+        let model = SiteModel::new(&toml::from_str(site).unwrap());
+        for (path, max_age, ttl) in
+            [("/static/a", None, 60), ("/static/a", Some(5), 5), ("/", None, 0)]
+        {
+            let found = model.predict(&path.parse().unwrap(), max_age.map(Duration::from_secs));
+            assert_eq!(found.ttl, Some(Duration::from_secs(ttl)), "{path} {max_age:?}");
+        }
+    }
 
     #[test]
     fn rules_decide_keys_and_ttls() {

@@ -113,6 +113,7 @@ impl<'a> TtlSources<'a> {
         let site_lines: &[&str] = match self.site {
             Some(_) => &[
                 "the site's rules decide cache keys, TTLs and what is cacheable",
+                "a rule for responses with no-cache or max-age=0 covers all its URLs that have no other TTL",
                 "rules see only the URL; redirects, access rules and functions are not simulated",
             ],
             None => {

@@ -134,6 +134,10 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         "The plan cannot see cookies or the origin's headers, which can change this figure a lot."
             .to_owned(),
     );
+    lines.push(
+        "Requests with cookies often miss. For a figure that includes them, use meridian site try."
+            .to_owned(),
+    );
     lines
 }
 
