@@ -424,6 +424,41 @@ async fn an_editor_does_not_hide_why_anonymous_clients_get_no_copy() {
 }
 
 #[tokio::test]
+async fn the_report_names_the_post_that_removes_a_copy() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("form").header("cache-control", "max-age=600"));
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let url = format!("{}/form", cluster.file().site);
+    Client::get(&url).await;
+    Client::request(http::Method::POST, &url, &[], bytes::Bytes::new()).await;
+    let report = cluster.run_ok(&["outage"]).await;
+    assert!(report.contains("A successful POST removes the copy"), "{report}");
+    drop(origin);
+    assert!(!is_served(&cluster, "/form").await);
+}
+
+#[tokio::test]
+async fn a_rule_that_helps_some_clients_now_is_not_postponed() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/plain", ok("page"));
+    origin.script(
+        "/vary",
+        ok("page").header("cache-control", "max-age=600").header("vary", "cookie"),
+    );
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let site = format!("default = true\norigin = '{}'\npreserve_host = true", origin.url());
+    append_to_site(&cluster, &site).await;
+    let url = |path: &str| format!("{}{path}", cluster.file().site);
+    Client::get(&url("/plain")).await;
+    Client::get(&url("/vary")).await;
+    Client::get_with(&url("/vary"), &[("cookie", "theme=light")]).await;
+    drop(origin);
+    Client::get(&url("/other")).await;
+    let report = follow_advice(&cluster, &["outage"]).await;
+    assert_eq!(Client::get_with(&url("/vary"), &[COOKIE]).await.status, 200, "{report}");
+}
+
+#[tokio::test]
 async fn page_views_agree_with_clients_that_follow_any_redirect() {
     let origin = ScriptedOrigin::start().await;
     let fresh = |script: Script| script.header("cache-control", "max-age=600");

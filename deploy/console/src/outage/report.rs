@@ -59,6 +59,8 @@ struct Group<'v> {
     /// Failing requests by URL.
     urls: BTreeMap<String, u64>,
     page_requests: u64,
+    /// One of its URLs also gets requests such as POST.
+    has_writes: bool,
 }
 
 /// The sums over all edges.
@@ -115,6 +117,7 @@ impl<'v> Totals<'v> {
             self.needs.entry(cause.site).or_default().add_url(&name, &part.fix_detail, after);
             let group = self.groups.entry(cause).or_default();
             group.regions.insert(&edge.region);
+            group.has_writes |= parts.iter().any(|part| part.reason == "method");
             group.page_requests += views.unwrap_or_default();
             *group.urls.entry(name).or_default() += part.requests;
         }
@@ -295,6 +298,9 @@ fn build_failure(
     let is_in_outage = cause.site.is_some_and(|site| totals.sites_in_outage.contains(site));
     let urls = rank_urls([&group.urls].into_iter());
     let mut summary = summarize_failure(&cause.reason, cause.fix, cause.needs_origin, is_in_outage);
+    if group.has_writes && cause.fix.is_some() {
+        summary += " A successful POST removes the copy of its URL again, until the next GET without cookies.";
+    }
     let mut advice = None;
     if let (Some(fix), Some(needs)) = (cause.fix, totals.needs.get(&cause.site)) {
         if fix == Fix::Seed {

@@ -187,7 +187,7 @@ fn format_failures(
     }
     // What can be fixed now comes first, then what costs the most pages.
     failures.sort_by(|one, other| other.page_share.total_cmp(&one.page_share));
-    failures.sort_by_key(|failure| must_wait(report, failure));
+    failures.sort_by_key(|failure| lacks_origin(report, failure));
     let rest = format_rest(failures.len(), "");
     let mut lines = vec![String::new(), title.to_owned()];
     lines.extend(
@@ -202,6 +202,16 @@ fn format_failures(
 
 /// Whether its advice needs an origin that is down.
 pub(super) fn must_wait(report: &Report, failure: &Failure) -> bool {
+    // One rule can cover several failures, and must not wait if it saves any of them now.
+    let helps_now = |other: &Failure| {
+        !other.needs_origin
+            && other.advice.is_some()
+            && (&other.site, &other.advice) == (&failure.site, &failure.advice)
+    };
+    lacks_origin(report, failure) && !report.failures.iter().any(helps_now)
+}
+
+fn lacks_origin(report: &Report, failure: &Failure) -> bool {
     failure.needs_origin
         && failure.site.as_ref().is_some_and(|site| report.sites_in_outage.contains(site))
 }
@@ -228,7 +238,7 @@ fn format_failure(
     lines.extend((*url_count > examples.len()).then(|| "    ...".to_owned()));
     if let (Some(advice), Some(site)) = (&failure.advice, &failure.site) {
         if !printed.insert(format!("{site} {advice}")) {
-            let time = if must_wait(report, failure) { ", once the origin is back" } else { "" };
+            let time = if lacks_origin(report, failure) { ", once the origin is back" } else { "" };
             lines.push(format!("  The advice above covers these too{time}."));
             return lines;
         }
