@@ -459,6 +459,28 @@ async fn a_rule_that_helps_some_clients_now_is_not_postponed() {
 }
 
 #[tokio::test]
+async fn requests_that_share_a_failure_do_not_count_as_served() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/page", |seen| match seen.header("accept") {
+        Some("text/html") => {
+            ok("page").header("cache-control", "max-age=600").header("vary", "accept")
+        }
+        _ => status(500).header("cache-control", "no-store"),
+    });
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    append_to_site(
+        &cluster,
+        &format!("default = true\norigin = '{}'\nfailure_ttl = '1m'", origin.url()),
+    )
+    .await;
+    for accept in ["text/html", "*/*", "*/*", "*/*"] {
+        Client::get_with(&format!("{}/page", cluster.file().site), &[("accept", accept)]).await;
+    }
+    let report = cluster.run_ok(&["outage"]).await;
+    assert!(report.contains("negotiation: 75.0 %"), "{report}");
+}
+
+#[tokio::test]
 async fn page_views_agree_with_clients_that_follow_any_redirect() {
     let origin = ScriptedOrigin::start().await;
     let fresh = |script: Script| script.header("cache-control", "max-age=600");

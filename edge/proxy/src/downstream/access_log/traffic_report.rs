@@ -65,9 +65,14 @@ pub(super) fn report_request(sample: &TrafficSample, view: &EntryView<'_>, extra
 
 fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &RequestExtras) {
     let cause = view.entry.cause;
-    // Other errors are the same for every browser, and each would take a row.
-    let may_vary =
-        view.entry.status < 500 || view.entry.outcome == Outcome::Forwarded(Fwd::VaryMiss).as_str();
+    let may_vary = if view.entry.status < 500 {
+        cause.is_some()
+    } else {
+        // Other errors are the same for every browser, and each would take a row.
+        [Outcome::Forwarded(Fwd::VaryMiss), Outcome::Collapsed]
+            .iter()
+            .any(|it| view.entry.outcome == it.as_str())
+    };
     let target = TargetSample {
         site: str::from_utf8(view.text(TextField::Site)).unwrap_or_default(),
         host: view.text(TextField::Host),
@@ -76,11 +81,7 @@ fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &Request
         authority: extras.authority.as_bytes(),
         // Hits are many, and each combination of names would take a row.
         cookies: if cause.is_some() { extras.cookies.as_bytes() } else { b"" },
-        negotiation: if cause.is_some() && may_vary {
-            extras.negotiation.text.as_bytes()
-        } else {
-            b""
-        },
+        negotiation: if may_vary { extras.negotiation.text.as_bytes() } else { b"" },
         handling: Handling::classify(
             cause,
             view.text(TextField::Method),
