@@ -251,8 +251,10 @@ fn no_policy_hits_if_every_response_has_expired() {
     let mut tiers = found.shield.iter().flat_map(|all| &all.curves).flat_map(|one| &one.points);
     assert!(tiers.all(|point| point.edges.hit_ratio + point.shield.hit_ratio == 0.0));
     let want = "You will get a hit ratio of 0.00 % (0.00 % to 99.00 % of the bytes) with 256.0MiB of memory.\n\
+                That assumes requests without cookies, and responses without no-cache, private, Vary or Set-Cookie.\n\
+                A log shows none of these. With them, it can be 0 % whatever the TTL: check with meridian site try.\n\
                 The upper limit for bytes needs ETag or Last-Modified on all responses, which a log does not show.\n\
-                A TTL of at least 10m gives 83.00 %.\n\
+                A TTL of at least 10m gives at most 83.00 %.\n\
                 More memory gains less than one point.\n\
                 The rest reaches the origin: 99.00 % expired, 1.00 % first requests.\n";
     let text = render_forecast(&found);
@@ -261,7 +263,7 @@ fn no_policy_hits_if_every_response_has_expired() {
         "{text}"
     );
     assert!(!text.contains("sieve") && render(&found).contains("sieve"), "{text}");
-    assert!(render_page(&found).contains("A TTL of at least 10m gives 83.00 %."));
+    assert!(render_page(&found).contains("A TTL of at least 10m gives at most 83.00 %."));
 }
 
 #[test]
@@ -280,7 +282,7 @@ fn the_ttl_option_is_for_objects_without_a_lifetime() {
 fn without_ttls_the_answer_is_an_upper_limit() {
     let text = render_forecast(&planned(&build_steady_trace(""), |_| {}));
     assert!(skip_input(&text).starts_with("You will get a hit ratio of at most 99.00 %"), "{text}");
-    assert!(text.contains("A TTL of 1m gives 0.00 %, 10m gives 83.00 %"), "{text}");
+    assert!(text.contains("A TTL of 1m gives at most 0.00 %, 10m gives at most 83.00 %"), "{text}");
 }
 
 #[test]
@@ -301,7 +303,7 @@ fn advises_more_memory_if_objects_are_evicted() {
         options.policies = vec!["lru".parse().unwrap()];
     });
     let text = render_forecast(&found);
-    assert!(text.contains("More memory (20B) gives 80.00 %.\n"), "{text}");
+    assert!(text.contains("More memory (20B) gives at most 80.00 %.\n"), "{text}");
     assert!(text.contains("origin: 80.00 % evicted, 20.00 % first requests."), "{text}");
 }
 

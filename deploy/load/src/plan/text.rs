@@ -10,6 +10,12 @@ use crate::plan::results::{
 use crate::sizes::format_bytes;
 use crate::table::{NEEDS_VALIDATORS, align_rows, format_ratio, placeholder, render_input};
 
+/// For a log without hits and misses. They come early, because most applications fail one of them.
+const CONDITIONS: [&str; 2] = [
+    "That assumes requests without cookies, and responses without no-cache, private, Vary or Set-Cookie.",
+    "A log shows none of these. With them, it can be 0 % whatever the TTL: check with meridian site try.",
+];
+
 /// Renders the plan for only the forecast's policy, ending with a line break.
 pub fn render_forecast(plan: &Plan) -> String {
     let mut plan = plan.clone();
@@ -76,6 +82,9 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         if plan.regions.is_empty() { "" } else { " in each region" },
         if forecast.models_expiry { "" } else { ", if nothing expires" },
     )];
+    if forecast.logged_hit_ratio.is_none() {
+        lines.extend(CONDITIONS.map(str::to_owned));
+    }
     if let Some(warning) = &forecast.warning {
         lines.extend(format!("WARNING: {warning}").lines().map(str::to_owned));
     }
@@ -99,16 +108,14 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
                 .to_owned(),
         );
     }
-    let mut gives = "gives";
     if forecast.min_hit_ratio.is_some() {
-        gives = "gives at most";
         lines.push(
             "Some URLs kept missing in the log. A TTL may not help them: see meridian traffic misses."
                 .to_owned(),
         );
     }
     let describe = |point: &TtlPoint| {
-        format!("{} {gives} {}", format_ttl(point.ttl_seconds), percent(&point.ratios))
+        format!("{} gives at most {}", format_ttl(point.ttl_seconds), percent(&point.ratios))
     };
     if forecast.models_expiry {
         lines.push(forecast.longer_ttl.as_ref().map_or_else(
@@ -123,21 +130,17 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         || "More memory gains less than one point.".to_owned(),
         |point| {
             format!(
-                "More memory ({}) {gives} {}.",
+                "More memory ({}) gives at most {}.",
                 format_memory(plan.unit, point.memory),
                 percent(&point.ratios)
             )
         },
     ));
     lines.push(describe_misses(forecast.misses));
-    lines.push(
-        "The plan cannot see cookies or the origin's headers, which can change this figure a lot."
-            .to_owned(),
-    );
-    lines.push(
-        "Requests with cookies often miss. For a figure that includes them, use meridian site try."
-            .to_owned(),
-    );
+    if forecast.logged_hit_ratio.is_some() {
+        let note = "The plan cannot see cookies or the origin's headers, which can change this figure a lot.";
+        lines.push(note.to_owned());
+    }
     lines
 }
 
