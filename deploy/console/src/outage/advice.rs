@@ -18,8 +18,11 @@ use crate::traffic::advice::{
 };
 use crate::traffic::wording::explain_reason;
 
-/// Max paths in a rule that could name folders instead, and max URLs in one command.
+/// Max paths in a rule that could name folders instead.
 const MAX_NAMED: usize = 10;
+
+/// Max URLs in one command.
+const MAX_SEEDED: usize = 30;
 
 /// Max entries that `when.path` accepts.
 const MAX_PATHS: usize = 64;
@@ -147,6 +150,10 @@ pub(super) fn summarize_failure(
         "invalid-url" => "The URL is invalid",
         other => &format!("The response was not cached: {}", explain_reason(other)),
     };
+    format!("{cause}.{}", describe_fix(reason, fix, needs_origin, is_in_outage))
+}
+
+fn describe_fix(reason: &str, fix: Option<Fix>, needs_origin: bool, is_in_outage: bool) -> String {
     let remedy = match fix {
         Some(Fix::LastResort) if ["variant", UNRECORDED].contains(&reason) => {
             " With last_resort, clients with cookies get the anonymous page in an outage."
@@ -177,9 +184,12 @@ pub(super) fn summarize_failure(
         Some(Fix::Seed) => {
             " Do that after any rule of this report. Then check again: that response may need a rule, or allow no copy."
         }
-        Some(_) => " The rule applies from the next fetch without cookies. Then check again.",
+        Some(_) => {
+            " The rule applies from the next fetch without cookies, which visitors may never make. \
+             Then check again: the next report has the seed for that."
+        }
     };
-    format!("{cause}.{remedy}{timing}")
+    format!("{remedy}{timing}")
 }
 
 /// Whether dropping a parameter may fix the requests with this reason.
@@ -271,7 +281,7 @@ fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
     // `seed` treats a URL without a host as a path of the default site.
     let needs_host = options.site.as_deref().is_some_and(|site| site != "default");
     let is_seedable = |url: &&str| is_literal(url) && !(needs_host && url.starts_with('/'));
-    let named: Vec<&str> = urls.iter().copied().filter(is_seedable).take(MAX_NAMED).collect();
+    let named: Vec<&str> = urls.iter().copied().filter(is_seedable).take(MAX_SEEDED).collect();
     if named.is_empty() || options.seed_command.is_empty() {
         return None;
     }

@@ -73,7 +73,8 @@ const VARY_COOKIE: &str = "vary-cookie";
 const MAX_COOKIES: usize = 10;
 
 const ORIGIN_TTL: &str = "For pages that are the same for all clients, make the origin send \
-                          Cache-Control: max-age=60 in place of its caching headers.";
+                          Cache-Control: max-age=60 in place of its caching headers, and neither \
+                          Set-Cookie nor Vary: Cookie. Earlier misses stay in this report.";
 
 /// Max entries that `cookies.remove` accepts.
 const MAX_REMOVED: usize = 64;
