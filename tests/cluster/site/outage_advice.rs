@@ -481,6 +481,22 @@ async fn requests_that_share_a_failure_do_not_count_as_served() {
 }
 
 #[tokio::test]
+async fn hits_count_under_the_key_that_their_cookies_select() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page"));
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let rule = "[[rule]]\nwhen.cookie = ['_ga']\nrequest_remove = ['Cookie']\nttl = '1h'";
+    append_to_site(&cluster, &format!("default = true\norigin = '{}'\n{rule}", origin.url())).await;
+    let url = format!("{}/page", cluster.file().site);
+    for cookie in ["_ga=1", "_ga=2"] {
+        Client::get_with(&url, &[("cookie", cookie)]).await;
+    }
+    cluster.run_ok(&["outage", "--min", "100%"]).await;
+    drop(origin);
+    assert_eq!(Client::get_with(&url, &[("cookie", "_ga=3")]).await.status, 200);
+}
+
+#[tokio::test]
 async fn page_views_agree_with_clients_that_follow_any_redirect() {
     let origin = ScriptedOrigin::start().await;
     let fresh = |script: Script| script.header("cache-control", "max-age=600");

@@ -22,6 +22,9 @@ use crate::admin::resolve::ResolvedUrl;
 /// With fewer cached queries, a path is assumed to have a fixed set of them, such as versions.
 const MIN_NEW_QUERIES: usize = 20;
 
+/// Max misses whose cookies are tried for a hit.
+const MAX_FILLS: usize = 4;
+
 /// The requests for one path.
 pub(super) struct PathRequests<'a> {
     pub(super) edge: &'a Edge,
@@ -46,7 +49,7 @@ pub(super) async fn judge_parts(
     let mut with_click_id = HashMap::<&String, u64>::new();
     for target in &recorded.targets {
         consume_budget().await; // yield, since health checks share this thread
-        let (mut verdict, key) = path.judge_target(target).await;
+        let (mut verdict, key) = path.judge_among(target, &recorded.targets).await;
         let may_be_at_owner = verdict.owner.is_some()
             && matches!(&*verdict.reason, "not-cached" | "evicted" | "purged");
         // Such as a dropped parameter: what other edges have for the path also applies to these.
@@ -118,6 +121,26 @@ pub(super) async fn judge_parts(
 }
 
 impl PathRequests<'_> {
+    /// The cookies of hits are not recorded. If a rule gives them a key of its own, the misses
+    /// among `all` that have filled it show which.
+    async fn judge_among(&self, target: &Target, all: &[Target]) -> (Verdict, String) {
+        let (verdict, key) = self.judge_target(target).await;
+        if verdict.survives || target.handling != Handling::HitWithCookies {
+            return (verdict, key);
+        }
+        let fills = all.iter().filter(|other| {
+            matches!(other.handling, Handling::Cached | Handling::NewQuery)
+                && !other.cookies.is_empty()
+        });
+        for miss in fills.take(MAX_FILLS) {
+            let (own, own_key) = self.judge_request(target, &miss.cookies).await;
+            if own.survives && own_key != key {
+                return (own, own_key);
+            }
+        }
+        (verdict, key)
+    }
+
     /// The verdict for these requests, and their cache key.
     async fn judge_target(&self, target: &Target) -> (Verdict, String) {
         if target.handling == Handling::Method {
