@@ -171,6 +171,12 @@ impl<'t> Advisor<'t> {
                         false if input.starts_with(SET_COOKIE) => Err(format!(
                             "pages or forms may need {name}, as a session or CSRF token"
                         )),
+                        false if input.starts_with(PARAMETER) && is_tracking_input(input) => {
+                            Err(format!(
+                                "responses differed with {name}, or a page changed between two fetches. \
+                             If your application does not read it, add it to query.drop"
+                            ))
+                        }
                         false => Err(format!("responses differed with {name}")),
                     };
                     // An unstable page does not outweigh a real difference.
