@@ -87,7 +87,10 @@ pub(super) fn summarize_failure(
     let cause = match reason {
         "not-cached" => "The URL is not cached",
         "evicted" => "The response was evicted to make room",
-        "purged" => "The response was purged",
+        "purged" => {
+            "The response was purged. A POST that redirects here, such as a login, does that too, \
+             and leaves no copy until the next GET without cookies"
+        }
         "withdrawn" => "The origin has denied the page, or does not have it",
         "expired" => "The cached response is too old",
         "expires" => "The cached response is served at first, but expires too soon",

@@ -273,7 +273,8 @@ impl<'t> Advisor<'t> {
         let presets = Preset::ALL.map(Preset::name).join(", ");
         let mut hint = format!(
             "Put default_ttl = \"5m\" at the top of the site file, or better preset = \"NAME\" if \
-             there is one for your application: {presets}."
+             there is one for your application: {presets}. Try it first: all anonymous clients will \
+             share a page, even if the origin translates it without Vary: Accept-Language."
         );
         let has_streams = self.count_misses("event-stream", ROOT) > 0;
         if has_streams {

@@ -123,7 +123,9 @@ pub(crate) fn explain_reason(reason: &str) -> String {
 /// Whether misses that have no advice are normal, or what only the user can decide about them.
 pub(super) fn find_note(row: &Detail) -> Option<&'static str> {
     Some(match (row.cause, row.detail.as_str()) {
-        (Cause::Purged, _) => "This is normal after a purge, a site change or a POST to the URL.",
+        (Cause::Purged, _) => {
+            "This is normal after a purge, a site change, or a POST to the URL or one that redirects to it."
+        }
         (Cause::NotStored, "private" | "no-store") => {
             "That is right for logged-in users. If it also applies to public pages, see \
              \"Applications that forbid caching\" in meridian help hit-ratio."

@@ -292,7 +292,9 @@ fn format_outcome(outcome: &TrialOutcome) -> String {
         let ratio = format_percent(version.hit_ratio);
         table.add_row([name.to_owned(), ratio, refused.to_string(), redirected.to_string()]);
     }
-    text += &format!("\n\n{table}\nBoth are simulated, starting with an empty cache.\n\n");
+    text += &format!(
+        "\n\n{table}\nBoth are simulated, starting with an empty cache. Purges and POSTs remove nothing from it.\n\n"
+    );
     if outcome.conflicts == 0 && !outcome.inputs.is_empty() {
         return text
             + "No conflicts. Some pages differ at every fetch, or repeat their query in a link.\n\
@@ -327,6 +329,8 @@ fn format_outcome(outcome: &TrialOutcome) -> String {
     let loss = if stripped.is_empty() { "" } else { "clients would lose a cookie, or " };
     let step = if stripped.is_empty() {
         "To see a difference, send both requests to the origin and compare the responses.\n\
+         They may also differ in a header that Vary omits. For translated pages, add a rule with\n\
+         key_headers = [\"Accept-Language\"].\n\
          Keep what changes a page in the cache key, or give its path a rule with bypass = true."
     } else {
         "Exclude these paths from the rule with set_cookie = \"strip\"."
