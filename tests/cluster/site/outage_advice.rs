@@ -497,6 +497,22 @@ async fn hits_count_under_the_key_that_their_cookies_select() {
 }
 
 #[tokio::test]
+async fn the_advice_replaces_a_fresh_response_that_is_no_copy() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    append_to_site(&cluster, &format!("default = true\norigin = '{}'", origin.url())).await;
+    let url = format!("{}/page", cluster.file().site);
+    Client::get_with(&url, &[COOKIE]).await;
+    let report = follow_advice(&cluster, &["outage", "--after", "2d"]).await;
+    let steps = report.split_once("run meridian ").expect(&report).1.lines().next().unwrap();
+    for step in steps.trim_end_matches('.').replace("URL", &url).split(", and then meridian ") {
+        cluster.run_ok(&Vec::from_iter(step.split(' '))).await;
+    }
+    cluster.run_ok(&["outage", "--after", "2d", "--min", "100%"]).await;
+}
+
+#[tokio::test]
 async fn page_views_agree_with_clients_that_follow_any_redirect() {
     let origin = ScriptedOrigin::start().await;
     let fresh = |script: Script| script.header("cache-control", "max-age=600");

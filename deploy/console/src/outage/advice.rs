@@ -93,6 +93,11 @@ pub(super) fn summarize_failure(
         }
         "withdrawn" => "The origin has denied the page, or does not have it",
         "expired" => "The cached response is too old",
+        "expires" if fix.is_none() && !is_in_outage => {
+            "The cached response is served at first, but expires too soon. \
+             If it has a last_resort rule, a request with cookies may have fetched it, which makes no copy. \
+             To get one, run meridian purge --url URL --wait effective, and then meridian seed URL"
+        }
         "expires" => "The cached response is served at first, but expires too soon",
         "must-revalidate" => "must-revalidate or s-maxage forbids serving the response stale",
         "no-cache" if fix.is_none() => {
@@ -189,7 +194,7 @@ fn describe_fix(reason: &str, fix: Option<Fix>, needs_origin: bool, is_in_outage
         }
         Some(_) => {
             " The rule applies from the next fetch without cookies, which visitors may never make. \
-             Then check again: the next report has the seed for that."
+             Then check again: the next report has the step for that."
         }
     };
     format!("{remedy}{timing}")
