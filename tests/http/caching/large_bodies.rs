@@ -10,6 +10,7 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::IS_PORTABLE;
 use meridian_tests::raw_client::{RawClient, RawEvent};
+use meridian_tests::variant::keep_origins_on_http1;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 use rustix::process::Signal;
 
@@ -58,6 +59,7 @@ async fn all_clients_get_the_same_bytes() {
         ("/4", PIECE + 1),
         ("/5", LARGE + 4_095),
     ];
+    keep_origins_on_http1(); // over HTTP/2, 64 KiB can arrive with the head, and then get no file
     let origin = origin(&lengths).await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let mut client = RawClient::connect(edge.url()).await;
@@ -77,13 +79,11 @@ async fn all_clients_get_the_same_bytes() {
         }
         assert_eq!(origin.count(path), 1);
     }
-    // Clients can read the last body while it is still being copied to its file.
-    let want = if IS_PORTABLE { 0.0 } else { 5.0 };
-    eventually("all but the smallest are in files", WAIT_TIMEOUT, async || {
-        (edge.metric(FILES).await >= want).then_some(())
-    })
-    .await;
-    assert_eq!(edge.metric(FILES).await, want);
+    assert_eq!(
+        edge.metric(FILES).await,
+        if IS_PORTABLE { 0.0 } else { 5.0 },
+        "all but the smallest"
+    );
 }
 
 #[tokio::test]
