@@ -43,9 +43,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::edges::delivery::{DeliveryEvent, DeliveryTracker, Member};
-use crate::edges::feed::ap_sites::{SiteTracker, read_reset, wait_for_sites};
+use crate::edges::feed::ap_sites::{SiteTracker, wait_for_sites};
 use crate::edges::leases::Leases;
 use crate::metrics::ControlMetrics;
+use crate::site_history::revisions::read_reset;
 
 /// Max entries per read from disk.
 const PAGE_SIZE: usize = 1_000;
@@ -427,7 +428,7 @@ impl StreamWriter {
             let Some(site) = key.strip_prefix("site/") else { continue };
             let read = self.broadcaster.config_store.register(&format!("{HISTORY_PREFIX}{site}"));
             let history = read.await.map_err(|_unreadable| Some(ByeReason::Broken))?;
-            if let Some(reset) = history.and_then(|stored| read_reset(stored.value.as_ref()?)) {
+            if let Some(reset) = history.and_then(|stored| read_reset(&stored.value)) {
                 write_site_frames([(format!("{RESET_PREFIX}{site}"), Some(reset))], cursor, out);
             }
         }

@@ -5,6 +5,7 @@
 
 use meridian_control_tls::encrypted_sites::reencrypt_secrets;
 use meridian_control_tls::encryption::Keyring;
+use meridian_control_wire::site_history::SiteReset;
 use meridian_control_wire::site_purge::read_hosts;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -16,10 +17,9 @@ pub(crate) struct Revisions {
     pub(crate) records: Vec<Record>,
     /// The highest revision number so far, even if that revision was too large to store.
     pub(crate) newest: u64,
-    /// The Unix time of the last reset in milliseconds, raised where needed so that it grows.
     /// Earlier releases ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    last_reset: Option<u64>,
+    reset: Option<SiteReset>,
 }
 
 /// One revision of a site.
@@ -55,6 +55,21 @@ fn loses_host(before: &Value, after: &Value) -> bool {
         || read_hosts(before).iter().any(|host| !kept.contains(host))
 }
 
+/// The last reset in the stored histories of a site.
+pub(crate) fn read_reset<'v>(stored: impl IntoIterator<Item = &'v Value>) -> Option<Value> {
+    let resets =
+        stored.into_iter().filter_map(|one| SiteReset::deserialize(one.get("reset")?).ok());
+    resets.reduce(merge_resets).map(|reset| json!(reset))
+}
+
+/// Concurrent resets make a newer one, because an edge may know either and have missed the other.
+fn merge_resets(one: SiteReset, other: SiteReset) -> SiteReset {
+    if one == other {
+        return one;
+    }
+    SiteReset { at: one.at.max(other.at).saturating_add(1), returns_after: None }
+}
+
 impl Revisions {
     /// The union of stored histories.
     pub(crate) fn merge<'v>(stored: impl IntoIterator<Item = &'v Value>) -> Self {
@@ -63,7 +78,7 @@ impl Revisions {
             history.records.retain(|new| !merged.records.iter().any(|old| old.is_same_change(new)));
             merged.records.append(&mut history.records);
             merged.newest = merged.newest.max(history.newest);
-            merged.last_reset = merged.last_reset.max(history.last_reset);
+            merged.reset = merged.reset.into_iter().chain(history.reset).reduce(merge_resets);
         }
         merged.records.sort_by(|a, b| (a.revision, &a.at).cmp(&(b.revision, &b.at)));
         // Concurrent writers may have used the same number: make the numbers strictly increasing.
@@ -80,8 +95,11 @@ impl Revisions {
     pub(crate) fn record_reset(&mut self, site: &Value, now_ms: u64) {
         let Some(last) = self.records.last() else { return };
         if last.parse_value().is_none_or(|before| loses_host(&before, site)) {
-            self.last_reset =
-                Some(now_ms.max(self.last_reset.unwrap_or_default().saturating_add(1)));
+            let previous = self.reset.map_or(0, |reset| reset.at);
+            self.reset = Some(SiteReset {
+                at: now_ms.max(previous.saturating_add(1)),
+                returns_after: last.site.is_none().then_some(previous),
+            });
         }
     }
 

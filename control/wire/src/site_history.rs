@@ -10,8 +10,18 @@ use crate::purge::PurgeReceipt;
 pub const HISTORY_PREFIX: &str = "site_history/";
 
 /// Prefix of keys that exist only in the streams to edges that may have skipped versions of a site.
-/// The value grows when the site loses a host or returns after a removal, and the edge then purges it.
+/// The value is a [`SiteReset`].
 pub const RESET_PREFIX: &str = "site_reset/";
+
+/// The last time that a site lost a host or returned after a removal. Edges purge it then.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteReset {
+    /// Unix time in milliseconds, raised where needed so that it grows.
+    pub at: u64,
+    /// Only for a return: the time of the reset before it, or 0. An edge that knows that one and has
+    /// seen the removal has missed nothing.
+    pub returns_after: Option<u64>,
+}
 
 /// `GET /v1/sites/{name}/history`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

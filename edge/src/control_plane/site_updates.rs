@@ -61,7 +61,7 @@ use crate::control_plane::stored_code::StoredCode;
 use crate::control_plane::stored_sites::{self, SITES_FILE, StoredSites, StoredSitesError};
 
 /// Prefix of the configuration keys that hold sites.
-const SITE_PREFIX: &str = "site/";
+pub(super) const SITE_PREFIX: &str = "site/";
 
 /// By the name of the site.
 type OutdatedSites = BTreeMap<String, Outdated>;

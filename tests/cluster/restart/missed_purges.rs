@@ -144,6 +144,25 @@ async fn an_edge_that_skips_versions_of_a_site_keeps_nothing_purged() {
     }
 }
 
+#[tokio::test]
+async fn a_site_of_the_files_keeps_its_pages_when_it_is_put_and_removed() {
+    for mode in ["cp", "purges=cp,config=ap"] {
+        let words = ["--regions", "fra", "--replicas", "1", "--direct", "--consistency", mode];
+        let world = World::start(&words).await;
+        world.offer("/page", Conditions::Hold, &[]);
+        let url = format!("{}/page", world.cluster.edge("fra").url);
+        let file = world.cluster.home().join("site.toml");
+        fs::write(&file, world.cluster.run_ok(&["site", "get", "default"]).await).unwrap();
+        Client::get(&url).await;
+        let put = ["site", "put", "default", file.to_str().unwrap()];
+        for command in [&put[..], &["site", "remove", "default"]].repeat(3) {
+            world.cluster.run_ok(command).await;
+            world.control.purge_everywhere(&json!({"tag": "none"})).await;
+            assert!(Client::get(&url).await.is_hit(), "{mode}: {command:?}");
+        }
+    }
+}
+
 async fn put_site(world: &World, name: &str, hosts: &[&str]) {
     let site = json!({"origins": ["origin-1"], "hosts": hosts}).to_string();
     world.cluster.run_ok(&["config", "put", &format!("site/{name}"), &site]).await;

@@ -18,6 +18,8 @@ use meridian_control_wire::site_history::{HISTORY_PREFIX, RESET_PREFIX};
 use serde_json::Value;
 use tokio::sync::watch;
 
+use crate::site_history::revisions::read_reset;
+
 /// Sites by key; `None` for a removed one.
 pub(crate) type Sites = BTreeMap<String, Option<Value>>;
 
@@ -59,11 +61,6 @@ pub(crate) async fn wait_for_sites(tracker: &mut Option<SiteTracker>) {
     }
 }
 
-/// The time of the last reset in the stored history of a site.
-pub(super) fn read_reset(history: &Value) -> Option<Value> {
-    history.get("last_reset").cloned()
-}
-
 /// The sites and resets whose effective value, which `merge` computes, differs between `before` and `now`.
 fn find_changes(
     before: &Registers,
@@ -73,7 +70,9 @@ fn find_changes(
     let change = |key: &String| {
         let read = |all: &Registers| all.get(key).map(|register| merge(key, register));
         if let Some(site) = key.strip_prefix(HISTORY_PREFIX) {
-            let [old, new] = [before, now].map(|all| read_reset(&read(all)??));
+            let [old, new] = [before, now].map(|all| {
+                read_reset(all.get(key)?.siblings().iter().filter_map(|write| write.value.as_ref()))
+            });
             return (old != new).then(|| (format!("{RESET_PREFIX}{site}"), new));
         }
         if !is_sent_to_edges(key) {
@@ -95,18 +94,36 @@ mod tests {
 
     use super::*;
 
-    fn write(registers: &mut Registers, name: &str, value: Option<u64>) {
-        let mut register = Register::default();
-        register.apply(Arc::new(Write {
-            dot: Dot { at: "c".to_owned(), n: 1 },
-            value: value.map(|value| json!(value)),
+    fn build_write(replica: &str, value: Option<Value>) -> Arc<Write> {
+        Arc::new(Write {
+            dot: Dot { at: replica.to_owned(), n: 1 },
+            value,
             seen: Vector::default(),
             rank: 1,
             fork: None,
             by: String::new(),
             at_ms: 0,
-        }));
+        })
+    }
+
+    fn write(registers: &mut Registers, name: &str, value: Option<u64>) {
+        let mut register = Register::default();
+        register.apply(build_write("c", value.map(|value| json!(value))));
         registers.insert(format!("site/{name}"), Arc::new(register));
+    }
+
+    #[test]
+    fn concurrent_resets_are_newer_than_each() {
+        let mut register = Register::default();
+        let mut before = Registers::default();
+        for (replica, at, want) in [("a", 9, 9), ("b", 5, 10)] {
+            register.apply(build_write(replica, Some(json!({"reset": {"at": at}}))));
+            let mut now = Registers::default();
+            now.insert(format!("{HISTORY_PREFIX}shop"), Arc::new(register.clone()));
+            let changes = find_changes(&before, &now, |_, all| all.siblings()[0].value.clone());
+            assert_eq!(changes["site_reset/shop"].as_ref().unwrap()["at"], want);
+            before = now;
+        }
     }
 
     #[test]

@@ -3,21 +3,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_wire::site_history::RESET_PREFIX;
+use meridian_control_wire::site_history::{RESET_PREFIX, SiteReset};
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 use tracing::info;
 
-/// The last reset of each site that this edge knows, by key.
+use crate::control_plane::site_updates::SITE_PREFIX;
+
 #[derive(Default)]
-pub(super) struct SiteResets(BTreeMap<String, u64>);
+pub(super) struct SiteResets {
+    /// The time of the last reset of each site that this edge knows, by key.
+    times: BTreeMap<String, u64>,
+    /// The sites that a removal since then has reverted to the edge's files. Others have no responses left.
+    reverted: BTreeSet<String>,
+}
+
+fn parse_reset(value: &Value) -> Option<SiteReset> {
+    serde_json::from_value(value.clone()).ok()
+}
 
 impl SiteResets {
     /// Those of the previous process.
     pub(super) fn resume(edge: &Edge) -> Self {
         let registers = edge.journal.resume_state().into_iter().flat_map(|state| &state.registers);
         let resets = registers.filter(|(key, _)| key.starts_with(RESET_PREFIX));
-        Self(resets.filter_map(|(key, time)| Some((key.clone(), time.as_u64()?))).collect())
+        let times = resets.filter_map(|(key, reset)| Some((key.clone(), parse_reset(reset)?.at)));
+        Self { times: times.collect(), reverted: BTreeSet::new() }
     }
 
     /// Call it before the journal records the key, so that a crash cannot lose the purge.
@@ -29,12 +40,21 @@ impl SiteResets {
         value: Option<&Value>,
         is_new: bool,
     ) {
+        if let Some(site) = key.strip_prefix(SITE_PREFIX).filter(|_| value.is_none())
+            && edge.sites.load().by_name(site).is_some()
+        {
+            self.reverted.insert(site.to_owned());
+        }
         let Some(site) = key.strip_prefix(RESET_PREFIX) else { return };
-        let known = self.0.remove(key);
-        let Some(time) = value.and_then(Value::as_u64) else { return };
-        self.0.insert(key.to_owned(), time);
+        let known = self.times.remove(key).unwrap_or_default();
+        let Some(reset) = value.and_then(parse_reset) else { return };
+        self.times.insert(key.to_owned(), reset.at);
         // A restored backup may have an older one.
-        if Some(time) > known && !is_new {
+        if reset.at <= known || is_new {
+            return;
+        }
+        let has_seen_cause = self.reverted.remove(site) && reset.returns_after == Some(known);
+        if !has_seen_cause {
             edge.purger.purge_site(site);
             info!(site, "purged a site that was removed or has lost a host");
         }
@@ -42,10 +62,10 @@ impl SiteResets {
 
     /// Forgets the resets that are not in `keys`.
     pub(super) fn retain_keys(&mut self, keys: &BTreeSet<String>) {
-        self.0.retain(|key, _| keys.contains(key));
+        self.times.retain(|key, _| keys.contains(key));
     }
 
     pub(super) fn list_keys(&self) -> impl Iterator<Item = String> {
-        self.0.keys().cloned()
+        self.times.keys().cloned()
     }
 }

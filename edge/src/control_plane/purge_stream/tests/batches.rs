@@ -201,7 +201,7 @@ fn only_a_newer_reset_purges_a_site() {
     let reset = |time: u64| Frame::Config {
         cursor: cursor(1),
         key: "site_reset/a".to_owned(),
-        value: Some(json!(time)),
+        value: Some(json!({"at": time})),
     };
     let folder = tempfile::tempdir().unwrap();
     let stream = start(folder.path(), "");
