@@ -7,6 +7,7 @@ mod dropped_paths;
 mod files;
 mod outage_advice;
 mod outage_edits;
+mod outage_queries;
 mod outage_report;
 mod outage_states;
 mod presets;

@@ -103,6 +103,8 @@ pub struct Verdict {
     /// Whether it is an HTML page, even if it does not survive; `null` if the edge has seen no
     /// response for it.
     pub is_html: Option<bool>,
+    /// Its content was never HTML, even if that of other queries of its path was.
+    pub is_file: bool,
     /// Which of `accept`, `accept-language` and `user-agent` select the response that survives.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub varies_by: Vec<String>,
@@ -181,6 +183,8 @@ pub struct Part {
     pub may_move: bool,
     /// Whether their verdict has a `location`.
     pub is_redirect: bool,
+    /// As in a verdict.
+    pub is_file: bool,
 }
 
 impl Part {
@@ -196,12 +200,19 @@ impl Part {
             fix_detail: verdict.fix_detail.clone(),
             may_move: verdict.sharing.may_move,
             is_redirect: verdict.location.is_some(),
+            is_file: verdict.is_file,
         }
     }
 
     /// `requests` that fail for `reason`, or whose result is unknown.
     pub fn unserved(requests: u64, reason: &str) -> Self {
         Self { requests, seconds_left: Some(0), reason: reason.to_owned(), ..Self::default() }
+    }
+
+    /// Replaces the result, and keeps what describes the requests.
+    pub fn mark_unserved(&mut self, reason: &str) {
+        let query = std::mem::take(&mut self.query);
+        *self = Self { query, is_file: self.is_file, ..Self::unserved(self.requests, reason) };
     }
 
     /// Whether the requests are still served when the outage has lasted `seconds`.

@@ -21,6 +21,7 @@ pub mod history;
 pub(crate) mod inputs;
 pub mod negotiation;
 pub mod outcome;
+pub mod queries;
 pub(crate) mod recent_paths;
 pub mod response_counters;
 pub(crate) mod set_cookies;

@@ -30,6 +30,7 @@ use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::tls::unix_time;
+use meridian_edge_proxy::traffic::queries::PathQueries;
 use meridian_edge_proxy::traffic::targets::PathTargets;
 use meridian_edge_proxy::traffic::top_lists::PathNote;
 use tokio::task::coop::consume_budget;
@@ -114,8 +115,10 @@ async fn judge_urls(edge: &Arc<Edge>, query: &OutageQuery) -> Result<OutageVerdi
     let targets = read_targets(edge, query).await;
     let sites = edge.sites.load_full();
     let traffic = Arc::clone(&edge.traffic);
-    let notes = sys::blocking(move || traffic.top_lists.read_notes()).await.unwrap_or_default();
-    let report = OutageContext { edge, query, sites, site, headers, paths, targets, notes };
+    let read_notes = move || (traffic.top_lists.read_notes(), traffic.targets.queries.read());
+    let (notes, queries) = sys::blocking(read_notes).await.unwrap_or_default();
+    let report =
+        OutageContext { edge, query, sites, site, headers, paths, targets, notes, queries };
     let mut urls = Vec::with_capacity(query.urls.len());
     for url in &query.urls {
         consume_budget().await; // yield, since health checks share this thread
@@ -155,6 +158,7 @@ struct OutageContext<'a> {
     paths: CachedPaths,
     targets: HashMap<String, PathTargets>,
     notes: HashMap<String, PathNote>,
+    queries: HashMap<String, PathQueries>,
 }
 
 impl OutageContext<'_> {
@@ -166,7 +170,10 @@ impl OutageContext<'_> {
         let default_host =
             || edge.site_host.as_deref().or(site.first_host()).and_then(host::without_port);
         let host = target.host().or_else(default_host).unwrap_or_default();
-        let note = self.notes.get(&format!("{} {host}{}", site.name, target.path()));
+        let row = format!("{} {host}{}", site.name, target.path());
+        let note = self.notes.get(&row);
+        let no_queries = PathQueries::default();
+        let queries = self.queries.get(&row).unwrap_or(&no_queries);
         let full = note.filter(|_| query.any_query).and_then(|note| complete_url(&target, *note));
         let full_url = full.as_ref().map(Uri::to_string);
         target = full.unwrap_or(target);
@@ -188,6 +195,7 @@ impl OutageContext<'_> {
         }
         verdict.location.take_if(|_| by_query); // it may repeat a client's query
         verdict.is_html = verdict.is_html.max(note.and_then(|note| note.is_html));
+        verdict.is_file = queries.is_file(target.query().unwrap_or_default(), verdict.is_file);
         if let Some(targets) = self.targets.get(url.strip_prefix("http://").unwrap_or(url)) {
             let requests = PathRequests {
                 edge,
@@ -196,8 +204,9 @@ impl OutageContext<'_> {
                 headers,
                 path: target.path(),
                 key: &resolved.key,
+                queries,
             };
-            verdict.parts = judge_parts(&requests, targets, verdict.shield.is_some()).await;
+            verdict.parts = judge_parts(&requests, targets.clone(), verdict.shield.is_some()).await;
         }
         Ok(Verdict { site: Some(site.name.clone()), full_url, by_query, ..verdict })
     }

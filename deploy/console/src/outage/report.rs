@@ -12,7 +12,7 @@ use crate::outage::advice::{
     RuleNeeds, build_advice, format_check, is_due_to_query, list_tracking_inputs, summarize_failure,
 };
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
-use crate::outage::views::PageViews;
+use crate::outage::views::{PageViews, may_be_view};
 use crate::outage::{
     Edge, EdgeApi, Failure, IncompletePage, Options, PageSummary, RegionRow, Report, UrlRow,
     WeightedUrl,
@@ -124,8 +124,9 @@ impl<'v> Totals<'v> {
         if verdict.is_origin_down {
             self.sites_in_outage.extend(verdict.site.clone());
         }
-        // A URL survives if some of its requests do.
-        let main = parts.iter().max_by_key(|part| (part.survives_after(after), part.requests));
+        // A page survives if some of its views do, and another URL if some of its requests do.
+        let counted = parts.iter().filter(|part| !is_page || may_be_view(part));
+        let main = counted.max_by_key(|part| (part.survives_after(after), part.requests));
         let row = UrlRow {
             url: url.url.clone(),
             region: edge.region.clone(),

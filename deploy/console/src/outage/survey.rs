@@ -314,7 +314,8 @@ impl<A: EdgeApi> Survey<'_, A> {
                 doubt_parts(verdict, |part| part.query.is_empty());
             }
             let is_html = verdict.is_html.max(other.is_html);
-            *verdict = Verdict { parts: take(&mut verdict.parts), is_html, ..other };
+            let is_file = verdict.is_file || other.is_file;
+            *verdict = Verdict { parts: take(&mut verdict.parts), is_html, is_file, ..other };
         }
     }
 
@@ -395,8 +396,7 @@ fn limit_to_target(redirect: &mut Verdict, target: &Verdict) {
 fn doubt_parts(verdict: &mut Verdict, is_elsewhere: impl Fn(&Part) -> bool) {
     for part in &mut verdict.parts {
         if part.survives_after(0) && part.reason != "rule" && is_elsewhere(part) {
-            *part =
-                Part { query: take(&mut part.query), ..Part::unserved(part.requests, AT_SHIELD) };
+            part.mark_unserved(AT_SHIELD);
         }
     }
 }

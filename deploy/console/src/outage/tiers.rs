@@ -57,6 +57,7 @@ fn apply_parent(own: &mut Verdict, parent: &Verdict, tier: &str) {
         return;
     }
     own.is_html = own.is_html.max(parent.is_html);
+    own.is_file |= parent.is_file;
     own.is_origin_down |= parent.is_origin_down;
     let withdrawn_at = parent.sharing.withdrawn_at;
     own.sharing.withdrawn_at = own.sharing.withdrawn_at.max(withdrawn_at);

@@ -36,8 +36,12 @@ impl<'v> PageViews<'v> {
         let mut steps = BTreeMap::<_, Step<'_>>::new();
         for edge in edges {
             for (url, verdict) in edge.list.urls.iter().zip(&edge.verdicts) {
-                let writes = verdict.parts.iter().filter(|part| !is_read(part));
-                let reads = url.requests.saturating_sub(writes.map(|part| part.requests).sum());
+                let mut reads = url.requests;
+                if verdict.is_file {
+                    reads = reads.min(verdict.parts.iter().map(|part| part.requests).sum());
+                }
+                let others = verdict.parts.iter().filter(|part| !may_be_view(part));
+                reads = reads.saturating_sub(others.map(|part| part.requests).sum());
                 let step = steps.entry(identify_step(&edge.region, verdict)).or_default();
                 step.requests += reads;
                 step.failed += url.errors.min(reads);
@@ -93,7 +97,7 @@ impl<'v> PageViews<'v> {
         verdict: &'v Verdict,
         part: &Part,
     ) -> Option<u64> {
-        if !is_read(part) {
+        if !may_be_view(part) {
             return None;
         }
         match self.0.get_mut(&identify_step(region, verdict)).filter(|step| step.requests > 0) {
@@ -114,8 +118,8 @@ fn take_share(counted: &mut u64, count: u64, total: u64, amount: u64) -> u64 {
     u64::try_from(scale(*counted) - before).unwrap_or(u64::MAX)
 }
 
-fn is_read(part: &Part) -> bool {
-    part.reason != "method"
+pub(super) fn may_be_view(part: &Part) -> bool {
+    part.reason != "method" && !part.is_file
 }
 
 fn identify_step<'v>(region: &'v str, verdict: &'v Verdict) -> StepId<'v> {

@@ -74,6 +74,7 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         );
         lines.extend(describe_new_visitors(report).into_iter().flatten());
     }
+    lines.extend(describe_old_urls(report).filter(|_| has_weights));
     if args.headers.is_empty() && (!has_weights || args.trace.is_some()) {
         let note =
             "The figures are for clients without cookies. For others, add --header 'Cookie: a=1'.";
@@ -111,6 +112,18 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         lines.push("  For advice on these files: meridian outage --url URL...".to_owned());
     }
     lines.iter().map(|line| escape_text(line)).collect::<Vec<_>>().join("\n")
+}
+
+/// After a deployment, pages may link to other files.
+fn describe_old_urls(report: &Report) -> Option<String> {
+    let purged = report.failures.iter().filter(|failure| failure.reason == "purged");
+    let share: f64 = purged.map(|failure| failure.share).sum();
+    (share > 0.0).then(|| {
+        let share = format_percent(share);
+        format!(
+            "If purged URLs are no longer in use, up to {share} of all requests more may be served."
+        )
+    })
 }
 
 /// The report cannot know which visitors got their cookies only during the visit.

@@ -11,6 +11,7 @@ use meridian_control_wire::traffic::{Cause, OTHER_NAME, TopList, TopRow};
 
 use crate::traffic::inputs::find_parameter_name;
 use crate::traffic::negotiation::parse_negotiation;
+use crate::traffic::queries::Queries;
 use crate::traffic::top_lists::TopLists;
 
 /// Rows for each row of a top list, since a path can have many queries.
@@ -81,7 +82,7 @@ pub(crate) struct TargetSample<'a> {
 }
 
 /// Equal requests for one path.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Target {
     pub requests: u64,
     pub handling: Handling,
@@ -93,7 +94,7 @@ pub struct Target {
 }
 
 /// The recorded requests for one path.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct PathTargets {
     pub targets: Vec<Target>,
     /// Requests that did not fit into the table.
@@ -104,13 +105,15 @@ pub struct PathTargets {
 pub struct Targets {
     by_path: TopLists,
     by_target: TopLists,
+    pub queries: Queries,
 }
 
 impl Targets {
     pub(crate) fn new(paths: u32) -> Self {
-        let mut by_target = TopLists::new(paths.saturating_mul(ROWS_PER_PATH));
+        let rows = paths.saturating_mul(ROWS_PER_PATH);
+        let mut by_target = TopLists::new(rows);
         by_target.max_name = MAX_ROW;
-        Self { by_path: TopLists::new(paths), by_target }
+        Self { by_path: TopLists::new(paths), by_target, queries: Queries::new(rows) }
     }
 
     pub(crate) fn add(&self, sample: &TargetSample<'_>, requests: u64) {

@@ -17,25 +17,25 @@ const WAYS: usize = 8;
 const MAX_NAME: usize = 512;
 
 #[derive(Debug)]
-pub struct TopLists {
+pub struct TopLists<Note = PathNote> {
     /// In the order of [`TopList::ALL`], allocated on first use.
-    lists: [OnceLock<Box<[Mutex<Bucket>]>>; TopList::ALL.len()],
+    lists: [OnceLock<Box<[Mutex<Bucket<Note>>]>>; TopList::ALL.len()],
     bucket_count: usize,
     /// Longer names are truncated.
     pub(super) max_name: usize,
     hasher: RandomState,
 }
 
-type Bucket = [Row; WAYS];
+type Bucket<Note> = [Row<Note>; WAYS];
 
 #[derive(Debug, Default)]
-struct Row {
+struct Row<Note> {
     hash: u64,
     value: u64,
     error: u64,
     /// The site, a space, and the name.
     text: Vec<u8>,
-    note: PathNote,
+    note: Note,
 }
 
 /// What outage reports need to know of a row of [`TopList::Requests`].
@@ -48,7 +48,7 @@ pub struct PathNote {
     pub is_html: Option<bool>,
 }
 
-impl TopLists {
+impl<Note: Copy + Default> TopLists<Note> {
     pub(crate) fn new(rows: u32) -> Self {
         let bucket_count = (rows as usize).div_ceil(WAYS).max(1);
         let hasher = RandomState::default();
@@ -81,7 +81,7 @@ impl TopLists {
                 row.value += amount;
             } else if let Some(row) = bucket.iter_mut().min_by_key(|row| row.value) {
                 (row.hash, row.error, row.value) = (hash, row.value, row.value + amount);
-                row.note = PathNote::default();
+                row.note = Note::default();
                 row.text.clear();
                 let length = site.len() + 1 + name.iter().map(|part| part.len()).sum::<usize>();
                 row.text.reserve(length.min(self.max_name));
@@ -101,23 +101,28 @@ impl TopLists {
         (hash, usize::try_from(hash >> 32).unwrap_or_default() % self.bucket_count)
     }
 
-    fn request_buckets(&self) -> &[Mutex<Bucket>] {
+    fn request_buckets(&self) -> &[Mutex<Bucket<Note>>] {
         let list = self.lists.get(TopList::Requests as usize).and_then(OnceLock::get);
         list.map_or(&[], |buckets| buckets)
     }
 
-    /// Updates the note of a host and path that has just been added.
-    pub(crate) fn add_note(&self, site: &str, name: [&[u8]; 2], note: PathNote) {
+    /// Updates the note of a name that has just been added.
+    pub(crate) fn update_note<const N: usize>(
+        &self,
+        site: &str,
+        name: [&[u8]; N],
+        update: impl FnOnce(Note) -> Note,
+    ) {
         let (hash, index) = self.locate_row(site, name);
         if let Some(bucket) = self.request_buckets().get(index)
             && let Some(row) = bucket.lock().iter_mut().find(|row| row.hash == hash)
         {
-            row.note = PathNote { is_html: row.note.is_html.max(note.is_html), ..note };
+            row.note = update(row.note);
         }
     }
 
     /// All notes, by the site, a space, and the name of their row.
-    pub fn read_notes(&self) -> HashMap<String, PathNote> {
+    pub fn read_notes(&self) -> HashMap<String, Note> {
         let mut notes = HashMap::new();
         for bucket in self.request_buckets() {
             for row in bucket.lock().iter().filter(|row| row.value > 0) {
@@ -146,9 +151,9 @@ fn format_name(list: TopList, name: &[u8]) -> String {
     }
 }
 
-fn read_list(
+fn read_list<Note>(
     list: TopList,
-    buckets: &[Mutex<Bucket>],
+    buckets: &[Mutex<Bucket<Note>>],
     site: Option<&str>,
     count: usize,
 ) -> Vec<TopRow> {
@@ -178,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_heavy_url_survives_a_million_others_in_fixed_memory() {
-        let lists = TopLists::new(1_024);
+        let lists = <TopLists>::new(1_024);
         let add = |path: &str| lists.add("a", [b"host", path.as_bytes()], &[(TopList::Misses, 1)]);
         for index in 0..1_000_000 {
             add(&format!("/{index}"));
@@ -193,7 +198,7 @@ mod tests {
 
     #[test]
     fn sites_are_separate_and_add_up() {
-        let lists = TopLists::new(8);
+        let lists = <TopLists>::new(8);
         lists.add_client("a", [10, 0, 0, 32].into(), 2);
         lists.add_client("b", [10, 0, 0, 32].into(), 3);
         assert_eq!(lists.read(None, 5)[&TopList::Clients][0].name, "10.0.0.32");

@@ -9,6 +9,7 @@ use meridian_control_wire::outage::{
 };
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::traffic::queries::PathQueries;
 use meridian_edge_proxy::traffic::targets::{
     Handling, PathTargets, Target, format_parameter_names,
 };
@@ -35,13 +36,19 @@ pub(super) struct PathRequests<'a> {
     pub(super) path: &'a str,
     /// The cache key that the verdict of the path is for.
     pub(super) key: &'a str,
+    pub(super) queries: &'a PathQueries,
 }
 
 pub(super) async fn judge_parts(
     path: &PathRequests<'_>,
-    recorded: &PathTargets,
+    mut recorded: PathTargets,
     has_shield: bool,
 ) -> Vec<Part> {
+    for target in &mut recorded.targets {
+        if let Some(version) = path.queries.find_replacement(&target.query) {
+            version.clone_into(&mut target.query);
+        }
+    }
     let mut parts = Vec::new();
     let mut new_keys = HashSet::new();
     let mut new_requests = 0;
@@ -50,6 +57,7 @@ pub(super) async fn judge_parts(
     for target in &recorded.targets {
         consume_budget().await; // yield, since health checks share this thread
         let (mut verdict, key) = path.judge_among(target, &recorded.targets).await;
+        let is_file = path.queries.is_file(&target.query, verdict.is_file);
         let may_be_at_owner = verdict.owner.is_some()
             && matches!(&*verdict.reason, "not-cached" | "evicted" | "purged");
         // Such as a dropped parameter: what other edges have for the path also applies to these.
@@ -91,7 +99,7 @@ pub(super) async fn judge_parts(
             "no-copy".clone_into(&mut verdict.reason);
         }
         let requests = if is_like_path { 0 } else { target.requests };
-        parts.push(Part { query, fix, ..Part::new(requests, &verdict) });
+        parts.push(Part { query, fix, is_file, ..Part::new(requests, &verdict) });
     }
     let with_query = recorded.targets.iter().filter(|target| !target.query.is_empty());
     let all_requests: u64 = with_query.map(|target| target.requests).sum();
@@ -110,8 +118,7 @@ pub(super) async fn judge_parts(
             _ => continue,
         };
         if part.survives_after(0) {
-            let query = std::mem::take(&mut part.query);
-            *part = Part { query, ..Part::unserved(part.requests, reason) };
+            part.mark_unserved(reason);
         }
     }
     parts.retain(|part| part.requests > 0);
@@ -163,7 +170,8 @@ impl PathRequests<'_> {
             },
         };
         let fix = verdict.fix.filter(|fix| !verdict.survives && *fix == Fix::LastResort);
-        (Verdict { fix_detail: verdict.fix_detail, ..failure_verdict(reason, fix) }, key)
+        let Verdict { fix_detail, is_file, .. } = verdict;
+        (Verdict { fix_detail, is_file, ..failure_verdict(reason, fix) }, key)
     }
 
     /// Judges a GET with cookies of these names, unless the operator has described the client.
@@ -204,7 +212,8 @@ impl PathRequests<'_> {
             if verdict.survives && any_variant && negotiation.contains_key(&name) {
                 retain_fitting(&mut resolved, &name, &probe.headers);
                 let (own, _) = judge_url(edge, &resolved, &probe, any_variant);
-                verdict = if own.survives { own } else { failure_verdict(reason, None) };
+                let failure = Verdict { is_file: verdict.is_file, ..failure_verdict(reason, None) };
+                verdict = if own.survives { own } else { failure };
             }
         }
         (verdict, resolved.key)

@@ -144,6 +144,8 @@ fn complete_verdict(
     }
     let head = stored.as_ref().or(resolved.variants.last()).map(|stored| stored.head());
     verdict.is_html = head.and_then(|head| is_html_page(head.status, &head.headers.to_map()));
+    verdict.is_file =
+        verdict.is_html == Some(false) && head.is_some_and(|head| head.status.is_success());
     verdict.is_page = verdict.survives && stored.is_some() && verdict.is_html == Some(true);
     if verdict.fix.is_some() || verdict.reason == REDIRECT {
         verdict.fix_detail = describe_fix(resolved, probe, stored.as_ref(), edge.clock.now());

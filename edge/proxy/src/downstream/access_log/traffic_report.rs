@@ -89,6 +89,10 @@ fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &Request
         ),
     };
     sample.traffic.targets.add(&target, sample.weight.into());
+    if view.text(TextField::Method) == b"GET" && matches!(view.entry.status, 200 | 304) {
+        let name = [target.host, target.path, target.query];
+        sample.traffic.targets.queries.add(target.site, name, extras.is_html);
+    }
 }
 
 fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>, extras: &RequestExtras) {
@@ -110,7 +114,8 @@ fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>, extras: &Reque
         port: extras.authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok()),
         is_html: extras.is_html.filter(|_| view.text(TextField::Method) == b"GET"),
     };
-    lists.add_note(site, name, note);
+    lists
+        .update_note(site, name, |old| PathNote { is_html: old.is_html.max(note.is_html), ..note });
     let agent = Some(view.text(TextField::UserAgent)).filter(|agent| !agent.is_empty());
     lists.add(site, [agent.unwrap_or(b"-"), b""], &[(TopList::UserAgents, weight)]);
     lists.add_client(site, entry.client, weight);

@@ -1,0 +1,75 @@
+//! Compares `meridian outage` with a real outage, for paths whose queries differ in kind.
+
+use std::fs;
+
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::origin::{Script, ScriptedOrigin, ok};
+use serde_json::Value;
+
+use crate::site::files::SMALL;
+
+fn build_response(content_type: &'static str, cache_control: &'static str) -> Script {
+    ok("body").header("content-type", content_type).header("cache-control", cache_control)
+}
+
+async fn start_cluster(origin: &ScriptedOrigin) -> Cluster {
+    Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await
+}
+
+/// The share of `paths` that is served.
+async fn request_all(cluster: &Cluster, paths: &[&str]) -> f64 {
+    let mut served = 0;
+    for path in paths {
+        served +=
+            u32::from(Client::get(&format!("{}{path}", cluster.file().site)).await.status == 200);
+    }
+    f64::from(served) / paths.len() as f64
+}
+
+async fn read_report(cluster: &Cluster, flags: &[&str]) -> Value {
+    serde_json::from_str(&cluster.run_ok(&[&["outage", "--json"], flags].concat()).await).unwrap()
+}
+
+#[tokio::test]
+async fn the_old_version_of_a_style_counts_as_the_new_one() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(build_response("text/css", "max-age=600"));
+    let cluster = start_cluster(&origin).await;
+    request_all(&cluster, &["/a.css?v=1"; 5]).await;
+    cluster.run_ok(&["purge", "--prefix", "/a", "--wait", "effective"]).await;
+    assert!(cluster.run_ok(&["outage"]).await.contains("no longer in use, up to 100.0 %"));
+    let visits = ["/a.css?v=2"; 5];
+    request_all(&cluster, &visits).await;
+    let report = read_report(&cluster, &[]).await;
+    drop(origin);
+    assert_eq!(report["share"], request_all(&cluster, &visits).await, "{report:#}");
+}
+
+#[tokio::test]
+async fn a_file_is_no_view_of_the_page_with_its_path() {
+    let origin = ScriptedOrigin::start().await;
+    let cluster = start_cluster(&origin).await;
+    let mut log = "url\n".to_owned();
+    for (path, content_type, cache_control) in [
+        ("/a.md", "text/plain", "max-age=600"),
+        ("/a.md?view=1", "text/html", "no-store"),
+        ("/b", "text/html", "max-age=600"),
+        ("/b?format=json", "application/json", "no-store"),
+        ("/b?format=csv", "text/csv", "no-store"),
+    ] {
+        origin.script_default(build_response(content_type, cache_control));
+        request_all(&cluster, &[path]).await;
+        log += &format!("{path}\n");
+    }
+    let file = cluster.home().join("log.csv");
+    fs::write(&file, log).unwrap();
+    let of_top_list = read_report(&cluster, &[]).await;
+    let of_log = read_report(&cluster, &["--trace", file.to_str().unwrap()]).await;
+    drop(origin);
+    let served = request_all(&cluster, &["/a.md?view=1", "/b"]).await;
+    for report in [of_top_list, of_log] {
+        assert_eq!(report["pages"]["share"], served, "{report:#}");
+        assert_eq!([&report["pages"]["surviving"], &report["pages"]["checked"]], [1, 2]);
+    }
+}
