@@ -124,6 +124,8 @@ pub struct Verdict {
 pub struct FixDetail {
     /// The fix applies to a response that is already cached, so it works without the origin.
     pub is_immediate: bool,
+    /// Without a fix: a seed would make a copy, but only after a purge of the fresh response.
+    pub needs_purge: bool,
     /// How long ago the cached response expired. `last_resort` counts from then.
     pub expired_seconds: u64,
     /// The highest `last_resort` of the site, which a new rule must not lower.

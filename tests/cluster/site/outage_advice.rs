@@ -510,6 +510,11 @@ async fn the_advice_replaces_a_fresh_response_that_is_no_copy() {
         cluster.run_ok(&Vec::from_iter(step.split(' '))).await;
     }
     cluster.run_ok(&["outage", "--after", "2d", "--min", "100%"]).await;
+
+    origin.script("/missing", status(404).header("cache-control", "max-age=600"));
+    Client::get(&format!("{}/missing", cluster.file().site)).await;
+    let report = cluster.run_ok(&["outage", "--after", "2d"]).await;
+    assert!(report.contains("expires:") && !report.contains("meridian purge"), "{report}");
 }
 
 #[tokio::test]

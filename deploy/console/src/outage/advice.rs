@@ -33,6 +33,9 @@ ttl = "1s"
 browser_ttl = "0s"
 "#;
 
+pub(super) const PURGE_AND_SEED: &str = " A request with cookies has fetched it, which makes no copy. \
+    To get one, run meridian purge --url URL --wait effective, and then meridian seed URL.";
+
 const DAY_SECONDS: u64 = 86_400;
 
 /// What the rules for one site need to fix its URLs.
@@ -93,11 +96,6 @@ pub(super) fn summarize_failure(
         }
         "withdrawn" => "The origin has denied the page, or does not have it",
         "expired" => "The cached response is too old",
-        "expires" if fix.is_none() && !is_in_outage => {
-            "The cached response is served at first, but expires too soon. \
-             If it has a last_resort rule, a request with cookies may have fetched it, which makes no copy. \
-             To get one, run meridian purge --url URL --wait effective, and then meridian seed URL"
-        }
         "expires" => "The cached response is served at first, but expires too soon",
         "must-revalidate" => "must-revalidate or s-maxage forbids serving the response stale",
         "no-cache" if fix.is_none() => {

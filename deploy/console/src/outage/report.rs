@@ -9,7 +9,8 @@ use meridian_control_wire::outage::{
 };
 
 use crate::outage::advice::{
-    RuleNeeds, build_advice, format_check, is_due_to_query, list_tracking_inputs, summarize_failure,
+    PURGE_AND_SEED, RuleNeeds, build_advice, format_check, is_due_to_query, list_tracking_inputs,
+    summarize_failure,
 };
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
 use crate::outage::views::{PageViews, may_be_view};
@@ -50,6 +51,7 @@ struct Cause<'v> {
     reason: String,
     fix: Option<Fix>,
     needs_origin: bool,
+    needs_purge: bool,
 }
 
 /// The failures with one cause.
@@ -107,6 +109,7 @@ impl<'v> Totals<'v> {
                 reason: find_reason(part, after).to_owned(),
                 fix: part.fix,
                 needs_origin: part.fix.is_some() && !is_immediate,
+                needs_purge: part.fix_detail.needs_purge,
             };
             // It is the target that needs a fix.
             if let Some(target) =
@@ -299,6 +302,9 @@ fn build_failure(
     let is_in_outage = cause.site.is_some_and(|site| totals.sites_in_outage.contains(site));
     let urls = rank_urls([&group.urls].into_iter());
     let mut summary = summarize_failure(&cause.reason, cause.fix, cause.needs_origin, is_in_outage);
+    if cause.needs_purge && !is_in_outage {
+        summary += PURGE_AND_SEED;
+    }
     if group.has_writes && cause.fix.is_some() {
         summary += " A successful POST removes the copy of its URL again, until the next GET without cookies.";
     }

@@ -322,13 +322,15 @@ fn judge_response(
     }
     let is_fresh = reason == "fresh";
     // Neither a request nor a seed replaces a fresh response.
-    let fix = suggest_fix(resolved, stored).filter(|fix| !is_fresh || *fix != Fix::Seed);
+    let mut fix = suggest_fix(resolved, stored);
+    let needs_purge = fix.take_if(|fix| is_fresh && *fix == Fix::Seed).is_some();
     if remaining.is_zero() {
         return failure_verdict(explain_expiry(stored), fix);
     }
     let fresh_seconds = if is_fresh { head.ttl(now).unsigned_abs() } else { 0 };
     let sharing = Sharing { fresh_seconds, ..Sharing::default() };
-    Verdict { sharing, ..survival_verdict(reason, remaining, fix) }
+    let fix_detail = FixDetail { needs_purge, ..FixDetail::default() };
+    Verdict { sharing, fix_detail, ..survival_verdict(reason, remaining, fix) }
 }
 
 fn explain_expiry(stored: &CacheObject) -> &'static str {
