@@ -393,14 +393,14 @@ impl TraceBuilder {
         all
     }
 
-    /// The keys with a miss in the log that a first request for its URL does not explain.
+    /// The keys with a miss in the log that is neither the first for its URL nor for a variant.
     fn list_refetched(&self) -> HashSet<u64> {
         let mut seen = HashSet::new();
         let mut refetched = HashSet::new();
         for event in &self.events {
             let Some(logged) = event.logged else { continue };
             let is_first = seen.insert((event.cache, event.url)) && logged == Outcome::Miss;
-            if !is_first && !logged.is_hit() {
+            if !is_first && !logged.is_hit() && logged != Outcome::Variant {
                 refetched.insert(event.key);
             }
         }
@@ -572,7 +572,7 @@ impl SampledTrace {
 
 #[cfg(test)]
 mod tests {
-    use super::TraceBuilder;
+    use super::*;
 
     #[test]
     fn numbers_requests_by_store_and_completes_sizes() {
@@ -591,6 +591,21 @@ mod tests {
         assert_eq!(bytes, [20.0, 15.0]);
         assert_eq!(requests.count_distinct(&[0]), (2, 14));
         assert!(requests.is_sized && requests.sample_shift == 0);
+    }
+
+    #[test]
+    fn a_miss_for_a_variant_does_not_limit_the_ttl() {
+        for (last, want) in [(Outcome::Variant, f64::INFINITY), (Outcome::Expired, 2.0)] {
+            let mut all = TraceBuilder::new(100);
+            let reuse = Freshness { ttl: 0.0, lacks_headers: true, ..Freshness::FOREVER };
+            for (time, outcome) in [(0.0, Outcome::Miss), (1.0, Outcome::Hit), (9.0, last)] {
+                let logged = Some(outcome);
+                let request =
+                    Request { key: 1, url: 1, size: None, part: None, time, reuse, logged };
+                all.add_request(0.into(), request);
+            }
+            assert_eq!(Some(all.finish(None, 0).reuse[0].ttl), Some(want));
+        }
     }
 
     #[test]
