@@ -107,6 +107,8 @@ def find_exception(case, server, is_warm):
     subject = case.headers.get("Range", case.target).removeprefix("bytes=")
     if server in EDGES and not is_warm and "9000-9001" in subject and case.target.startswith("/16385."):
         return SEVERAL_RANGES, 200
+    if subject == "0-99999999999999999999" and case.target.startswith("/0."):
+        return "a range that ends beyond 64 bits", 200  # as for `0-`
     for words, subjects, servers, status in EXCEPTIONS:
         if subject in subjects.split() and server in servers and not (status == 206 and case.target.startswith("/0.")):
             return words, status
