@@ -65,7 +65,7 @@ const BYPASS_STREAMS: &str = r#"when.response_header = [
     { name = "Content-Type", regex = "^(text/event-stream|application/x-ndjson)", ignore_case = true },
     { name = "Content-Length", present = false },
 ]
-bypass = true"#;
+bypass = true # keeps event streams out of the cache"#;
 
 const VARY_COOKIE: &str = "vary-cookie";
 
