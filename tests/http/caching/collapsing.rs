@@ -7,6 +7,7 @@ use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::raw_h2::RawH2;
+use meridian_tests::traffic::read_traffic;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
@@ -317,6 +318,28 @@ async fn followers_share_the_leaders_failure() {
     assert!(replies.iter().all(|reply| reply.status == 500));
     assert_eq!(replies.iter().filter(|reply| reply.body == "broken").count(), 1, "the leader's");
     assert_eq!(origin.count("/a"), 1, "no stampede on a sick origin");
+}
+
+#[tokio::test]
+async fn a_shared_failure_is_no_hit() {
+    let origin = ScriptedOrigin::start().await;
+    let stale =
+        ok("old").header("cache-control", "max-age=1, stale-if-error=600").header("age", "90");
+    origin.script("/stale", stale);
+    let edge = EdgeProcess::start(&origin, |edge| edge.site[0].negative = Some([].into())).await;
+    edge.get("/stale").await;
+    let gate = Gate::closed();
+    let crowds = [("/stale", 200), ("/new", 500)].map(|(path, want)| {
+        origin.script(path, status(500).wait_for(&gate));
+        (crowd(&edge, path, 5), want)
+    });
+    waits_for_origin(&edge, 10.0).await;
+    gate.open();
+    for (crowd, want) in crowds {
+        assert!(crowd.join_all().await.iter().all(|reply| reply.status == want));
+    }
+    let totals = &read_traffic(edge.admin(), "").await["totals"];
+    assert_eq!([&totals["hits"], &totals["failed"]], [0, 10], "{totals}");
 }
 
 #[tokio::test]

@@ -421,9 +421,15 @@ impl Waiter<'_> {
         }
     }
 
-    fn finish_response(&self, mut response: Response<Body>) -> Response<Body> {
+    fn finish_response(&self, response: Response<Body>) -> Response<Body> {
+        let has_failed = response.status().is_server_error();
+        self.count_response(response, has_failed)
+    }
+
+    /// `Collapsed` counts as a hit, so a request that shares a failure counts like its leader.
+    fn count_response(&self, mut response: Response<Body>, has_failed: bool) -> Response<Body> {
         self.context.rewrite_shared_links(&mut response);
-        let outcome = if self.is_leader {
+        let outcome = if self.is_leader || has_failed {
             Outcome::Forwarded(self.forward.reason)
         } else {
             Outcome::Collapsed
@@ -513,7 +519,7 @@ impl Waiter<'_> {
         core.count_stale(site);
         *client.owner_outcome.lock() = None; // its response is not used
         *client.miss.lock() = Some(MissDetail::new(Cause::Failed, SERVED_STALE));
-        let mut response = self.finish_response(response);
+        let mut response = self.count_response(response, true);
         if let Some(record) = &mut response.body_mut().record {
             record.is_fallback = true;
         }

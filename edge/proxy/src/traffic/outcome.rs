@@ -10,7 +10,7 @@ pub enum Outcome {
     Hit,
     /// From the store, stale, as the response or the site allows.
     HitStale,
-    /// Shared the fetch of another request.
+    /// Shared the successful fetch of another request.
     Collapsed,
     /// From upstream, for this reason (RFC 9211 §2.2).
     Forwarded(Fwd),

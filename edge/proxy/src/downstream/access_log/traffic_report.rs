@@ -69,9 +69,7 @@ fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &Request
         cause.is_some()
     } else {
         // Other errors are the same for every browser, and each would take a row.
-        [Outcome::Forwarded(Fwd::VaryMiss), Outcome::Collapsed]
-            .iter()
-            .any(|it| view.entry.outcome == it.as_str())
+        view.entry.outcome == Outcome::Forwarded(Fwd::VaryMiss).as_str()
     };
     let target = TargetSample {
         site: str::from_utf8(view.text(TextField::Site)).unwrap_or_default(),
