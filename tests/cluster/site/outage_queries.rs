@@ -1,4 +1,4 @@
-//! Compares `meridian outage` with a real outage, for paths whose queries differ in kind.
+//! Compares `meridian outage` with a real outage, for paths that have several versions or formats.
 
 use std::fs;
 
@@ -71,5 +71,26 @@ async fn a_file_is_no_view_of_the_page_with_its_path() {
     for report in [of_top_list, of_log] {
         assert_eq!(report["pages"]["share"], served, "{report:#}");
         assert_eq!([&report["pages"]["surviving"], &report["pages"]["checked"]], [1, 2]);
+    }
+}
+
+#[tokio::test]
+async fn a_seed_does_not_replace_a_page_by_another_format() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", |request| {
+        let wants_page = request.header("accept").is_some_and(|types| types.contains("html"));
+        build_response(if wants_page { "text/html" } else { "application/json" }, "max-age=600")
+    });
+    let cluster = start_cluster(&origin).await;
+    let site = cluster.file().site;
+    for (path, query, accept) in
+        [("/a", "", "text/html"), ("/b", "?gclid=1", "text/html"), ("/c", "", "application/json")]
+    {
+        let url = format!("{site}{path}");
+        Client::get_with(&format!("{url}{query}"), &[("accept", accept)]).await;
+        cluster.run_ok(&["purge", "--url", &url, "--wait", "effective"]).await;
+        cluster.run_ok(&["seed", path]).await;
+        let reply = Client::get_with(&url, &[("accept", accept)]).await;
+        assert_eq!((reply.is_hit(), reply.header("content-type")), (true, Some(accept)), "{path}");
     }
 }

@@ -141,6 +141,11 @@ impl Body {
         Self { head: Some(head), ..self }
     }
 
+    /// The already serialized head; empty if there is none.
+    pub(crate) fn head(&self) -> &[u8] {
+        self.head.as_deref().unwrap_or_default()
+    }
+
     /// Takes the already serialized head, to append the headers of this response.
     pub fn take_head(&mut self) -> Option<Vec<u8>> {
         self.head.take()

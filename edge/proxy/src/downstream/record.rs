@@ -113,10 +113,11 @@ impl RequestRecord {
         }
     }
 
-    /// Records what the top lists need of the response to this request.
-    pub(crate) fn record_response<B>(&mut self, response: &Response<B>) {
+    /// Records what the top lists need of the response to this request. `head` has the headers that are
+    /// already serialized.
+    pub(crate) fn record_response<B>(&mut self, response: &Response<B>, head: &[u8]) {
         if let Some(line) = &mut self.line {
-            line.record_response(response);
+            line.record_response(response, head);
         }
     }
 

@@ -200,7 +200,7 @@ impl Handler for ClientHandler {
                     && is_small(response, connection)
                 {
                     let status = response.status();
-                    record.record_response(response);
+                    record.record_response(response, response.body().head());
                     response.body_mut().attach_record(record, status);
                     return FastPathResult::Ready(write_small(response, connection));
                 }
@@ -239,7 +239,7 @@ fn attach_guards(
         if is_stream {
             guard.mark_stream(); // the upstream's timeouts apply instead
         }
-        record.record_response(response);
+        record.record_response(response, response.body().head());
         let body = response.body_mut();
         body.hold_request(guard);
         body.attach_record(record, status);

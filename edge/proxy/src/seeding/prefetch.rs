@@ -21,6 +21,7 @@ use meridian_edge_base::message::host;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
@@ -44,10 +45,14 @@ use crate::site::signatures::without_signature;
 use crate::site::{Site, evaluate};
 use crate::state::request_context::RequestContext;
 use crate::state::{Core, RequestSource};
+use crate::traffic::targets::is_html_page;
 
 /// Typical values of `Accept-Encoding`: tools that send none, old browsers, current ones. The hash
 /// of the first is verified.
 pub(crate) const ACCEPT_ENCODINGS: [&str; 4] = ["identity", "gzip", "gzip, br", "gzip, br, zstd"];
+
+/// What a browser accepts for a page.
+const ACCEPT_PAGE: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
 
 /// How long to wait for another request's fetch, or for the body of a last-resort copy.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -113,6 +118,10 @@ pub async fn prefetch_url(core: &Arc<Core>, task: &SeedTask) -> SeedOutcome {
             result => result
                 .map_err(|failed| failed.unwrap_or_else(|| transient_failure("it was not cached"))),
         };
+        if !force && result.is_ok() && url.sha256.is_none() && fetcher.hides_page(&headers) {
+            headers.insert(header::ACCEPT, HeaderValue::from_static(ACCEPT_PAGE));
+            continue;
+        }
         match result {
             Ok((bytes, sha256, fetched))
                 if url.sha256.is_none_or(|expected| expected == sha256) =>
@@ -153,6 +162,31 @@ pub(crate) struct Prefetcher<'a> {
 type PrefetchResult = (u64, Digest, bool);
 
 impl Prefetcher<'_> {
+    /// Whether the cache now has another format for a URL that clients have received as HTML. Some
+    /// origins choose by `Accept` without naming it in `Vary`, and browsers would get that format.
+    fn hides_page(&self, headers: &HeaderMap) -> bool {
+        let Self { core, site, target, .. } = *self;
+        let traffic = &core.edge.traffic;
+        let default_host = || core.edge.site_host.as_deref().and_then(host::without_port);
+        let host = host::host(target, headers).or_else(default_host).unwrap_or_default().as_bytes();
+        let path = target.path().as_bytes();
+        let query = target.query().unwrap_or_default().as_bytes();
+        let is_html = traffic.targets.queries.is_html(&site.name, [host, path, query]);
+        // All visits may have had a click id.
+        let of_path = || traffic.top_lists.find_note(&site.name, [host, path])?.is_html;
+        if is_html.or_else(of_path) != Some(true) {
+            return false;
+        }
+        let Ok((client, key)) = self.prepare_request(headers) else { return false };
+        let found = core.edge.store.lookup(key.as_str(), &client.headers, core.now());
+        let Lookup::Found(stored) = found else { return false };
+        let head = stored.head();
+        head.status == StatusCode::OK
+            && stored.body().is_complete()
+            && head.vary.names().all(|name| *name != header::ACCEPT)
+            && is_html_page(head.status, &head.headers.to_map()) == Some(false)
+    }
+
     /// Fetches a response that is not known to be cached in slices.
     async fn fetch_unsliced(&self, headers: &mut HeaderMap) -> Result<PrefetchResult, SeedOutcome> {
         let (stored, fetched) = self.fetch_encodings(headers).await?;

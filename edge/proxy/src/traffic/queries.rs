@@ -47,6 +47,11 @@ impl Queries {
         });
     }
 
+    /// Whether a client has received HTML for this URL. `None`: no sample has shown its type.
+    pub(crate) fn is_html(&self, site: &str, [host, path, query]: [&[u8]; 3]) -> Option<bool> {
+        self.rows.find_note(site, [host, path, b"?", query])?.is_html
+    }
+
     /// The queries by the site, a space, the host and the path.
     pub fn read(&self) -> HashMap<String, PathQueries> {
         let mut paths = HashMap::<_, PathQueries>::new();
@@ -73,7 +78,7 @@ pub struct PathQueries {
 }
 
 impl PathQueries {
-    /// Whether `query` has had content, but never HTML. Samples lack the type of cached responses.
+    /// Whether `query` has had content, but never HTML. Samples of hits may lack the type.
     pub fn is_file(&self, query: &str, is_cached_as_file: bool) -> bool {
         self.notes
             .get(query)

@@ -180,7 +180,10 @@ fn parse_row(row: &str, requests: u64) -> Option<(&str, Target)> {
 
 /// Whether a response is an HTML page; `None` if it does not show what its URL normally has.
 pub fn is_html_page(status: StatusCode, headers: &HeaderMap) -> Option<bool> {
-    let content_type = headers.get(header::CONTENT_TYPE).map(|value| value.as_bytes());
+    is_html_type(status, headers.get(header::CONTENT_TYPE).map(|value| value.as_bytes()))
+}
+
+pub(crate) fn is_html_type(status: StatusCode, content_type: Option<&[u8]>) -> Option<bool> {
     let is_type = |name: &str| {
         let start = content_type.and_then(|value| value.get(..name.len()));
         start.is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))

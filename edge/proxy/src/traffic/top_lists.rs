@@ -121,6 +121,12 @@ impl<Note: Copy + Default> TopLists<Note> {
         }
     }
 
+    pub(crate) fn find_note<const N: usize>(&self, site: &str, name: [&[u8]; N]) -> Option<Note> {
+        let (hash, index) = self.locate_row(site, name);
+        let bucket = self.request_buckets().get(index)?.lock();
+        bucket.iter().find(|row| row.hash == hash).map(|row| row.note)
+    }
+
     /// All notes, by the site, a space, and the name of their row.
     pub fn read_notes(&self) -> HashMap<String, Note> {
         let mut notes = HashMap::new();

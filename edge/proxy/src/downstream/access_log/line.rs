@@ -136,9 +136,9 @@ impl PendingLine {
         }
     }
 
-    pub(crate) fn record_response<B>(&mut self, response: &Response<B>) {
+    pub(crate) fn record_response<B>(&mut self, response: &Response<B>, head: &[u8]) {
         if self.targets.sample.is_some() {
-            self.extras.read_response(response.status(), response.headers());
+            self.extras.read_response(response.status(), response.headers(), head);
         }
     }
 

@@ -1,9 +1,11 @@
 //! Reports a finished request to the top lists and the live tails.
 
-use http::{HeaderMap, StatusCode, Uri};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use meridian_control_wire::traffic::{TailLine, TopList};
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::host;
+use meridian_edge_cache::store::header_lines::iter_headers;
 use meridian_edge_semantics::decide::Fwd;
 
 use crate::downstream::access_log::entry::{EntryView, TextField};
@@ -12,7 +14,7 @@ use crate::traffic::TrafficSample;
 use crate::traffic::inputs::{MAX_NAME, filter_name};
 use crate::traffic::negotiation::Negotiation;
 use crate::traffic::outcome::Outcome;
-use crate::traffic::targets::{Handling, TargetSample, format_parameter_names, is_html_page};
+use crate::traffic::targets::{Handling, TargetSample, format_parameter_names, is_html_type};
 use crate::traffic::top_lists::PathNote;
 
 /// Longer URLs are truncated in a live tail.
@@ -44,8 +46,10 @@ impl RequestExtras {
         }
     }
 
-    pub(super) fn read_response(&mut self, status: StatusCode, headers: &HeaderMap) {
-        self.is_html = is_html_page(status, headers);
+    pub(super) fn read_response(&mut self, status: StatusCode, headers: &HeaderMap, head: &[u8]) {
+        let serialized = iter_headers(head).find(|(name, _)| *name == b"content-type");
+        let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+        self.is_html = is_html_type(status, content_type.or(serialized.map(|(_, value)| value)));
         self.negotiation.read_response(status, headers);
     }
 }
