@@ -185,7 +185,7 @@ impl Summary {
         for (gap, count) in &self.gaps {
             let (name, assumption) = gap.describe();
             let some = if *count < self.requests {
-                format!(" in {count} requests")
+                format!(" in {count} of the requests")
             } else {
                 String::new()
             };

@@ -330,7 +330,8 @@ fn format_outcome(outcome: &TrialOutcome) -> String {
     let step = if stripped.is_empty() {
         "To see a difference, send both requests to the origin and compare the responses.\n\
          They may also differ in a header that Vary omits. For translated pages, add a rule with\n\
-         key_headers = [\"Accept-Language\"].\n\
+         key_headers = [\"Accept-Language\"]. If a URL has several formats, such as HTML and JSON,\n\
+         also list \"Accept\" there.\n\
          Keep what changes a page in the cache key, or give its path a rule with bypass = true."
     } else {
         "Exclude these paths from the rule with set_cookie = \"strip\"."

@@ -321,7 +321,7 @@ fn the_summary_names_columns_and_assumptions() {
     let gaps: Vec<_> = lines[3..].iter().map(|line| line.split_once(':').unwrap().0).collect();
     assert_eq!(
         gaps.join(", "),
-        "no host, no size in 1 requests, no client, no method, no status, no query in any URL"
+        "no host, no size in 1 of the requests, no client, no method, no status, no query in any URL"
     );
 }
 
