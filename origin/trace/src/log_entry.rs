@@ -55,6 +55,9 @@ pub(crate) fn split_request_line(line: &str) -> (&str, &str) {
 
 impl LogEntry<'_> {
     pub(crate) fn classify(self) -> ParsedLine {
+        if self.method == Some("OPTIONS") && self.target == "*" {
+            return ParsedLine::Empty; // a server's own probe, and no part of the site's traffic
+        }
         // Exports may have the reason phrase: `200 OK`.
         let parse_status = |text: &str| {
             let code = text.split(' ').next().and_then(parse_integer);

@@ -97,6 +97,15 @@ fn quotes_may_hold_separators_and_line_breaks() {
 }
 
 #[test]
+fn probes_do_not_count_as_skipped_requests() {
+    let lines = ["OPTIONS *", "GET /a", "OPTIONS /a"].map(|request| {
+        format!("::1 - - [10/Oct/2000:13:55:36 +0000] \"{request} HTTP/1.1\" 200 9\n")
+    });
+    let (found, skipped) = all(lines.concat()).unwrap();
+    assert_eq!((found.len(), skipped.ignored), (1, 1));
+}
+
+#[test]
 fn clear_tables_need_no_header() {
     let tables = [
         ("/a\n/b?x=1\n", "/a - -|/b?x=1 - -"),
