@@ -180,7 +180,7 @@ fn format_regions(unit: &str, regions: &[RegionRow], args: &OutageArgs) -> Table
             Some(_) => cells.push(format_share(row.share)),
             None => cells.extend([row.after_1h, row.after_1d].map(format_share)),
         }
-        cells.extend(has_unknown.then(|| format_share(row.unknown)));
+        cells.extend(has_unknown.then(|| row.unknown.map_or("-".to_owned(), format_percent)));
         cells.extend(row.share.is_none().then(|| "no requests".to_owned()));
         table.add_row(cells);
     }
