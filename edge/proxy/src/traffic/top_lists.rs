@@ -19,13 +19,14 @@ const MAX_NAME: usize = 512;
 #[derive(Debug)]
 pub struct TopLists<Note = PathNote> {
     /// In the order of [`TopList::ALL`], allocated on first use.
-    lists: [OnceLock<Box<[Mutex<Bucket<Note>>]>>; TopList::ALL.len()],
+    lists: [OnceLock<Buckets<Note>>; TopList::ALL.len()],
     bucket_count: usize,
     /// Longer names are truncated.
     pub(super) max_name: usize,
     hasher: RandomState,
 }
 
+type Buckets<Note> = Box<[Mutex<Bucket<Note>>]>;
 type Bucket<Note> = [Row<Note>; WAYS];
 
 #[derive(Debug, Default)]
