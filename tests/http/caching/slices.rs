@@ -11,6 +11,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
+use meridian_tests::traffic::read_traffic;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 
 use crate::caching::origin_file::{File, bytes};
@@ -323,6 +324,7 @@ async fn stale_slices_replace_errors_where_allowed() {
     let reply = edge.get("/a").await;
     assert_eq!((reply.status.as_u16(), &reply.body), (200, &content), "{}", reply.cache_status());
     assert!(reply.cache_status().starts_with("fra-1; fwd=stale"), "{}", reply.cache_status());
+    assert_eq!(read_traffic(edge.admin(), "").await["totals"]["failed"], 1);
     let lost = File::at(&origin, "/b", content, "\"v1\"");
     lost.says("cache-control", "max-age=60, must-revalidate");
     lost.says("age", "60");

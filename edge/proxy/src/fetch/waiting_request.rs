@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Response, StatusCode, header};
-use meridian_control_wire::traffic::{Cause, SERVED_STALE};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
 use meridian_edge_cache::store::CacheObject;
@@ -33,7 +32,6 @@ use crate::respond::from_store::repeat_lookup;
 use crate::respond::{self, gzip, negotiate, shield_headers};
 use crate::site::fallback::Fallback;
 use crate::state::request_context::RequestContext;
-use crate::traffic::findings::MissDetail;
 use crate::traffic::outcome::Outcome;
 
 /// The reason for a stale response: the origin takes too long.
@@ -421,15 +419,10 @@ impl Waiter<'_> {
         }
     }
 
-    fn finish_response(&self, response: Response<Body>) -> Response<Body> {
-        let has_failed = response.status().is_server_error();
-        self.count_response(response, has_failed)
-    }
-
-    /// `Collapsed` counts as a hit, so a request that shares a failure counts like its leader.
-    fn count_response(&self, mut response: Response<Body>, has_failed: bool) -> Response<Body> {
+    fn finish_response(&self, mut response: Response<Body>) -> Response<Body> {
         self.context.rewrite_shared_links(&mut response);
-        let outcome = if self.is_leader || has_failed {
+        // `Collapsed` counts as a hit, which a shared failure is not.
+        let outcome = if self.is_leader || response.status().is_server_error() {
             Outcome::Forwarded(self.forward.reason)
         } else {
             Outcome::Collapsed
@@ -513,17 +506,9 @@ impl Waiter<'_> {
         Some(self.finish_fallback(serve(&status)))
     }
 
-    /// Counts a stale response in place of an error.
-    fn finish_fallback(&self, response: Response<Body>) -> Response<Body> {
-        let RequestContext { core, site, client, .. } = self.context;
-        core.count_stale(site);
-        *client.owner_outcome.lock() = None; // its response is not used
-        *client.miss.lock() = Some(MissDetail::new(Cause::Failed, SERVED_STALE));
-        let mut response = self.count_response(response, true);
-        if let Some(record) = &mut response.body_mut().record {
-            record.is_fallback = true;
-        }
-        response
+    fn finish_fallback(&self, mut response: Response<Body>) -> Response<Body> {
+        self.context.rewrite_shared_links(&mut response);
+        self.context.count_fallback(self.forward.reason, response)
     }
 
     fn serve_cached(

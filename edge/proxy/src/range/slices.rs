@@ -193,6 +193,7 @@ pub(crate) fn is_fresh_and_complete(context: &RequestContext, key: &CacheKey) ->
 #[derive(Clone, Copy)]
 struct HeadFetchInfo {
     reason: Fwd,
+    /// `None`: the fetch has failed, and the response is stale.
     status: Option<StatusCode>,
     is_leader: bool,
 }
@@ -488,6 +489,9 @@ impl<'a> SlicedRequest<'a> {
             &mut response,
         );
         Some(match status.fwd {
+            Some(_) if fetched.is_some_and(|fetched| fetched.status.is_none()) => {
+                self.context.count_fallback(reason, response)
+            }
             Some(_) => self.context.count_response(outcome, response),
             None => core.count_response(site, outcome, response),
         })

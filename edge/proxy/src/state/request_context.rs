@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{Method, Response};
+use meridian_control_wire::traffic::{Cause, SERVED_STALE};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
-use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
 use meridian_edge_semantics::stored::StoredHead;
@@ -27,6 +28,7 @@ use crate::site::verdict::SiteRequest;
 use crate::site::{Site, evaluate};
 use crate::state::miss_count::{choose_cause, count_miss};
 use crate::state::{Core, owner};
+use crate::traffic::findings::MissDetail;
 use crate::traffic::outcome::Outcome;
 
 /// Cheap to clone: a fetch holds one, and may outlive its client.
@@ -132,6 +134,19 @@ impl RequestContext {
         };
         if let Some(record) = &mut response.body_mut().record {
             record.set_upstream(cause, Some(waited));
+        }
+        response
+    }
+
+    /// Counts a stale response in place of an error.
+    pub(crate) fn count_fallback(&self, reason: Fwd, response: Response<Body>) -> Response<Body> {
+        let Self { core, site, client, .. } = self;
+        core.count_stale(site);
+        *client.owner_outcome.lock() = None; // its response is not used
+        *client.miss.lock() = Some(MissDetail::new(Cause::Failed, SERVED_STALE));
+        let mut response = self.count_response(Outcome::Forwarded(reason), response);
+        if let Some(record) = &mut response.body_mut().record {
+            record.is_fallback = true;
         }
         response
     }
