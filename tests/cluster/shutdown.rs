@@ -4,11 +4,14 @@ use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
+use meridian_tests::front::FrontProcess;
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::process::{Process, Signal, send_signal};
+use meridian_tests::process::{IS_PORTABLE, Process, Signal, send_signal};
 use meridian_tests::site::Site;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpSocket;
 
 #[tokio::test]
 async fn ctrl_c_leaves_no_process_and_no_port() {
@@ -115,6 +118,42 @@ async fn idle_clients_do_not_delay_shutdown() {
     assert_eq!(idle.get_path("/").await.status, 200);
     edge.process().signal(Signal::TERM);
     assert_eq!(edge.process().wait().await.status.code(), Some(0));
+}
+
+/// In a container, bytes that are still in the kernel at the exit are lost.
+#[tokio::test]
+async fn a_stopping_node_waits_for_the_end_of_a_slow_download() {
+    let origin = ScriptedOrigin::start().await;
+    let body = "x".repeat(32 << 10);
+    origin.script("/", ok(body.clone()));
+    let mut edge =
+        EdgeProcess::start(&origin, |edge| edge.accept.drain_timeout = HumanDuration::secs(600))
+            .await;
+    let mut front =
+        FrontProcess::start(&[&edge], "localhost", "limits.drain_timeout = '10m'").await;
+    let site = front.site.trim_start_matches("http://").parse().unwrap();
+    for (address, node) in
+        [(site, &mut front.process), (edge.address().parse().unwrap(), edge.process())]
+    {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(4 << 10).unwrap();
+        let mut stream = socket.connect(address).await.unwrap();
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+        stream.read_u8().await.unwrap();
+        node.signal(Signal::TERM);
+        eventually("it waits", WAIT_TIMEOUT, async || {
+            let log = node.stderr();
+            let is_waiting = IS_PORTABLE || log.contains("waiting for clients to receive");
+            assert!(is_waiting || !log.contains("drained"), "{log}");
+            is_waiting.then_some(())
+        })
+        .await;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with(&body));
+        let ended = node.wait().await;
+        assert!(ended.status.success() && !ended.stderr.contains("exiting before"), "{ended:?}");
+    }
 }
 
 #[tokio::test]

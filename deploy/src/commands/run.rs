@@ -4,6 +4,7 @@
 //! - The process always exits: within a limited time after the first stop signal, or immediately
 //!   after the second.
 
+mod delivery;
 pub(crate) mod edge;
 pub(crate) mod edge_flags;
 pub(crate) mod joined;
@@ -18,7 +19,7 @@ use std::net::SocketAddr;
 use std::process;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
@@ -69,6 +70,10 @@ pub(crate) trait NodeConfig: Role + Clone + Send + 'static {
     fn health_addr(&self) -> SocketAddr;
     /// The addresses that the node binds itself.
     fn listen_addrs(&self) -> Vec<SocketAddr>;
+    /// The plaintext addresses of a front door for clients, which `listen_addrs` omits.
+    fn site_addrs(&self) -> Vec<SocketAddr> {
+        Vec::new()
+    }
     fn log(&self) -> &Log;
     /// Timeout for in-flight requests after the stop signal.
     fn drain_timeout(&self) -> Duration;
@@ -81,7 +86,7 @@ pub(crate) trait NodeConfig: Role + Clone + Send + 'static {
 }
 
 macro_rules! node {
-    ($role:ty, $limits:ident, $health:ident, $ready:literal, $workers:expr, $own:expr $(, $handover:expr)?) => {
+    ($role:ty, $limits:ident, $health:ident, $ready:literal, $workers:expr, $own:expr $(, $handover:expr)? $(; $site:expr)?) => {
         impl NodeConfig for $role {
             const READY_PATH: &'static str = $ready;
             fn workers(&self) -> usize {
@@ -107,6 +112,9 @@ macro_rules! node {
             fn drain_timeout(&self) -> Duration {
                 self.$limits.drain_timeout.get()
             }
+            $(fn site_addrs(&self) -> Vec<SocketAddr> {
+                $site(self)
+            })?
             $(fn handover_timeout(&self) -> Duration {
                 $handover(self)
             })?
@@ -146,7 +154,8 @@ node!(
             let tls = front.tls.as_ref().map(|tls| tls.listen);
             [front.listen, front.admin].into_iter().chain(tls).collect()
         }
-    }
+    };
+    |front: &Front| front.site.into_iter().chain(front.site_alias).collect()
 );
 
 pub(crate) fn find_handover_timeout(edge: &Edge) -> Duration {
@@ -189,6 +198,7 @@ where
     }
     let health = config.health_addr();
     let runtime = runtime(config.workers())?;
+    let mut stopped_at = None;
     let outcome = runtime.block_on(async {
         let reload_signal = Arc::new(Notify::new());
         let on_sighup = Arc::clone(&reload_signal);
@@ -201,7 +211,7 @@ where
             outcome = running => {
                 outcome.map_err(|source| CommandError::Node { node: name, source: source.into() })
             }
-            () = drain_deadline(&stop, stop_timeout) => {
+            () = drain_deadline(&stop, stop_timeout, &mut stopped_at) => {
                 Err(CommandError::StopTimeout { node: name, seconds: stop_timeout.as_secs() })
             }
             () = drain_on_signal(signals, &stop) => process::exit(1), // second signal: exit immediately
@@ -212,6 +222,15 @@ where
     runtime.shutdown_timeout(BLOCKING_GRACE);
     meridian_control_client::traces::finish(traces::FLUSH_TIMEOUT);
     if outcome.is_ok() {
+        // A supervisor or a successor keeps the network.
+        if !args.supervised && !handover::is_replaced() && !is_restarting() {
+            let deadline = stopped_at.unwrap_or_else(Instant::now)
+                + config.handover_timeout()
+                + config.drain_timeout();
+            let addrs = [config.listen_addrs(), config.site_addrs()].concat();
+            let ports: Vec<_> = addrs.iter().map(SocketAddr::port).collect();
+            delivery::wait_for_delivery(&ports, deadline);
+        }
         tracing::info!("drained");
     }
     if is_restarting() {
@@ -257,8 +276,13 @@ pub(crate) fn run_hold(args: &HoldArgs) -> Result<(), CommandError> {
 }
 
 /// Completes when the time for the drain and the cleanup is over.
-async fn drain_deadline(stop: &CancellationToken, stop_timeout: Duration) {
+async fn drain_deadline(
+    stop: &CancellationToken,
+    stop_timeout: Duration,
+    stopped_at: &mut Option<Instant>,
+) {
     stop.cancelled().await;
+    *stopped_at = Some(Instant::now());
     sleep(stop_timeout).await;
 }
 

@@ -157,6 +157,22 @@ pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
     SockRef::from(stream).set_tcp_notsent_lowat(bytes)
 }
 
+/// The unacknowledged bytes of each TCP socket at one of the local `ports` that has stopped sending.
+pub fn list_closing_queues(ports: &[u16]) -> Vec<u64> {
+    /// `FIN_WAIT1`, `LAST_ACK` and `CLOSING`.
+    const STATES: [&str; 3] = ["04", "09", "0B"];
+    let parse_line = |line: &str| {
+        let mut fields = line.split_ascii_whitespace();
+        let port = u16::from_str_radix(fields.nth(1)?.split_once(':')?.1, 16).ok()?;
+        if !ports.contains(&port) || !STATES.contains(&fields.nth(1)?) {
+            return None;
+        }
+        u64::from_str_radix(fields.next()?.split_once(':')?.0, 16).ok()
+    };
+    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].map(fs::read_to_string);
+    tables.iter().flatten().flat_map(|table| table.lines()).filter_map(parse_line).collect()
+}
+
 /// Ends the connection when sent data is not acknowledged within `timeout`.
 pub fn set_ack_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(timeout))

@@ -159,6 +159,11 @@ pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
     SockRef::from(stream).set_send_buffer_size((bytes as usize).max(128 << 10))
 }
 
+/// Lists none. Without containers, the network outlives the process.
+pub fn list_closing_queues(_ports: &[u16]) -> Vec<u64> {
+    Vec::new()
+}
+
 /// Does nothing: the system's own retransmission timeout applies.
 pub fn set_ack_timeout(_stream: &TcpStream, _timeout: Duration) -> io::Result<()> {
     Ok(())
