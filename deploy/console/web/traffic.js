@@ -120,7 +120,7 @@ export function trafficPage(page, { path: [site = "", firstList, range = "", reg
   summary.showMessage("Connecting to the console…");
   tail.element.hidden = true;
   page.replaceChildren(h("div", { class: "overview" }, h("h1", {}, "Traffic"), h("div", { class: "controls" }, sites.element, regions.element, ranges)),
-    charts.element, h("div", { class: "summary" }, h("h2", {}, "Since the edges started"), summary.element, problem), figures, tail.element);
+    charts.element, h("div", { class: "summary" }, h("h2", {}, "Totals"), summary.element, problem), figures, tail.element);
   on("state cluster", signal, checkKey);
   checkKey();
   followCharts();
