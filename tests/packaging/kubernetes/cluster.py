@@ -72,7 +72,8 @@ def start_control_plane():
     )
     wait_for_command("kubectl", "get", "--raw=/readyz")
     options = [f"--kubeconfig={KUBECONFIG}", "--secure-port=0", "--leader-elect=false"]
-    start_server("kube-scheduler", *options)
+    # If it misses that a volume was bound, its default wait is as long as Helm's timeout.
+    start_server("kube-scheduler", *options, "--pod-max-in-unschedulable-pods-duration=30s")
     start_server("kube-controller-manager", *options, f"--root-ca-file={chain}",
                  "--flex-volume-plugin-dir=/var/lib/plugins")
 

@@ -45,6 +45,7 @@ for name in sys.argv[1:]:
         failed.append(name)
         traceback.print_exc()
         print(attempt("kubectl", "get", "pods", "--output=wide").stdout)
+        print(attempt("kubectl", "events", "--types=Warning").stdout)
         print(attempt(*release.CONSOLE, "status", release.CONTROL).stdout)
         attempt("helm", "uninstall", "meridian")  # the next step must not reuse it
     print(f"{name} {'FAILED' if name in failed else 'passed'} after {time.monotonic() - start:.0f} s")
