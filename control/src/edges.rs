@@ -7,6 +7,7 @@
 //! - [`feed`] the streams to edges · [`delivery`] which purges each edge has applied, exchanged by
 //!   [`ack_gossip`] · [`leases`] which unreachable edges have stopped serving
 //! - [`seed_schedule`] which edge fetches which URLs · [`limit_relay`] shared rate limit counters
+//! - [`site_resets`] when edges that skip versions must purge a site
 
 pub(crate) mod ack_gossip;
 pub(crate) mod delivery;
@@ -19,4 +20,5 @@ pub(crate) mod limit_relay;
 pub(crate) mod peer_directory;
 pub(crate) mod rejections;
 pub(crate) mod seed_schedule;
+pub(crate) mod site_resets;
 mod verdict;

@@ -45,8 +45,8 @@ use tokio_util::task::TaskTracker;
 use crate::edges::delivery::{DeliveryEvent, DeliveryTracker, Member};
 use crate::edges::feed::ap_sites::{SiteTracker, wait_for_sites};
 use crate::edges::leases::Leases;
+use crate::edges::site_resets::read_reset;
 use crate::metrics::ControlMetrics;
-use crate::site_history::revisions::read_reset;
 
 /// Max entries per read from disk.
 const PAGE_SIZE: usize = 1_000;

@@ -10,6 +10,8 @@ use meridian_control_wire::site_purge::read_hosts;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::edges::site_resets::merge_resets;
+
 /// The value of a history register.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Revisions {
@@ -53,21 +55,6 @@ fn loses_host(before: &Value, after: &Value) -> bool {
     let kept = read_hosts(after);
     is_default(before) && !is_default(after)
         || read_hosts(before).iter().any(|host| !kept.contains(host))
-}
-
-/// The last reset in the stored histories of a site.
-pub(crate) fn read_reset<'v>(stored: impl IntoIterator<Item = &'v Value>) -> Option<Value> {
-    let resets =
-        stored.into_iter().filter_map(|one| SiteReset::deserialize(one.get("reset")?).ok());
-    resets.reduce(merge_resets).map(|reset| json!(reset))
-}
-
-/// Concurrent resets make a newer one, because an edge may know either and have missed the other.
-fn merge_resets(one: SiteReset, other: SiteReset) -> SiteReset {
-    if one == other {
-        return one;
-    }
-    SiteReset { at: one.at.max(other.at).saturating_add(1), returns_after: None }
 }
 
 impl Revisions {

@@ -8,6 +8,7 @@
 //! - [`set_cookies`]: the cookies that responses set
 //! - [`top_lists`], [`tails`]: URLs and clients, aggregated and live
 //! - [`targets`]: the requests behind a row of the top list, for outage reports
+//! - [`queries`]: which queries of a path are pages, and which are old versions
 //!
 //! # Invariants
 //! - Nothing here affects a response.

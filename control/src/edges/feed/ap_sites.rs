@@ -18,7 +18,7 @@ use meridian_control_wire::site_history::{HISTORY_PREFIX, RESET_PREFIX};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::site_history::revisions::read_reset;
+use crate::edges::site_resets::read_reset;
 
 /// Sites by key; `None` for a removed one.
 pub(crate) type Sites = BTreeMap<String, Option<Value>>;

@@ -4,9 +4,9 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use meridian_control_wire::traffic::TopList;
+use meridian_control_wire::traffic::{OTHER_NAME, TopList};
 
-use crate::traffic::targets::format_parameter_names;
+use crate::traffic::inputs::find_parameter_name;
 use crate::traffic::top_lists::TopLists;
 
 /// The query of such a file is a version. For others, such as images, it may select the content.
@@ -93,6 +93,16 @@ impl PathQueries {
             && format_parameter_names(query) == format_parameter_names(newest);
         is_replaced.then_some(newest)
     }
+}
+
+/// The names in `query`, such as `?q&page`.
+pub fn format_parameter_names(query: &str) -> String {
+    let mut names = String::new();
+    for parameter in query.split('&').filter(|part| !part.is_empty()) {
+        names.push(if names.is_empty() { '?' } else { '&' });
+        names.push_str(find_parameter_name(parameter).unwrap_or(OTHER_NAME));
+    }
+    names
 }
 
 #[cfg(test)]

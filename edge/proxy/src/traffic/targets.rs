@@ -7,9 +7,8 @@
 use std::collections::HashMap;
 
 use http::{HeaderMap, StatusCode, header};
-use meridian_control_wire::traffic::{Cause, OTHER_NAME, TopList, TopRow};
+use meridian_control_wire::traffic::{Cause, TopList, TopRow};
 
-use crate::traffic::inputs::find_parameter_name;
 use crate::traffic::negotiation::parse_negotiation;
 use crate::traffic::queries::Queries;
 use crate::traffic::top_lists::TopLists;
@@ -193,16 +192,6 @@ pub(crate) fn is_html_type(status: StatusCode, content_type: Option<&[u8]>) -> O
         304 | 429 | 500.. => None,
         _ => Some(false),
     }
-}
-
-/// The names in `query`, such as `?q&page`.
-pub fn format_parameter_names(query: &str) -> String {
-    let mut names = String::new();
-    for parameter in query.split('&').filter(|part| !part.is_empty()) {
-        names.push(if names.is_empty() { '?' } else { '&' });
-        names.push_str(find_parameter_name(parameter).unwrap_or(OTHER_NAME));
-    }
-    names
 }
 
 #[cfg(test)]

@@ -9,10 +9,8 @@ use meridian_control_wire::outage::{
 };
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_proxy::traffic::queries::PathQueries;
-use meridian_edge_proxy::traffic::targets::{
-    Handling, PathTargets, Target, format_parameter_names,
-};
+use meridian_edge_proxy::traffic::queries::{PathQueries, format_parameter_names};
+use meridian_edge_proxy::traffic::targets::{Handling, PathTargets, Target};
 use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
 use tokio::task::coop::consume_budget;
 

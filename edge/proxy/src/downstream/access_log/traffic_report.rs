@@ -14,7 +14,8 @@ use crate::traffic::TrafficSample;
 use crate::traffic::inputs::{MAX_NAME, filter_name};
 use crate::traffic::negotiation::Negotiation;
 use crate::traffic::outcome::Outcome;
-use crate::traffic::targets::{Handling, TargetSample, format_parameter_names, is_html_type};
+use crate::traffic::queries::format_parameter_names;
+use crate::traffic::targets::{Handling, TargetSample, is_html_type};
 use crate::traffic::top_lists::PathNote;
 
 /// Longer URLs are truncated in a live tail.
