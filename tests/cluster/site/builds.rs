@@ -48,7 +48,7 @@ async fn the_spa_preset_serves_an_app_from_its_directory() {
         }
         let index = format!("{dist}/index.html");
         fs::write(&index, "new").unwrap();
-        cluster.run_ok(&["purge", "/index.html"]).await;
+        cluster.run_ok(&["purge", "/index.html", "--wait", "effective", "--timeout", "30s"]).await;
         for path in ["/", "/users/7"] {
             assert_eq!(edge.get(path).await.text(), "new", "{path}");
         }

@@ -77,7 +77,7 @@ async fn explain_seed_and_purge_mean_the_urls_of_visitors() {
     assert!(explained.contains("next    hit"), "{explained}");
     cluster.run_ok(&["seed", "/b"]).await;
     assert!(visit("/b").await.cache_status().contains("hit"));
-    cluster.run_ok(&["purge", "/b"]).await;
+    cluster.run_ok(&["purge", "/b", "--wait", "effective", "--timeout", "30s"]).await;
     visit("/b").await;
     assert_eq!(web.count("/b"), 2);
 }

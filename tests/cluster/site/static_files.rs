@@ -139,7 +139,9 @@ async fn up_serves_a_directory_that_the_control_plane_cannot_name() {
     assert_eq!(visit("/b.txt").await.text(), "app");
     assert_eq!(app.requests("/b.txt")[0].header("host"), site.strip_prefix("http://"));
     fs::write(home.path().join("public/b.txt"), "new").unwrap();
-    assert!(run(&["purge", "/b.txt"]).await.status.success());
+    assert!(
+        run(&["purge", "/b.txt", "--wait", "effective", "--timeout", "30s"]).await.status.success()
+    );
     assert_eq!(visit("/b.txt").await.text(), "new");
 
     let refused = run(&["site", "put", "default", file]).await;

@@ -118,7 +118,7 @@ def check_switched_link(stage):
     (stage.folder / "two/a.txt").write_text("two")
     (stage.folder / "next").symlink_to("two")
     (stage.folder / "next").rename(stage.root)
-    stage.run_meridian("purge", "/a.txt", "--dir", "up")
+    stage.run_meridian("purge", "/a.txt", "--wait", "effective", "--timeout", "30s", "--dir", "up")
     yield from compare_case(stage.peers, [stage.up, stage.origin], Case("/a.txt"))
     shutil.rmtree(old)
     yield from compare_case(stage.peers, stage.directories, Case("/a.txt?deleted"))
