@@ -139,6 +139,6 @@ def check_volumes():
         release.upgrade(values)
         wait_until("fewer volumes", lambda: len(list_volumes()) == 2, pause=3)
     assert traffic.refetched_share <= 0.1
-    run("kubectl", "delete", "pod", "edge-fra-1")
+    release.delete_objects("pods", "--field-selector=metadata.name=edge-fra-1")
     release.wait_for_health()
     assert "detail=disk" in traffic.client.fetch("/page/99").getheader("cache-status")

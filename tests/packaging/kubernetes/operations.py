@@ -124,7 +124,7 @@ def check_lost_replica():
         release.wait_for_health()
         assert run(*volume) != lost
         # The majority now depends on the new one.
-        run("kubectl", "delete", "pod", "control-2")
+        release.delete_objects("pods", "--field-selector=metadata.name=control-2")
         release.wait_for_health()
 
 
@@ -138,7 +138,7 @@ def check_backup():
         release.run_shell(f"{restore} --replace")
     with Traffic(has_purges=False):  # there is no replica to accept them
         for kinds in ["pods", "pvc,pods"]:
-            run("kubectl", "delete", kinds, "--selector=app.kubernetes.io/component=control")
+            release.delete_objects(kinds, "--selector=app.kubernetes.io/component=control")
             release.wait_for_health()
             if "pvc" in kinds:
                 expect_failure("not_found", *CONSOLE, "config", "get", "notes/a", CONTROL)

@@ -111,6 +111,17 @@ def wait_for_pods():
     wait_until("the pods", is_settled, seconds=600, pause=3)
 
 
+def delete_objects(kinds, selector):
+    """kubectl's own wait can hang if an object returns at once under the same name."""
+    def list_ids():
+        return {one["metadata"]["uid"] for one in list_objects(kinds, selector)}
+
+    old = list_ids()
+    assert old, (kinds, selector)
+    run("kubectl", "delete", kinds, selector, "--wait=false")
+    wait_until("the deletion", lambda: old.isdisjoint(list_ids()), seconds=600, pause=1)
+
+
 def is_rolled_out(workload):
     status = workload["status"]
     counts = {status.get(key, 0) for key in ["replicas", "updatedReplicas", "readyReplicas"]}
