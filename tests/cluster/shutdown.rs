@@ -1,5 +1,7 @@
 //! `up` never leaves anything behind.
 
+use std::net::SocketAddr;
+
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::Cluster;
@@ -11,7 +13,7 @@ use meridian_tests::process::{IS_PORTABLE, Process, Signal, send_signal};
 use meridian_tests::site::Site;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 
 #[tokio::test]
 async fn ctrl_c_leaves_no_process_and_no_port() {
@@ -135,25 +137,46 @@ async fn a_stopping_node_waits_for_the_end_of_a_slow_download() {
     for (address, node) in
         [(site, &mut front.process), (edge.address().parse().unwrap(), edge.process())]
     {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.set_recv_buffer_size(4 << 10).unwrap();
-        let mut stream = socket.connect(address).await.unwrap();
-        stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
-        stream.read_u8().await.unwrap();
-        node.signal(Signal::TERM);
-        eventually("it waits", WAIT_TIMEOUT, async || {
-            let log = node.stderr();
-            let is_waiting = IS_PORTABLE || log.contains("waiting for clients to receive");
-            assert!(is_waiting || !log.contains("drained"), "{log}");
-            is_waiting.then_some(())
-        })
-        .await;
+        let mut stream = stop_during_download(address, node).await;
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
         assert!(response.ends_with(&body));
         let ended = node.wait().await;
         assert!(ended.status.success() && !ended.stderr.contains("exiting before"), "{ended:?}");
     }
+}
+
+#[tokio::test]
+async fn a_second_signal_ends_the_wait_for_a_slow_download() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/", ok("x".repeat(32 << 10)));
+    let mut edge =
+        EdgeProcess::start(&origin, |edge| edge.accept.drain_timeout = HumanDuration::secs(600))
+            .await;
+    let _stream = stop_during_download(edge.address().parse().unwrap(), edge.process()).await;
+    if !IS_PORTABLE {
+        edge.process().signal(Signal::TERM);
+    }
+    let ended = edge.process().wait().await;
+    assert_eq!(ended.status.code(), Some(i32::from(!IS_PORTABLE)), "{ended:?}");
+}
+
+/// Stops `node`, and returns once it waits for a client that has only read one byte.
+async fn stop_during_download(address: SocketAddr, node: &mut Process) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(4 << 10).unwrap();
+    let mut stream = socket.connect(address).await.unwrap();
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+    stream.read_u8().await.unwrap();
+    node.signal(Signal::TERM);
+    eventually("it waits", WAIT_TIMEOUT, async || {
+        let log = node.stderr();
+        let is_waiting = IS_PORTABLE || log.contains("waiting for clients to receive");
+        assert!(is_waiting || !log.contains("drained"), "{log}");
+        is_waiting.then_some(())
+    })
+    .await;
+    stream
 }
 
 #[tokio::test]

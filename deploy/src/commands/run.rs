@@ -229,7 +229,7 @@ where
                 + config.drain_timeout();
             let addrs = [config.listen_addrs(), config.site_addrs()].concat();
             let ports: Vec<_> = addrs.iter().map(SocketAddr::port).collect();
-            delivery::wait_for_delivery(&ports, deadline);
+            run_until_signal(delivery::wait_for_delivery(&ports, deadline))?;
         }
         tracing::info!("drained");
     }
@@ -238,6 +238,18 @@ where
         return Err(upgrade::exec_binary());
     }
     outcome
+}
+
+/// Runs a last step after the node's runtime has ended. A further stop signal still ends the process.
+fn run_until_signal(step: impl Future<Output = ()>) -> Result<(), CommandError> {
+    runtime(1)?.block_on(async {
+        let mut signals = Signals::new(|| {})?;
+        tokio::select! {
+            biased; // a step with nothing to wait for succeeds
+            () = step => Ok(()),
+            _ = signals.recv() => process::exit(1),
+        }
+    })
 }
 
 /// Fails if another process listens on `address`. Nodes could share it, but each would then get

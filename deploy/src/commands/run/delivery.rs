@@ -1,10 +1,10 @@
 //! Delays the exit while the kernel still sends the ends of responses from closed sockets. A container's
 //! network ends with its process, and those clients would wait until their timeout.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use meridian_control_node::sys::platform;
+use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -15,7 +15,7 @@ const MAX_IDLE_POLLS: u32 = 100;
 const MAX_CLOSING_BYTES: u64 = 128;
 
 /// Waits for the clients of `ports`, at most until `deadline`.
-pub(super) fn wait_for_delivery(ports: &[u16], deadline: Instant) {
+pub(super) async fn wait_for_delivery(ports: &[u16], deadline: Instant) {
     let count_bytes = || {
         let queues = platform::list_closing_queues(ports).into_iter();
         queues.filter(|bytes| *bytes > MAX_CLOSING_BYTES).sum()
@@ -25,20 +25,21 @@ pub(super) fn wait_for_delivery(ports: &[u16], deadline: Instant) {
         return;
     }
     tracing::info!(bytes, "waiting for clients to receive the last responses");
-    let bytes = poll_while_shrinking(bytes, || {
-        thread::sleep(deadline.checked_duration_since(Instant::now())?.min(POLL_INTERVAL));
+    let bytes = poll_while_shrinking(bytes, async || {
+        sleep(deadline.checked_duration_since(Instant::now())?.min(POLL_INTERVAL)).await;
         Some(count_bytes())
-    });
+    })
+    .await;
     if bytes > 0 {
         tracing::warn!(bytes, "exiting before clients have received the last responses");
     }
 }
 
 /// Returns the bytes that are left. `poll` returns `None` when the time is over.
-fn poll_while_shrinking(mut bytes: u64, mut poll: impl FnMut() -> Option<u64>) -> u64 {
+async fn poll_while_shrinking(mut bytes: u64, mut poll: impl AsyncFnMut() -> Option<u64>) -> u64 {
     let mut idle_polls = 0;
     while bytes > 0 && idle_polls < MAX_IDLE_POLLS {
-        let Some(left) = poll() else { break };
+        let Some(left) = poll().await else { break };
         idle_polls = if left < bytes { 0 } else { idle_polls + 1 };
         bytes = left;
     }
@@ -49,11 +50,11 @@ fn poll_while_shrinking(mut bytes: u64, mut poll: impl FnMut() -> Option<u64>) -
 mod tests {
     use super::*;
 
-    #[test]
-    fn waits_for_slow_clients_but_not_for_stalled_ones() {
+    #[tokio::test]
+    async fn waits_for_slow_clients_but_not_for_stalled_ones() {
         for (polls_per_byte, max_polls, want) in [(90, 999, 0), (110, 999, 3), (90, 100, 2)] {
             let mut polls = (1..max_polls).map(|poll| 3 - poll / polls_per_byte);
-            assert_eq!(poll_while_shrinking(3, || polls.next()), want);
+            assert_eq!(poll_while_shrinking(3, async || polls.next()).await, want);
         }
     }
 }
