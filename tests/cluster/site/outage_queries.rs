@@ -93,4 +93,11 @@ async fn a_seed_does_not_replace_a_page_by_another_format() {
         let reply = Client::get_with(&url, &[("accept", accept)]).await;
         assert_eq!((reply.is_hit(), reply.header("content-type")), (true, Some(accept)), "{path}");
     }
+
+    // Nor the other format by a page, if a client has cached it since a browser's visit.
+    let url = format!("{site}/a");
+    cluster.run_ok(&["purge", "--url", &url, "--wait", "effective"]).await;
+    Client::get(&url).await;
+    cluster.run_ok(&["seed", "/a"]).await;
+    assert_eq!(Client::get(&url).await.header("content-type"), Some("application/json"));
 }

@@ -118,7 +118,9 @@ pub async fn prefetch_url(core: &Arc<Core>, task: &SeedTask) -> SeedOutcome {
             result => result
                 .map_err(|failed| failed.unwrap_or_else(|| transient_failure("it was not cached"))),
         };
-        if !force && result.is_ok() && url.sha256.is_none() && fetcher.hides_page(&headers) {
+        // A response that a client has cached stays: it has the format that this client needs.
+        let is_fetched = matches!(result, Ok((_, _, true)));
+        if !force && is_fetched && url.sha256.is_none() && fetcher.hides_page(&headers) {
             headers.insert(header::ACCEPT, HeaderValue::from_static(ACCEPT_PAGE));
             continue;
         }
