@@ -259,7 +259,11 @@ impl EdgeCounters {
             let known = self.ttls.entry(job.key).or_default();
             *known = ttl.max(*known);
         }
-        let claimed = self.record_claim(response.claim);
+        let claimed = self.record_claim(match response.claim {
+            // A fallback after the shared fetch has failed, which edges count as a miss too.
+            CacheClaim::Collapsed(reason) if response.stale => CacheClaim::Forwarded(reason),
+            claim => claim,
+        });
         let is_complete = response.status == StatusCode::OK;
         match job.size {
             Some(size) if is_complete && size != response.bytes => {
@@ -436,6 +440,17 @@ mod tests {
         assert_eq!(kinds, ["connect", "timeout", "wrong-size", "status-404", "status-502"]);
         assert_eq!(tally.total_latency().len(), 3);
         assert_eq!(tally.latency.each_ref().map(hdrhistogram::Histogram::len), [1, 1, 1, 0]);
+    }
+
+    #[test]
+    fn a_fallback_after_a_shared_fetch_is_no_hit() {
+        for (stale, hits) in [(false, 1), (true, 0)] {
+            let mut tally = EdgeCounters::new();
+            let shared = answer(200, 7, CacheClaim::Collapsed(ForwardReason::Stale));
+            let response = shared.map(|response| ResponseSummary { stale, ..response });
+            tally.record(&job(1, None), took(Duration::ZERO), response);
+            assert_eq!((tally.served, tally.collapsed, tally.window.hits), (1, hits, hits));
+        }
     }
 
     #[test]
