@@ -12,6 +12,10 @@ start_report() {
     mkdir -p "$reports"
     touch "$reports/times.tsv" "$reports/failed"
     trap print_summary EXIT
+    # Otherwise the summary would see the exit code of the last finished command.
+    trap 'exit 129' HUP
+    trap 'exit 130' INT
+    trap 'exit 143' TERM
 }
 
 # Runs a command, and records its output, its time and whether it failed. It is never repeated.

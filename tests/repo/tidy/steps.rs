@@ -36,6 +36,12 @@ fn failures_and_skips_in_ci_make_the_run_red() {
 }
 
 #[test]
+fn an_interrupted_run_does_not_report_success() {
+    let (is_green, output) = run_steps("step one kill $$; step two true", false);
+    assert!(!is_green && output.contains("FAILED") && !output.contains("passed"), "{output}");
+}
+
+#[test]
 fn a_failed_cheap_check_ends_the_run() {
     let rows = [
         // first step, green, the next one runs
