@@ -173,6 +173,7 @@ run_release_part() { # PART
             step "seed ${1#seed-}" test_seed "${1#seed-}"
             ;;
         simulation-*)
+            local simulator=(tests/simulation/run --optimised)
             step "simulation, part ${1#simulation-}" run_simulations 264 72 "${1#simulation-}"
             step "broken simulations, part ${1#simulation-}" run_broken_simulations "${consistency_modes[${1#simulation-} - 1]}"
             ;;
