@@ -64,7 +64,10 @@ test_over_tls() { # VARIABLE=VALUE
 # Only the tests that use a seed: property tests, the generated requests of `http`, and the steps in an outage.
 test_seed() { # SEED
     local test_targets=(--lib --test config)
-    PROPTEST_RNG_SEED=$1 PROPTEST_CASES=1024 run_tests
+    # These cases are large, so 1,024 would come close to the timeout of a test.
+    local slow=full_disks_lose_and_repeat_nothing
+    PROPTEST_RNG_SEED=$1 PROPTEST_CASES=1024 run_tests --skip "$slow"
+    PROPTEST_RNG_SEED=$1 PROPTEST_CASES=128 run_tests "$slow"
     test_targets=(--test http)
     MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$1 run_tests reports::explain:: outage::report:: hostile::fuzzing:: matrix:: privacy::
     test_targets=(--test cluster)
