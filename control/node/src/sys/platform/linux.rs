@@ -3,6 +3,7 @@
 mod alarm;
 mod memory;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
@@ -157,17 +158,21 @@ pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
     SockRef::from(stream).set_tcp_notsent_lowat(bytes)
 }
 
-/// The unacknowledged bytes of each TCP socket at one of the local `ports` that has stopped sending.
-pub fn list_closing_queues(ports: &[u16]) -> Vec<u64> {
+/// The unacknowledged bytes of each TCP socket at one of the local `ports` that has stopped sending,
+/// by its pair of addresses.
+pub fn list_closing_queues(ports: &[u16]) -> BTreeMap<String, u64> {
     /// `FIN_WAIT1`, `LAST_ACK` and `CLOSING`.
     const STATES: [&str; 3] = ["04", "09", "0B"];
     let parse_line = |line: &str| {
         let mut fields = line.split_ascii_whitespace();
-        let port = u16::from_str_radix(fields.nth(1)?.split_once(':')?.1, 16).ok()?;
-        if !ports.contains(&port) || !STATES.contains(&fields.nth(1)?) {
+        let local = fields.nth(1)?;
+        let remote = fields.next()?;
+        let port = u16::from_str_radix(local.split_once(':')?.1, 16).ok()?;
+        if !ports.contains(&port) || !STATES.contains(&fields.next()?) {
             return None;
         }
-        u64::from_str_radix(fields.next()?.split_once(':')?.0, 16).ok()
+        let bytes = u64::from_str_radix(fields.next()?.split_once(':')?.0, 16).ok()?;
+        Some((format!("{local} {remote}"), bytes))
     };
     let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].map(fs::read_to_string);
     tables.iter().flatten().flat_map(|table| table.lines()).filter_map(parse_line).collect()

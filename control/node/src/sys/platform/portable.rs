@@ -3,6 +3,7 @@
 //! Those programs run only at startup and in commands, never for a request. A value that would need
 //! them more often is `None`.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
@@ -160,8 +161,8 @@ pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
 }
 
 /// Lists none. Without containers, the network outlives the process.
-pub fn list_closing_queues(_ports: &[u16]) -> Vec<u64> {
-    Vec::new()
+pub fn list_closing_queues(_ports: &[u16]) -> BTreeMap<String, u64> {
+    BTreeMap::new()
 }
 
 /// Does nothing: the system's own retransmission timeout applies.
