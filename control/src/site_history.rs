@@ -40,7 +40,7 @@ pub(crate) struct History<'c> {
     /// The precondition of the next write in `cp` mode.
     condition: Condition,
     /// The writes that the next write replaces in `ap` mode.
-    observed: Option<Vector>,
+    pub(crate) observed: Option<Vector>,
     _lock: Option<MutexGuard<'c, ()>>,
 }
 

@@ -25,7 +25,7 @@ use meridian_control_tls::site_tls::TLS_PREFIX as SECRETS;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{NewValue, SingleValue};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::auth::site_tokens::check_write;
 use crate::api::conditions::parse_cp_condition;
@@ -189,7 +189,9 @@ pub(super) async fn delete_value(call: Call<'_>) -> Result<ApiResponse, ApiError
     let by = context.tokens.authorize(headers, Scope::Config)?;
     check_writable(key)?;
     let condition = parse_cp_condition(headers)?;
-    let change = RegisterChange { key: key.to_owned(), value: None, condition, by: by.clone() };
+    let erased = SiteRecorder::begin_erase(context, key).await?;
+    let value = erased.as_ref().map(|history| json!(history.revisions));
+    let change = RegisterChange { key: key.to_owned(), value, condition, by: by.clone() };
     let recorder = SiteRecorder::begin(context, key).await?;
     let revision =
         context.store(DataClass::Config).change_register(change).await.map_err(store_error)?;

@@ -24,7 +24,7 @@ use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{
     NewValue, Register as RegisterView, Sibling, SiblingValues, SingleValue,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::api::auth::site_tokens::check_write;
 use crate::api::conditions::{RequestCondition, parse_condition};
@@ -81,8 +81,15 @@ pub(super) async fn delete_value(store: &ApStore, call: Call<'_>) -> Result<ApiR
     let Call { context, name: key, request, level, .. } = call;
     check_key(key)?;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
-    let precondition = to_precondition(parse_condition(request.headers())?)?;
-    let write = RegisterWrite { key, value: None, precondition, grant };
+    let mut precondition = to_precondition(parse_condition(request.headers())?)?;
+    let erased = SiteRecorder::begin_erase(context, key).await?;
+    let mut value = None;
+    if let Some(history) = &erased {
+        value = Some(ValidatedValue { value: json!(history.revisions), plaintext: None });
+        // Unlike a deletion, a write replaces only the values that it names.
+        precondition.observed = precondition.observed.or_else(|| history.observed.clone());
+    }
+    let write = RegisterWrite { key, value, precondition, grant };
     write_register(context, store, write, level).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }

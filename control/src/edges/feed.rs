@@ -424,11 +424,14 @@ impl StreamWriter {
         if self.sites.is_some() {
             return Ok(());
         }
-        for (key, _) in self.broadcaster.store.sites(self.sent_seq) {
+        for (key, current) in self.broadcaster.store.sites(self.sent_seq) {
             let Some(site) = key.strip_prefix("site/") else { continue };
             let read = self.broadcaster.config_store.register(&format!("{HISTORY_PREFIX}{site}"));
             let history = read.await.map_err(|_unreadable| Some(ByeReason::Broken))?;
-            if let Some(reset) = history.and_then(|stored| read_reset(&stored.value)) {
+            let Some(history) = history.as_ref().and_then(|stored| stored.value.as_ref()) else {
+                continue;
+            };
+            if let Some(reset) = read_reset(&[history], current.as_ref()) {
                 write_site_frames([(format!("{RESET_PREFIX}{site}"), Some(reset))], cursor, out);
             }
         }

@@ -6,11 +6,10 @@
 use meridian_control_tls::encrypted_sites::reencrypt_secrets;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::site_history::SiteReset;
-use meridian_control_wire::site_purge::read_hosts;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::edges::site_resets::merge_resets;
+use crate::edges::site_resets::{advance_reset, merge_resets, needs_reset};
 
 /// The value of a history register.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -49,14 +48,6 @@ impl Record {
     }
 }
 
-/// Whether purges of the site `before` may name a host that does not lead to the site `after`.
-fn loses_host(before: &Value, after: &Value) -> bool {
-    let is_default = |site: &Value| site.get("default") == Some(&Value::Bool(true));
-    let kept = read_hosts(after);
-    is_default(before) && !is_default(after)
-        || read_hosts(before).iter().any(|host| !kept.contains(host))
-}
-
 impl Revisions {
     /// The union of stored histories.
     pub(crate) fn merge<'v>(stored: impl IntoIterator<Item = &'v Value>) -> Self {
@@ -81,13 +72,23 @@ impl Revisions {
     /// the site then, but one that skips versions cannot see the cause.
     pub(crate) fn record_reset(&mut self, site: &Value, now_ms: u64) {
         let Some(last) = self.records.last() else { return };
-        if last.parse_value().is_none_or(|before| loses_host(&before, site)) {
-            let previous = self.reset.map_or(0, |reset| reset.at);
-            self.reset = Some(SiteReset {
-                at: now_ms.max(previous.saturating_add(1)),
-                returns_after: last.site.is_none().then_some(previous),
-            });
+        if needs_reset(last.parse_value().as_ref(), site) {
+            self.reset = Some(advance_reset(self.reset, last.site.is_none(), now_ms));
         }
+    }
+
+    /// Drops all revisions, but keeps the reset for edges that have not received it.
+    pub(crate) fn erase(&mut self, now_ms: u64) {
+        let mut reset = self.reset;
+        // Nothing will show later that the site was removed, so its return is recorded now.
+        if self.records.last().is_some_and(|last| last.site.is_none()) {
+            reset = Some(advance_reset(reset, true, now_ms));
+        }
+        *self = Self { reset, ..Self::default() };
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.newest == 0 && self.reset.is_none()
     }
 
     /// Adds `record` with the next number.

@@ -6,11 +6,21 @@ use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::harness::{Answer, CONFIGURER, FakeEdge, Replica, ask, count, eventually};
+use crate::harness::{
+    Answer, CONFIGURER, FakeEdge, Replica, ask, count, eventually, is_ordered_elsewhere,
+};
 use crate::secrets::modes;
 use crate::stream_client::Listening;
 
 const SITE: &str = "/v1/config/site/shop";
+
+/// Each way that sites and purges can reach an edge.
+fn list_mixed_modes() -> &'static [&'static str] {
+    if is_ordered_elsewhere() {
+        return &["cp"];
+    }
+    &["cp", "ap", "purges=ap,config=cp", "purges=cp,config=ap"]
+}
 
 fn build_site(days: u32) -> Value {
     json!({"hosts": ["shop.example"], "origins": ["o"], "stale_max": format!("{days}d")})
@@ -158,7 +168,7 @@ async fn both_sides_of_a_partition_stay_in_the_history() {
 
 #[tokio::test]
 async fn a_snapshot_reports_a_lost_host_that_the_history_no_longer_has() {
-    for mode in ["cp", "ap", "purges=ap,config=cp", "purges=cp,config=ap"] {
+    for mode in list_mixed_modes() {
         let mut replica = Replica::start_with(|config| {
             config.consistency = mode.parse().unwrap();
             config.journal.keep = count(2);
@@ -185,12 +195,70 @@ async fn a_snapshot_reports_a_lost_host_that_the_history_no_longer_has() {
                     Frame::Config { key, .. } => has_reset |= key == "site_reset/shop",
                     Frame::SnapBegin { .. } => break,
                     // Every stream begins with all sites there.
-                    Frame::Op { .. } if mode == "purges=cp,config=ap" => break,
+                    Frame::Op { .. } if *mode == "purges=cp,config=ap" => break,
                     other => panic!("{mode}: {other:?}"),
                 }
             }
             assert_eq!(has_reset, hosts.len() == 2, "{mode}");
         }
         replica.stop().await;
+    }
+}
+
+/// What happens to the history after a site has lost a host.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Loss {
+    Erased,
+    /// Between the removal of the site and its return.
+    ErasedWhileRemoved,
+    /// The state after a crash between the writes of the site and of its history.
+    Unwritten,
+}
+
+/// The reset of the site that a new stream reports.
+async fn read_reset(at: SocketAddr, edge: &FakeEdge) -> Option<Value> {
+    let (frames, _) = Listening::open(at, edge, None).await.until_bookmark().await;
+    frames.into_iter().find_map(|frame| match frame {
+        Frame::Config { key, value, .. } if key == "site_reset/shop" => value,
+        _ => None,
+    })
+}
+
+#[tokio::test]
+async fn a_lost_host_is_reported_without_its_revision() {
+    let history = "/v1/config/site_history/shop";
+    let aliased = json!({"hosts": ["shop.example", "alias.example"], "origins": ["o"]});
+    for mode in list_mixed_modes() {
+        for loss in [Loss::Erased, Loss::ErasedWhileRemoved, Loss::Unwritten] {
+            let replica =
+                Replica::start_with(|config| config.consistency = mode.parse().unwrap()).await;
+            let at = replica.address;
+            let edge = FakeEdge::start(at, "fra-1", "fra").await;
+            if loss == Loss::Unwritten {
+                put_site(at, build_site(1)).await;
+                assert_eq!(send(at, "DELETE", history).await.status, 204);
+                let record = json!({"revision": 1, "site": aliased.to_string()});
+                let old = json!({"value": {"records": [record], "newest": 1}});
+                let answer = ask(at, "PUT", history).bearer(CONFIGURER).body(old).send().await;
+                assert_eq!(answer.status, 200, "{answer:?}");
+            } else {
+                put_site(at, aliased.clone()).await;
+                assert_eq!(read_reset(at, &edge).await, None, "{mode}");
+                if loss == Loss::ErasedWhileRemoved {
+                    send(at, "DELETE", SITE).await;
+                    assert_eq!(send(at, "DELETE", history).await.status, 204);
+                    assert_eq!(send(at, "GET", "/v1/sites/shop/history").await.status, 404);
+                }
+                put_site(at, build_site(1)).await;
+                assert_eq!(send(at, "DELETE", history).await.status, 204);
+                let stored = send(at, "GET", "/v1/config?secrets=stored").await;
+                assert!(!stored.text().contains("alias.example"), "{mode}: {stored:?}");
+            }
+            let reset = read_reset(at, &edge).await;
+            assert!(reset.is_some(), "{mode}, {loss:?}");
+            // Otherwise each new connection would purge the site again.
+            assert_eq!(read_reset(at, &edge).await, reset, "{mode}, {loss:?}");
+            replica.stop().await;
+        }
     }
 }

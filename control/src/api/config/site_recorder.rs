@@ -9,6 +9,7 @@ use meridian_config::timestamp;
 use meridian_control_node::sys;
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
+use meridian_control_wire::site_history::HISTORY_PREFIX;
 use serde_json::Value;
 
 use crate::api::consistency::store_error;
@@ -57,6 +58,21 @@ impl<'c> SiteRecorder<'c> {
         let mut recorder = Self::open(context, site).await?;
         recorder.save_current().await;
         Ok(Some(recorder))
+    }
+
+    /// Opens a recorder and erases its revisions in memory. Call before deleting the register `key`,
+    /// and write the result in its place. `None`: `key` is no history, or nothing of it must stay.
+    pub(in crate::api) async fn begin_erase(
+        context: &'c Context,
+        key: &'c str,
+    ) -> Result<Option<History<'c>>, ApiError> {
+        let Some(site) = key.strip_prefix(HISTORY_PREFIX) else { return Ok(None) };
+        let mut history = Self::open(context, site).await?.history;
+        history.revisions.erase(sys::millis(sys::wall()));
+        if history.revisions.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(history))
     }
 
     /// Adds the site's current value to the stored history if it is missing. Call before a write,

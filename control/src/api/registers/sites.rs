@@ -288,7 +288,7 @@ pub(in crate::api) async fn import_history(
     let by = context.tokens.authorize(request.headers(), Scope::Config)?;
     let NewValue { value } = read_json(context, request).await?;
     let revisions = Revisions::merge([&value]);
-    if revisions.newest == 0 || site.parse::<SiteName>().is_err() {
+    if revisions.is_empty() || site.parse::<SiteName>().is_err() {
         let detail = format!("{key} must be the history of a site, from `meridian backup`");
         return Err(ApiError::new(ErrorCode::InvalidValue, detail));
     }

@@ -39,7 +39,18 @@ impl SiteTracker {
     /// Returns all sites, and marks them as sent.
     pub(crate) fn take_all(&mut self) -> Sites {
         self.sent = Registers::default();
-        self.take_changes()
+        let mut sites = self.take_changes();
+        // Only here: later, a site without its history is usually just the first of the two writes.
+        let mut resets = Sites::new();
+        for (key, current) in &sites {
+            let Some(site) = key.strip_prefix("site/") else { continue };
+            let histories = list_values(&self.sent, &format!("{HISTORY_PREFIX}{site}"));
+            if let Some(reset) = read_reset(&histories, current.as_ref()) {
+                resets.insert(format!("{RESET_PREFIX}{site}"), Some(reset));
+            }
+        }
+        sites.extend(resets);
+        sites
     }
 
     /// Returns the changed sites, and marks them as sent.
@@ -61,6 +72,12 @@ pub(crate) async fn wait_for_sites(tracker: &mut Option<SiteTracker>) {
     }
 }
 
+/// The concurrent values of a register.
+fn list_values<'r>(registers: &'r Registers, key: &str) -> Vec<&'r Value> {
+    let Some(register) = registers.get(key) else { return Vec::new() };
+    register.siblings().iter().filter_map(|write| write.value.as_ref()).collect()
+}
+
 /// The sites and resets whose effective value, which `merge` computes, differs between `before` and `now`.
 fn find_changes(
     before: &Registers,
@@ -70,9 +87,7 @@ fn find_changes(
     let change = |key: &String| {
         let read = |all: &Registers| all.get(key).map(|register| merge(key, register));
         if let Some(site) = key.strip_prefix(HISTORY_PREFIX) {
-            let [old, new] = [before, now].map(|all| {
-                read_reset(all.get(key)?.siblings().iter().filter_map(|write| write.value.as_ref()))
-            });
+            let [old, new] = [before, now].map(|all| read_reset(&list_values(all, key), None));
             return (old != new).then(|| (format!("{RESET_PREFIX}{site}"), new));
         }
         if !is_sent_to_edges(key) {
