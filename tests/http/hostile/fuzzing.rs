@@ -237,7 +237,16 @@ async fn converse(url: &str, rng: &mut StdRng, said: &Conversation) -> Vec<RawRe
             return Vec::new();
         }
     }
-    client.read_until_idle().await
+    // Valid requests get a response however busy the machine is. Only the others may go unanswered.
+    let mut answered = Vec::new();
+    for _ in &said.sound {
+        match client.next_event().await {
+            RawEvent::Response(answer) => answered.push(answer),
+            RawEvent::End(_) => return answered,
+        }
+    }
+    answered.extend(client.read_until_idle().await);
+    answered
 }
 
 /// Runs all conversations, and returns the number of answers from the origin.
