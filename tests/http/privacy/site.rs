@@ -322,6 +322,11 @@ impl Site {
         let failure_ttl = if self.remembers_failures { "1h" } else { "0s" };
         let wait = if self.serves_stale_early { "10ms" } else { "1h" };
         lines.push(format!("failure_ttl = {failure_ttl:?}\nserve_stale_after = {wait:?}"));
+        let has_negative = self.settings.iter().any(|line| line.starts_with("negative"));
+        if self.remembers_failures && !has_negative {
+            // origin-failures.md: a cached 5xx has its own TTL, which a slow run would outlast.
+            lines.push("negative = { 404 = '3s', 410 = '3s', 5xx = '1h' }".to_owned());
+        }
         lines.extend(self.settings.iter().map(|line| (*line).to_owned()));
         if let Some(Function { paths, guards, guarded_prefix, style, key_url, caching }) =
             &self.function
