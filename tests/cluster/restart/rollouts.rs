@@ -154,6 +154,9 @@ async fn a_stage_survives_a_restart_and_an_edge_that_missed_its_end_purges_its_d
     for (end, want) in [("abort", "Bob"), ("promote", "Ann")] {
         let path = format!("/{end}");
         stage_site(&world, "new", "ttl = '1h'", "fra").await;
+        // An edge serves a stage before it has recorded it, and purges the site if it is killed in
+        // between. It acknowledges a later purge only afterwards.
+        world.control.purge_everywhere(&json!({"tag": "none"})).await;
         world.origin.script(&path, ok("Ann"));
         world.keep(&world.cluster.edge("fra"), &[&path]).await;
         world.origin.script(&path, ok("Bob"));
