@@ -83,6 +83,8 @@ struct State {
     records: VecDeque<QueuedRecord>,
     /// Total bytes of `records`.
     cost: u64,
+    /// Total bytes of the records that the writer has taken, but not committed.
+    uncommitted_cost: u64,
     /// The newest record of each key that is not in the index yet.
     pending: HashMap<u64, Pending>,
     last_ticket: u64,
@@ -251,6 +253,9 @@ impl WriteQueue {
     /// commit.
     pub(crate) fn next_command(&self, is_committed: bool) -> WriterCommand {
         let mut state = self.lock();
+        if is_committed {
+            state.uncommitted_cost = 0;
+        }
         loop {
             if !state.clears.is_empty() {
                 if state.records.is_empty() {
@@ -268,6 +273,7 @@ impl WriteQueue {
             if let Some(queued) = state.records.pop_front() {
                 state.cost -= queued.cost;
                 if state.is_pending(queued.hash, queued.ticket) {
+                    state.uncommitted_cost += queued.cost;
                     return WriterCommand::Write(queued);
                 }
                 continue;
@@ -303,6 +309,12 @@ impl WriteQueue {
     /// Bytes of queued records.
     pub(crate) fn cost(&self) -> u64 {
         self.lock().cost
+    }
+
+    /// Bytes of the records that a crash would lose: those in the queue, and those being written.
+    pub(crate) fn unwritten_cost(&self) -> u64 {
+        let state = self.lock();
+        state.cost + state.uncommitted_cost
     }
 
     pub(crate) fn is_loaded(&self) -> bool {

@@ -72,7 +72,7 @@ pub struct DiskStats {
     pub dropped: u64,
     /// Failed operations and corrupt records since the process started.
     pub errors: u64,
-    /// Bytes queued for writing.
+    /// Bytes that are queued or being written.
     pub queue: u64,
     /// The current state.
     pub state: DiskState,
@@ -395,7 +395,7 @@ impl DiskStore {
             read: counters.read.load(Ordering::Relaxed),
             dropped: counters.dropped.load(Ordering::Relaxed),
             errors: counters.errors.load(Ordering::Relaxed),
-            queue: self.queue.cost(),
+            queue: self.queue.unwritten_cost(),
             state: match error {
                 Some(why) => DiskState::Off(why),
                 None if self.queue.is_closed() => DiskState::Off("it has stopped".to_owned()),

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Condvar, Mutex};
+use std::thread;
 
 use rustix::io::Errno;
 
@@ -98,6 +99,23 @@ fn a_failed_write_costs_its_records_and_writing_goes_on_later() {
         assert!(is_there(&content, "later", &[100]) && !content.contains(b"replaced"));
         assert_eq!(is_there(&content, "first", &[100]), errno == Errno::IO);
     }
+}
+
+#[test]
+fn a_record_counts_as_waiting_until_it_is_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let (files, content) = faulty(folder.path());
+    let blocked_writes = files.writes.lock().unwrap();
+    write(&content, "slow", &[100]);
+    while content.queued_bytes() > 0 {
+        thread::yield_now(); // until the writer has taken it
+    }
+    let during = content.stats();
+    drop(blocked_writes);
+    content.flush();
+    let after = content.stats();
+    assert!(during.objects == 0 && during.queue >= 100, "{during:?}");
+    assert_eq!((after.objects, after.queue), (1, 0));
 }
 
 #[test]
