@@ -130,8 +130,9 @@ pub struct Site {
     /// How long a failed fetch (a 5xx or no response) answers further requests for the same URL, so
     /// that a failing URL causes one origin request per period. After an incomplete body, requests
     /// get a stale response for this long, if there is one. A 5xx counts only if its request had no
-    /// cookie or other credential. A refused connection costs the origin nothing, and is remembered
-    /// for at most 250ms.
+    /// cookie or other credential, and if it is not cached: to cover one without a TTL, leave `5xx`
+    /// out of `negative`. A refused connection costs the origin nothing, and is remembered for at
+    /// most 250ms.
     /// Range: 0s to 1h.
     /// Default: `"1s"` with profile `cdn`, `"0s"` with `rfc`.
     #[serde(default, alias = "failure_lifetime", rename(serialize = "failure_lifetime"))]
