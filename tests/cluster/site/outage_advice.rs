@@ -470,7 +470,10 @@ async fn requests_that_share_a_failure_do_not_count_as_served() {
     let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
     append_to_site(
         &cluster,
-        &format!("default = true\norigin = '{}'\nfailure_ttl = '1m'", origin.url()),
+        &format!(
+            "default = true\norigin = '{}'\nfailure_ttl = '1m'\nnegative = {{}}",
+            origin.url()
+        ),
     )
     .await;
     for accept in ["text/html", "*/*", "*/*", "*/*"] {
