@@ -49,6 +49,11 @@ async fn await_version(edge: &Node, version: &str) {
     eventually(format!("{} has {version}", edge.name), WAIT_TIMEOUT, has_it).await;
 }
 
+/// Waits until every edge has applied and recorded all changes: it acknowledges a purge only then.
+async fn await_recorded(world: &World) {
+    world.control.purge_everywhere(&json!({"tag": "none"})).await;
+}
+
 /// Starts a rollout, and waits until the edge of its first stage has it.
 async fn stage_site(world: &World, version: &str, rule: &str, stages: &str) {
     let ended =
@@ -139,8 +144,8 @@ async fn a_shield_never_mixes_two_versions() {
     }
     stage_site(&world, "new", rule, "iad").await;
     world.cluster.run_ok(&["site", "promote", "default"]).await;
+    await_recorded(&world).await; // also at the shield, whose version does not change
     for edge in [&nrt, &fra] {
-        await_version(edge, "new").await;
         assert_eq!(edge.get("/c").await.text(), "new");
     }
     assert_eq!(world.origin.count("/c"), 1, "the last stage uses the shield");
@@ -154,9 +159,7 @@ async fn a_stage_survives_a_restart_and_an_edge_that_missed_its_end_purges_its_d
     for (end, want) in [("abort", "Bob"), ("promote", "Ann")] {
         let path = format!("/{end}");
         stage_site(&world, "new", "ttl = '1h'", "fra").await;
-        // An edge serves a stage before it has recorded it, and purges the site if it is killed in
-        // between. It acknowledges a later purge only afterwards.
-        world.control.purge_everywhere(&json!({"tag": "none"})).await;
+        await_recorded(&world).await; // an edge that is killed earlier purges the site
         world.origin.script(&path, ok("Ann"));
         world.keep(&world.cluster.edge("fra"), &[&path]).await;
         world.origin.script(&path, ok("Bob"));
