@@ -185,7 +185,8 @@ pub struct Part {
     pub may_move: bool,
     /// Whether their verdict has a `location`.
     pub is_redirect: bool,
-    /// As in a verdict.
+    /// They are not page views: their content was never HTML, or they are like purges and preflight
+    /// requests, which the edge answers itself.
     pub is_file: bool,
 }
 

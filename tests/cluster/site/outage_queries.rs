@@ -1,9 +1,11 @@
-//! Compares `meridian outage` with a real outage, for paths that have several versions or formats.
+//! Compares `meridian outage` with a real outage, for paths that have several versions, formats or methods.
 
 use std::fs;
 
+use bytes::Bytes;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
+use meridian_tests::control::Control;
 use meridian_tests::origin::{Script, ScriptedOrigin, ok};
 use serde_json::Value;
 
@@ -72,6 +74,77 @@ async fn a_file_is_no_view_of_the_page_with_its_path() {
         assert_eq!(report["pages"]["share"], served, "{report:#}");
         assert_eq!([&report["pages"]["surviving"], &report["pages"]["checked"]], [1, 2]);
     }
+}
+
+const METHOD_RULES: &str = "
+purge_allow = ['127.0.0.1']
+[[rule]]
+when.path = ['/cors']
+cors = { origins = ['*'], methods = ['PUT'] }
+[[rule]]
+when.path = ['/bypass']
+bypass = true
+[[rule]]
+when.path = ['/fixed']
+when.method = ['POST']
+respond.body = 'fixed'
+[[rule]]
+when.path = ['/maintenance']
+respond.status = 503
+[[rule]]
+when.path = ['/moved']
+redirect = { to = '/page', status = 308 }
+";
+
+#[tokio::test]
+async fn other_methods_are_no_page_views_and_count_as_they_are_answered() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(build_response("text/html", "max-age=600"));
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("site.toml");
+    fs::write(&file, format!("origin = '{}'{METHOD_RULES}", origin.url())).unwrap();
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let site = cluster.file().site;
+    let mut requests = vec![("GET", "/page"), ("GET", "/purge/other"), ("OPTIONS", "/page")];
+    for method in ["PURGE", "OPTIONS", "POST"] {
+        let paths =
+            ["/other", "/other?a=1", "/cors", "/bypass", "/fixed", "/maintenance", "/moved"];
+        requests.extend(paths.map(|path| (method, path)));
+    }
+    let send_all = async || {
+        let headers = [
+            ("origin", "https://app.test"),
+            ("access-control-request-method", "PUT"),
+            ("user-agent", "WordPress/6.1"),
+        ];
+        let mut served = 0;
+        for (method, path) in &requests {
+            let url = format!("{site}{path}");
+            let reply =
+                Client::request(method.parse().unwrap(), &url, &headers, Bytes::new()).await;
+            served += u32::from(!reply.status.is_server_error());
+        }
+        f64::from(served) / requests.len() as f64
+    };
+    send_all().await;
+    let report = read_report(&cluster, &[]).await;
+    drop(origin);
+    assert_eq!([&report["pages"]["surviving"], &report["pages"]["checked"]], [1, 1], "{report:#}");
+    assert_eq!(report["share"], send_all().await, "{report:#}");
+}
+
+#[tokio::test]
+async fn a_purged_page_keeps_the_port_of_its_visitors() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(build_response("text/html", "max-age=600"));
+    let cluster = start_cluster(&origin).await;
+    let url = format!("{}/page", cluster.file().site);
+    Client::get(&url).await;
+    let control = Control::for_cluster(&cluster);
+    let headers = [("host", "127.0.0.1"), ("authorization", control.bearer())];
+    let reply = Client::request("PURGE".parse().unwrap(), &url, &headers, Bytes::new()).await;
+    assert!(reply.status.is_success(), "{reply:?}");
+    assert_eq!(read_report(&cluster, &[]).await["urls"][0]["url"], url);
 }
 
 #[tokio::test]

@@ -89,6 +89,11 @@ impl Outcome {
         matches!(self, Self::Hit | Self::HitStale | Self::Collapsed)
     }
 
+    /// Whether the edge has answered without its cache and without a fetch.
+    pub(crate) const fn is_local(self) -> bool {
+        !self.is_hit() && !matches!(self, Self::Forwarded(_))
+    }
+
     /// The outcome's name, and the closest value of `$upstream_cache_status` in nginx.
     pub(crate) fn cache_status_values(self) -> CacheStatusValues {
         let nginx_status = match self {

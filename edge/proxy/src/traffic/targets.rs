@@ -23,6 +23,8 @@ const MAX_ROW: usize = 2_048;
 pub enum Handling {
     /// Its method is not cached.
     Method,
+    /// The same, but the edge has answered it itself, like a purge or a preflight request.
+    Local,
     Bypass,
     NotStored,
     /// It was the first with its query, for a path that was cached.
@@ -33,8 +35,9 @@ pub enum Handling {
 }
 
 impl Handling {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Method,
+        Self::Local,
         Self::Bypass,
         Self::NotStored,
         Self::NewQuery,
@@ -42,9 +45,10 @@ impl Handling {
         Self::Cached,
     ];
 
-    pub(crate) fn classify(cause: Option<Cause>, method: &[u8], has_cookies: bool) -> Self {
+    /// For a GET or HEAD.
+    pub(crate) fn classify_read(cause: Option<Cause>, method: &[u8], has_cookies: bool) -> Self {
         match cause {
-            Some(Cause::Method) if method != b"HEAD" => Self::Method,
+            Some(Cause::Method) if method != b"HEAD" => Self::Method, // a function's fetch
             Some(Cause::Rule) => Self::Bypass,
             Some(Cause::NotStored) => Self::NotStored,
             Some(Cause::Query) => Self::NewQuery,
@@ -56,6 +60,7 @@ impl Handling {
     const fn code(self) -> &'static str {
         match self {
             Self::Method => "m",
+            Self::Local => "l",
             Self::Bypass => "b",
             Self::NotStored => "n",
             Self::NewQuery => "q",

@@ -15,7 +15,9 @@ use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
 use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::parse_target;
-use crate::admin::outage::verdict::{blame_tracking, failure_verdict, judge_url, resolve_get};
+use crate::admin::outage::verdict::{
+    blame_tracking, failure_verdict, judge_url, resolve_get, rule_verdict,
+};
 use crate::admin::resolve::ResolvedUrl;
 
 /// With fewer cached queries, a path is assumed to have a fixed set of them, such as versions.
@@ -55,7 +57,8 @@ pub(super) async fn judge_parts(
     for target in &recorded.targets {
         consume_budget().await; // yield, since health checks share this thread
         let (mut verdict, key) = path.judge_among(target, &recorded.targets).await;
-        let is_file = path.queries.is_file(&target.query, verdict.is_file);
+        let is_file = target.handling == Handling::Local
+            || path.queries.is_file(&target.query, verdict.is_file);
         let may_be_at_owner = verdict.owner.is_some()
             && matches!(&*verdict.reason, "not-cached" | "evicted" | "purged");
         // Such as a dropped parameter: what other edges have for the path also applies to these.
@@ -150,6 +153,9 @@ impl PathRequests<'_> {
     async fn judge_target(&self, target: &Target) -> (Verdict, String) {
         if target.handling == Handling::Method {
             return (failure_verdict("method", None), String::new());
+        }
+        if target.handling == Handling::Local {
+            return (rule_verdict(), String::new());
         }
         let (verdict, key) = self.judge_request(target, &target.cookies).await;
         let reason = match (verdict.survives, target.handling) {

@@ -41,6 +41,11 @@ pub(super) fn failure_verdict(reason: &str, fix: Option<Fix>) -> Verdict {
     Verdict { seconds_left: Some(0), reason: reason.to_owned(), fix, ..Verdict::default() }
 }
 
+/// The edge answers without its cache or an origin.
+pub(super) fn rule_verdict() -> Verdict {
+    Verdict { survives: true, reason: "rule".to_owned(), ..Verdict::default() }
+}
+
 /// Removes a fix that would save only one value of a click id.
 pub(super) fn blame_tracking(verdict: &mut Verdict, key: &str) {
     let has_fix = verdict.fix.is_some() || verdict.reason == REDIRECT;
@@ -262,7 +267,7 @@ fn judge_rules(resolved: &ResolvedUrl<'_>, probe: &ProbeRequest, now: Now) -> Op
     if decision == Some("respond") && resolved.find_fixed_status() >= Some(500) {
         Some(failure_verdict("rule-error", None))
     } else if decision.is_some() || fetches == Some(Some(0)) {
-        Some(Verdict { survives: true, reason: "rule".to_owned(), ..Verdict::default() })
+        Some(rule_verdict())
     } else if fetches.is_some_and(|count| count != Some(1)) {
         Some(failure_verdict("function", None))
     } else if site.rules.bypasses(*matched) || Destination::resolve(&probe.target).is_ambiguous() {

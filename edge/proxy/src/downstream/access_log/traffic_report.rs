@@ -60,15 +60,39 @@ pub(super) fn report_request(sample: &TrafficSample, view: &EntryView<'_>, extra
         return; // other nodes probe this edge with `OPTIONS *`
     }
     if sample.weight > 0 {
-        add_to_targets(sample, view, extras);
-        add_to_top_lists(sample, view, extras);
+        let handling = classify_request(view, extras);
+        add_to_targets(sample, view, extras, handling);
+        add_to_top_lists(sample, view);
+        // A plugin's purge seldom has the scheme and port that visitors use.
+        if handling != Handling::Local {
+            update_path_note(sample, view, extras);
+        }
     }
     if sample.traffic.tails.is_active() {
         sample.traffic.tails.push(&build_tail_line(view));
     }
 }
 
-fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &RequestExtras) {
+fn classify_request(view: &EntryView<'_>, extras: &RequestExtras) -> Handling {
+    let entry = view.entry;
+    let is_purge = entry.outcome == Outcome::Purged.as_str(); // also `GET /purge/PATH`
+    let method = view.text(TextField::Method);
+    if matches!(method, b"GET" | b"HEAD") && !is_purge {
+        return Handling::classify_read(entry.cause, method, !extras.cookies.is_empty());
+    }
+    let outcome = Outcome::ALL.into_iter().find(|outcome| outcome.as_str() == entry.outcome);
+    if outcome.is_some_and(Outcome::is_local) && entry.status < 500 {
+        return Handling::Local;
+    }
+    Handling::Method
+}
+
+fn add_to_targets(
+    sample: &TrafficSample,
+    view: &EntryView<'_>,
+    extras: &RequestExtras,
+    handling: Handling,
+) {
     let cause = view.entry.cause;
     let may_vary = if view.entry.status < 500 {
         cause.is_some()
@@ -85,11 +109,7 @@ fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &Request
         // Hits are many, and each combination of names would take a row.
         cookies: if cause.is_some() { extras.cookies.as_bytes() } else { b"" },
         negotiation: if may_vary { extras.negotiation.text.as_bytes() } else { b"" },
-        handling: Handling::classify(
-            cause,
-            view.text(TextField::Method),
-            !extras.cookies.is_empty(),
-        ),
+        handling,
     };
     sample.traffic.targets.add(&target, sample.weight.into());
     if view.text(TextField::Method) == b"GET" && matches!(view.entry.status, 200 | 304) {
@@ -98,7 +118,7 @@ fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &Request
     }
 }
 
-fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>, extras: &RequestExtras) {
+fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>) {
     let lists = &sample.traffic.top_lists;
     let weight = u64::from(sample.weight);
     let entry = view.entry;
@@ -110,18 +130,22 @@ fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>, extras: &Reque
         (TopList::Bytes, weight * entry.bytes_sent),
         (TopList::Errors, weight * u64::from(is_own_error)),
     ];
-    let name = [view.text(TextField::Host), view.text(TextField::Path)];
-    lists.add(site, name, &amounts);
-    let note = PathNote {
-        is_https: entry.scheme == "https",
-        port: extras.authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok()),
-        is_html: extras.is_html.filter(|_| view.text(TextField::Method) == b"GET"),
-    };
-    lists
-        .update_note(site, name, |old| PathNote { is_html: old.is_html.max(note.is_html), ..note });
+    lists.add(site, [view.text(TextField::Host), view.text(TextField::Path)], &amounts);
     let agent = Some(view.text(TextField::UserAgent)).filter(|agent| !agent.is_empty());
     lists.add(site, [agent.unwrap_or(b"-"), b""], &[(TopList::UserAgents, weight)]);
     lists.add_client(site, entry.client, weight);
+}
+
+fn update_path_note(sample: &TrafficSample, view: &EntryView<'_>, extras: &RequestExtras) {
+    let site = str::from_utf8(view.text(TextField::Site)).unwrap_or_default();
+    let name = [view.text(TextField::Host), view.text(TextField::Path)];
+    let note = PathNote {
+        is_https: view.entry.scheme == "https",
+        port: extras.authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok()),
+        is_html: extras.is_html.filter(|_| view.text(TextField::Method) == b"GET"),
+    };
+    let merge = |old: PathNote| PathNote { is_html: old.is_html.max(note.is_html), ..note };
+    sample.traffic.top_lists.update_note(site, name, merge);
 }
 
 fn build_tail_line(view: &EntryView<'_>) -> TailLine {
