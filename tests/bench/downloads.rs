@@ -9,6 +9,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failure of the setup ends the benchmark")]
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -66,11 +67,14 @@ pub(crate) async fn run(arguments: &[String]) -> io::Result<()> {
     }
     let status = Client::get(&format!("{}/v1/status", edge.admin())).await.json();
     let ended = std::iter::from_fn(|| downloads.try_join_next());
-    let errors: Vec<_> = ended.filter_map(|ended| ended.unwrap().err()).collect();
+    let mut errors = BTreeMap::<_, usize>::new();
+    for error in ended.filter_map(|ended| ended.unwrap().err()) {
+        *errors.entry(error.to_string()).or_default() += 1;
+    }
     let mut out = io::stdout();
     writeln!(out, "peak memory: {} MiB", peak >> 20)?;
     writeln!(out, "at the end: {}", status.get("memory").unwrap_or_default())?;
-    writeln!(out, "{count} downloads, {} failed; first: {:?}", errors.len(), errors.first())?;
+    writeln!(out, "{count} downloads; failed: {errors:?}")?;
     writeln!(out, "other clients: {}", visitors.finish().await)
 }
 
