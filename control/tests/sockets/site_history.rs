@@ -224,6 +224,20 @@ async fn read_reset(at: SocketAddr, edge: &FakeEdge) -> Option<Value> {
     })
 }
 
+/// With `purges=ap`, a site reaches the streams after its write is answered. A stream that opens
+/// before that gets each version, and needs no reset.
+async fn await_streamed_site(at: SocketAddr, edge: &FakeEdge, site: &Value) {
+    let is_site = |frame: &Frame| {
+        matches!(frame, Frame::Config { key, value: Some(value), .. }
+            if key == "site/shop" && value.get("hosts") == site.get("hosts"))
+    };
+    eventually("a stream has the site", async || {
+        let (frames, _) = Listening::open(at, edge, None).await.until_bookmark().await;
+        frames.iter().any(is_site).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_lost_host_is_reported_without_its_revision() {
     let history = "/v1/config/site_history/shop";
@@ -243,6 +257,7 @@ async fn a_lost_host_is_reported_without_its_revision() {
                 assert_eq!(answer.status, 200, "{answer:?}");
             } else {
                 put_site(at, aliased.clone()).await;
+                await_streamed_site(at, &edge, &aliased).await;
                 assert_eq!(read_reset(at, &edge).await, None, "{mode}");
                 if loss == Loss::ErasedWhileRemoved {
                     send(at, "DELETE", SITE).await;
@@ -254,6 +269,7 @@ async fn a_lost_host_is_reported_without_its_revision() {
                 let stored = send(at, "GET", "/v1/config?secrets=stored").await;
                 assert!(!stored.text().contains("alias.example"), "{mode}: {stored:?}");
             }
+            await_streamed_site(at, &edge, &build_site(1)).await;
             let reset = read_reset(at, &edge).await;
             assert!(reset.is_some(), "{mode}, {loss:?}");
             // Otherwise each new connection would purge the site again.
