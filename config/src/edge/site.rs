@@ -165,18 +165,24 @@ pub struct Site {
     /// Example: `"1m"`
     #[serde(default, alias = "default_lifetime", rename(serialize = "default_lifetime"))]
     pub default_ttl: Option<HumanDuration>,
-    /// Cookies that do not change responses, at most 64. `*` matches any characters. `default_ttl`
-    /// and `negative` do not cache the response to a request with any other cookie, unless a rule
-    /// has that cookie in `key_cookies`.
-    /// Example: `["_ga*", "theme"]`
+    /// Cookies that do not change responses, at most 64. `*` matches any characters. Those of
+    /// analytics services need no entry. Any other cookie may be a login, unless a rule has it in
+    /// `key_cookies`: the response to it is cached only if the origin or a rule states a TTL.
+    /// Example: `["consent*", "theme"]`
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub harmless_cookies: Vec<String>,
     /// With `false`, no response to a request with any other cookie is cached, whatever its headers
     /// say. The same applies to `Authorization` and headers such as `X-Api-Key`, unless a rule has
-    /// them in `key_headers`. Such requests still get cached responses.
+    /// them in `key_headers`.
     /// Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_with_cookies: Option<bool>,
+    /// With `true`, a request with any other cookie also gets what anonymous requests have cached
+    /// without a stated TTL: pages with a heuristic TTL or `default_ttl`, and errors. Set it only if
+    /// a rule with `bypass` matches all logged-in users, as in the presets for applications.
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serve_with_cookies: Option<bool>,
     /// The maximum heuristic TTL (RFC 9111 §4.2.2).
     /// Range: 0s to 365d.
     /// Default: `"2m"` with profile `cdn`, `"1d"` with `rfc`.

@@ -4,16 +4,18 @@ use crate::checks::{check_unique, is_token};
 use crate::edge::Site;
 use crate::pattern::glob_match;
 use crate::site_rule::foreign_syntax;
+use crate::tracking::is_tracking_cookie;
 use crate::violation::{KeyPath, Violation};
 
 /// Max number of patterns: on a cache miss, each cookie is compared with all of them.
 const MAX_PATTERNS: usize = 64;
 
 impl Site {
-    /// Whether `harmless_cookies` lists the cookie `name`, or it is the edge's affinity cookie.
+    /// Whether `harmless_cookies` lists the cookie `name`, or it is for analytics or affinity.
     pub fn is_harmless_cookie(&self, name: &str) -> bool {
         self.affinity_cookie.as_deref() == Some(name)
             || self.harmless_cookies.iter().any(|pattern| glob_match(pattern, name))
+            || is_tracking_cookie(name)
     }
 
     pub(super) fn check_cookies(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {

@@ -22,6 +22,7 @@ use crate::violation::{KeyPath, Violation};
 struct PresetFile {
     default_ttl: Option<HumanDuration>,
     store_with_cookies: Option<bool>,
+    serve_with_cookies: Option<bool>,
     harmless_cookies: Vec<String>,
     tag_headers: Vec<String>,
     query: Query,
@@ -88,6 +89,7 @@ impl Site {
         let PresetFile {
             default_ttl,
             store_with_cookies,
+            serve_with_cookies,
             harmless_cookies,
             tag_headers,
             query,
@@ -95,6 +97,7 @@ impl Site {
         } = file;
         self.default_ttl = self.default_ttl.or(default_ttl);
         self.store_with_cookies = self.store_with_cookies.or(store_with_cookies);
+        self.serve_with_cookies = self.serve_with_cookies.or(serve_with_cookies);
         add_missing(&mut self.harmless_cookies, harmless_cookies);
         add_missing(&mut self.tag_headers, tag_headers);
         if self.query.keep.is_none() {

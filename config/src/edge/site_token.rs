@@ -20,7 +20,7 @@ const ALLOWED_KEYS: &[(&[&str], &str)] = &[
         &[""],
         "profile preset default_ttl failure_ttl serve_stale_after negative heuristic_max heuristic_fraction \
          stale_if_error stale_if_disconnected stale_max stale_with_s_maxage harmless_cookies store_with_cookies \
-         store_set_cookie store_provoked_errors store_post store_short_parts honour_client_directives \
+         serve_with_cookies store_set_cookie store_provoked_errors store_post store_short_parts honour_client_directives \
          obey_cdn_cache_control obey_surrogate_control languages language_order match_content_language \
          range_fill range_skip slice_size slice_above slice_run disk control_loss max_control_lag tag_headers \
          purge_allow try_files",

@@ -322,4 +322,8 @@ pub struct NextRequest {
     pub refreshes: bool,
     /// Whether a stale response may be served instead of an error.
     pub stale_may_stand_in: bool,
+    /// If it goes upstream: its credentials that are not in the cache key, such as `cookie sid` or
+    /// `header x-api-key`. Its response is then cached only with a stated TTL.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub credentials: Vec<String>,
 }

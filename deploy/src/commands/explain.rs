@@ -203,9 +203,10 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
     let mut lines = vec![
         format!("{}  {}", explanation.edge, explanation.url),
         format!("  next    {}", format_next(explanation)),
-        format!("  site    {}", explanation.site),
-        format!("  key     {}", show_separators(&explanation.key)),
     ];
+    lines.extend(format_credentials(&explanation.next.credentials));
+    lines.push(format!("  site    {}", explanation.site));
+    lines.push(format!("  key     {}", show_separators(&explanation.key)));
     let to =
         explanation.redirected_to.as_ref().map(|to| format!("  target  {}", show_separators(to)));
     lines.extend(to);
@@ -353,9 +354,11 @@ fn describe_uncached(reason: &str, rules: &[MatchingRule]) -> String {
         "server-error" => "a server error, for which a stale response may be served",
         "incomplete" => "its body was incomplete",
         "coding" => "other clients may not accept its encoding",
-        "authorization" => "its request had Authorization, and it has no Cache-Control: public",
+        "authorization" => {
+            "its request had Authorization, and it lacks Cache-Control: public or a TTL"
+        }
         "cookie" => {
-            "it has no explicit TTL, and its request had a cookie that is not in harmless_cookies"
+            "it has no stated TTL, and its request had a cookie that is not in harmless_cookies"
         }
         "identity-header" => {
             "its request had a header such as X-Api-Key that is not in key_headers"
@@ -468,7 +471,10 @@ fn format_next(explanation: &Explanation) -> String {
     let meaning = match outcome {
         "hit" => "served from the cache",
         "bypass" => &describe_bypass(explanation),
-        "uri-miss" | "miss" => &format!("not in the cache, so it goes to {upstream}"),
+        "uri-miss" => &format!("not in the cache, so it goes to {upstream}"),
+        "miss" => {
+            &format!("the cached response is for anonymous clients, so it goes to {upstream}")
+        }
         "vary-miss" => &format!("only other variants are cached, so it goes to {upstream}"),
         "stale" => &format!("expired, so it goes to {upstream}"),
         "partial" => &format!("only some ranges are cached, so it goes to {upstream}"),
@@ -489,6 +495,20 @@ fn format_next(explanation: &Explanation) -> String {
         text.push_str(description);
     }
     text
+}
+
+fn format_credentials(credentials: &[String]) -> Option<String> {
+    if credentials.is_empty() {
+        return None;
+    }
+    let mut text = format!(
+        "  client  may be logged in ({}), so it shares only static assets and responses with a stated TTL",
+        show_separators(&credentials.join(", "))
+    );
+    if credentials.iter().any(|name| name.starts_with("cookie")) {
+        text.push_str("\n          list cookies that are no login in harmless_cookies");
+    }
+    Some(text)
 }
 
 fn format_variant(stored: &StoredVariant) -> String {

@@ -45,7 +45,6 @@ use futures_util::FutureExt as _;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_edge_base::sys::clock::{SharedClock, since_boot};
 use meridian_edge_disk::{DiskState, DiskStats, DiskStore, Record, RecordBody, StoredRecord};
-use meridian_edge_semantics::language::LanguagePolicy;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -58,6 +57,7 @@ use crate::disk::missed_keys::MissedKeys;
 use crate::disk::open_bodies::OpenBodies;
 use crate::disk::pending_reads::{PendingRead, PendingReads};
 use crate::disk::recent_keys::RecentKeys;
+pub use crate::disk::record::RecordSite;
 use crate::disk::record::Timestamp;
 use crate::disk::tombstone_files::TombstoneFiles;
 use crate::disk::write_queue::{PendingWrite, WriteFn, WriteOutcome, WriteQueue};
@@ -442,12 +442,11 @@ impl Disk {
         self.pending_reads.finish(key, read, found);
     }
 
-    /// Reads all unpurged variants of `key`, if `validity` allows it. `reading` is the site's
-    /// language policy.
+    /// Reads all unpurged variants of `key`, if `validity` allows it.
     pub async fn read(
         &self,
         key: &CacheKey,
-        reading: LanguagePolicy,
+        site: &dyn RecordSite,
         validity: &DiskValidity,
     ) -> Option<LoadedVariants> {
         // Wait before reading: records would pile up in memory, and many requests may arrive at
@@ -471,14 +470,14 @@ impl Disk {
         if !verify_bodies(&entry.bodies).await {
             return None; // a damaged record is dropped at the next read; after a busy disk, a later read succeeds
         }
-        self.decode_variants(key, entry, guard, reading).await
+        self.decode_variants(key, entry, guard, site).await
     }
 
     /// Reads a small record from the page cache without waiting. `None`: use [`Disk::read`].
     pub fn try_read(
         &self,
         key: &CacheKey,
-        reading: LanguagePolicy,
+        site: &dyn RecordSite,
         validity: &DiskValidity,
     ) -> Option<LoadedVariants> {
         let content = self.content.load();
@@ -492,7 +491,7 @@ impl Disk {
             return None;
         }
         // The future is pending only for large bodies.
-        self.decode_variants(key, entry, guard, reading).now_or_never().flatten()
+        self.decode_variants(key, entry, guard, site).now_or_never().flatten()
     }
 
     /// Retains the purge selectors needed to check the record that is read next. `None`: the record
@@ -511,13 +510,13 @@ impl Disk {
         key: &CacheKey,
         entry: StoredRecord,
         guard: DiskHold,
-        reading: LanguagePolicy,
+        site: &dyn RecordSite,
     ) -> Option<LoadedVariants> {
         let StoredRecord { stamp, meta, bodies, segment, .. } = entry;
         let epochs = &self.epochs;
         let timestamp = self.timestamp();
         let stamp = epochs.map_disk_stamp(stamp);
-        let decoder = record::RecordDecoder { key, epochs, stamp, reading, timestamp };
+        let decoder = record::RecordDecoder { key, epochs, stamp, site, timestamp };
         let mut variants = record::decode(&meta, bodies, &decoder).await.unwrap_or_default();
         // A running sweep may already have passed this key in the store.
         variants.retain(|stored| {

@@ -24,6 +24,7 @@ pub(crate) mod last_resort;
 mod not_storable;
 mod origin_path;
 mod recheck;
+pub(crate) mod refresh;
 pub(crate) mod request_head;
 pub(crate) mod revalidation;
 pub(crate) mod send_options;

@@ -1,7 +1,9 @@
 //! How to fetch a range that is not stored: as the complete response, as that part, or in slices.
 
 pub(crate) mod disk_fallback;
+pub(crate) mod head_fetch;
 mod range_fetch;
+pub(crate) mod recovery;
 mod slice_body;
 mod slice_fetch;
 mod slice_source;
@@ -37,6 +39,9 @@ pub(crate) async fn try_serve(
     {
         return RangeOutcome::FetchFull;
     }
+    if forward.is_for_others() {
+        return RangeOutcome::FetchFull; // the cached parts are not for this client either
+    }
     let specs = requested_ranges(&client.headers, MAX_RANGES);
     let now = core.mono();
     if must_revalidate(site, client.matched, now) {
@@ -56,7 +61,7 @@ pub(crate) async fn try_serve(
     // Only a file that is cached in slices has bytes beyond `slice_above`.
     let is_large = matches!(specs.first(), Some(RangeSpec::From(first) | RangeSpec::Between(first, _)) if *first >= site.ranges.slice_above);
     if site.ranges.fill == RangeFill::Slices || is_large || is_sliced(context, key) {
-        return Box::pin(slices::serve(context, key, forward)).await;
+        return Box::pin(head_fetch::serve(context, key, forward)).await;
     }
     let is_conditional = client.headers.contains_key(header::IF_RANGE);
     let is_pass = site.ranges.fill == RangeFill::Pass;

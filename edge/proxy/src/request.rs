@@ -14,7 +14,6 @@
 //! - [`markers`]: recognizes requests of the console and of outage rehearsals
 //! - [`https`]: enforces HTTPS and client certificates
 //! - [`unchanged_request`]: decides which requests go upstream unchanged
-//! - [`revalidate`]: background revalidation
 //! - [`upgrade`](mod@upgrade): tunnels, such as WebSockets
 //! - [`trial`]: copies requests for `site try`
 //! - [`side_effects`]: how uncached responses change the cache; [`invalidation`]: after unsafe
@@ -44,7 +43,6 @@ mod purge_method;
 mod reject;
 mod response_edits;
 pub mod response_future;
-mod revalidate;
 mod route;
 mod run_function;
 mod session;

@@ -314,7 +314,7 @@ fn serve_representation(
 }
 
 /// Whether a child's cache needs the body despite its validators. The origin has just sent a page
-/// without a TTL in full, so it may differ from the child's copy, as for another user.
+/// without a TTL in full, so it may differ from the child's copy.
 fn must_relay_body<F>(
     recipient: Recipient<'_>,
     head: &StoredHead<F>,

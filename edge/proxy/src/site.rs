@@ -7,7 +7,7 @@ pub mod fallback;
 pub mod fingerprint;
 pub mod forward_auth;
 pub mod function;
-pub(crate) mod identity;
+pub mod identity;
 pub mod languages;
 pub mod origin_links;
 mod overlaps;
@@ -577,6 +577,7 @@ mod tests {
             default_lifetime,
             store_set_cookie,
             store_with_identity,
+            serve_with_cookies,
             store_request_errors,
             honour_client_directives,
             stale_if_error,
@@ -603,6 +604,7 @@ mod tests {
             default_ttl: default_lifetime.map(HumanDuration::from),
             store_set_cookie: Some(store_set_cookie),
             store_with_cookies: Some(store_with_identity),
+            serve_with_cookies: Some(serve_with_cookies),
             store_provoked_errors: Some(store_request_errors),
             honour_client_directives: Some(honour_client_directives),
             stale_if_error: time(stale_if_error),

@@ -3,12 +3,27 @@
 
 use std::hash::{Hash, Hasher};
 
-use http::StatusCode;
+use http::{HeaderName, HeaderValue, StatusCode};
+use serde::{Deserialize, Serialize};
 
 use crate::freshness::LifetimeSource;
 use crate::header_edits::AppliedEdits;
 use crate::time::CompactDuration;
 use crate::vary::Vary;
+
+/// The clients that a response is for, from the widest to the narrowest: see [`crate::audience`].
+/// Disk records have the position, so only append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Audience {
+    /// It has a stated TTL, or is a static asset that an anonymous request fetched.
+    Anyone,
+    /// A page with a guessed TTL, or an error, that an anonymous request fetched.
+    /// `serve_with_cookies` admits clients with cookies too.
+    Anonymous,
+    /// It has no TTL, so the origin expects to see each request. Only for anonymous clients.
+    AfterRevalidation,
+}
 
 /// The shareable metadata of a [`StoredHead`](crate::stored::StoredHead), which dereferences to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +34,10 @@ pub struct CacheMeta {
     pub vary: Vary,
     /// Source of the lifetime.
     pub lifetime_source: LifetimeSource,
+    pub audience: Audience,
+    /// The edge has seen a newer response that it could not cache, so this one only replaces
+    /// failures.
+    pub is_superseded: bool,
     /// The request had `Authorization`, and the response allows sharing (§3.5).
     pub authorized: bool,
     /// `must-revalidate`, `proxy-revalidate` or `s-maxage`: neither clients nor the site may allow
@@ -57,6 +76,16 @@ impl CacheMeta {
         self.vary.selects_by_coding_alone()
     }
 
+    /// Whether the status is 4xx or 5xx.
+    pub fn is_error(&self) -> bool {
+        self.status.as_u16() >= 400
+    }
+
+    /// The origin's values of a header that a rule has changed or removed for clients.
+    pub fn find_replaced(&self, name: &HeaderName) -> Option<&[HeaderValue]> {
+        self.edits.as_ref()?.find_original(name)
+    }
+
     /// Memory use, in bytes.
     pub fn memory_size(&self) -> usize {
         let edits = self.edits.as_ref().map_or(0, |edits| edits.memory_size());
@@ -72,6 +101,7 @@ impl Hash for CacheMeta {
         (status, lifetime_source, authorized, must_revalidate, no_cache).hash(state);
         (self.stale_while_revalidate, self.stale_if_error, self.stale_if_disconnected).hash(state);
         (self.immutable, self.memory_only, self.last_resort, self.is_public).hash(state);
+        (self.audience, self.is_superseded).hash(state);
         self.vary.names().for_each(|name| name.hash(state));
         self.edits.as_ref().map(|edits| (edits.rule_set, &edits.original)).hash(state);
     }
@@ -97,6 +127,8 @@ mod tests {
                 status: StatusCode::OK,
                 vary: Vary::default(),
                 lifetime_source: LifetimeSource::Expires,
+                audience: Audience::Anyone,
+                is_superseded: false,
                 authorized: false,
                 must_revalidate: false,
                 no_cache: false,

@@ -12,9 +12,11 @@ use std::time::Duration;
 use http::Method;
 use http::header::CACHE_CONTROL;
 
+use crate::audience::{Usage, admits};
 use crate::cache_control::RequestDirectives;
 use crate::exchange::RequestView;
 use crate::freshness::LifetimeSource;
+use crate::identity::Credentials;
 use crate::lookup::has_header;
 use crate::policy::Policy;
 use crate::reusable;
@@ -65,6 +67,18 @@ pub struct Forward<S> {
     pub store: bool,
 }
 
+impl<S> Forward<S> {
+    /// Whether a response is stored, but only for clients without this one's credentials.
+    pub fn is_for_others(&self) -> bool {
+        self.reason == Fwd::Miss
+    }
+
+    /// `stale`, if it may also replace a response that has not failed.
+    pub fn find_own_stale(&self) -> Option<&S> {
+        self.stale.as_ref().filter(|_| !self.is_for_others())
+    }
+}
+
 /// Why a request was forwarded (RFC 9211 §2.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fwd {
@@ -76,7 +90,7 @@ pub enum Fwd {
     UriMiss,
     /// Nothing stored that `Vary` selects.
     VaryMiss,
-    /// Nothing usable stored, for any other reason.
+    /// The stored response is not for this client: see [`crate::audience`].
     Miss,
     /// The request's directives require it.
     Request,
@@ -121,6 +135,32 @@ pub fn decide_with_validation<F, S: AsRef<StoredHead<F>> + Clone>(
     now: Now,
 ) -> Decision<S> {
     decide_with(require_validation, request, lookup, policy, now)
+}
+
+/// Replaces `decision` if it would use a response that is not for `client`. Such a client does not
+/// revalidate it either: the origin may send the same validator with another body.
+#[inline]
+pub fn check_audience<F, S: AsRef<StoredHead<F>> + Clone>(
+    decision: Decision<S>,
+    request: &RequestView<'_>,
+    client: &impl Credentials,
+    policy: &Policy,
+) -> Decision<S> {
+    let (stored, stale) = match &decision {
+        Decision::Serve { stored, .. } => (stored, Some(stored)),
+        Decision::Forward(Forward { validate: Some(stored), stale, .. })
+        | Decision::Forward(Forward { stale: stale @ Some(stored), .. }) => {
+            (stored, stale.as_ref())
+        }
+        Decision::Forward(_) | Decision::Unsatisfiable => return decision,
+    };
+    if admits(stored.as_ref(), client, Usage::Reuse, policy) {
+        return decision;
+    }
+    let stale = stale.filter(|stale| admits(stale.as_ref(), client, Usage::Failure, policy));
+    let directives = ClientDirectives::new(request, policy);
+    let store = *request.method == Method::GET && !directives.obeyed.no_store;
+    directives.forward(Forward { reason: Fwd::Miss, validate: None, stale: stale.cloned(), store })
 }
 
 fn decide_with<F, S: AsRef<StoredHead<F>> + Clone>(

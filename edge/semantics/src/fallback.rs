@@ -69,6 +69,8 @@ pub fn permit_fallback<F>(
                     || is_within((conditions.stale_limit)()))
     };
     let is_allowed = match cause {
+        // The origin has not failed, and the edge knows that it sends something else by now.
+        FallbackCause::Slow if head.is_superseded => false,
         FallbackCause::Slow | FallbackCause::ServerError => may_be_stale(head.stale_if_error),
         FallbackCause::Disconnected => {
             may_be_stale(head.stale_if_error.max(head.stale_if_disconnected))
@@ -92,10 +94,8 @@ pub fn compute_stale_limit<F>(
     policy: &Policy,
 ) -> Duration {
     let directives = EffectiveDirectives::from_headers(headers, policy).directives;
-    // A personal response without a TTL may have been cached only because it had no stale use.
-    let may_be_personal = !head.has_ttl() && !head.may_be_last_resort();
     let has_lost_directives = head.must_revalidate && !requires_revalidation(&directives);
-    if head.no_cache || may_be_personal || has_lost_directives {
+    if head.no_cache || has_lost_directives {
         return Duration::ZERO;
     }
     let is_failure =
@@ -110,13 +110,17 @@ mod tests {
     use crate::fixtures::{at, secs, store};
 
     #[test]
-    fn a_raised_limit_needs_a_ttl_or_a_public_response() {
-        let policy = Policy { stale_if_error: secs(60), ..Policy::cdn() };
-        let mut head = store("Cache-Control: max-age=0", &policy).unwrap();
-        for (is_public, want) in [(true, 60), (false, 0)] {
-            head.is_public = is_public;
-            let limit = compute_stale_limit(&head, &head.headers, FallbackCause::Slow, &policy);
-            assert_eq!(limit, secs(want));
+    fn a_superseded_response_replaces_only_failures() {
+        let policy = Policy::cdn();
+        let mut head = store("Cache-Control: max-age=1", &policy).unwrap();
+        let zero = &Duration::default;
+        let conditions =
+            FallbackConditions { may_miss_purges: false, stale_limit: zero, last_resort: zero };
+        for (is_superseded, want) in [(false, [true, true]), (true, [false, true])] {
+            head.is_superseded = is_superseded;
+            let got = [FallbackCause::Slow, FallbackCause::ServerError]
+                .map(|cause| permit_fallback(&head, cause, conditions, &policy, at(5)).is_some());
+            assert_eq!(got, want);
         }
     }
 

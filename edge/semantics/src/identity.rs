@@ -1,10 +1,9 @@
 //! The credentials of a request, and whether the cache key separates clients by them.
 
 use http::HeaderName;
-use http::header::{
-    ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, AUTHORIZATION, COOKIE, HOST, REFERER, USER_AGENT,
-};
+use http::header::{self, AUTHORIZATION, COOKIE};
 
+use crate::policy::Policy;
 use crate::storable::NotStorable;
 
 /// Parts of header names that carry credentials, as in `X-Api-Key` and `Remote-User`.
@@ -24,16 +23,46 @@ const CREDENTIAL_WORDS: [&str; 12] = [
 ];
 
 /// Whether a request header may identify its client.
+#[inline]
 pub fn is_credential_header(name: &HeaderName) -> bool {
     match *name {
         AUTHORIZATION | COOKIE => true,
-        HOST | ACCEPT | ACCEPT_ENCODING | ACCEPT_LANGUAGE | REFERER | USER_AGENT => false,
+        // Hits check each header, so the usual ones skip the search.
+        header::ACCEPT
+        | header::ACCEPT_ENCODING
+        | header::ACCEPT_LANGUAGE
+        | header::CACHE_CONTROL
+        | header::CONNECTION
+        | header::DNT
+        | header::HOST
+        | header::IF_MODIFIED_SINCE
+        | header::IF_NONE_MATCH
+        | header::REFERER
+        | header::UPGRADE_INSECURE_REQUESTS
+        | header::USER_AGENT => false,
         _ => {
             let name = name.as_str();
-            !name.starts_with("sec-")
-                && !name.starts_with("meridian-")
-                && CREDENTIAL_WORDS.iter().any(|word| name.contains(word))
+            !name.starts_with("sec-") && name != "priority" && has_credential_word(name)
         }
+    }
+}
+
+fn has_credential_word(name: &str) -> bool {
+    !name.starts_with("meridian-") && CREDENTIAL_WORDS.iter().any(|word| name.contains(word))
+}
+
+/// The credentials of a request that are not in its cache key. A hit reads them from the request
+/// only if it has to; everything else has an [`Identity`].
+pub trait Credentials {
+    /// Whether it has such a header, other than `Cookie`.
+    fn has_unkeyed_header(&self) -> bool;
+
+    fn has_unkeyed_cookie(&self) -> bool;
+
+    /// Whether the site lets the client share what anonymous clients get.
+    #[inline]
+    fn is_guest(&self, policy: &Policy) -> bool {
+        !self.has_unkeyed_header() && (policy.serve_with_cookies || !self.has_unkeyed_cookie())
     }
 }
 
@@ -72,6 +101,16 @@ impl Extend<Credential> for Identity {
     }
 }
 
+impl Credentials for Identity {
+    fn has_unkeyed_header(&self) -> bool {
+        self.unkeyed.iter().any(|name| *name != COOKIE)
+    }
+
+    fn has_unkeyed_cookie(&self) -> bool {
+        self.unkeyed.contains(&COOKIE)
+    }
+}
+
 impl Identity {
     /// Whether every client with the same cache key presents the same credentials.
     pub fn is_anonymous(&self) -> bool {
@@ -99,7 +138,7 @@ impl Identity {
     }
 
     /// Why a response that may be personal is not cached. `None`: the request is anonymous.
-    pub(crate) fn find_rejection(&self) -> Option<NotStorable> {
+    pub fn find_rejection(&self) -> Option<NotStorable> {
         if self.unkeyed.contains(&COOKIE) {
             Some(NotStorable::Cookie)
         } else if self.unkeyed.contains(&AUTHORIZATION) {

@@ -29,6 +29,11 @@ impl<F> StoredHead<F> {
         !self.no_cache && !self.lifetime.get().is_zero()
     }
 
+    /// Whether the origin or a rule has set a TTL above zero. Any other is the edge's guess.
+    pub fn has_stated_ttl(&self) -> bool {
+        self.has_ttl() && self.lifetime_source.is_explicit()
+    }
+
     /// The time until the response is `limit` past its expiry.
     pub fn time_left(&self, limit: Duration, now: Now) -> Duration {
         let lifetime = if self.no_cache { Duration::ZERO } else { self.lifetime.get() };

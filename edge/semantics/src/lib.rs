@@ -5,6 +5,7 @@
 //! | [`decide`] | what to do with one request: serve, forward, reject |
 //! | [`verdict`] | whether a response is cached, and its effect on older ones |
 //! | [`fallback`] | whether a cached response may replace a failure |
+//! | [`audience`] | which clients a cached response is for |
 //! | [`identity`] | the credentials of a request |
 //! | [`update`] | a cached head merged with a 304 |
 //! | [`stored`] | the head of a stored response, and its age |
@@ -40,6 +41,7 @@ pub mod decide;
 pub mod fallback;
 pub mod verdict;
 
+pub mod audience;
 pub mod identity;
 pub mod update;
 

@@ -15,7 +15,7 @@ use http::StatusCode;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
-use crate::cache_meta::CacheMeta;
+use crate::cache_meta::{Audience, CacheMeta};
 use crate::freshness::LifetimeSource;
 use crate::header_edits::{AppliedEdits, BrowserLifetime};
 use crate::language::LanguagePolicy;
@@ -123,6 +123,9 @@ impl PersistedHead {
             vary: Vary::from_headers(&parse_lines(request)?, &parse_lines(response)?, language)
                 .ok()?,
             lifetime_source: *SOURCES.get(usize::from(self.lifetime_from))?,
+            // Callers persist these next to this struct, like `last_resort` and `is_public`.
+            audience: Audience::AfterRevalidation,
+            is_superseded: false,
             authorized: false,
             must_revalidate: self.must_revalidate,
             no_cache: self.no_cache,
@@ -130,7 +133,7 @@ impl PersistedHead {
             stale_while_revalidate: from_nanos(self.stale_while_revalidate),
             stale_if_error: from_nanos(self.stale_if_error),
             stale_if_disconnected: from_nanos(self.stale_if_disconnected),
-            last_resort: CompactDuration::default(), // callers persist it next to this struct
+            last_resort: CompactDuration::default(),
             is_public: false,
             edits,
             memory_only: false,
@@ -260,7 +263,9 @@ mod tests {
             .flat_map(|response| [(response, Policy::cdn()), (response, Policy::rfc())])
         {
             let mut head = store(response, &policy).unwrap();
-            head.is_public = false; // not in `PersistedHead`
+            // Not in `PersistedHead`.
+            head.is_public = false;
+            head.audience = Audience::AfterRevalidation;
             for seconds in [0, 30, 100] {
                 assert_eq!(format!("{:?}", after(&head, seconds, &policy)), format!("{head:?}"));
                 head.apply_edits(&amendment);

@@ -27,6 +27,8 @@ pub struct Policy {
     pub store_set_cookie: bool,
     /// Stores responses that state a TTL even if the request had credentials outside the cache key.
     pub store_with_identity: bool,
+    /// Gives clients with cookies the pages with a guessed TTL, and the errors, of anonymous ones.
+    pub serve_with_cookies: bool,
     /// Stores errors that a single request caused, such as 400 and 431, if they state a lifetime.
     /// One client's headers then decide what all clients get.
     pub store_request_errors: bool,
@@ -110,6 +112,7 @@ impl Policy {
             default_lifetime: None,     // responses without a lifetime are always validated
             store_set_cookie: false, // sharing one user's session with others is the worst failure
             store_with_identity: true,
+            serve_with_cookies: false,       // any cookie may be a login
             store_request_errors: false, // one client's bad request must not replace a page for all
             honour_client_directives: false, // a browser reload should not put load on the origin
             stale_if_error: DAY,         // covers an outage of one night

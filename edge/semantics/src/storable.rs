@@ -34,7 +34,7 @@ pub enum NotStorable {
     Private,
     /// The request had `Authorization`, and the response (§3.5) or the site does not allow sharing.
     Authorization,
-    /// Only a default lifetime of the site applies, and the request had a cookie that may make the response personal.
+    /// The request had a cookie that may make the response personal, and no TTL is stated.
     Cookie,
     /// Like `Cookie`, for another header with credentials, such as `X-Api-Key`.
     IdentityHeader,

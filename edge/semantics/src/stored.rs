@@ -10,17 +10,16 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use http::header::{AGE, DATE, HeaderMap, HeaderName, HeaderValue, SET_COOKIE};
+use http::header::{AGE, DATE, HeaderMap, SET_COOKIE};
 
 use crate::age;
 use crate::cache_control::CacheControl;
-use crate::cache_meta::CacheMeta;
+use crate::cache_meta::{Audience, CacheMeta};
 use crate::date;
 use crate::exchange::{ExchangeTimes, RequestView, ResponseView};
 use crate::freshness::{self, LifetimeSource};
 use crate::header_edits::RuleEdits;
 use crate::hop_by_hop::{is_hop_by_hop, remove_hop_by_hop};
-use crate::identity::Identity;
 use crate::list;
 use crate::lookup::has_header;
 use crate::policy::Policy;
@@ -101,13 +100,6 @@ impl<F> StoredHead<F> {
         if self.no_cache { ttl.min(0) } else { ttl }
     }
 
-    /// Whether the origin may have made the response for the credentials of `identity`. Without a
-    /// TTL, it expects to see every request, so it need not declare that.
-    pub fn may_depend_on(&self, identity: &Identity) -> bool {
-        let is_reusable = self.has_ttl() || !self.stale_while_revalidate.get().is_zero();
-        !is_reusable && !self.vary.covers(identity)
-    }
-
     /// Evaluates the request's conditions against this response (§4.3.2).
     pub fn precondition(&self, request: &RequestView<'_>) -> Precondition {
         if !self.status.is_success() {
@@ -132,11 +124,6 @@ impl<F> StoredHead<F> {
     pub fn map_headers<G>(self, convert: impl FnOnce(F) -> G) -> StoredHead<G> {
         let Self { headers, validators, lifetime, initial_age, arrived, meta } = self;
         StoredHead { headers: convert(headers), validators, lifetime, initial_age, arrived, meta }
-    }
-
-    /// The origin's values of a header that a rule has changed or removed for clients.
-    pub fn find_replaced(&self, name: &HeaderName) -> Option<&[HeaderValue]> {
-        self.edits.as_ref()?.find_original(name)
     }
 
     /// Requires validation before every use.
@@ -194,6 +181,8 @@ impl DraftHead {
             status: response.status,
             vary: request.vary,
             lifetime_source: lifetime.source,
+            audience: Audience::AfterRevalidation, // until the verdict
+            is_superseded: false,
             authorized: request.authorized,
             must_revalidate: requires_revalidation(directives),
             no_cache: directives.no_cache.is_unqualified(),
@@ -241,7 +230,18 @@ impl DraftHead {
     }
 }
 
+/// The headers of a head, to be changed. Its metadata cannot be.
+#[derive(Debug)]
+pub struct HeadMut<'a> {
+    pub meta: &'a CacheMeta,
+    pub headers: &'a mut HeaderMap,
+}
+
 impl StoredHead {
+    pub fn edit(&mut self) -> HeadMut<'_> {
+        HeadMut { meta: &self.meta, headers: &mut self.headers }
+    }
+
     /// Applies the changes of site rules.
     pub fn apply_edits(&mut self, edits: &RuleEdits) {
         self.undo_edits();

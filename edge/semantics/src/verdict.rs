@@ -2,16 +2,16 @@
 //!
 //! Only [`judge`] creates a [`Storable`], and the cache accepts nothing else.
 
+mod accepted;
 mod effect;
 #[cfg(test)]
 mod tests;
-
-use std::ops::{Deref, DerefMut};
 
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, SET_COOKIE, VARY};
 
 use crate::cache_control::CacheControl;
+use crate::cache_meta::Audience;
 use crate::coding::has_keyed_codings;
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::freshness::LifetimeSource;
@@ -20,11 +20,12 @@ use crate::last_resort;
 use crate::lookup::{has_header, list_lines};
 use crate::policy::Policy;
 use crate::storable::{self, NotStorable};
-use crate::stored::{DraftHead, RequestInfo, StoredHead};
+use crate::stored::{DraftHead, RequestInfo};
 use crate::targeted::{DirectiveSource, EffectiveDirectives};
 use crate::update::Update;
 use crate::vary::{Vary, VaryAny};
 
+pub use self::accepted::{Draft, StaleUse, Storable};
 pub use self::effect::{CacheEffect, UrlFinding};
 
 /// Request headers that the edge writes itself, so a client's values cannot select a response that varies by them.
@@ -73,46 +74,6 @@ pub enum Source<'a> {
     ErrorPage,
 }
 
-/// A head that may be cached. `F` holds its headers.
-#[derive(Clone, Debug)]
-pub struct Storable<F = HeaderMap>(StoredHead<F>);
-
-/// A [`Storable`] whose headers are `None` if they will be cached exactly as received.
-pub type Draft = Storable<Option<HeaderMap>>;
-
-impl<F> Deref for Storable<F> {
-    type Target = StoredHead<F>;
-
-    fn deref(&self) -> &StoredHead<F> {
-        &self.0
-    }
-}
-
-impl<F> DerefMut for Storable<F> {
-    fn deref_mut(&mut self) -> &mut StoredHead<F> {
-        &mut self.0
-    }
-}
-
-impl<F> Storable<F> {
-    /// Converts the headers to another representation.
-    pub fn map_headers<G>(self, convert: impl FnOnce(F) -> G) -> Storable<G> {
-        Storable(self.0.map_headers(convert))
-    }
-
-    pub fn into_head(self) -> StoredHead<F> {
-        self.0
-    }
-}
-
-impl Draft {
-    /// Converts it to a `Storable` with headers. `received` supplies the judged headers if they
-    /// were left unchanged.
-    pub fn finish(self, received: impl FnOnce() -> HeaderMap) -> Storable {
-        Storable(self.0.finish(received))
-    }
-}
-
 /// The result of [`judge`].
 #[derive(Debug)]
 pub struct Verdict {
@@ -133,6 +94,14 @@ impl Verdict {
         self.last_resort = None;
         if self.new.is_ok() {
             self.new = Err(NotStorable::NotShared);
+        }
+    }
+
+    /// Applies that an earlier cache shares the response because of a rule's TTL. It may have been
+    /// made for a login, which only a stated TTL allows here too.
+    pub fn require_stated_ttl(&mut self) {
+        if !self.new.as_ref().is_ok_and(|head| head.has_stated_ttl()) {
+            self.restrict_to_client();
         }
     }
 }
@@ -226,11 +195,11 @@ impl Candidate<'_> {
     /// header.
     fn check_sharing(&self, mut head: DraftHead) -> Result<Draft, NotStorable> {
         let Self { request, source, response, policy, times, .. } = *self;
-        if let Some(reason) = request.identity.find_rejection()
-            && (!policy.store_with_identity || self.is_shared_by_default(&head))
-        {
-            return Err(reason);
-        }
+        head.audience = match request.identity.find_rejection() {
+            None => Audience::for_anonymous(&head, response.headers),
+            Some(_) if policy.store_with_identity && self.states_ttl(&head) => Audience::Anyone,
+            Some(reason) => return Err(reason),
+        };
         let is_fresh = || !head.no_cache && head.ttl(times.received) > 0;
         let is_useful = match source {
             Source::Post => head.lifetime_source.is_explicit() && is_fresh(),
@@ -243,14 +212,7 @@ impl Candidate<'_> {
         if !head.vary.is_empty() && varies_by_edge(response.headers) {
             return Err(NotStorable::VaryByEdge);
         }
-        self.allow_last_resort(&mut head)?;
-        // Only its revalidation keeps such a page from other clients.
-        if !request.identity.is_anonymous()
-            && !head.is_public
-            && head.may_depend_on(request.identity)
-        {
-            head.memory_only = true;
-        }
+        self.allow_last_resort(&mut head);
         if request.identity.is_in_key() {
             head.memory_only = true; // a record on disk contains its key
             head.is_personal = true;
@@ -258,45 +220,18 @@ impl Candidate<'_> {
         Ok(Storable(head))
     }
 
-    /// Whether other clients would get the response although none of its headers allows that.
-    fn is_shared_by_default(&self, head: &DraftHead) -> bool {
-        if self.is_shared_when_stale(head) {
-            return true;
-        }
-        match head.lifetime_source {
-            LifetimeSource::Rule | LifetimeSource::Unspecified => false,
-            LifetimeSource::Default | LifetimeSource::Negative => true,
-            LifetimeSource::Heuristic => matches!(self.source, Source::CacheApi),
-            // A 304 has the caching headers that a 200 would have (RFC 9110 §15.4.5). The cached ones were for
-            // another client, unless this one has its own variant.
-            LifetimeSource::Targeted
-            | LifetimeSource::Surrogate
-            | LifetimeSource::SMaxage
-            | LifetimeSource::MaxAge
-            | LifetimeSource::Expires => {
-                matches!(self.source, Source::Update(update) if update.inherits_ttl)
-                    && !head.vary.covers(self.request.identity)
-            }
-        }
-    }
-
-    /// Whether a response without a TTL would be other clients' stale copy without the origin's consent.
-    fn is_shared_when_stale(&self, head: &DraftHead) -> bool {
-        let limit =
-            head.stale_while_revalidate.max(head.stale_if_error).max(head.stale_if_disconnected);
-        if head.has_ttl() || limit.get().is_zero() || head.vary.covers(self.request.identity) {
-            return false;
-        }
-        let directives = &self.effective.directives;
-        let own_limit = directives.stale_while_revalidate.max(directives.stale_if_error);
-        let has_consent = directives.public || own_limit.is_some_and(|limit| !limit.is_zero());
-        // A rule's TTL of zero declares the page personal, whatever the origin sends.
-        !has_consent
-            || matches!(head.lifetime_source, LifetimeSource::Rule | LifetimeSource::Unspecified)
+    /// Whether the origin or a rule has stated a TTL for this client's response.
+    fn states_ttl(&self, head: &DraftHead) -> bool {
+        // A 304 has the caching headers that a 200 would have (RFC 9110 §15.4.5). The cached ones
+        // were for another client, unless this one has its own variant.
+        let is_inherited = matches!(self.source, Source::Update(update) if update.inherits_ttl)
+            && head.lifetime_source != LifetimeSource::Rule
+            && !head.vary.covers(self.request.identity);
+        head.has_stated_ttl() && !is_inherited
     }
 
     /// Marks a public response, and makes it a last-resort copy if a rule enables `last_resort`.
-    fn allow_last_resort(&self, head: &mut DraftHead) -> Result<(), NotStorable> {
+    fn allow_last_resort(&self, head: &mut DraftHead) {
         let Self { request: Request { identity, .. }, response, effective, policy, .. } = *self;
         let limit = policy.overrides.last_resort;
         // `Cache-Control` applies here even if a rule or `CDN-Cache-Control` overrides it for caching.
@@ -313,22 +248,16 @@ impl Candidate<'_> {
             || head.authorized
             || identity.has_auth_user()
         {
-            return Ok(());
+            return;
         }
-        let is_public = directives.public
+        let is_public = identity.is_anonymous()
+            || directives.public
             || directives.s_maxage.is_some()
             || matches!(self.source, Source::Update(update) if update.was_last_resort);
-        match identity.find_rejection().filter(|_| !is_public) {
-            None => {
-                head.is_public = true;
-                head.last_resort = limit.unwrap_or_default().into();
-            }
-            Some(_) if limit.is_none() => {}
-            // This response would replace the public copy, and never be a hit.
-            Some(reason) if head.no_cache || head.lifetime.get().is_zero() => return Err(reason),
-            Some(_) => {}
+        if is_public {
+            head.is_public = true;
+            head.last_resort = limit.unwrap_or_default().into();
         }
-        Ok(())
     }
 }
 

@@ -31,6 +31,7 @@ use meridian_edge_proxy::access_rules::limits;
 use meridian_edge_proxy::respond::can_satisfy;
 use meridian_edge_proxy::respond::from_store::forward_for_missing;
 use meridian_edge_proxy::site::fallback::{find_current_stale_limit, find_last_resort_time};
+use meridian_edge_proxy::site::identity::Requester;
 use meridian_edge_proxy::site::rules::RuleSet;
 use meridian_edge_proxy::site::{Site, evaluate};
 use meridian_edge_proxy::state::Edge;
@@ -162,6 +163,7 @@ fn predict_next_request(
     now: Now,
 ) -> NextRequest {
     let request = RequestView { method: &Method::GET, headers: &probe.headers };
+    let client = Requester::new(site, matched, &probe.headers);
     let found = match edge.store.lookup(key, &probe.headers, now) {
         Lookup::UriMiss => edge.store.select(key, variants, &probe.headers, now), // try the variants from disk
         found => found,
@@ -182,8 +184,9 @@ fn predict_next_request(
                 && !is_signed(&probe.headers),
             refreshes,
             stale_may_stand_in: forward.is_some_and(|forward| forward.stale.is_some()),
+            credentials: forward.map(|_| name_credentials(&client)).unwrap_or_default(),
         };
-    match evaluate::decide_cache(site, matched, &request, found, now) {
+    match evaluate::decide_cache(&client, &Method::GET, found, now) {
         Decision::Serve { stored, .. }
             if !can_satisfy(&request, &stored)
                 && !matches!(stored.body(), StoredBody::Sliced { .. }) =>
@@ -196,6 +199,16 @@ fn predict_next_request(
         Decision::Forward(forward) => build("forward", Some(&forward), false),
         Decision::Unsatisfiable => build("unsatisfiable", None, false),
     }
+}
+
+/// The cookies and headers that keep a client from the cache, without their values.
+fn name_credentials(client: &Requester<'_>) -> Vec<String> {
+    // A cookie without `=` may be a bare token.
+    let cookies = client.list_unkeyed_cookies().map(|cookie| match cookie.value {
+        Some(_) => format!("cookie {}", String::from_utf8_lossy(cookie.name)),
+        None => "cookie without a name".to_owned(),
+    });
+    cookies.chain(client.list_unkeyed_headers().map(|name| format!("header {name}"))).collect()
 }
 
 /// The rules that match the client's URL (for access control), and those that match the rewritten

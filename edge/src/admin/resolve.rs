@@ -294,8 +294,7 @@ fn explain_function(
 pub(super) async fn read_from_disk(edge: &Edge, site: &Site, key: &str) -> Option<LoadedVariants> {
     let disk = edge.disk.as_ref().filter(|disk| may_be_on_disk(disk, site, key))?;
     let key = CacheKey::from(key);
-    let language = site.policy.language;
-    disk.read(&key, language, &edge.disk_validity).await
+    disk.read(&key, site, &edge.disk_validity).await
 }
 
 fn may_be_on_disk(disk: &Disk, site: &Site, key: &str) -> bool {

@@ -9,6 +9,7 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 const VERDICT: HeaderName = HeaderName::from_static("meridian-verdict");
 pub const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-cursor");
 const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
+const RULE_TTL: HeaderName = HeaderName::from_static("meridian-rule-ttl");
 const AFFINITY: HeaderName = HeaderName::from_static("meridian-affinity");
 const BEHIND: HeaderName = HeaderName::from_static("meridian-behind");
 const WITHDRAWN: HeaderName = HeaderName::from_static("meridian-withdrawn");
@@ -55,6 +56,8 @@ pub struct HopResponse {
     pub fill_cursor: Option<HeaderValue>,
     /// The TTL at the parent, counted like `Age`, so that a second tier does not double it.
     pub lifetime: Option<Duration>,
+    /// A rule of the parent has stated that TTL, so the response may have been made for a login.
+    pub has_rule_ttl: bool,
     /// The `Set-Cookie` for session affinity, if the response is not cached.
     pub affinity_cookie: Option<HeaderValue>,
     /// The parent has bypassed its cache, because it lacks the required purges.
@@ -69,6 +72,7 @@ impl HopResponse {
             verdict,
             fill_cursor: None,
             lifetime: None,
+            has_rule_ttl: false,
             affinity_cookie: None,
             is_behind: false,
             withdrawn: None,
@@ -85,12 +89,21 @@ impl HopResponse {
     }
 
     pub(crate) fn write(self, headers: &mut HeaderMap) {
-        let Self { verdict, fill_cursor, lifetime, affinity_cookie, is_behind, withdrawn } = self;
+        let Self {
+            verdict,
+            fill_cursor,
+            lifetime,
+            has_rule_ttl,
+            affinity_cookie,
+            is_behind,
+            withdrawn,
+        } = self;
         let values = [
             (VERDICT, Some(HeaderValue::from_static(verdict.token()))),
             (LAST_RESORT, (verdict == HopVerdict::LastResort).then_some(YES)),
             (FILL_CURSOR, fill_cursor),
             (LIFETIME, lifetime.map(|lifetime| lifetime.as_secs().into())),
+            (RULE_TTL, has_rule_ttl.then_some(YES)),
             (AFFINITY, affinity_cookie),
             (BEHIND, is_behind.then_some(YES)),
             (WITHDRAWN, withdrawn.map(|age| u64::try_from(age.as_millis()).unwrap_or(0).into())),
@@ -116,6 +129,7 @@ impl HopResponse {
             verdict,
             fill_cursor: headers.get(FILL_CURSOR).cloned(),
             lifetime: text(LIFETIME).and_then(|text| text.parse().ok()).map(Duration::from_secs),
+            has_rule_ttl: headers.contains_key(RULE_TTL),
             affinity_cookie: headers.get(AFFINITY).cloned(),
             is_behind: headers.contains_key(BEHIND),
             withdrawn: text(WITHDRAWN).map(|text| Duration::from_millis(text.parse().unwrap_or(0))),
@@ -140,6 +154,7 @@ mod tests {
                 verdict,
                 fill_cursor: Some(HeaderValue::from_static("c7")),
                 lifetime: Some(Duration::from_secs(60)),
+                has_rule_ttl: true,
                 affinity_cookie: Some(HeaderValue::from_static("server=1")),
                 is_behind: verdict == Shared,
                 withdrawn: (verdict == Error).then_some(Duration::from_millis(1_500)),

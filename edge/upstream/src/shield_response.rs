@@ -15,7 +15,7 @@ use std::time::Duration;
 use http::Response;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_cache::purge::cursors::Cursors;
-use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::verdict::Storable;
 
 use crate::hop_response::{HopResponse, HopVerdict};
 use crate::shield_protocol::ShieldCounters;
@@ -28,6 +28,8 @@ pub struct ShieldFill {
     /// The remaining lifetime at the shield.
     lifetime: Option<Duration>,
     pub verdict: HopVerdict,
+    /// See [`HopResponse::has_rule_ttl`].
+    pub has_rule_ttl: bool,
 }
 
 impl ShieldFill {
@@ -38,9 +40,9 @@ impl ShieldFill {
         cursors: &Cursors,
         counters: &ShieldCounters,
     ) -> Self {
-        let &HopResponse { verdict, lifetime, .. } = hop;
+        let &HopResponse { verdict, lifetime, has_rule_ttl, .. } = hop;
         if verdict == HopVerdict::LastResort {
-            return Self { stamp: None, lifetime, verdict };
+            return Self { stamp: None, lifetime, verdict, has_rule_ttl };
         }
         let cursor = hop.fill_cursor.as_ref().and_then(|value| value.to_str().ok());
         let (stamp, counter) = match (cursor, required) {
@@ -59,7 +61,7 @@ impl ShieldFill {
             }
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        Self { stamp, lifetime, verdict }
+        Self { stamp, lifetime, verdict, has_rule_ttl }
     }
 
     /// The information from a shield, if the response came through one.
@@ -93,9 +95,9 @@ impl ShieldFill {
     }
 
     /// Limits the lifetime to that at the shield.
-    pub fn limit_lifetime<F>(self, head: &mut StoredHead<F>) {
+    pub fn limit_lifetime<F>(self, head: &mut Storable<F>) {
         if let Some(lifetime) = self.lifetime {
-            head.lifetime = head.lifetime.min(lifetime.into());
+            head.limit_lifetime(lifetime);
         }
     }
 }

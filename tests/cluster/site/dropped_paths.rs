@@ -14,7 +14,7 @@ use crate::site::changes::{add_disk, reload, restart, wait_for_disk, write_sites
 
 const PATHS: [&str; 7] = ["/", "/a/1", "/%61/2?q", "/a/b/1", "/A/1", "/b/1", "/c@2x/1"];
 
-const RULES: [(&str, &str); 20] = [
+const RULES: [(&str, &str); 22] = [
     ("a", "when.path = ['/a/*'], request_set = ['X: 1']"),
     ("a2", "when.path = ['/a/*'], request_set = ['X: 2']"),
     ("ab", "when.path = ['/a/b/*'], request_set = ['X: 3']"),
@@ -28,6 +28,8 @@ const RULES: [(&str, &str); 20] = [
     ("rewrite", "when.path = ['/b/*'], rewrite = '/a/$1'"),
     ("force", "when.path = ['/a/*'], ttl = '1h', override_no_store = true, browser_ttl = '1m'"),
     ("ttl", "ttl = '2h', last_resort = '2d'"),
+    ("longer", "ttl = '3h'"),
+    ("ttl-a", "when.path = ['/a/*'], ttl = '2h'"),
     ("keyed", "unless.cookie = ['s'], ttl = '1h'"),
     ("keyed-b", "when.path = ['/b/*'], unless.cookie = ['t'], ttl = '1h'"),
     ("bot", "when.header = [{ name = 'User-Agent', matches = '*bot*' }], respond.status = 403"),
@@ -42,7 +44,7 @@ const CHANGES: [[&str; 4]; 20] = [
     ["keyed", "bot deny moved keyed", "", ""],
     ["bot keyed", "keyed", "", ""],
     ["keyed", "closed open keyed", "", ""],
-    ["a b", "b ttl a", "", ""],
+    ["a ttl b", "b longer a", "", ""],
     ["keyed", "keyed-b keyed", "/b/", "rule.rule-1"],
     ["b", "a b", "/a/", "rule.rule-1.request_set"],
     ["a ab b", "b", "/a/", "rule.rule-1.request_set rule.rule-2.request_set"],
@@ -56,8 +58,8 @@ const CHANGES: [[&str; 4]; 20] = [
     ["unless", "", "/", "rule.rule-1.set_cookie"],
     ["", "rewrite", "/b/", "rule.rule-1.rewrite"],
     ["rewrite a", "rewrite a2", "/a/", "rule.rule-2.request_set"],
-    ["force", "force ttl", "/a/", "rule.rule-2"],
-    ["bucket", "bucket bot ttl", "", ""],
+    ["force", "force ttl-a", "/a/", "rule.rule-2"],
+    ["bucket ttl", "bucket bot longer", "", ""],
     ["bucket c", "bucket", "/c@2x/", "rule.rule-1.set_cookie"],
 ];
 

@@ -15,7 +15,7 @@ async fn start_shop() -> ScriptedOrigin {
     );
     shop.script("/swr", page("new", "max-age=60, stale-while-revalidate=86400"));
     shop.script("/leaky", page("account", "max-age=60"));
-    shop.script("/leaky-when-down", page("account", "max-age=0, stale-if-error=60"));
+    shop.script("/leaky-when-down", page("account", "max-age=1").header("age", "9"));
     shop.script("/private", page("account", "private"));
     shop.script("/varies", page("account", "max-age=60").header("vary", "cookie"));
     shop.script("/broken", status(500));

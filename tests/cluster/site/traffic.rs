@@ -334,8 +334,8 @@ async fn pages_without_caching_headers_get_the_settings_by_name() {
     send_visitors(&edge, "PHPSESSID=secret; _ga").await;
     wait_for_misses(&edge, "No advice: the cookie PHPSESSID may be a session").await;
     send_visitors(&edge, "theme=secret; _ga").await;
-    let text = wait_for_misses(&edge, "cookies.remove = [\"_ga\"]").await;
-    assert!(text.contains("login cookie: theme.") && !text.contains("secret"), "{text}");
+    let text = wait_for_misses(&edge, "login cookie: theme.").await;
+    assert!(!text.contains("_ga") && !text.contains("secret"), "{text}");
 
     origin.script_default(ok("page").header("vary", "Accept-Language, Cookie"));
     send_visitors(&edge, "theme").await;

@@ -158,7 +158,8 @@ async fn a_head_refreshes_nothing_past_the_rules_for_a_get() {
         let page = ok(seen.header("cookie").unwrap_or("none").to_owned());
         page.header("cache-control", "max-age=0, stale-while-revalidate=3600")
     });
-    let text = "[[rule]]\nname = 'get'\nwhen = { method = ['GET'] }\nrequest_remove = ['Cookie']";
+    let text = "serve_with_cookies = true\n\
+                [[rule]]\nname = 'get'\nwhen = { method = ['GET'] }\nrequest_remove = ['Cookie']";
     let edge = EdgeProcess::start(&origin, site(text)).await;
     get(&edge, "/a", &[]).await;
     let url = format!("{}/a", edge.url());

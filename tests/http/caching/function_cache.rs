@@ -291,3 +291,24 @@ async fn a_rule_with_a_zero_ttl_keeps_users_apart() {
         assert_eq!(visit("session=anna").await.status, 500, "{path}");
     }
 }
+
+#[tokio::test]
+async fn match_gives_a_user_no_guessed_page() {
+    let setup = Setup::start().await;
+    for (control, is_shared) in [("public", false), ("max-age=60", true)] {
+        let plan = json!({"api": "use", "name": control, "headers": {"cache-control": control}});
+        assert!(setup.is_cached("/a", &plan).await, "{control}");
+        let user = setup.send("/a", &plan, &[("cookie", "session=anna")]).await;
+        assert_eq!(user.text() == setup.read("/a", &plan).await, is_shared, "{control}");
+    }
+}
+
+#[tokio::test]
+async fn put_caches_nothing_after_a_response_that_no_origin_has_sent() {
+    let Setup { edge, origin, _file, .. } = Setup::start().await;
+    drop(origin);
+    let plan = json!({"api": "use"}).to_string();
+    let first = edge.get_with("/a", &[("x-do", &plan)]).await;
+    let second = edge.get_with("/a", &[("x-do", &plan)]).await;
+    assert_ne!(first.text(), second.text(), "the function has used the edge's error");
+}

@@ -78,7 +78,7 @@ async fn shared_fetches_use_no_private_fields() {
         ("trailer", "x"),
         ("accept-encoding", "gzip;q=0.1"),
         ("max-forwards", "3"),
-        ("cookie", "a=b"),
+        ("cookie", "_ga=b"),
     ];
     // First without a stored validator, then with one.
     for ours in [None, Some("\"ours\"")] {

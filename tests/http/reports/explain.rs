@@ -191,3 +191,22 @@ async fn reports_why_an_answer_was_not_stored() {
     edge.get("/kept").await;
     assert_eq!(explained(&edge, "/kept", &[]).await["not_stored"], Value::Null);
 }
+
+#[tokio::test]
+async fn explain_names_the_credentials_that_keep_a_client_from_the_cache() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/", ok("page").header("last-modified", "Mon, 03 Jan 2022 00:00:00 GMT"));
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    edge.get("/").await;
+    let rows: [(Fields, Value); 3] = [
+        (&[("cookie", "_ga=1")], Value::Null),
+        (&[("cookie", "_ga=1; _gateway_session=a")], ["cookie _gateway_session"].into()),
+        (&[("x-api-key", "a")], ["header x-api-key"].into()),
+    ];
+    for (fields, want) in rows {
+        let next = &explained(&edge, "/", fields).await["next"];
+        assert_eq!(next["credentials"], want, "{next}");
+        assert_eq!(next["fwd"] == "miss", !want.is_null(), "{next}");
+        assert_eq!(edge.get_with("/", fields).await.is_hit(), want.is_null());
+    }
+}

@@ -274,6 +274,7 @@ pub(crate) fn full_site() -> Site {
         disk: Some(false),
         preset: Some("spa".parse().unwrap()),
         store_with_cookies: Some(false),
+        serve_with_cookies: Some(true),
         tag_headers: vec!["Cache-Tags".to_owned()],
         purge_allow: vec!["10.0.0.7".parse().unwrap()].into(),
         expose_surrogate_headers: true,

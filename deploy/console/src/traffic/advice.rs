@@ -236,7 +236,7 @@ impl<'t> Advisor<'t> {
         Advice::Change { remedy: Remedy::RemoveAnalytics, toml: Some(rule), hint: hint.to_owned() }
     }
 
-    /// Only analytics cookies get a rule: any other may be a session.
+    /// No cookie gets a rule: any may be a session.
     fn advise_on_cookies(&self, row: &Detail) -> Advice {
         let mut ranked = Vec::from_iter(&self.traffic.cookies);
         ranked.retain(|(name, _)| !is_tracking_cookie(name));
@@ -246,9 +246,6 @@ impl<'t> Advisor<'t> {
         let session = ranked.iter().map(|(name, _)| *name).find(|name| is_session_cookie(name));
         ranked.retain(|(name, _)| !varies && !is_session_cookie(name));
         if ranked.is_empty() {
-            if row.detail != VARY_COOKIE && self.format_tracking_rule().is_some() {
-                return self.advise_on_analytics();
-            }
             if varies {
                 return Advice::Withheld(
                     "with Vary: Cookie, visitors with different cookies cannot share a response"
@@ -266,7 +263,7 @@ impl<'t> Advisor<'t> {
              the site file, but never a session or login cookie: {}.",
             names.join(", ")
         );
-        Advice::Change { remedy: Remedy::HarmlessCookies, toml: self.format_tracking_rule(), hint }
+        Advice::Change { remedy: Remedy::HarmlessCookies, toml: None, hint }
     }
 
     fn advise_default_ttl(&self) -> Advice {

@@ -14,13 +14,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
 use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
 use meridian_edge_disk::{FileRange, RecordBody};
+use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::coding::Coding;
+use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::groups::CACHE_GROUPS;
-use meridian_edge_semantics::language::LanguagePolicy;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits};
 use meridian_edge_semantics::persisted::PersistedHead;
+use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::ranges::ByteRange;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
@@ -38,8 +41,9 @@ use crate::store::key::CacheKey;
 use crate::store::lower_tier::CopyState;
 
 /// The first byte of a record. Version 2 is version 1 followed by each variant's `last_resort` in
-/// milliseconds. Version 3 has a [`LastResortRecord`] in place of each of those.
-const VERSION: u8 = 3;
+/// milliseconds. Version 3 has a [`LastResortRecord`] in place of each of those, and version 4 a
+/// [`UsageRecord`].
+const VERSION: u8 = 4;
 
 /// Content codings, indexed by their number in records. Append only.
 const CODINGS: [Coding; 3] = [Coding::Gzip, Coding::Br, Coding::Zstd];
@@ -107,6 +111,34 @@ struct LastResortRecord {
     is_public: bool,
 }
 
+/// Who may get a variant, and when.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+struct UsageRecord {
+    last_resort: LastResortRecord,
+    /// `None` before version 4.
+    audience: Option<Audience>,
+    is_superseded: bool,
+}
+
+/// What decoding needs to know about the site of a record.
+pub trait RecordSite: Sync {
+    fn policy(&self) -> &Policy;
+
+    /// Whether a current rule states a TTL for the response under `key`.
+    fn has_rule_ttl(&self, key: &str, status: StatusCode, headers: &HeaderMap) -> bool;
+}
+
+/// A site without rules.
+impl RecordSite for Policy {
+    fn policy(&self) -> &Policy {
+        self
+    }
+
+    fn has_rule_ttl(&self, _key: &str, _status: StatusCode, _headers: &HeaderMap) -> bool {
+        false
+    }
+}
+
 /// Deserializes bytes without copying. As a `Vec` they would be copied one by one.
 fn borrow_bytes<'de: 'a, 'a, D: Deserializer<'de>>(
     deserializer: D,
@@ -131,7 +163,7 @@ pub(super) type EncodedRecord = (Vec<u8>, Vec<Vec<Bytes>>);
 /// Encodes the variants of a URL. `None` if all of them have to stay in memory.
 pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<EncodedRecord> {
     let mut bodies = Vec::new();
-    let mut last_resort = Vec::new();
+    let mut usages = Vec::new();
     let variants = variants.iter().filter_map(|stored| {
         let body_count = bodies.len();
         let record = encode_variant(stored, timestamp, &mut bodies);
@@ -139,9 +171,11 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
             bodies.truncate(body_count); // otherwise they would be decoded as the next variant's bodies
         } else {
             let head = stored.head();
-            last_resort.push(LastResortRecord {
-                limit_millis: millis(head.last_resort.get()),
-                is_public: head.is_public,
+            let limit_millis = millis(head.last_resort.get());
+            usages.push(UsageRecord {
+                last_resort: LastResortRecord { limit_millis, is_public: head.is_public },
+                audience: Some(head.audience),
+                is_superseded: head.is_superseded,
             });
         }
         record
@@ -150,7 +184,7 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
     if url.variants.is_empty() {
         return None;
     }
-    Some((postcard::to_allocvec(&(VERSION, url, last_resort)).ok()?, bodies))
+    Some((postcard::to_allocvec(&(VERSION, url, usages)).ok()?, bodies))
 }
 
 fn encode_variant(
@@ -201,35 +235,40 @@ pub(super) struct RecordDecoder<'a> {
     pub(super) epochs: &'a Arc<Epochs>,
     /// The stamp of the record, mapped to this process's purge numbers.
     pub(super) stamp: u64,
-    pub(super) reading: LanguagePolicy,
+    pub(super) site: &'a dyn RecordSite,
     pub(super) timestamp: Timestamp,
 }
 
-/// Decodes the variants of a URL. `None` if this release cannot read the record.
+/// Decodes the variants of a URL. `None` if this release cannot read the record, or must not use it.
 pub(super) async fn decode(
     meta: &[u8],
     bodies: Vec<RecordBody>,
     decoder: &RecordDecoder<'_>,
 ) -> Option<Vec<CacheObject>> {
-    let (url, last_resort) = parse_meta(meta)?;
-    let mut last_resort = last_resort.into_iter();
+    let (url, usages) = parse_meta(meta)?;
+    let mut usages = usages.into_iter();
     let mut bodies = bodies.into_iter();
     let mut variants = Vec::with_capacity(url.variants.len());
     for record in &url.variants {
-        let last_resort = last_resort.next().unwrap_or_default();
-        variants.push(decoder.decode_variant(record, last_resort, url.boot, &mut bodies).await?);
+        let usage = usages.next().unwrap_or_default();
+        variants.push(decoder.decode_variant(record, usage, url.boot, &mut bodies).await?);
     }
     Some(variants)
 }
 
-fn parse_meta(meta: &[u8]) -> Option<(UrlRecord<'_>, Vec<LastResortRecord>)> {
+fn parse_meta(meta: &[u8]) -> Option<(UrlRecord<'_>, Vec<UsageRecord>)> {
     let (version, meta) = meta.split_first()?;
+    let upgrade = |last_resort| UsageRecord { last_resort, ..UsageRecord::default() };
     match *version {
         1 => Some((postcard::from_bytes(meta).ok()?, Vec::new())),
         2 => {
             let (url, limits): (_, Vec<u64>) = postcard::from_bytes(meta).ok()?;
             let convert = |limit_millis| LastResortRecord { limit_millis, is_public: false };
-            Some((url, limits.into_iter().map(convert).collect()))
+            Some((url, limits.into_iter().map(convert).map(upgrade).collect()))
+        }
+        3 => {
+            let (url, copies): (_, Vec<LastResortRecord>) = postcard::from_bytes(meta).ok()?;
+            Some((url, copies.into_iter().map(upgrade).collect()))
         }
         VERSION => postcard::from_bytes(meta).ok(),
         _ => None,
@@ -252,7 +291,20 @@ impl RecordDecoder<'_> {
         elapsed: Duration,
     ) -> Option<StoredHead<HeaderLines>> {
         let lines = HeaderLines::from_bytes(self.key.as_str(), &record.fields, &record.surrogate)?;
-        record.head.restore(lines, self.reading, elapsed, self.timestamp.now)
+        record.head.restore(lines, self.site.policy().language, elapsed, self.timestamp.now)
+    }
+
+    /// The audience of a variant from before version 4. `None`: it may have been cached for a
+    /// login. Not even a 304 clears it, as a guest's page may have the same validator.
+    fn infer_audience(&self, head: &StoredHead<HeaderLines>) -> Option<Audience> {
+        let headers = unpack_head(head).original_headers();
+        // Those releases kept a response after the rule with its TTL was removed.
+        let has_lost_rule = head.lifetime_source == LifetimeSource::Rule
+            && !self.site.has_rule_ttl(self.key.as_str(), head.status, &headers);
+        if self.site.policy().store_with_identity && (!head.has_stated_ttl() || has_lost_rule) {
+            return None;
+        }
+        Some(Audience::for_anonymous(head, &headers))
     }
 
     fn hash_tags(&self, head: &StoredHead<HeaderLines>) -> Tags {
@@ -269,7 +321,7 @@ impl RecordDecoder<'_> {
     async fn decode_variant(
         &self,
         record: &VariantRecord<'_>,
-        last_resort: LastResortRecord,
+        usage: UsageRecord,
         boot: [u8; 16],
         bodies: &mut impl Iterator<Item = RecordBody>,
     ) -> Option<CacheObject> {
@@ -277,8 +329,10 @@ impl RecordDecoder<'_> {
         let elapsed = self.timestamp.elapsed_since(record.arrived, boot);
         let mut head = self.decode_head(record, elapsed.unwrap_or_default())?;
         let tags = self.hash_tags(&head);
-        head.last_resort = Duration::from_millis(last_resort.limit_millis).into();
-        head.is_public = last_resort.is_public;
+        head.last_resort = Duration::from_millis(usage.last_resort.limit_millis).into();
+        head.is_public = usage.last_resort.is_public;
+        head.audience = usage.audience.or_else(|| self.infer_audience(&head))?;
+        head.is_superseded = usage.is_superseded;
         let body = self.decode_body(&record.shape, bodies).await?;
         let mark = PurgeMark::new(self.stamp, tags);
         let encodings = record.has_forms.then(|| Encodings::new(self.key.clone(), body.clone()));
@@ -362,9 +416,7 @@ async fn read_chunk(file: &FileRange, offset: u64) -> Option<Bytes> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use http::HeaderMap;
     use meridian_edge_base::sys::clock::{Clock, SystemClock};
-    use meridian_edge_semantics::policy::Policy;
 
     use super::*;
     use crate::purge::epochs::{EpochLimits, PurgeState};
@@ -425,9 +477,17 @@ pub(super) mod tests {
         epochs: &Arc<Epochs>,
         timestamp: Timestamp,
     ) -> Option<Vec<CacheObject>> {
+        read_with(written, epochs, timestamp, &Policy::cdn()).await
+    }
+
+    async fn read_with(
+        written: &EncodedRecord,
+        epochs: &Arc<Epochs>,
+        timestamp: Timestamp,
+        site: &dyn RecordSite,
+    ) -> Option<Vec<CacheObject>> {
         let key = CacheKey::from(KEY);
-        let reading = Policy::cdn().language;
-        let goal = RecordDecoder { key: &key, epochs, stamp: 0, reading, timestamp };
+        let goal = RecordDecoder { key: &key, epochs, stamp: 0, site, timestamp };
         let bodies = written.1.iter().map(|chunks| RecordBody::Memory(chunks.concat().into()));
         decode(&written.0, bodies.collect(), &goal).await
     }
@@ -472,19 +532,34 @@ pub(super) mod tests {
         let now = Now { wall, ..SystemClock.now() };
         let all = each_shape(&epochs, now);
         let (text, bodies) = encode(&all, &moment(now, 10)).unwrap();
-        let version_3 = [&[3], &VERSION_1[1..], &[3, 0, 1, 0, 1, 0, 1]].concat();
-        assert_eq!(text.escape_ascii().to_string(), version_3.escape_ascii().to_string());
-        let read = |text: &[u8], bodies| {
-            futures_now(again(&(text.to_vec(), bodies), &epochs, moment(now, 10))).unwrap()
-        };
+        let version_3 = [&[3], &VERSION_1[1..], &[3], &[0, 1].repeat(3)].concat();
+        let version_4 = [&[4], &VERSION_1[1..], &[3], &[0, 1, 1, 0, 0].repeat(3)].concat();
+        assert_eq!(text.escape_ascii().to_string(), version_4.escape_ascii().to_string());
 
-        let back = read(VERSION_1, bodies);
-        assert_eq!(back.len(), all.len());
-        assert!(back.iter().all(|stored| !stored.head().may_be_last_resort()));
+        for (old, is_public) in [(VERSION_1, false), (&version_3, true)] {
+            let written = (old.to_vec(), bodies.clone());
+            let back = futures_now(again(&written, &epochs, moment(now, 10))).unwrap();
+            assert_eq!(back.len(), all.len());
+            assert!(back.iter().all(|stored| stored.head().may_be_last_resort() == is_public));
+            assert!(back.iter().all(|stored| stored.head().audience == Audience::Anyone));
+        }
+    }
 
-        let back = read(VERSION_2, vec![vec!["recorded".into()]]);
-        assert_eq!(back[0].head().last_resort.get(), Duration::from_secs(36_000));
-        assert_eq!(back[0].body().chunks().concat(), b"recorded");
+    /// The TTL of this record is that of a rule, which the site no longer has.
+    #[test]
+    fn an_old_record_that_may_be_for_a_login_is_dropped() {
+        let epochs = Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1);
+        let written = (VERSION_2.to_vec(), vec![vec!["recorded".into()]]);
+        let now = SystemClock.now();
+        for store_with_identity in [true, false] {
+            let site = Policy { store_with_identity, ..Policy::cdn() };
+            let back = futures_now(read_with(&written, &epochs, moment(now, 10), &site));
+            assert_eq!(back.is_none(), store_with_identity);
+            for stored in back.iter().flatten() {
+                assert_eq!(stored.head().last_resort.get(), Duration::from_secs(36_000));
+                assert_eq!(stored.body().chunks().concat(), b"recorded");
+            }
+        }
     }
 
     #[test]

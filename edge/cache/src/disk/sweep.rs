@@ -4,7 +4,7 @@
 //! hashes. So this reads the metadata of every record, once for very many invalidations.
 
 use meridian_edge_disk::StoredRecord;
-use meridian_edge_semantics::language::LanguagePolicy;
+use meridian_edge_semantics::policy::Policy;
 
 use crate::disk::Disk;
 use crate::disk::record::RecordDecoder;
@@ -15,17 +15,18 @@ impl Disk {
     pub fn sweep_if_due(&self) {
         let Some(content) = self.content.load_full() else { return };
         let Some(oldest) = content.oldest_stamp() else { return };
-        self.epochs.sweep_disk_if_due(oldest, || content.retain(|record| self.is_unpurged(record)));
+        let site = &Policy::cdn(); // purges do not depend on it
+        let sweep = || content.retain(|record| self.is_unpurged(record, site));
+        self.epochs.sweep_disk_if_due(oldest, sweep);
     }
 
-    fn is_unpurged(&self, record: &StoredRecord) -> bool {
+    fn is_unpurged(&self, record: &StoredRecord, site: &Policy) -> bool {
         let Ok(key) = str::from_utf8(&record.key) else { return false };
         let decoder = RecordDecoder {
             key: &CacheKey::from(key),
             epochs: &self.epochs,
             stamp: self.epochs.map_disk_stamp(record.stamp),
-            // It affects only the choice of a variant.
-            reading: LanguagePolicy { order_matters: false, match_content: false },
+            site,
             timestamp: self.timestamp(),
         };
         decoder.is_unpurged(&record.meta)

@@ -93,7 +93,7 @@ fn write(disk: &Disk) {
 
 async fn read(disk: &Disk) -> Option<LoadedVariants> {
     let validity = DiskValidity::new_synced(disk.clock.mono());
-    disk.read(&CacheKey::from(KEY), Policy::cdn().language, &validity).await
+    disk.read(&CacheKey::from(KEY), &Policy::cdn(), &validity).await
 }
 
 #[tokio::test]

@@ -131,13 +131,12 @@ impl CacheObject {
     /// The response after a newer, uncached one has superseded it: it is served only on errors.
     /// `None` if it is already in that state.
     pub(super) fn to_superseded(&self, now: Now) -> Option<Self> {
-        let head = self.head();
-        let is_served = head.ttl(now) > 0 || !head.stale_while_revalidate.get().is_zero();
         // The new object starts as `CopyState::Missing`, so the disk replaces or drops its record.
-        is_served.then(|| {
+        (!self.head().is_superseded).then(|| {
             self.with_head(|head| {
                 end_lifetime(head, now);
                 head.stale_while_revalidate = CompactDuration::default();
+                head.is_superseded = true;
             })
         })
     }
@@ -174,6 +173,7 @@ impl CacheObject {
             && old.stale_if_disconnected <= new.stale_if_disconnected
             && old.has_last_resort() == new.has_last_resort()
             && old.is_public == new.is_public
+            && old.audience >= new.audience
             && !previous.is_due_for_disk(now);
         if previous.copy_state() != CopyState::Missing && old.ttl(now) <= 0 && is_compatible {
             self.set_copy_state(CopyState::Stale);

@@ -20,7 +20,6 @@ use meridian_edge_cache::store::ticket::{NO_TICKET, Ticket};
 use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::partial::ContentRange;
-use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
@@ -129,7 +128,8 @@ pub(crate) struct Flight {
     fill_stamp: OnceLock<u64>,
     /// `Vary` of the stored response that the leader's request selected.
     leader_vary: OnceLock<Vary>,
-    leader_identity: OnceLock<Identity>,
+    /// The leader's request has no credentials outside the cache key.
+    is_anonymous: AtomicBool,
     /// The store's ticket for caching the response, issued before the request is sent.
     ticket: OnceLock<Ticket>,
     /// Headers of a shared response that only the leader gets.
@@ -156,7 +156,7 @@ impl Flight {
             fails_until: OnceLock::new(),
             fill_stamp: OnceLock::new(),
             leader_vary: OnceLock::new(),
-            leader_identity: OnceLock::new(),
+            is_anonymous: AtomicBool::new(false),
             ticket: OnceLock::new(),
             personal_headers: OnceLock::new(),
             owner: OnceLock::new(),
@@ -247,7 +247,7 @@ impl Flight {
 
     /// Records the leader's credentials, and the `Vary` of the stored response that it selected.
     pub(crate) fn set_leader(&self, identity: &Identity, forward: &Forward<CacheObject>) {
-        self.leader_identity.get_or_init(|| identity.clone());
+        self.is_anonymous.store(identity.is_anonymous(), Ordering::Relaxed);
         if let Some(vary) = selected_vary(forward) {
             let _first = self.leader_vary.set(vary.clone());
         }
@@ -267,9 +267,8 @@ impl Flight {
             && (!vary.is_empty() || selected.is_none() || selected == self.leader_vary.get())
     }
 
-    /// Whether the response with `head` may have been made for the leader alone.
-    pub(crate) fn may_depend_on_leader<F>(&self, head: &StoredHead<F>) -> bool {
-        self.leader_identity.get().is_none_or(|leader| head.may_depend_on(leader))
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.is_anonymous.load(Ordering::Relaxed)
     }
 
     pub(crate) fn result(&self) -> MutexGuard<'_, Option<FetchResult>> {
@@ -413,6 +412,11 @@ impl WaiterGuard {
     pub(crate) fn new(flight: &Arc<Flight>) -> Self {
         flight.waiters.fetch_add(1, Ordering::SeqCst);
         Self(Arc::clone(flight))
+    }
+
+    /// The `Flight`, for a task that does not count as a waiting request.
+    pub(crate) fn share_flight(&self) -> Arc<Flight> {
+        Arc::clone(&self.0)
     }
 }
 

@@ -15,13 +15,14 @@ use meridian_edge_base::message::proxy_headers::{PublicUrl, find_real_ip};
 use meridian_edge_base::message::signed::{has_credentials, is_signed};
 use meridian_edge_base::message::unkeyed_input::is_override;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
-use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
 use meridian_edge_cache::store::ticket::{NO_TICKET, Ticket};
 use meridian_edge_http::forwarded::find_client_address;
 use meridian_edge_http::header_pool::recycle_map;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::trailers::accepts_trailers;
 use meridian_edge_semantics::authority::is_authority;
+use meridian_edge_semantics::coding::has_only_known_codings;
 use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_semantics::identity::Identity;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
@@ -32,10 +33,10 @@ use crate::downstream::login::Login;
 use crate::downstream::request_state::RequestState;
 use crate::functions::cache_options::CacheOptions;
 use crate::functions::cache_sources::CacheSources;
-use crate::site::Site;
 use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::rules::{RuleSet, VariableValues};
 use crate::site::visitor::Visitor;
+use crate::site::{Site, evaluate};
 use crate::traffic::findings::MissDetail;
 use crate::traffic::outcome::Outcome;
 use crate::trials::shadow::Shadow;
@@ -196,6 +197,20 @@ impl ClientRequest {
         }
     }
 
+    /// Builds a GET from the same client with these `headers`, for a fetch that outlives the request.
+    pub(crate) fn to_background(&self, headers: HeaderMap, now: Instant) -> Self {
+        let mut request = self.to_anonymous(self.matched, headers, now);
+        request.literal_target.clone_from(&self.literal_target);
+        request.version = self.version;
+        request.address = self.address;
+        request.trusted = self.trusted;
+        request.visitor = self.visitor;
+        request.child.clone_from(&self.child);
+        request.function_key.clone_from(&self.function_key);
+        request.subrequest.clone_from(&self.subrequest);
+        request
+    }
+
     /// The request's URL. `None`: the target does not parse.
     pub(crate) fn to_uri(&self) -> Option<Uri> {
         let authority =
@@ -295,6 +310,17 @@ impl ClientRequest {
     /// Whether a header overrides a part of the cache key.
     pub(crate) fn has_override(&self) -> bool {
         self.headers.keys().any(|name| is_override(name.as_str()))
+    }
+
+    /// Whether it has headers or parameters outside the cache key, apart from ranges and conditions.
+    pub(crate) fn has_unkeyed_input(&self, site: &Site) -> bool {
+        self.has_unkeyed_url(site) || !has_only_known_codings(&self.headers)
+    }
+
+    pub(crate) fn has_unkeyed_url(&self, site: &Site) -> bool {
+        self.has_override()
+            || strip_unkeyed(&self.target, evaluate::query_policy(site, self.matched))
+                .is_some_and(|keyed| keyed != self.target)
     }
 
     /// The client's timeout, if it is an edge that announces one.

@@ -52,6 +52,9 @@ impl Fetch {
             if fill.verdict != HopVerdict::Shared {
                 verdict.restrict_to_client();
             }
+            if fill.has_rule_ttl {
+                verdict.require_stated_ttl();
+            }
         }
         let replaced_for = verdict.new.is_ok().then_some(&context.client.headers);
         context.apply_finding(key, leader.flight.ticket(), &verdict.old, fill, replaced_for);
@@ -85,12 +88,12 @@ impl Fetch {
         if edge.store.is_pinned(key.as_str()) {
             return;
         }
-        head.is_hot_copy = true;
+        head.mark_hot_copy();
         if core.source == RequestSource::Seeding {
             return;
         }
         // One copy on disk is enough for a region: the owner's.
-        head.memory_only = true;
+        head.keep_in_memory();
         let has_copy = forward.validate.is_some()
             || forward.stale.is_some()
             || matches!(forward.reason, Fwd::Stale | Fwd::Request);

@@ -57,7 +57,7 @@ impl Fetch {
             // Boxed, so that the future of a small response stays small.
             return Box::pin(self.stream_body(upstream, head, body, times)).await;
         };
-        let surrogate = prepare_head(site, &mut head, times);
+        let surrogate = prepare_head(site, head.edit(), times);
         let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head);
         let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
         let entry = build_entry(site, key, head, &surrogate, StoredBody::One(bytes), mark);
@@ -101,15 +101,15 @@ impl Fetch {
         {
             transfer.expect_end(upstream, &head.headers);
         }
-        let surrogate = prepare_head(site, &mut head, times);
+        let surrogate = prepare_head(site, head.edit(), times);
         let length = body.size_hint().exact();
         let max_body = edge.settings().cache.max_body.get();
         let shared = SharedBody::new(&edge.memory, max_body, length);
         let _end_guard = EndGuard(&shared);
         let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
-        let has_encodings = vary_if_compressible(site, head.status, &mut head.headers, length);
+        let has_encodings = vary_if_compressible(site, head.status, head.edit().headers, length);
         if has_encodings {
-            announce_dictionary(site, key, &mut head.headers);
+            announce_dictionary(site, key, head.edit().headers);
         }
         let is_head_final = length.is_some_and(|length| has_content_length(&head.headers, length))
             && !head.headers.contains_key(header::TRAILER);

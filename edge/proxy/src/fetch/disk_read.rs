@@ -105,7 +105,7 @@ fn read_without_promoting(
     if !core.edge.store.is_full() || disk.recent_keys.check_and_record(key) {
         return None;
     }
-    disk.try_read(&CacheKey::from(key), site.policy.language, &core.edge.disk_validity)
+    disk.try_read(&CacheKey::from(key), site, &core.edge.disk_validity)
 }
 
 /// Whether a response can be served without adding it to memory: it needs no validation, no missing
@@ -125,8 +125,7 @@ pub(crate) fn start_read(core: &Arc<Core>, site: &Arc<Site>, key: &str) -> DiskL
     }
     let mut guard = ReadGuard { disk: Arc::clone(disk), key, read, found: None };
     let edge = &core.edge;
-    let language = site.policy.language;
-    let loaded = disk.try_read(&guard.key, language, &edge.disk_validity);
+    let loaded = disk.try_read(&guard.key, &**site, &edge.disk_validity);
     if let Some(loaded) = loaded {
         guard.restore(core, loaded);
         let found = guard.found.clone().filter(|_| !guard.read.is_invalid());
@@ -262,8 +261,7 @@ struct ReadGuard {
 impl ReadGuard {
     async fn run(mut self, core: Arc<Core>, site: Arc<Site>) {
         let edge = &core.edge;
-        let language = site.policy.language;
-        if let Some(loaded) = self.disk.read(&self.key, language, &edge.disk_validity).await {
+        if let Some(loaded) = self.disk.read(&self.key, &*site, &edge.disk_validity).await {
             self.restore(&core, loaded);
         }
     }

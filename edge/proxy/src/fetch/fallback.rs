@@ -5,12 +5,12 @@ use http::header::COOKIE;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Decision, Forward, Lookup};
-use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
 
 use crate::fetch::sibling::is_absent;
 use crate::site::evaluate;
 use crate::site::fallback::{Fallback, remove_cookies, select_fallback};
+use crate::site::identity::Requester;
 use crate::site::rules::RuleSet;
 use crate::state::request_context::RequestContext;
 
@@ -28,7 +28,7 @@ pub(crate) fn find_fallback(
     // A sibling may have supplied one since the lookup, or another encoding may fit.
     if failure != FallbackCause::Slow
         && is_absent(forward)
-        && let Some(moved) = look_up(context, key, client.matched, &client.headers)
+        && let Some(moved) = look_up(context, key, client.matched, &client.headers, failure)
         && let Some(own) = check_fallback(context, &moved, failure)
     {
         return Some(own);
@@ -55,16 +55,20 @@ fn find_anonymous_copy(
     if !site.rules.has_last_resort(matched) {
         return None;
     }
-    let copy = look_up(context, key, matched, &remove_cookies(&client.headers))?;
-    Fallback::check(site, matched, &core.edge.store, &copy, FallbackCause::OtherVariant, core.now())
+    let cause = FallbackCause::OtherVariant;
+    let copy = look_up(context, key, matched, &remove_cookies(&client.headers), cause)?;
+    Fallback::check(site, matched, &core.edge.store, &copy, cause, core.now())
 }
 
-/// Whether a stale response would replace a failure, so that the fetch needs no retries.
+/// Whether a stale response is as good as a retry. A guest's page is not, for a logged-in user.
 pub(crate) fn has_stale_fallback(
     context: &RequestContext,
     key: &CacheKey,
     forward: &Forward<CacheObject>,
 ) -> bool {
+    if forward.is_for_others() {
+        return false;
+    }
     let fallback = find_own_variant(context, key, forward, FallbackCause::Disconnected);
     fallback.is_some_and(|fallback| !fallback.is_last_resort())
 }
@@ -75,14 +79,28 @@ fn find_own_variant(
     forward: &Forward<CacheObject>,
     failure: FallbackCause,
 ) -> Option<Fallback> {
-    let found_before = forward.stale.as_ref()?;
-    if context.client.ticket().is_void() {
+    let client = &context.client;
+    let found_before = select_stale(forward, failure)?;
+    if client.ticket().is_void() {
         // The response was withdrawn while the request waited, even if it has left the cache since.
         // Look it up again.
-        let found = look_up(context, key, context.client.matched, &context.client.headers)?;
+        let found = look_up(context, key, client.matched, &client.headers, failure)?;
         return check_fallback(context, &found, failure);
     }
+    // A newer response may have come while the request waited.
+    let is_superseded = |current: &CacheObject| {
+        current.head().is_superseded && current.head().vary == found_before.head().vary
+    };
+    if failure == FallbackCause::Slow
+        && context.core.edge.store.variants(key.as_str()).iter().any(is_superseded)
+    {
+        return None;
+    }
     check_fallback(context, found_before, failure)
+}
+
+fn select_stale(forward: &Forward<CacheObject>, failure: FallbackCause) -> Option<&CacheObject> {
+    if failure == FallbackCause::Slow { forward.find_own_stale() } else { forward.stale.as_ref() }
 }
 
 fn look_up(
@@ -90,8 +108,9 @@ fn look_up(
     key: &CacheKey,
     matched: RuleSet,
     headers: &HeaderMap,
+    failure: FallbackCause,
 ) -> Option<CacheObject> {
-    let RequestContext { core, site, client, .. } = context;
+    let RequestContext { core, client, .. } = context;
     let now = core.now();
     let store = &core.edge.store;
     let key = key.as_str();
@@ -99,10 +118,10 @@ fn look_up(
         Lookup::VaryMiss => select_fallback(store, key, &store.variants(key), headers, now),
         found => found,
     };
-    let request = RequestView { method: &client.method, headers };
-    match evaluate::decide_cache(site, matched, &request, found, now) {
+    let requester = Requester { matched, headers, ..context.requester() };
+    match evaluate::decide_cache(&requester, &client.method, found, now) {
         Decision::Serve { stored, .. } => Some(stored),
-        Decision::Forward(forward) => forward.stale,
+        Decision::Forward(forward) => select_stale(&forward, failure).cloned(),
         Decision::Unsatisfiable => None,
     }
 }

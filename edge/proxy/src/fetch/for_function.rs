@@ -14,7 +14,7 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::fetch::request_head::Purpose;
 use crate::fetch::storing::list_surrogate_headers;
-use crate::functions::cache_sources::{CacheSources, STALE};
+use crate::functions::cache_sources::{CacheSources, STALE, SourceReport};
 use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;
 
@@ -45,24 +45,15 @@ pub(super) fn tag_response<B>(
         }
     }
     let Some(sources) = client.cache_sources() else { return };
-    if ShieldFill::from_response(response)
-        .is_some_and(|fill| !fill.may_be_stored() || !fill.is_current())
-    {
-        sources.forbid_puts(STALE);
-    }
-    if !purpose.is_shared() && client.has_override() {
-        sources.forbid_puts("a fetch had a header that overrides its URL or method");
-    }
     if !purpose.is_shared() && client.method.is_safe() {
         // The request may have skipped the cache lookup, so its key may not be recorded yet.
         let mut key = format!("{} http  {}", site.name, client.target);
         add_client_targets(&mut key, client.client_targets.as_deref());
         sources.add_key(&widen_to_path(&key));
     }
-    // A 304 for the cache is judged together with the response that it confirms.
-    if !purpose.is_shared() || response.status() != StatusCode::NOT_MODIFIED {
-        record_verdict(context, sources, response.status(), response.headers());
-    }
+    // It stays with the response only if the function gets that, rather than a cached one.
+    let report = report_response(context, sources, purpose, response);
+    response.extensions_mut().insert(report);
     let headers = response.headers();
     let mut surrogate = HeaderMap::new();
     for name in list_surrogate_headers(site, HeaderKinds::classify(headers)) {
@@ -74,17 +65,26 @@ pub(super) fn tag_response<B>(
     sources.add_tags(&site.name, &tags);
 }
 
-/// Records whether other clients may get this response, even if the fetch has bypassed the cache.
-fn record_verdict(
+/// Whether other clients may get this response, even if the fetch has bypassed the cache.
+fn report_response<B>(
     context: &RequestContext,
     sources: &CacheSources,
-    status: StatusCode,
-    headers: &HeaderMap,
-) {
+    purpose: Purpose<'_>,
+    response: &Response<B>,
+) -> SourceReport {
     let RequestContext { core, site, client, .. } = context;
+    let headers = response.headers();
+    if ShieldFill::from_response(response)
+        .is_some_and(|fill| !fill.may_be_stored() || !fill.is_current())
+    {
+        return SourceReport(Err(STALE));
+    }
+    if !purpose.is_shared() && client.has_override() {
+        return SourceReport(Err("a fetch had a header that overrides its URL or method"));
+    }
     // Another host has no rules and gets no credentials by default, so the function can decide.
     if site.external_url().is_some() && !headers.contains_key("surrogate-control") {
-        return;
+        return SourceReport(Ok(()));
     }
     // The function's own credentials and cache options say nothing about the client.
     let mut sent = client.headers.clone();
@@ -92,5 +92,6 @@ fn record_verdict(
         sent.remove(AUTHORIZATION);
     }
     let request = SiteRequest { headers: &sent, options: None, ..context.site_request() };
-    request.record_response(sources, &ResponseView { status, headers }.to_complete(), core.now());
+    let view = ResponseView { status: response.status(), headers };
+    request.report_response(sources, &view.to_complete(), core.now())
 }

@@ -75,7 +75,7 @@ pub(crate) fn store_when_read(
     if body.size_hint().lower() > max {
         return;
     }
-    let surrogate = prepare_head(&context.site, &mut head, times);
+    let surrogate = prepare_head(&context.site, head.edit(), times);
     let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
     let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
     // The body outlives its `Flight`, so hold the stamp: purges since the fetch started must not be

@@ -41,7 +41,7 @@ pub(crate) fn deliver_to_leader(
     reason: NotStoredReason,
     received: Now,
 ) {
-    let Fetch { context, key, leader, .. } = task;
+    let Fetch { context, key, forward, leader } = task;
     let status = response.status();
     record_reason(task, reason, status, response.headers(), received);
     task.remember_server_error(&response);
@@ -52,7 +52,10 @@ pub(crate) fn deliver_to_leader(
         leader.flight.complete(FetchResult::ServerError { upstream, status });
         leader.flight.release_failed_response();
     } else {
-        context.core.edge.collapse.mark_uncacheable(key, received.mono);
+        // Such clients do not collapse anyway, and those of the cached response still should.
+        if !forward.is_for_others() {
+            context.core.edge.collapse.mark_uncacheable(key, received.mono);
+        }
         leader.flight.complete(FetchResult::Private);
     }
 }

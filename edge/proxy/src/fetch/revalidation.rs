@@ -1,6 +1,8 @@
 //! Refreshes cached responses with a 304, or with the response to a HEAD. Both are merged with the
 //! cached head, and then checked for cacheability like a full response.
 
+use std::borrow::Borrow;
+
 use http::{HeaderMap, Response};
 use meridian_edge_cache::purge::epochs::PurgeMark;
 use meridian_edge_cache::purge::tags::hash_labels;
@@ -12,7 +14,7 @@ use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::exchange::ExchangeTimes;
-use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::stored::{HeadMut, StoredHead};
 use meridian_edge_semantics::update::Update;
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::verdict::{Source, Storable};
@@ -24,7 +26,6 @@ use crate::fetch::source_rank::has_other_source;
 use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::task::{Fetch, may_confirm};
 use crate::fetch::{diagnosis, not_storable};
-use crate::functions::cache_sources::PERSONAL;
 use crate::respond::negotiate::init_encodings;
 use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
@@ -58,12 +59,12 @@ impl Fetch {
         let head = match self.apply(verdict, fill) {
             Ok(draft) => draft.finish(|| update.view().headers.clone()),
             Err(uncacheable) => {
-                context.forbid_puts(PERSONAL);
                 let mut head = context.site_request().build_personal_head(&update.view(), times);
                 let parts = Renewal::prepare(
                     context,
                     key,
                     &mut head,
+                    StoredHead::edit,
                     stored,
                     self.leader.flight.fill_stamp(),
                     times,
@@ -181,7 +182,7 @@ fn renew_entry(
     times: &ExchangeTimes,
 ) -> NewEntry {
     let Renewal { surrogate, encodings, mark } =
-        Renewal::prepare(context, key, &mut head, old, stamp, times);
+        Renewal::prepare(context, key, &mut head, Storable::edit, old, stamp, times);
     let entry = NewEntry::new(key, head, &surrogate, old.body().clone(), mark);
     entry.with_encodings(encodings).mark_refresh_of(old, times.received)
 }
@@ -194,21 +195,23 @@ struct Renewal {
 }
 
 impl Renewal {
-    fn prepare(
+    fn prepare<H: Borrow<StoredHead>>(
         context: &RequestContext,
         key: &CacheKey,
-        head: &mut StoredHead,
+        head: &mut H,
+        edit: fn(&mut H) -> HeadMut<'_>,
         old: &CacheObject,
         stamp: u64,
         times: &ExchangeTimes,
     ) -> Self {
         let RequestContext { core, site, .. } = context;
-        let surrogate = prepare_head(site, head, times);
-        set_length(head, old.body().len());
-        let empty_encodings = init_encodings(site, key, head, old.body());
+        let surrogate = prepare_head(site, edit(head), times);
+        set_length(edit(head), old.body().len());
+        let empty_encodings = init_encodings(site, key, edit(head), old.body());
         let encodings =
             empty_encodings.map(|empty| old.encodings().map_or(empty, Encodings::for_new_head));
-        let labels = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, head);
+        let labels =
+            hash_labels(&core.edge.epochs, || key.resource(), &surrogate, (*head).borrow());
         let max_stamp = site.retired.get().map_or(u64::MAX, |retired| retired.epoch());
         let mark = PurgeMark::new(stamp.max(old.mark().stamp()).min(max_stamp), labels);
         Self { surrogate, encodings, mark }

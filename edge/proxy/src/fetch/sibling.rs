@@ -55,20 +55,12 @@ pub fn uses_siblings(edge: &Edge, site: &Site) -> bool {
     edge.handover.is_enabled() && site.may_use_edges()
 }
 
-/// Calls [`load_fallbacks`] if upstream has failed.
-pub(crate) fn search_after_failure<'a>(
-    context: &'a RequestContext,
-    key: &'a CacheKey,
-    forward: &Forward<CacheObject>,
-    reply: &Result<UpstreamResponse, FetchError>,
-) -> Option<impl Future<Output = ()> + use<'a>> {
-    let has_failed = match reply {
-        // An owner has searched already.
+/// Whether upstream has failed, and no owner has called [`load_fallbacks`] already.
+pub(crate) fn needs_search(reply: &Result<UpstreamResponse, FetchError>) -> bool {
+    match reply {
         Ok(reply) => reply.response.status().is_server_error() && !reply.upstream.is_peer(),
         Err(error) => !error.is_client_error() && !matches!(error, FetchError::Cancelled),
-    };
-    // Boxed, so that the future of every fetch stays small.
-    has_failed.then(|| Box::pin(load_fallbacks(context, key, is_absent(forward))))
+    }
 }
 
 /// Brings into memory what may replace a failure: from the disk and siblings if `key` is absent,

@@ -43,7 +43,7 @@ impl SliceHead {
     pub(crate) fn new(fetch: &Fetch, mut head: Storable, surrogate: HeaderMap) -> Self {
         let epochs = &fetch.context.core.edge.epochs;
         let tags = hash_labels(epochs, || fetch.key.resource(), &surrogate, &head);
-        strip_slice_head(&mut head);
+        strip_slice_head(head.edit());
         Self { head, surrogate, tags }
     }
 }
@@ -95,10 +95,10 @@ impl Fetch {
     ) {
         let Self { context, key, leader, .. } = self;
         let RequestContext { core, site, client, .. } = context;
-        let surrogate = prepare_head(site, &mut head, times);
-        set_length(&mut head, length);
-        head.headers.remove(TRAILER);
-        head.headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes")); // nginx omits it in a 206
+        let surrogate = prepare_head(site, head.edit(), times);
+        set_length(head.edit(), length);
+        head.edit().headers.remove(TRAILER);
+        head.edit().headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes")); // nginx omits it in a 206
         let slice_head = SliceHead::new(self, head.clone(), surrogate.clone());
         let size = site.ranges.slice_size;
         let mark = PurgeMark::new(leader.flight.fill_stamp(), slice_head.tags.clone());

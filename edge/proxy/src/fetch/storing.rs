@@ -7,10 +7,11 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_http::http1::writer::set_content_length;
+use meridian_edge_semantics::cache_meta::CacheMeta;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::groups::CACHE_GROUPS;
 use meridian_edge_semantics::lookup::has_header;
-use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::stored::HeadMut;
 use meridian_edge_semantics::targeted::SURROGATE_CONTROL;
 use meridian_edge_semantics::verdict::Storable;
 
@@ -37,9 +38,9 @@ pub(super) fn list_surrogate_headers(
 }
 
 /// Prepares a head for caching, and returns its surrogate headers, which are not for clients.
-pub(crate) fn prepare_head(site: &Site, head: &mut StoredHead, times: &ExchangeTimes) -> HeaderMap {
+pub(crate) fn prepare_head(site: &Site, head: HeadMut<'_>, times: &ExchangeTimes) -> HeaderMap {
     let mut surrogate = HeaderMap::new();
-    let kinds = HeaderKinds::classify(&head.headers);
+    let kinds = HeaderKinds::classify(head.headers);
     for name in list_surrogate_headers(site, kinds) {
         for value in head.headers.get_all(&name) {
             surrogate.append(name.clone(), value.clone());
@@ -48,8 +49,8 @@ pub(crate) fn prepare_head(site: &Site, head: &mut StoredHead, times: &ExchangeT
             head.headers.remove(&name);
         }
     }
-    if head.edits.is_some() {
-        add_replaced_tags(site, head, &mut surrogate);
+    if head.meta.edits.is_some() {
+        add_replaced_tags(site, head.meta, &mut surrogate);
     }
     if !kinds.contains(HeaderKinds::DATE) {
         // RFC 9110 §6.6.1: a cache adds a missing Date.
@@ -63,9 +64,9 @@ pub(crate) fn prepare_head(site: &Site, head: &mut StoredHead, times: &ExchangeT
 
 /// Adds the origin's tags that a rule has removed or replaced for clients: purges must still find
 /// the response by them. Tags that a rule has set stay.
-fn add_replaced_tags(site: &Site, head: &StoredHead, surrogate: &mut HeaderMap) {
+fn add_replaced_tags(site: &Site, meta: &CacheMeta, surrogate: &mut HeaderMap) {
     for name in list_surrogate_headers(site, HeaderKinds::SURROGATE) {
-        let Some(original) = head.find_replaced(&name) else { continue };
+        let Some(original) = meta.find_replaced(&name) else { continue };
         if name == SURROGATE_CONTROL {
             surrogate.remove(&name); // only the origin's directives control caching
         }
@@ -78,11 +79,11 @@ fn add_replaced_tags(site: &Site, head: &StoredHead, surrogate: &mut HeaderMap) 
 }
 
 /// Sets `Content-Length`, or removes it for a 204, which must not have one (RFC 9110 §8.6).
-pub(crate) fn set_length(head: &mut StoredHead, length: u64) {
-    if head.status == StatusCode::NO_CONTENT {
+pub(crate) fn set_length(head: HeadMut<'_>, length: u64) {
+    if head.meta.status == StatusCode::NO_CONTENT {
         head.headers.remove(header::CONTENT_LENGTH);
     } else {
-        set_content_length(&mut head.headers, length);
+        set_content_length(head.headers, length);
     }
 }
 
@@ -95,18 +96,18 @@ pub(crate) fn build_entry(
     body: StoredBody,
     mark: PurgeMark,
 ) -> NewEntry {
-    set_length(&mut head, body.len());
+    set_length(head.edit(), body.len());
     if has_header(&head.headers, &header::TRAILER) {
-        head.headers.remove(header::TRAILER); // stored responses have no trailers
+        head.edit().headers.remove(header::TRAILER); // stored responses have no trailers
     }
-    let encodings = init_encodings(site, key, &mut head, &body);
+    let encodings = init_encodings(site, key, head.edit(), &body);
     NewEntry::new(key, head, surrogate, body, mark).with_encodings(encodings)
 }
 
 /// Reduces the head of a file to that of its slices: validators, `Vary`, the length of the file,
 /// and the groups, which the disk restores from their header.
-pub(super) fn strip_slice_head(head: &mut StoredHead) {
+pub(super) fn strip_slice_head(head: HeadMut<'_>) {
     let names = [header::CONTENT_LENGTH, CACHE_GROUPS];
     let kept = head.headers.iter().filter(|(name, _)| names.contains(name));
-    head.headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+    *head.headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
 }

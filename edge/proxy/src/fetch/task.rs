@@ -5,18 +5,15 @@
 
 use std::time::Duration;
 
-use http::header::{CACHE_CONTROL, LAST_MODIFIED, RANGE};
+use http::header::{LAST_MODIFIED, RANGE};
 use http::{Method, Response, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::exchange::ExchangeTimes;
-use meridian_edge_upstream::hop_response::HopVerdict;
-use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::LeaderGuard;
 use crate::collapse::flight::FetchResult;
@@ -26,7 +23,7 @@ use crate::fetch::failure_ttl::{limit_for_error, limit_for_response};
 use crate::fetch::fallback::has_stale_fallback;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
-use crate::fetch::sibling::search_after_failure;
+use crate::fetch::sibling::{is_absent, load_fallbacks, needs_search};
 use crate::fetch::source_rank::has_other_source;
 use crate::state::request_context::RequestContext;
 
@@ -84,15 +81,15 @@ impl Fetch {
         if let (Ok(UpstreamResponse { response, .. }), Some(stored)) = (&reply, validated)
             && response.status() == StatusCode::NOT_MODIFIED
             && (!stored.head().validators.is_confirmed_by(response.headers())
-                || has_other_source(response.headers(), stored)
-                || confirms_other_page(response, stored))
+                || has_other_source(response.headers(), stored))
         {
             validated = None;
             reply = send(purpose(None)).await;
         }
-        if let Some(search) = search_after_failure(&self.context, &self.key, &self.forward, &reply)
-        {
-            search.await;
+        // Before the verdict, so that a 5xx is not cached over a sibling's copy.
+        if needs_search(&reply) {
+            // Boxed, so that the future of every fetch stays small.
+            Box::pin(load_fallbacks(&self.context, &self.key, is_absent(&self.forward))).await;
         }
         match reply {
             Ok(reply) => {
@@ -149,22 +146,10 @@ impl Fetch {
 /// Whether this request may revalidate `stored`. After a withdrawal, a 304 to a logged-in client
 /// does not show that other clients have access.
 pub(super) fn may_confirm(context: &RequestContext, stored: &CacheObject) -> bool {
-    !stored.is_withdrawn()
+    let is_confirmable = !stored.is_withdrawn()
         || context.identity().is_anonymous()
-        || stored.head().vary.has_credential()
-}
-
-/// Whether a parent's 304 is for a cached page with other directives. Without a TTL, `stored` may be
-/// a user's version of that page with the same validator, which the 304 would make public.
-fn confirms_other_page<B>(response: &Response<B>, stored: &CacheObject) -> bool {
-    let is_cached =
-        |fill: ShieldFill| fill.verdict == HopVerdict::Shared && fill.lifetime().is_some();
-    if stored.head().has_ttl() || !ShieldFill::from_response(response).is_some_and(is_cached) {
-        return false;
-    }
-    let mut own = unpack_head(stored.head());
-    own.undo_edits();
-    own.headers.get_all(CACHE_CONTROL) != response.headers().get_all(CACHE_CONTROL)
+        || stored.head().vary.has_credential();
+    is_confirmable && context.admits(stored.head())
 }
 
 /// Whether a response shows that its URL fails. A 5xx with `Last-Modified` is a document, which must not be reused

@@ -1,7 +1,6 @@
-//! A request that waits for a shared fetch, and what it gets: the fetched response, a stale one
-//! instead of an error, or nothing.
+//! A request that waits for a shared fetch, and the response that it gets of the result or of a
+//! cached one. [`crate::range::recovery`] decides which.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,49 +16,47 @@ use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::has_range_condition;
-use meridian_edge_upstream::stale_timeout::StaleTimeout;
-use tokio::time::{timeout, timeout_at};
+use tokio::time::timeout_at;
 
 use crate::collapse::flight::{ArrivingResponse, FetchResult, Flight, WaiterGuard};
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::downstream::body::Body;
-use crate::fetch::fallback::find_fallback;
-use crate::fetch::sibling;
 use crate::fetch::{self, last_resort};
-use crate::functions::cache_sources::STALE;
 use crate::respond::control_lag_policy::ControlLagPolicy;
-use crate::respond::from_store::repeat_lookup;
 use crate::respond::{self, gzip, negotiate, shield_headers};
 use crate::site::fallback::Fallback;
 use crate::state::request_context::RequestContext;
 use crate::traffic::outcome::Outcome;
 
-/// The reason for a stale response: the origin takes too long.
-const SLOW: &str = "slow-upstream";
 /// The reason for a stale response: the origin's circuit breaker is open.
 const BREAKER_OPEN: &str = "breaker-open";
-
-/// The reason for a stale response: the origin's response started but was incomplete.
-const INCOMPLETE: &str = "http_response_incomplete";
-
-/// A response replaces a stale one only after this much of its body has arrived, or all of it: an
-/// origin that sends its head immediately and then stalls is slow, too. A distant origin sends this
-/// much together with the head (RFC 6928: initially ten segments).
-const MIN_FIRST_BYTES: u64 = 8 << 10;
 
 /// Added to a client's deadline, so that a fetch with the same deadline has time to report why it
 /// failed.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// The result of `flight`, after enough of the body has arrived; `None`: the body failed before
-/// that.
-async fn wait_for_first_bytes(flight: &Flight) -> Option<FetchResult> {
-    let result = flight.wait_for_result().await;
-    match &result {
-        FetchResult::Shared(arriving) if !arriving.body.wait_for_bytes(MIN_FIRST_BYTES).await => {
-            None
-        }
-        _ => Some(result),
+/// Why a client gets no response from upstream.
+#[derive(Clone, Copy)]
+pub(crate) struct Failure {
+    pub(crate) cause: FallbackCause,
+    /// For `Cache-Status`, like the next.
+    status: Option<StatusCode>,
+    detail: Option<&'static str>,
+}
+
+impl Failure {
+    pub(crate) const fn slow(reason: &'static str) -> Self {
+        Self { cause: FallbackCause::Slow, status: None, detail: Some(reason) }
+    }
+
+    pub(crate) fn from_error(error: &FetchError) -> Self {
+        let is_open = matches!(*error, FetchError::DestinationUnavailable { .. });
+        let detail = Some(if is_open { BREAKER_OPEN } else { error.token() });
+        Self { cause: FallbackCause::Disconnected, status: None, detail }
+    }
+
+    pub(crate) const fn from_status(status: StatusCode) -> Self {
+        Self { cause: FallbackCause::ServerError, status: Some(status), detail: None }
     }
 }
 
@@ -75,7 +72,7 @@ pub(crate) struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// Like `wait_for_result`, for a leader that polls its fetch inline.
+    /// The result of a fetch that its leader polls inline.
     pub(crate) async fn run_inline(
         &self,
         guard: &WaiterGuard,
@@ -89,121 +86,14 @@ impl Waiter<'_> {
         outcome.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error)))
     }
 
-    /// The result of `flight`. It is a failure if the client's timeout expires first, although the
-    /// fetch continues. `Err`: a cached response makes the fetch unnecessary.
-    pub(crate) async fn wait_for_result(
-        &self,
-        flight: &Flight,
-    ) -> Result<FetchResult, Response<Body>> {
-        if let Some(stale_after) = self.context.site.resilience.serve_stale_after
-            && self.find_fallback(FallbackCause::Slow).is_some()
-        {
-            let result = self
-                .with_stale_timeout(stale_after, flight.started_at(), wait_for_first_bytes(flight))
-                .await;
-            let reason = match result {
-                Some(Some(result)) => return self.check_cached(result),
-                Some(None) => INCOMPLETE,
-                None => SLOW,
-            };
-            // The stale response may have been purged during the wait. Then the client waits on.
-            if let Some(stale) = self.serve_fallback(FallbackCause::Slow, None, Some(reason)) {
-                return Err(stale);
-            }
-        }
-        let result = self.with_deadline(flight.wait_for_result()).await;
-        let result = result.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error)));
-        let has_failed = matches!(result, FetchResult::Failed(_) | FetchResult::ServerError { .. });
-        // The fetch has not searched if it had a stale response, which may have moved away since.
-        if has_failed && flight.owner().is_none() {
-            let is_absent = sibling::is_absent(self.forward);
-            Box::pin(sibling::load_fallbacks(self.context, self.key, is_absent)).await;
-        }
-        self.check_cached(result)
-    }
-
-    #[expect(clippy::result_large_err, reason = "the response is returned at once")]
-    fn check_cached(&self, result: FetchResult) -> Result<FetchResult, Response<Body>> {
-        if matches!(result, FetchResult::AlreadyCached | FetchResult::Cancelled)
-            && let Ok(response) = repeat_lookup(self.context, self.key)
-        {
-            return Err(response);
-        }
-        Ok(result)
-    }
-
-    /// The result of `waiting`, or `None` once a client with a stale fallback should stop waiting
-    /// for a request sent at `since`.
-    pub(crate) async fn with_stale_timeout<T>(
-        &self,
-        stale_after: Duration,
-        since: Instant,
-        waiting: impl Future<Output = T>,
-    ) -> Option<T> {
-        let stale_timeout =
-            StaleTimeout(self.context.site.origins_for(self.context.client.matched));
-        let mut waiting = pin!(waiting);
-        let remaining = |limit: Duration| {
-            limit.saturating_sub(self.context.core.mono().saturating_duration_since(since))
-        };
-        if let Ok(done) =
-            timeout(remaining(stale_timeout.first_wait(stale_after)), waiting.as_mut()).await
-        {
-            return Some(done);
-        }
-        if !stale_timeout.is_silent(since)
-            && let Ok(done) = timeout(remaining(stale_after), waiting).await
-        {
-            return Some(done);
-        }
-        stale_timeout.record_timeout(since);
-        None
-    }
-
-    /// The result of `waiting` within the client's deadline.
-    ///
-    /// # Errors
-    /// If the deadline passes.
-    pub(crate) async fn with_deadline<T>(
-        &self,
-        waiting: impl Future<Output = T>,
-    ) -> Result<T, FetchError> {
-        with_deadline(self.context, waiting).await
-    }
-
-    /// The result of `sending`, or a stale response if that may replace a slow one.
-    pub(crate) async fn wait_or_serve_stale<T>(
-        &self,
-        sending: impl Future<Output = T>,
-    ) -> Result<T, Response<Body>> {
-        let mut sending = pin!(sending);
-        if let Some(stale_after) = self.context.site.resilience.serve_stale_after {
-            let since = self.context.core.mono();
-            if let Some(output) =
-                self.with_stale_timeout(stale_after, since, sending.as_mut()).await
-            {
-                return Ok(output);
-            }
-            if let Some(stale) = self.serve_fallback(FallbackCause::Slow, None, Some(SLOW)) {
-                return Err(stale);
-            }
-        }
-        Ok(sending.await)
-    }
-
-    /// The stale response that may replace an error.
-    pub(crate) fn stale_for_error(&self, error: &FetchError) -> Option<Response<Body>> {
-        let is_open = matches!(*error, FetchError::DestinationUnavailable { .. });
-        let detail = if is_open { BREAKER_OPEN } else { error.token() };
-        self.serve_fallback(FallbackCause::Disconnected, None, Some(detail))
-    }
-
-    /// The stale response that may replace a response with this status.
-    pub(crate) fn stale_for_status(&self, status: StatusCode) -> Option<Response<Body>> {
-        if !status.is_server_error() {
-            return None;
-        }
-        self.serve_fallback(FallbackCause::ServerError, Some(status), None)
+    /// Whether this request gets the failure of a fetch that was not its own. A guest's error says
+    /// nothing about the page of a logged-in user, unless they share a cached one.
+    pub(crate) fn may_share_failure(&self, flight: &Flight, result: &FetchResult) -> bool {
+        let may_be_personal =
+            matches!(result, FetchResult::ServerError { .. }) && !flight.is_anonymous();
+        self.is_leader
+            || self.forward.find_own_stale().is_some()
+            || self.context.is_guest() && !may_be_personal
     }
 
     /// Builds the response for this request; `None` if `result` cannot serve it.
@@ -234,9 +124,6 @@ impl Waiter<'_> {
             | FetchResult::Sliced { .. } => None,
             FetchResult::Private => return self.serve_private(flight),
             FetchResult::ServerError { upstream, status } => {
-                if let Some(stale) = self.stale_for_status(status) {
-                    return Some(stale);
-                }
                 // The origin's error page may be personal, so followers get one from the edge.
                 if let Some(own) = self.serve_private(flight) {
                     return Some(own);
@@ -244,11 +131,7 @@ impl Waiter<'_> {
                 let upstream = upstream.to_string();
                 return Some(self.serve_error(&FetchError::SharedFailure { upstream, status }));
             }
-            // The leader's own request was at fault.
-            FetchResult::Failed(error) if error.is_client_error() && !self.is_leader => None,
-            FetchResult::Failed(error) => {
-                return self.stale_for_error(&error).or_else(|| Some(self.serve_error(&error)));
-            }
+            FetchResult::Failed(error) => return Some(self.serve_error(&error)),
         }?;
         if self.is_leader {
             flight.add_personal_headers(response.headers_mut());
@@ -267,10 +150,6 @@ impl Waiter<'_> {
         {
             return None;
         }
-        self.context.record_source(stored.head(), stored.mark().tags());
-        if self.context.site.is_unconfirmed(stored) {
-            self.context.forbid_puts(STALE); // the 304 came from a shield that could not confirm it either
-        }
         let now = self.context.core.now();
         let status = CacheStatus {
             fwd_status: Some(StatusCode::NOT_MODIFIED),
@@ -283,6 +162,9 @@ impl Waiter<'_> {
         if !is_stored {
             // The merged head does not show another edge why the 304 was for one client.
             shield_headers::mark_personal(&mut response);
+        } else if !self.context.site.is_unconfirmed(stored) {
+            // Otherwise the 304 came from a shield that could not confirm it either.
+            self.report_source(flight, stored.head(), stored.mark().tags(), &mut response);
         }
         Some(self.finish_response(response))
     }
@@ -298,7 +180,6 @@ impl Waiter<'_> {
             return None;
         }
         let reader = arriving.body.new_reader()?;
-        self.context.record_source(&arriving.head, &arriving.tags);
         if let Some(shadow) = &self.context.client.shadow {
             shadow.set_shared(&arriving.head, &arriving.surrogate);
         }
@@ -338,6 +219,7 @@ impl Waiter<'_> {
             let core = &self.context.core;
             shield_headers::add_for_fetched(core, child, flight, head, surrogate, &mut response);
         }
+        self.report_source(flight, &arriving.head, &arriving.tags, &mut response);
         Some(self.finish_response(response))
     }
 
@@ -349,7 +231,6 @@ impl Waiter<'_> {
         {
             return None;
         }
-        self.context.record_source(head, stored.mark().tags());
         if let Some(shadow) = &client.shadow {
             shadow.set_stored(stored);
         }
@@ -370,6 +251,7 @@ impl Waiter<'_> {
             let surrogate = stored.surrogate();
             shield_headers::add_for_fetched(core, child, flight, head, &surrogate, &mut response);
         }
+        self.report_source(flight, head, stored.mark().tags(), &mut response);
         Some(self.finish_response(response))
     }
 
@@ -385,20 +267,15 @@ impl Waiter<'_> {
     }
 
     /// Whether the fetch started after every matching purge that was applied before this request
-    /// arrived, and after every withdrawal, and whether no credentials set this request apart. The
+    /// arrived, and after every withdrawal, and whether the response is for this client. The
     /// head and tags of the response are known now.
     pub(crate) fn may_share<F>(&self, flight: &Flight, head: &StoredHead<F>, tags: &Tags) -> bool {
         let epochs = &self.context.core.edge.epochs;
         let resource = || self.key.resource();
-        if flight.fill_stamp() < flight.stamp() {
-            self.context.forbid_puts(STALE);
-        }
         // The leader arrived before its fetch started, so only a follower can be too late.
         if !self.is_leader {
             let is_purged = !epochs.may_share(self.required, flight.stamp(), &resource(), tags);
-            let is_personal =
-                flight.may_depend_on_leader(head) || head.may_depend_on(self.context.identity());
-            if is_purged || is_personal || flight.ticket().is_void() {
+            if is_purged || !self.context.admits(head) || flight.ticket().is_void() {
                 return false;
             }
         }
@@ -408,6 +285,19 @@ impl Waiter<'_> {
             return flight.fill_stamp() >= epochs.newest(&resource(), tags).hard;
         }
         true
+    }
+
+    /// Reports a fetched response to the Cache API, unless a shield had it from before a purge.
+    pub(crate) fn report_source<F>(
+        &self,
+        flight: &Flight,
+        head: &StoredHead<F>,
+        tags: &Tags,
+        response: &mut Response<Body>,
+    ) {
+        if self.context.client.cache_sources().is_some() && flight.fill_stamp() >= flight.stamp() {
+            self.context.report_source(head, tags, response);
+        }
     }
 
     fn cache_status(&self) -> CacheStatus<'_> {
@@ -457,30 +347,19 @@ impl Waiter<'_> {
         Some(self.finish_response(respond::from_upstream(core, site, client, response, &status)))
     }
 
-    /// The cached response that may replace `failure`, if it has all that the request needs.
-    fn find_fallback(&self, failure: FallbackCause) -> Option<Fallback> {
-        let fallback = find_fallback(self.context, self.key, self.forward, failure)?;
-        respond::can_satisfy(&self.context.view(), fallback.stored()).then_some(fallback)
-    }
-
-    fn serve_fallback(
-        &self,
-        failure: FallbackCause,
-        code: Option<StatusCode>,
-        detail: Option<&str>,
-    ) -> Option<Response<Body>> {
-        let fallback = self.find_fallback(failure)?;
+    /// Serves a cached body in place of `failure`.
+    pub(crate) fn serve_fallback(&self, fallback: &Fallback, failure: Failure) -> Response<Body> {
+        let Failure { status: code, detail, .. } = failure;
         let RequestContext { core, site, client, .. } = self.context;
         let stored = fallback.stored();
         let now = core.now();
         let ttl = Some(stored.head().ttl(now));
-        self.context.forbid_puts(STALE);
         if fallback.is_last_resort() {
             let ttl = ttl.min(Some(0));
             let detail = Some(NotStoredReason::LAST_RESORT.0);
             let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
             let copy = last_resort::serve_copy(self.context, stored, &status);
-            return Some(self.finish_fallback(copy));
+            return self.finish_fallback(copy);
         }
         let serve = |status: &CacheStatus<'_>| {
             let mut response = self.serve_cached(stored, now, status);
@@ -499,11 +378,11 @@ impl Waiter<'_> {
             let status = CacheStatus { hit: true, ttl, detail, ..status };
             let mut response = serve(&status);
             self.context.rewrite_shared_links(&mut response);
-            return Some(core.count_response(site, Outcome::HitStale, response));
+            return core.count_response(site, Outcome::HitStale, response);
         }
         let detail = self.lag_policy.detail().or(detail);
         let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
-        Some(self.finish_fallback(serve(&status)))
+        self.finish_fallback(serve(&status))
     }
 
     fn finish_fallback(&self, mut response: Response<Body>) -> Response<Body> {

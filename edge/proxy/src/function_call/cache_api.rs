@@ -19,6 +19,7 @@ use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::{CACHE_API_PREFIX, CacheKey};
 use meridian_edge_function::call::{FunctionBody, FunctionResponse};
+use meridian_edge_semantics::audience::{Usage, admits};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
@@ -34,9 +35,9 @@ use crate::functions::cache_entry::{explain_rejection, filter_entry_headers, rem
 use crate::functions::cache_sources::CacheSources;
 use crate::respond;
 use crate::site::cache_key::{KeyInput, build_key};
-use crate::site::identity::identify;
+use crate::site::identity::Requester;
 use crate::site::rules::{RuleSet, VariableValues};
-use crate::site::sources::{UrlRules, record_vary};
+use crate::site::sources::{UrlRules, report_vary};
 use crate::site::verdict::SiteRequest;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
@@ -144,7 +145,9 @@ impl CacheSlot<'_> {
             return None;
         };
         let ttl = stored.head().ttl(now);
+        let client = &Requester::new(site, matched, self.client.headers);
         if ttl <= 0
+            || !admits(stored.head(), client, Usage::Reuse, &site.policy)
             || may_miss_purges
             || site.is_unconfirmed(&stored)
             || site.rules.bypasses(matched)
@@ -154,7 +157,8 @@ impl CacheSlot<'_> {
         self.sources.add_key(key.as_str());
         self.sources.add_tags(&site.name, stored.mark().tags());
         self.sources.add_partitions(self.list_partitions(matched));
-        record_vary(self.sources, site, matched, &request, &stored.head().vary);
+        let report = report_vary(self.sources, site, matched, &request, &stored.head().vary);
+        self.sources.add_report(Some(&report));
         request.extend(
             self.client.headers.get(ACCEPT_ENCODING).map(|value| (ACCEPT_ENCODING, value.clone())),
         );
@@ -201,7 +205,7 @@ impl CacheSlot<'_> {
         let response = ResponseView { status: reply.status, headers: &headers };
         let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
         // `Vary` compares the headers of the key, but the body was made for the client.
-        let identity = &identify(site, matched, self.client.headers, &[]);
+        let identity = &Requester::new(site, matched, self.client.headers).identify();
         let site_request =
             SiteRequest { site, matched, headers: &request, identity, options: None };
         let verdict = site_request.judge(Source::CacheApi, &response, &times);
@@ -209,11 +213,11 @@ impl CacheSlot<'_> {
             .new
             .map_err(|reason| explain_rejection(reason, &site.policy))?
             .finish(|| headers.clone());
-        head.vary = self.select_variant(matched, &request, &headers)?;
+        head.set_vary(self.select_variant(matched, &request, &headers)?);
         if bytes.len() as u64 > edge.settings().cache.max_body.get() {
             return Err("its body exceeds cache.max_body");
         }
-        let surrogate = prepare_head(site, &mut head, &times);
+        let surrogate = prepare_head(site, head.edit(), &times);
         let own_tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
         let mark = self.sources.build_mark(
             &edge.epochs,

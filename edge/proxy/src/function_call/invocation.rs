@@ -349,6 +349,9 @@ impl Invocation {
         }
         let response = (self.handler)(&self.core, &site, request, state, access).await;
         self.report_fetch(&subrequest);
+        if let Some(sources) = &subrequest.sources {
+            sources.add_report(response.extensions().get());
+        }
         Ok(self.receive(response))
     }
 

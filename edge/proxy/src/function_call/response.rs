@@ -26,7 +26,7 @@ use crate::downstream::body::Body;
 use crate::function_call::bodies::TakenBody;
 use crate::function_call::invocation::Invocation;
 use crate::respond::{self, gzip};
-use crate::site::identity::identify;
+use crate::site::identity::Requester;
 
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
@@ -123,8 +123,9 @@ fn may_compress(visit: &Invocation, response: &Response<Body>) -> bool {
 fn is_private(visit: &Invocation, response: &HeaderMap) -> bool {
     let lines = response.get_all(header::CACHE_CONTROL).iter();
     let directives = lines.flat_map(|line| line.to_str().unwrap_or("private").split(','));
-    let mut is_shared =
-        identify(&visit.site, visit.state.matched, &visit.headers.visible, &[]).is_empty();
+    let mut is_shared = Requester::new(&visit.site, visit.state.matched, &visit.headers.visible)
+        .identify()
+        .is_empty();
     for directive in directives.map(|directive| directive.trim().to_ascii_lowercase()) {
         match directive.split_once('=').unwrap_or((&directive, "")) {
             ("private" | "no-store", _) => return true,

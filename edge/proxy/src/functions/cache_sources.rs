@@ -5,6 +5,7 @@
 //! - An entry has the stamp of the request's start, so a purge during the request applies to it.
 //! - A purge of a source, by tag, URL or prefix, also purges the entry.
 //! - Clients share an entry only if the edge would let them share each of its sources.
+//! - A fetched response without a [`SourceReport`] forbids all puts, so a new path fails closed.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +19,15 @@ use parking_lot::Mutex;
 const MAX_LABELS: usize = 4_096;
 /// A stale source must not become a fresh entry.
 pub(crate) const STALE: &str = "the function has fetched a stale response";
+const UNREPORTED: &str =
+    "the function has fetched a stale response, or one that no origin has sent";
 pub(crate) const PERSONAL: &str = "the function has fetched a response that is for one client";
 const TOO_MANY: &str = "the function has read responses with too many tags or too long paths";
+
+/// In the extensions of a response to a function: whether what the function makes of it may be
+/// cached, or else why not.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SourceReport(pub(crate) Result<(), &'static str>);
 
 #[derive(Debug)]
 pub(crate) struct CacheSources {
@@ -90,6 +98,13 @@ impl CacheSources {
             }
         }
         Ok(state.varied.iter().map(|(name, _)| name.clone()).collect())
+    }
+
+    /// Records the report on a response that the function receives.
+    pub(crate) fn add_report(&self, report: Option<&SourceReport>) {
+        if let Err(reason) = report.map_or(Err(UNREPORTED), |report| report.0) {
+            self.forbid_puts(reason);
+        }
     }
 
     /// Rejects every later `cache.put()` of this request.

@@ -33,7 +33,7 @@ pub(super) async fn load_variants(edge: &Edge, site: &Site, key: &CacheKey) -> V
         .as_ref()
         .filter(|disk| !is_in_memory && site.may_use_disk() && disk.may_contain(key.as_str()));
     let Some(disk) = disk else { return edge.store.list_usable(key, edge.clock.now()) };
-    let Some(loaded) = disk.read(key, site.policy.language, &edge.disk_validity).await else {
+    let Some(loaded) = disk.read(key, site, &edge.disk_validity).await else {
         return Vec::new();
     };
     let now = edge.clock.now();

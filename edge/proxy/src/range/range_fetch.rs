@@ -44,7 +44,7 @@ use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
-use crate::range::slices::serve_result;
+use crate::range::recovery::wait_for_response;
 use crate::respond::control_lag_policy::UNRESTRICTED;
 use crate::respond::from_store::find_again;
 use crate::respond::negotiate::{init_encodings, vary_if_compressible};
@@ -114,10 +114,7 @@ impl SharedFetch for RangeRequest<'_> {
         let Self { context, key, ref forward, required, .. } = *self;
         let waiter =
             Waiter { context, key, forward, required, is_leader, lag_policy: &UNRESTRICTED };
-        let response = match waiter.wait_for_result(&guard).await {
-            Ok(result) => serve_result(&waiter, &guard, result).await,
-            Err(cached) => Some(cached),
-        };
+        let response = wait_for_response(&waiter, &guard, None).await;
         // Another shared fetch would lack the client's conditions again.
         let passes =
             is_leader && has_range_condition(&context.client.method, &context.client.headers);
@@ -209,7 +206,7 @@ impl RangeFetch {
         let Fetch { context, key, leader, .. } = &self.0;
         let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
-        let surrogate = prepare_head(site, &mut head, times);
+        let surrogate = prepare_head(site, head.edit(), times);
         let length = body.size_hint().exact();
         let max_body = edge.settings().cache.max_body.get();
         let shared = SharedBody::new(&edge.memory, max_body, length);
@@ -220,7 +217,7 @@ impl RangeFetch {
         vary_if_compressible(
             site,
             head.status,
-            &mut head.headers,
+            head.edit().headers,
             Some(content_range.complete_length),
         );
         let shared_body = Arc::clone(&shared);
@@ -309,18 +306,19 @@ impl RangeFetch {
             .ok()?;
         let mut head = draft.finish(|| update.view().headers.clone());
         // Keeps the tags and groups of all parts, for later parts and for other edges.
-        let surrogate = tags::merge_tags(&prepare_head(site, &mut head, times), &old.surrogate())?;
-        set_length(&mut head, content_range.complete_length);
+        let surrogate =
+            tags::merge_tags(&prepare_head(site, head.edit(), times), &old.surrogate())?;
+        set_length(head.edit(), content_range.complete_length);
         if head.find_replaced(&groups::CACHE_GROUPS)
             != old.head().find_replaced(&groups::CACHE_GROUPS)
         {
             return None; // a rule hides the groups, so the old ones cannot be added to the header
         }
-        groups::merge_groups(&mut head.headers, &old.head().headers.to_map())?;
+        groups::merge_groups(head.edit().headers, &old.head().headers.to_map())?;
         let mark =
             PurgeMark::new(stamp, hash_labels(&edge.epochs, || key.resource(), &surrogate, &head));
-        head.lifetime = head.lifetime.min(new.head().lifetime); // a shield may have shortened it
-        let encodings = init_encodings(site, key, &mut head, &body);
+        head.limit_lifetime(new.head().lifetime.get()); // a shield may have shortened it
+        let encodings = init_encodings(site, key, head.edit(), &body);
         Some(MergeAction::Combine(
             NewEntry::new(key, head, &surrogate, body, mark).with_encodings(encodings),
         ))

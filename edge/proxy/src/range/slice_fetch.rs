@@ -235,8 +235,8 @@ async fn receive_run(
         }
     }
     let head = part.head.ok().filter(|_| is_shared && part.may_store).map(|mut head| {
-        head.vary.clone_from(&run.object.head().vary); // a 206 may list fewer headers
-        let surrogate = prepare_head(site, &mut head, &received.times);
+        head.set_vary(run.object.head().vary.clone()); // a 206 may list fewer headers
+        let surrogate = prepare_head(site, head.edit(), &received.times);
         SliceHead::new(fetch, head, surrogate)
     });
     run.set_end(part.end);

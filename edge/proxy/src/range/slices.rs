@@ -10,7 +10,6 @@
 //! - A slice is usable unless a hard purge removed it. Only the object's head has a freshness
 //!   lifetime.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use http::{Response, StatusCode};
@@ -22,31 +21,19 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::fallback::FallbackCause;
-use meridian_edge_semantics::ranges::{
-    BodySegment, ByteRange, RangeSelection, RangeSpec, requested_ranges as asked_for,
-};
+use meridian_edge_semantics::ranges::{BodySegment, ByteRange, RangeSelection};
 use meridian_edge_semantics::validate::Precondition;
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
-use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
 use crate::collapse::slice_runs::SliceError;
-use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
-use crate::fetch::fallback::find_fallback;
 use crate::fetch::sibling;
-use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::{Waiter, with_deadline};
-use crate::functions::cache_sources::STALE;
 use crate::range::slice_body::SliceStream;
-use crate::range::slice_fetch::fetch_head;
-use crate::range::slice_source::{Slice, SliceSource, choose_first_window};
-use crate::respond::control_lag_policy::UNRESTRICTED;
+use crate::range::slice_source::{Slice, SliceSource};
 use crate::respond::from_store::{forward_for_missing, hit_outcome, serve_late_hit};
-use crate::respond::range_outcome::RangeOutcome;
 use crate::respond::{self, shield_headers};
-use crate::site::evaluate;
 use crate::site::fallback::Fallback;
 use crate::state::request_context::RequestContext;
 use crate::state::{Core, Edge};
@@ -55,48 +42,13 @@ use crate::traffic::outcome::Outcome;
 /// How many slices are looked up to decide whether a response is a hit.
 const MAX_LOOKUPS: u64 = 256;
 
-/// Serves a request for a sliced object.
-pub(crate) async fn serve(
-    context: &RequestContext,
-    key: &CacheKey,
-    forward: &Forward<CacheObject>,
-) -> RangeOutcome {
-    let request = SlicedRequest::new(context, key);
-    let size = context.site.ranges.slice_size;
-    let (first, last) = match asked_for(&context.client.headers, respond::MAX_RANGES).first() {
-        Some(RangeSpec::Between(first, last)) => (first / size, last / size),
-        Some(RangeSpec::From(first)) => (first / size, u64::MAX),
-        Some(RangeSpec::Suffix(_)) => (0, 0),
-        None => (0, u64::MAX),
-    };
-    let count = last.saturating_sub(first).min(choose_first_window(context, size) - 1) + 1;
-    let slices = first..first.saturating_add(count);
-    let mut fetch = HeadFetch { request, slices, initial: forward, forward: forward.clone() };
-    join_or_lead(&mut fetch).await.unwrap_or(RangeOutcome::Pass)
-}
-
-/// Like [`Waiter::serve_result`], but also for a file that turns out to be cached in slices.
-pub(crate) async fn serve_result(
-    waiter: &Waiter<'_>,
-    guard: &WaiterGuard,
-    result: FetchResult,
-) -> Option<Response<Body>> {
-    // After a failure, the head may have come from a sibling or the disk.
-    if let Some(failure) = find_failure(&result)
-        && let Some(stale) = Box::pin(serve_stale(waiter, failure)).await
-    {
-        return Some(stale);
-    }
-    if let Some(response) = waiter.serve_result(guard, result) {
-        return Some(response);
-    }
-    Box::pin(serve_fetched(waiter, guard)).await
-}
-
 /// Serves a request whose fetch has received or revalidated the head of a sliced file. `None`: it
 /// has not, or the head does not match this request. `guard` keeps the fetch's `SliceRun` alive
 /// until the client has joined it.
-async fn serve_fetched(waiter: &Waiter<'_>, guard: &WaiterGuard) -> Option<Response<Body>> {
+pub(super) async fn serve_fetched(
+    waiter: &Waiter<'_>,
+    guard: &WaiterGuard,
+) -> Option<Response<Body>> {
     let Waiter { context, key, forward, required, is_leader, .. } = *waiter;
     let (object, status) = match guard.result().as_ref()? {
         FetchResult::Sliced { object, status } => (object.clone(), *status),
@@ -120,28 +72,24 @@ async fn serve_fetched(waiter: &Waiter<'_>, guard: &WaiterGuard) -> Option<Respo
     if is_leader {
         guard.add_personal_headers(response.headers_mut());
     }
+    if !is_private {
+        waiter.report_source(guard, object.head(), object.mark().tags(), &mut response);
+    }
     Some(response)
 }
 
-/// Replaces the failure of a request, if the slices for it are cached here or at siblings.
-pub(crate) async fn serve_stale(
+/// Serves the cached slices of a file in place of a failure.
+pub(super) async fn serve_fallback(
     waiter: &Waiter<'_>,
-    failure: FallbackCause,
+    fallback: &Fallback,
 ) -> Option<Response<Body>> {
     let Waiter { context, key, forward, required, is_leader, .. } = *waiter;
-    let request = SlicedRequest { context, key, required };
-    let found = request.find_fallback(forward, failure)?;
-    search_slices(context, found.stored()).await;
-    // Again, because a purge or withdrawal may have come meanwhile.
-    let fallback = request.find_fallback(forward, failure)?;
-    if !is_probable_hit(&context.core.edge, &context.view(), fallback.stored()) {
-        return None;
-    }
-    request.serve_fallback(&fallback, forward.reason, is_leader).await
+    let fetched = HeadFetchInfo { reason: forward.reason, status: None, is_leader };
+    SlicedRequest { context, key, required }.respond(fallback.stored(), Some(fetched)).await
 }
 
 /// Caches the first requested slices of `stored` from siblings, up to one that none of them has.
-async fn search_slices(context: &RequestContext, stored: &CacheObject) {
+pub(super) async fn search_slices(context: &RequestContext, stored: &CacheObject) {
     let RequestContext { core, site, .. } = context;
     let StoredBody::Sliced { size, .. } = *stored.body() else { return };
     let file = CacheKey::from(stored.key());
@@ -200,15 +148,15 @@ struct HeadFetchInfo {
 
 /// A request for an object in slices.
 #[derive(Clone, Copy)]
-struct SlicedRequest<'a> {
-    context: &'a RequestContext,
-    key: &'a CacheKey,
+pub(super) struct SlicedRequest<'a> {
+    pub(super) context: &'a RequestContext,
+    pub(super) key: &'a CacheKey,
     /// Purges that the response must take into account.
-    required: RequiredEpoch,
+    pub(super) required: RequiredEpoch,
 }
 
 /// The result of a cache lookup.
-enum SliceLookup {
+pub(super) enum SliceLookup {
     Hit(Response<Body>),
     /// The head of the object. Slices may still have to be fetched.
     Head(CacheObject),
@@ -218,123 +166,16 @@ enum SliceLookup {
     Unsatisfiable,
 }
 
-/// The fetch of a file's head. Requests for different ranges share it, so that their `SliceRun`s do
-/// not overlap.
-struct HeadFetch<'a> {
-    request: SlicedRequest<'a>,
-    /// The first slices that the request needs.
-    slices: Range<u64>,
-    /// How to forward the request, unless a new lookup decides that.
-    initial: &'a Forward<CacheObject>,
-    forward: Forward<CacheObject>,
-}
-
-/// The result of waiting for a fetch.
-enum WaitResult {
-    Finished(FetchResult),
-    /// The head of a stale object, because upstream takes too long.
-    Stale(Fallback),
-    Response(Response<Body>),
-}
-
-impl SharedFetch for HeadFetch<'_> {
-    type Output = RangeOutcome;
-    const MAX_FETCHES: usize = 4;
-
-    async fn lookup(&mut self) -> LookupResult<RangeOutcome> {
-        let SlicedRequest { context: RequestContext { core, .. }, key, .. } = self.request;
-        self.forward = match self.request.find() {
-            SliceLookup::Hit(response) => return LookupResult::Hit(RangeOutcome::done(response)),
-            SliceLookup::Head(stored) => {
-                let response = self.request.respond(&stored, None).await;
-                return response.map_or(LookupResult::Outdated, |response| {
-                    LookupResult::Hit(RangeOutcome::done(response))
-                });
-            }
-            SliceLookup::Forward(forward) => forward,
-            SliceLookup::Unsatisfiable => self.initial.clone(),
-        };
-        self.request.context.watch_stale(key, &self.forward);
-        let validated = self.forward.validate.as_ref();
-        if validated.is_some_and(|stored| stored.body().is_complete())
-            || core.edge.collapse.is_uncacheable(key, core.mono())
-        {
-            return LookupResult::Hit(RangeOutcome::FetchFull);
-        }
-        LookupResult::Miss
-    }
-
-    fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
-        let SlicedRequest { context, key, required } = self.request;
-        Some(context.join_fetch(&key.subkey("head"), tried, required))
-    }
-
-    fn lookup_again(&mut self) -> LookupResult<RangeOutcome> {
-        match self.request.find() {
-            SliceLookup::Hit(response) => LookupResult::Hit(RangeOutcome::done(response)),
-            SliceLookup::Head(_) => LookupResult::Outdated,
-            SliceLookup::Forward(_) | SliceLookup::Unsatisfiable => LookupResult::Miss,
-        }
-    }
-
-    fn start(&mut self, leader: LeaderGuard) {
-        let context = self.request.context.clone();
-        let key = self.request.key.clone();
-        let tasks = context.core.tasks.clone();
-        let task = Fetch { context, key, forward: self.forward.clone(), leader };
-        drop(tasks.spawn(fetch_head(task, self.slices.clone())));
-    }
-
-    async fn wait_for_response(
-        &mut self,
-        guard: WaiterGuard,
-        is_leader: bool,
-    ) -> Option<RangeOutcome> {
-        let SlicedRequest { context, key, required } = self.request;
-        let core = &context.core;
-        let forward = &self.forward;
-        let waiter =
-            Waiter { context, key, forward, required, is_leader, lag_policy: &UNRESTRICTED };
-        let fallback = match self.request.wait_for_head(&waiter, &guard).await {
-            WaitResult::Response(response) => return Some(RangeOutcome::done(response)),
-            WaitResult::Stale(fallback) => fallback,
-            WaitResult::Finished(result) => {
-                match find_failure(&result)
-                    .and_then(|failure| self.request.find_fallback(forward, failure))
-                {
-                    Some(fallback) => fallback,
-                    None => {
-                        let is_private = matches!(result, FetchResult::Private);
-                        let response = serve_result(&waiter, &guard, result).await;
-                        let passes = is_leader
-                            && is_private
-                            && !core.edge.collapse.is_uncacheable(key, core.mono());
-                        return response
-                            .map(RangeOutcome::done)
-                            .or(passes.then_some(RangeOutcome::Pass));
-                    }
-                }
-            }
-        };
-        self.request
-            .serve_fallback(&fallback, forward.reason, is_leader)
-            .await
-            .map(RangeOutcome::done)
-    }
-}
-
 impl<'a> SlicedRequest<'a> {
-    fn new(context: &'a RequestContext, key: &'a CacheKey) -> Self {
+    pub(super) fn new(context: &'a RequestContext, key: &'a CacheKey) -> Self {
         let required = context.core.edge.epochs.required_epoch();
         Self { context, key, required }
     }
 
-    fn find(&self) -> SliceLookup {
-        let RequestContext { core, site, client, .. } = self.context;
+    pub(super) fn find(&self) -> SliceLookup {
         let view = self.context.view();
-        let now = core.now();
-        let found = core.edge.store.lookup(self.key.as_str(), &client.headers, now);
-        match evaluate::decide_cache(site, client.matched, &view, found, now) {
+        let now = self.context.core.now();
+        match self.context.decide_cache(self.key, now) {
             Decision::Serve { stored, age, ttl, .. } if respond::can_satisfy(&view, &stored) => {
                 SliceLookup::Hit(serve_late_hit(
                     self.context,
@@ -356,52 +197,11 @@ impl<'a> SlicedRequest<'a> {
         }
     }
 
-    /// Waits for the fetch of a head, like [`Waiter::wait_for_result`] for other fetches.
-    async fn wait_for_head(&self, waiter: &Waiter<'_>, guard: &WaiterGuard) -> WaitResult {
-        if !waiter.forward.stale.as_ref().is_some_and(is_sliced) {
-            return waiter
-                .wait_for_result(guard)
-                .await
-                .map_or_else(WaitResult::Response, WaitResult::Finished);
-        }
-        let stale_after = self.context.site.resilience.serve_stale_after;
-        if let Some(stale_after) = stale_after
-            && self.find_fallback(waiter.forward, FallbackCause::Slow).is_some()
-        {
-            if let Some(result) = waiter
-                .with_stale_timeout(stale_after, guard.started_at(), guard.wait_for_result())
-                .await
-            {
-                return WaitResult::Finished(result);
-            }
-            // Checked again: a purge or withdrawal may have come meanwhile.
-            if let Some(fallback) = self.find_fallback(waiter.forward, FallbackCause::Slow) {
-                return WaitResult::Stale(fallback);
-            }
-        }
-        let outcome = waiter.with_deadline(guard.wait_for_result()).await;
-        WaitResult::Finished(outcome.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error))))
-    }
-
-    /// The head of a stale object that may replace an error (RFC 5861 §4).
-    fn find_fallback(
-        &self,
-        forward: &Forward<CacheObject>,
-        failure: FallbackCause,
-    ) -> Option<Fallback> {
-        find_fallback(self.context, self.key, forward, failure)
-            .filter(|fallback| is_sliced(fallback.stored()))
-    }
-
-    async fn serve_fallback(
-        &self,
-        fallback: &Fallback,
-        reason: Fwd,
-        is_leader: bool,
-    ) -> Option<Response<Body>> {
-        self.context.forbid_puts(STALE);
-        let fetched = HeadFetchInfo { reason, status: None, is_leader };
-        self.respond(fallback.stored(), Some(fetched)).await
+    /// Serves a file whose head is fresh. `None` if the origin has another version by now.
+    pub(super) async fn serve_cached(&self, stored: &CacheObject) -> Option<Response<Body>> {
+        let mut response = self.respond(stored, None).await?;
+        self.context.report_source(stored.head(), stored.mark().tags(), &mut response);
+        Some(response)
     }
 
     /// Builds the response from slices. `None` if `stored` has none, or the origin has another
@@ -411,7 +211,6 @@ impl<'a> SlicedRequest<'a> {
         stored: &CacheObject,
         fetched: Option<HeadFetchInfo>,
     ) -> Option<Response<Body>> {
-        self.context.record_source(stored.head(), stored.mark().tags());
         let StoredBody::Sliced { size, .. } = *stored.body() else { return None };
         let RequestContext { core, site, client, .. } = self.context;
         let view = self.context.view();
@@ -504,21 +303,6 @@ impl<'a> SlicedRequest<'a> {
         let status = CacheStatus { fwd: Some(reason), ..status };
         let response = respond::upstream_error(name, client, error, &status);
         self.context.count_response(Outcome::Forwarded(reason), response)
-    }
-}
-
-fn find_failure(result: &FetchResult) -> Option<FallbackCause> {
-    match result {
-        FetchResult::ServerError { .. } => Some(FallbackCause::ServerError),
-        FetchResult::Failed(_) => Some(FallbackCause::Disconnected),
-        FetchResult::ValidatedForLeader(_)
-        | FetchResult::Shared(_)
-        | FetchResult::Complete(_)
-        | FetchResult::Validated(_)
-        | FetchResult::AlreadyCached
-        | FetchResult::Cancelled
-        | FetchResult::Sliced { .. }
-        | FetchResult::Private => None,
     }
 }
 

@@ -22,25 +22,28 @@ use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::time::Now;
 
-use crate::downstream::client_request::Recipient;
+use crate::downstream::client_request::{ClientRequest, Recipient};
 use crate::downstream::request_state::RequestState;
 use crate::downstream::tunnel::find_upgrade_protocol;
 use crate::fetch::disk_read::{self, DiskLookup};
+use crate::fetch::refresh::start_refresh;
 use crate::fetch::sibling;
-use crate::functions::cache_sources::STALE;
+use crate::functions::cache_sources::{STALE, SourceReport};
 use crate::range::slices;
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{
     CacheLookup, DiskRead, FetchPlan, HitFormat, Phase, Session, Step, Wait,
 };
 use crate::request::upgrade::{self, IgnoreReason};
-use crate::request::{delta, hit, revalidate, trial};
+use crate::request::{delta, hit, trial};
 use crate::respond;
 use crate::respond::from_store::{CacheHit, forward_for_missing, only_if_cached_error};
 use crate::site::cache_key::{self, KeyInput};
+use crate::site::identity::Requester;
 use crate::site::rules::VariableValues;
-use crate::site::sources::record_vary;
+use crate::site::sources::report_vary;
 use crate::site::{Site, evaluate};
+use crate::state::request_context::RequestContext;
 
 #[inline]
 pub(super) fn look_up(session: &mut Session<'_, '_>) -> Step {
@@ -121,9 +124,10 @@ pub(super) fn look_up_after_disk(
         (Lookup::UriMiss, Some(found)) => store.select(key, found, request.headers(), now),
         (lookup, _) => lookup,
     };
-    let decision = evaluate::decide_cache(site, state.matched, &request_view(request), lookup, now);
+    let client = describe_requester(site, state, request.headers());
+    let decision = evaluate::decide_cache(&client, request.method(), lookup, now);
     trial::record_decision(request, &decision);
-    record_source(site, state, request.headers(), key, &decision);
+    state.cache_sources().inspect(|sources| sources.add_key(key));
     edits.is_from_disk = found.is_some() && matches!(decision, Decision::Serve { .. });
     follow_decision(session, key, decision, now)
 }
@@ -135,7 +139,8 @@ fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> CacheLookup<'
     let store = &core.edge.store;
     let view = request_view(request);
     let now = core.now();
-    let decide = |found| evaluate::decide_cache(site, state.matched, &view, found, now);
+    let client = describe_requester(site, state, view.headers);
+    let decide = |found| evaluate::decide_cache(&client, view.method, found, now);
     let mut decision = decide(store.lookup(key, view.headers, now));
     let mut disk = DiskLookup::Miss;
     if is_absent(&decision) {
@@ -146,7 +151,7 @@ fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> CacheLookup<'
         decision = from_disk.unwrap_or(decision);
     }
     trial::record_decision(request, &decision);
-    record_source(site, state, request.headers(), key, &decision);
+    state.cache_sources().inspect(|sources| sources.add_key(key));
     let header_edits = edits.headers(site);
     let has_alt_svc = edits.has_alt_svc;
     let mut lookup =
@@ -172,9 +177,19 @@ fn follow_decision(
             let recipient = Recipient::from_state(state);
             let cached =
                 CacheHit { key, stored: &stored, age, ttl, matched: state.matched, recipient };
-            let response = hit::build_response(core, site, request, state, &cached, now.mono);
-            if revalidate.is_some() && !core.is_rehearsal() {
-                revalidate::spawn_revalidation(core, site, key.into(), mem::take(*request), state);
+            let mut response = hit::build_response(core, site, request, state, &cached, now.mono);
+            if let Some(report) = report_hit(site, state, request.headers(), &cached) {
+                response.extensions_mut().insert(report);
+            }
+            if revalidate.is_some() {
+                let (head, _empty) = mem::take(*request).into_parts();
+                let withheld = WithheldHeaders::from_extensions(&head.extensions);
+                let client = ClientRequest::new(head, state);
+                start_refresh(
+                    &RequestContext::new(core, site, client, withheld),
+                    &key.into(),
+                    &stored,
+                );
             }
             return Step::Respond(ResponseFuture::ready(response));
         }
@@ -268,22 +283,29 @@ fn write_key(
 }
 
 #[inline]
-fn record_source(
+fn describe_requester<'a>(
+    site: &'a Site,
+    state: &'a RequestState<'_>,
+    headers: &'a HeaderMap,
+) -> Requester<'a> {
+    let function_credentials =
+        state.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
+    Requester { site, matched: state.matched, headers, function_credentials }
+}
+
+/// Reports a hit to the Cache API of the function that has sent the request.
+fn report_hit(
     site: &Site,
     state: &RequestState<'_>,
     headers: &HeaderMap,
-    key: &str,
-    decision: &Decision<CacheObject>,
-) {
-    let Some(sources) = state.cache_sources() else { return };
-    sources.add_key(key);
-    if let Decision::Serve { stored, ttl, .. } = decision {
-        sources.add_tags(&site.name, stored.mark().tags());
-        record_vary(sources, site, state.matched, headers, &stored.head().vary);
-        if *ttl <= 0 {
-            sources.forbid_puts(STALE);
-        }
+    hit: &CacheHit<'_>,
+) -> Option<SourceReport> {
+    let sources = state.cache_sources()?;
+    sources.add_tags(&site.name, hit.stored.mark().tags());
+    if hit.ttl <= 0 {
+        return Some(SourceReport(Err(STALE)));
     }
+    Some(report_vary(sources, site, state.matched, headers, &hit.stored.head().vary))
 }
 
 /// Applies the rules to the headers of `request`.

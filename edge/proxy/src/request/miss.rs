@@ -10,7 +10,6 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::decide::{Forward, Fwd};
-use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::storable::NotStorable;
 use parking_lot::Mutex;
 
@@ -20,10 +19,9 @@ use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
 use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::fetch::diagnosis::record_not_stored;
-use crate::fetch::fallback::find_fallback;
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
-use crate::range::slices::serve_result;
+use crate::range::recovery::{has_slow_fallback, wait_for_response};
 use crate::request::pass::forward_request;
 use crate::request::unchanged_request::choose_uncached_purpose;
 use crate::respond::control_lag_policy::ControlLagPolicy;
@@ -127,6 +125,10 @@ impl<'a> FullFetch<'a> {
         if client.method == Method::GET && (self.forward.store || self.forward.stale.is_some()) {
             let reason = if client.has_credentials() {
                 NotStoredReason(NotStorable::Authorization.token())
+            } else if let Some(reason) = self.context.identity().find_rejection()
+                && self.forward.is_for_others()
+            {
+                NotStoredReason(reason.token())
             } else if client.headers.contains_key(header::RANGE) {
                 NotStoredReason(NotStorable::Partial.token())
             } else if let Some(last) = core.edge.not_stored.last(self.key) {
@@ -160,21 +162,18 @@ impl SharedFetch for FullFetch<'_> {
     }
 
     fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
-        let role = self.context.join_fetch(self.key, tried, self.required);
+        // Waiting for the fetch of another client would be in vain.
+        let role = if self.forward.is_for_others() {
+            CollapseRole::Uncollapsed(self.context.lead_alone(self.key))
+        } else {
+            self.context.join_fetch(self.key, tried, self.required)
+        };
         // The response is not shared, so the client's own range or condition may go upstream.
         if matches!(role, CollapseRole::Uncollapsed(_))
             && self.context.client.is_client_specific()
             && !self.context.client.is_revalidating_child()
         {
             return None;
-        }
-        // Waiting would be in vain, unless the fetch has failed already.
-        if let CollapseRole::Follower(guard) = &role
-            && guard.failure_expiry().is_none()
-            && let Some(stored) = &self.forward.validate
-            && stored.head().may_depend_on(self.context.identity())
-        {
-            return Some(CollapseRole::Leader(self.context.lead_alone(self.key)));
         }
         Some(role)
     }
@@ -203,13 +202,11 @@ impl SharedFetch for FullFetch<'_> {
                 && !respond::can_satisfy(&context.view(), stored)
         });
         let task = Fetch { context, key, forward, leader };
-        let RequestContext { core, site, .. } = self.context;
+        let core = &self.context.core;
         let fetch = pin_in_place(|| fetch::run(task));
         // A client with a stale fallback also waits for the first bytes of the body, so its fetch
         // cannot run inline.
-        let may_serve_stale = site.resilience.serve_stale_after.is_some()
-            && find_fallback(self.context, self.key, &self.forward, FallbackCause::Slow).is_some();
-        if self.may_inline && !may_serve_stale {
+        if self.may_inline && !has_slow_fallback(&self.waiter(true)) {
             *self.inline.get_mut() = Some(InlineFetch::new(fetch, &core.tasks));
         } else {
             drop(core.tasks.spawn(fetch));
@@ -230,14 +227,6 @@ impl SharedFetch for FullFetch<'_> {
             self.slices = SliceCheck::Due;
         }
         let inline = self.inline.get_mut().take();
-        let waiter = self.waiter(is_leader);
-        let result = match inline {
-            Some(inline) => waiter.run_inline(&guard, inline).await,
-            None => match waiter.wait_for_result(&guard).await {
-                Ok(result) => result,
-                Err(cached) => return Some(cached),
-            },
-        };
-        serve_result(&waiter, &guard, result).await
+        wait_for_response(&self.waiter(is_leader), &guard, inline).await
     }
 }

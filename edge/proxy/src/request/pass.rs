@@ -7,18 +7,18 @@ use http::{Method, Response, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_semantics::decide::Fwd;
-use meridian_edge_semantics::fallback::FallbackCause;
 
 use crate::collapse::flight::Hop;
 use crate::downstream::body::Body;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::fallback::has_stale_fallback;
+use crate::fetch::refresh::{refresh_expired, start_refresh};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
-use crate::fetch::sibling::search_after_failure;
+use crate::fetch::sibling::needs_search;
 use crate::fetch::task::remember_passed_error;
-use crate::fetch::waiting_request::Waiter;
-use crate::range::slices;
+use crate::fetch::waiting_request::{Failure, Waiter};
+use crate::range::recovery::{recover, wait_or_recover};
 use crate::request::side_effects::{self, SendSnapshot};
 use crate::request::unchanged_request::{must_pass_unchanged, record_shareability};
 use crate::respond::control_lag_policy::FailClosed;
@@ -114,32 +114,33 @@ async fn send_or_serve_stale(
     if let Hop::ToOwner(owner) = &hop {
         options.owner = Some(owner);
     }
-    let sending = pin!(send_upstream(context, body, purpose, options));
-    let reply =
-        if has_fallback { waiter.wait_or_serve_stale(sending).await? } else { sending.await };
-    if let Some(search) = search_after_failure(context, waiter.key, waiter.forward, &reply) {
-        search.await;
+    let mut sending = pin!(send_upstream(context, body, purpose, options));
+    let mut reply = None;
+    if has_fallback {
+        let waiting = wait_or_recover(waiter, context.core.mono(), sending.as_mut());
+        // The request ends with its client, so another one has to find out what the origin sends.
+        reply = waiting.await.inspect_err(|_stale| {
+            waiter.forward.stale.iter().for_each(|stale| start_refresh(context, waiter.key, stale));
+        })?;
     }
-    // Also without `has_fallback`, which does not count a last-resort copy.
-    let stale = match &reply {
-        Ok(reply) => {
-            remember_response(waiter, reply);
-            waiter.stale_for_status(reply.response.status())
-        }
-        Err(error) => waiter.stale_for_error(error),
+    let reply = match reply {
+        Some(reply) => reply,
+        None => sending.await,
     };
-    if let Some(stale) = stale {
-        return Err(stale);
-    }
     let failure = match &reply {
-        Ok(reply) if reply.response.status().is_server_error() => FallbackCause::ServerError,
-        Ok(_) => return Ok(reply),
-        Err(_) => FallbackCause::Disconnected,
+        Ok(received) => {
+            remember_response(waiter, received);
+            let status = received.response.status();
+            if !status.is_server_error() {
+                refresh_expired(context, waiter.key, waiter.forward);
+                return Ok(reply);
+            }
+            Failure::from_status(status)
+        }
+        Err(error) => Failure::from_error(error),
     };
-    match Box::pin(slices::serve_stale(waiter, failure)).await {
-        Some(stale) => Err(stale),
-        None => Ok(reply),
-    }
+    // Also without `has_fallback`, which does not count a last-resort copy.
+    Box::pin(recover(waiter, failure, needs_search(&reply))).await.map_or(Ok(reply), Err)
 }
 
 /// Records for later requests that the URL fails, or that they may share a fetch after all.

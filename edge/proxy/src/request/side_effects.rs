@@ -35,7 +35,6 @@ use crate::fetch::revalidation::refresh_by_head;
 use crate::fetch::task::Fetch;
 use crate::request::invalidation::{Invalidation, Spared};
 use crate::request::parent_invalidation::invalidate_at_parents;
-use crate::request::unchanged_request::has_unkeyed_input;
 use crate::respond::from_store::forward_for_missing;
 use crate::respond::shield_headers::add_for_fetched;
 use crate::site::Site;
@@ -154,7 +153,7 @@ fn is_shareable(core: &Core, site: &Site, client: &ClientRequest) -> bool {
     is_known
         && client.login.is_none()
         && !client.public_url.has_default_port
-        && !has_unkeyed_input(site, client)
+        && !client.has_unkeyed_input(site)
 }
 
 /// The request's URL under both the client's and the origin's host and scheme. An origin that gets

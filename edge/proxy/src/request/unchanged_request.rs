@@ -13,29 +13,14 @@ use http::header::{IF_MATCH, IF_UNMODIFIED_SINCE, RANGE};
 use http::{HeaderMap, Method, StatusCode};
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
-use meridian_edge_semantics::coding::has_only_known_codings;
+use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::verdict::Source;
 
-use crate::downstream::client_request::ClientRequest;
 use crate::fetch::request_head::Purpose;
 use crate::range::slices::is_cached;
-use crate::site::{Site, evaluate};
 use crate::state::request_context::RequestContext;
-
-/// Whether a request has headers or parameters outside the cache key, apart from ranges and
-/// conditions.
-pub(crate) fn has_unkeyed_input(site: &Site, client: &ClientRequest) -> bool {
-    has_unkeyed_url(site, client) || !has_only_known_codings(&client.headers)
-}
-
-fn has_unkeyed_url(site: &Site, client: &ClientRequest) -> bool {
-    client.has_override()
-        || strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched))
-            .is_some_and(|keyed| keyed != client.target)
-}
 
 /// The purpose of a request whose response this edge does not cache. A child edge may still do so.
 pub(super) fn choose_uncached_purpose(
@@ -50,7 +35,7 @@ pub(super) fn choose_uncached_purpose(
             && matches!(body, RequestBody::Empty)
             && !core.is_rehearsal()
             && !site.rules.bypasses(client.matched)
-            && !has_unkeyed_url(site, client)
+            && !client.has_unkeyed_url(site)
     });
     if is_shared { Purpose::Relay } else { Purpose::Pass }
 }
@@ -69,8 +54,7 @@ pub(crate) fn must_pass_unchanged(
     if has_precondition && forward.reason != Fwd::Partial && !client.headers.contains_key(RANGE) {
         return true;
     }
-    if !client.has_credentials()
-        || !(client.is_client_specific() || has_unkeyed_input(site, client))
+    if !client.has_credentials() || !(client.is_client_specific() || client.has_unkeyed_input(site))
     {
         return false;
     }
@@ -79,8 +63,8 @@ pub(crate) fn must_pass_unchanged(
     }
     // A response that is known to be shareable is fetched for all clients. So clients that only
     // send conditional or range requests fill the store, too.
-    let is_shareable =
-        forward.reason != Fwd::UriMiss || core.edge.collapse.is_shareable(key, core.mono());
+    let is_shareable = !matches!(forward.reason, Fwd::UriMiss | Fwd::Miss)
+        || core.edge.collapse.is_shareable(key, core.mono());
     client.has_override() || !is_shareable
 }
 

@@ -16,9 +16,9 @@ use crate::collapse::shared_fetch::LookupResult;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Recipient;
 use crate::respond::{self, shield_headers};
+use crate::site::Site;
 use crate::site::origin_links::rewrite_origin_links;
 use crate::site::rules::RuleSet;
-use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::traffic::counters::LagAction;
@@ -82,10 +82,10 @@ pub(crate) fn serve_late_hit(
     let key = key.as_str();
     let matched = client.matched;
     let recipient = client.recipient();
-    context.record_source(stored.head(), stored.mark().tags());
     let hit = CacheHit { key, stored, age, ttl, matched, recipient };
     let mut response = serve_hit(core, site, &context.view(), &hit, now);
     context.restore_query(&mut response);
+    context.report_source(stored.head(), stored.mark().tags(), &mut response);
     response
 }
 
@@ -122,11 +122,9 @@ pub(crate) fn repeat_lookup(
     context: &RequestContext,
     key: &CacheKey,
 ) -> Result<Response<Body>, Option<Forward<CacheObject>>> {
-    let RequestContext { core, site, client, .. } = context;
     let view = context.view();
-    let now = core.now();
-    let found = core.edge.store.lookup(key.as_str(), &client.headers, now);
-    match evaluate::decide_cache(site, client.matched, &view, found, now) {
+    let now = context.core.now();
+    match context.decide_cache(key, now) {
         Decision::Serve { stored, age, ttl, .. } if respond::can_satisfy(&view, &stored) => {
             Ok(serve_late_hit(context, key, &stored, age, ttl, now.mono))
         }

@@ -23,7 +23,7 @@ use meridian_edge_semantics::derived::{
 };
 use meridian_edge_semantics::dictionary::{USE_AS_DICTIONARY, add_id, set_pattern};
 use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::stored::{HeadMut, StoredHead};
 use meridian_edge_semantics::validate::{EntityTag, is_named_by_if_match};
 
 use crate::downstream::client_request::Recipient;
@@ -151,13 +151,13 @@ pub(crate) fn vary_if_compressible(
 pub(crate) fn init_encodings(
     site: &Site,
     key: &CacheKey,
-    head: &mut StoredHead,
+    head: HeadMut<'_>,
     body: &StoredBody,
 ) -> Option<Encodings<StoredBody>> {
     let is_compressible =
-        vary_if_compressible(site, head.status, &mut head.headers, Some(body.len()));
+        vary_if_compressible(site, head.meta.status, head.headers, Some(body.len()));
     (is_compressible && body.is_complete()).then(|| {
-        announce_dictionary(site, key, &mut head.headers);
+        announce_dictionary(site, key, head.headers);
         Encodings::new(key.clone(), body.clone())
     })
 }

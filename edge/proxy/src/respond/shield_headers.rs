@@ -14,6 +14,7 @@ use http::Response;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict, UNKNOWN_CURSOR};
 use meridian_edge_upstream::shield_protocol::ChildEdge;
@@ -36,6 +37,7 @@ pub(crate) fn add_for_origin<B>(
         verdict: fill.map_or(HopVerdict::Shared, |fill| fill.verdict),
         fill_cursor: if is_current { child.cursor_header.clone() } else { Some(UNKNOWN_CURSOR) },
         lifetime: fill.and_then(ShieldFill::lifetime),
+        has_rule_ttl: fill.is_some_and(|fill| fill.has_rule_ttl),
         affinity_cookie,
         is_behind: false,
         withdrawn: None,
@@ -113,6 +115,7 @@ fn mark_shared<B, F>(
         verdict: HopVerdict::Shared,
         fill_cursor,
         lifetime: Some(head.lifetime.get()),
+        has_rule_ttl: head.lifetime_source == LifetimeSource::Rule && head.has_ttl(),
         affinity_cookie: None,
         is_behind: false,
         withdrawn: None,

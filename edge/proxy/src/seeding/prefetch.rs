@@ -25,7 +25,6 @@ use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
-use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_upstream::body::UpstreamBody;
 use sha2::Digest as _;
 use tokio::time::{sleep, timeout};
@@ -37,9 +36,10 @@ use crate::downstream::connection::Connection;
 use crate::downstream::request_state::RequestState;
 use crate::fetch;
 use crate::fetch::task::Fetch;
-use crate::range::{is_sliced, slices};
+use crate::range::{head_fetch, is_sliced, slices};
 use crate::respond::negotiate::precompress;
 use crate::respond::range_outcome::RangeOutcome;
+use crate::site::identity::Requester;
 use crate::site::rewrite::rewrite_request;
 use crate::site::signatures::without_signature;
 use crate::site::{Site, evaluate};
@@ -290,7 +290,7 @@ impl Prefetcher<'_> {
         }
         let was_cached = slices::is_fresh_and_complete(context, &key);
         let forward = Forward { reason: Fwd::UriMiss, validate: None, stale: None, store: true };
-        let response = match slices::serve(context, &key, &forward).await {
+        let response = match head_fetch::serve(context, &key, &forward).await {
             RangeOutcome::Done(response) => *response,
             RangeOutcome::Pass => {
                 return Err(Some(permanent_failure("the response may not be cached")));
@@ -432,10 +432,10 @@ impl Prefetcher<'_> {
 
     /// The cache decision for a request now.
     fn decision(&self, key: &CacheKey, client: &ClientRequest) -> Decision<CacheObject> {
-        let view = RequestView { method: &client.method, headers: &client.headers };
+        let requester = Requester::new(self.site, client.matched, &client.headers);
         let now = self.core.now();
         let found = self.core.edge.store.lookup(key.as_str(), &client.headers, now);
-        evaluate::decide_cache(self.site, client.matched, &view, found, now)
+        evaluate::decide_cache(&requester, &client.method, found, now)
     }
 
     /// Why a response that arrived after `since` was not cached, if known.

@@ -166,7 +166,7 @@ async fn try_store_upload(
         .new
         .map_err(|reason| permanent_failure(format!("it may not be cached: {reason}")))?;
     let mut head = draft.finish(|| headers.clone());
-    let surrogate = fetch::storing::prepare_head(&site, &mut head, &times);
+    let surrogate = fetch::storing::prepare_head(&site, head.edit(), &times);
     let labels = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head);
     let mark = PurgeMark::new(content_epoch.min(stamp.epoch()), labels);
     let entry = fetch::storing::build_entry(&site, &key, head, &surrogate, body, mark);

@@ -9,7 +9,7 @@ use meridian_edge_access::target::RequestUrl;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_semantics::decide::{
-    Decision, Forward, Fwd, Lookup, decide, decide_with_validation,
+    Decision, Forward, Fwd, Lookup, check_audience, decide, decide_with_validation,
 };
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::identity::is_credential_header;
@@ -17,7 +17,7 @@ use meridian_edge_semantics::time::Now;
 
 use crate::site::Site;
 use crate::site::function::SiteFunction;
-use crate::site::identity::identify;
+use crate::site::identity::Requester;
 use crate::site::resolved::{Alias, Resolved};
 use crate::site::rules::{RuleInput, RuleSet};
 use crate::site::visitor::Visitor;
@@ -106,7 +106,7 @@ fn exposes_credentials(site: &Site, other: RuleSet, own: RuleSet, headers: &Head
     }
     let mut sent = headers.clone();
     rules.edit_request_headers(own, &mut sent, None);
-    if identify(site, own, &sent, &[]).is_anonymous() {
+    if Requester::new(site, own, &sent).identify().is_anonymous() {
         return false;
     }
     let mut allowed = sent.clone();
@@ -205,13 +205,15 @@ pub fn resolve_seed_host<'h>(
 }
 
 /// The cache decision for a request, given the stored response and the age of the purge state.
+#[inline]
 pub fn decide_cache(
-    site: &Site,
-    matched: RuleSet,
-    request: &RequestView<'_>,
+    client: &Requester<'_>,
+    method: &Method,
     found: Lookup<CacheObject>,
     now: Now,
 ) -> Decision<CacheObject> {
+    let Requester { site, matched, headers, .. } = *client;
+    let request = &RequestView { method, headers };
     let mut decision = decide_reuse(site, matched, request, found, now);
     // A `no-cache` response from before the `last_resort` rule. A client's directives may refuse it.
     if let Decision::Forward(Forward { validate: Some(stored), stale: stale @ None, .. }) =
@@ -222,7 +224,7 @@ pub fn decide_cache(
     {
         *stale = Some(stored.clone());
     }
-    decision
+    check_audience(decision, request, client, &site.policy)
 }
 
 fn decide_reuse(

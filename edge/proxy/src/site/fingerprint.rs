@@ -4,7 +4,7 @@
 //! `classes` selects the keys, and [`SiteDigest::list_outdated_prefixes`] is the only comparison.
 //!
 //! # Invariants
-//! - Only a change that purges can make a parent decline a child.
+//! - Only a change that purges can make a parent of this release decline a child.
 //! - Hashes leave the edge only keyed with the node secret, because `request_set` has secrets.
 
 mod change;
@@ -27,6 +27,10 @@ pub use self::change::Outdated;
 pub use self::classes::{Depth, EdgeOrigins};
 pub use self::digest::SiteDigest;
 pub use self::paths::ALL_PATHS;
+
+/// Starts the fingerprint of a request that a cache may answer. Releases before 0.6.0 cannot parse
+/// that, so they decline: they may have cached a response for a login without a stated TTL.
+const FOR_CACHE: &str = "2:";
 
 /// Like [`Fingerprint::find_outdated`], for sites that are not built.
 pub fn compare_sites(
@@ -56,6 +60,7 @@ struct KeyedDigest {
     key: [u8; 32],
     digest: SiteDigest,
     header: HeaderValue,
+    header_for_cache: HeaderValue,
 }
 
 impl Fingerprint {
@@ -77,13 +82,16 @@ impl Fingerprint {
         self.local.find_outdated(&new.local)
     }
 
-    /// What a child sends to its parent. `key` is a digest of the node secret.
-    pub fn to_wire(&self, key: &[u8; 32]) -> HeaderValue {
-        self.load_keyed(key).header.clone()
+    /// What a child sends to its parent. `key` is a digest of the node secret. `is_read`: the
+    /// parent's cache may answer the request.
+    pub fn to_wire(&self, key: &[u8; 32], is_read: bool) -> HeaderValue {
+        let own = self.load_keyed(key);
+        if is_read { own.header_for_cache.clone() } else { own.header.clone() }
     }
 
     /// Whether this version may answer a child that has sent `child`.
     pub fn accepts_wire(&self, child: &[u8], key: &[u8; 32]) -> bool {
+        let child = child.strip_prefix(FOR_CACHE.as_bytes()).unwrap_or(child);
         let own = self.load_keyed(key);
         own.header.as_bytes() == child
             || SiteDigest::parse_wire(child).is_some_and(|child| child.is_compatible(&own.digest))
@@ -104,7 +112,12 @@ impl Fingerprint {
             return keyed;
         }
         let digest = self.shared.apply_key(key);
-        let keyed = Arc::new(KeyedDigest { key: *key, header: digest.format_wire(), digest });
+        let keyed = Arc::new(KeyedDigest {
+            key: *key,
+            header: digest.format_wire(""),
+            header_for_cache: digest.format_wire(FOR_CACHE),
+            digest,
+        });
         self.keyed.store(Some(Arc::clone(&keyed)));
         keyed
     }

@@ -15,7 +15,7 @@ use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::{Source, varies_by_edge};
 
-use crate::functions::cache_sources::{CacheSources, PERSONAL, STALE};
+use crate::functions::cache_sources::{CacheSources, PERSONAL, STALE, SourceReport};
 use crate::site::Site;
 use crate::site::evaluate::rule_input;
 use crate::site::resolved::Resolved;
@@ -90,29 +90,30 @@ fn may_refuse(layers: &Layers) -> bool {
 }
 
 /// Records the `Vary` of the response to a request with these rules and `headers`.
-pub(crate) fn record_vary(
+pub(crate) fn report_vary(
     sources: &CacheSources,
     site: &Site,
     matched: RuleSet,
     headers: &HeaderMap,
     vary: &Vary,
-) {
+) -> SourceReport {
     for name in vary.names() {
         if site.rules.sets_header(matched, name) {
-            sources.forbid_puts(PERSONAL); // the function does not know the value
+            return SourceReport(Err(PERSONAL)); // the function does not know the value
         }
         sources.add_varied(name, headers);
     }
+    SourceReport(Ok(()))
 }
 
 impl SiteRequest<'_> {
-    /// Records the verdict on an upstream's response, before rules have edited it.
-    pub(crate) fn record_response(
+    /// Reports on an upstream's response, before rules have edited it.
+    pub(crate) fn report_response(
         &self,
         sources: &CacheSources,
         response: &ResponseView<'_>,
         now: Now,
-    ) {
+    ) -> SourceReport {
         let Self { site, matched, headers: request, identity, .. } = *self;
         let rules = self.apply_rules(response);
         let mut headers = response.headers.clone();
@@ -121,34 +122,38 @@ impl SiteRequest<'_> {
             headers.remove(SET_COOKIE);
         }
         if rules.forbids_reuse() {
-            return sources.forbid_puts(PERSONAL);
+            return SourceReport(Err(PERSONAL));
         }
         let response = ResponseView { status: response.status, headers: &headers };
         let times = ExchangeTimes { sent: now, received: now, is_age_reliable: true };
         match self.judge(Source::Get, &response, &times).new {
-            Ok(head) => self.record_head(sources, &head, now),
+            Ok(head) => self.report_head(sources, &head, now),
             // The function may give a public response the TTL that it lacks.
             Err(NotStorable::NoLifetime | NotStorable::NoValidator | NotStorable::Status)
                 if identity.is_anonymous() && !varies_by_edge(&headers) =>
             {
                 let vary = Vary::from_headers(request, &headers, site.policy.language);
-                record_vary(sources, site, matched, request, &vary.unwrap_or_default());
+                report_vary(sources, site, matched, request, &vary.unwrap_or_default())
             }
-            Err(_) => sources.forbid_puts(PERSONAL),
+            Err(_) => SourceReport(Err(PERSONAL)),
         }
     }
 
-    /// Records a response that the edge may cache.
-    pub(crate) fn record_head<F>(&self, sources: &CacheSources, head: &StoredHead<F>, now: Now) {
-        record_vary(sources, self.site, self.matched, self.headers, &head.vary);
-        if head.report_ttl(head.current_age(now)) > 0 {
-            return;
+    /// Reports on a response that the edge may cache.
+    pub(crate) fn report_head<F>(
+        &self,
+        sources: &CacheSources,
+        head: &StoredHead<F>,
+        now: Now,
+    ) -> SourceReport {
+        if head.has_ttl() && head.ttl(now) <= 0 {
+            return SourceReport(Err(STALE));
         }
-        let has_rule_ttl = head.lifetime_source == LifetimeSource::Rule && self.options.is_none();
-        if head.has_ttl() {
-            sources.forbid_puts(STALE);
-        } else if !self.identity.is_anonymous() || has_rule_ttl {
-            sources.forbid_puts(PERSONAL); // only its revalidation keeps it from other clients
+        // A rule's TTL of zero declares the page personal.
+        if !head.has_ttl() && head.lifetime_source == LifetimeSource::Rule && self.options.is_none()
+        {
+            return SourceReport(Err(PERSONAL));
         }
+        report_vary(sources, self.site, self.matched, self.headers, &head.vary)
     }
 }

@@ -1,19 +1,21 @@
 //! Calls [`meridian_edge_semantics::verdict::judge`] with the policy that a site's rules and function
 //! set for one response.
 
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
 use meridian_edge_base::message::signed::must_keep_accept_encoding;
+use meridian_edge_cache::disk::RecordSite;
 use meridian_edge_cache::store::header_lines::{HeaderFormat as _, HeaderLines};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_semantics::verdict::{self, Request, Source, Verdict};
+use meridian_edge_semantics::verdict::{self, Request, Source, Storable, Verdict};
 
 use crate::functions::cache_entry::build_entry_policy;
 use crate::functions::cache_options::CacheOptions;
 use crate::site::Site;
-use crate::site::identity::identify;
+use crate::site::identity::Requester;
 use crate::site::rules::{ResponseEffects, RuleSet};
 
 /// The request and site against which a response's cacheability is decided.
@@ -85,7 +87,9 @@ impl SiteRequest<'_> {
             headers: &rules.filter_headers(response.headers),
         };
         let mut head = StoredHead::for_one_client(&response, &rules.policy, times);
-        apply_header_edits(&mut head, &rules);
+        if !rules.edits.rules.is_empty() {
+            head.apply_edits(&rules.edits);
+        }
         head
     }
 
@@ -98,6 +102,18 @@ impl SiteRequest<'_> {
     }
 }
 
+impl RecordSite for Site {
+    fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    fn has_rule_ttl(&self, key: &str, status: StatusCode, headers: &HeaderMap) -> bool {
+        let matched = self.rules.match_cached(key);
+        let effects = self.rules.response_effects(matched, &self.policy, status, headers);
+        effects.policy.overrides.lifetime.is_some_and(|ttl| !ttl.is_zero())
+    }
+}
+
 /// The head that the site would cache for a GET with these `headers`. For reports, which cache nothing.
 pub fn predict_head(
     site: &Site,
@@ -106,16 +122,16 @@ pub fn predict_head(
     response: &ResponseView<'_>,
     times: &ExchangeTimes,
 ) -> Result<StoredHead, NotStorable> {
-    let identity = &identify(site, matched, headers, &[]);
+    let identity = &Requester::new(site, matched, headers).identify();
     let request = SiteRequest { site, matched, headers, identity, options: None };
     let draft = request.judge(Source::Get, response, times).new?;
     Ok(draft.finish(|| response.headers.clone()).into_head())
 }
 
-fn apply_header_edits(head: &mut StoredHead, rules: &ResponseEffects) {
+fn apply_header_edits(head: &mut Storable, rules: &ResponseEffects) {
     if !rules.edits.rules.is_empty() {
         // Copy the headers: the originals are retained, and must not keep the receive buffer alive.
-        head.headers = HeaderLines::from_map(&head.headers).to_map();
+        *head.edit().headers = HeaderLines::from_map(&head.headers).to_map();
         head.apply_edits(&rules.edits);
     }
 }

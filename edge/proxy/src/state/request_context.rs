@@ -10,10 +10,12 @@ use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
-use meridian_edge_semantics::decide::{Forward, Fwd};
+use meridian_edge_semantics::audience::{Usage, admits};
+use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
 use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
+use meridian_edge_semantics::identity::{Credential, Credentials, Identity, is_credential_header};
 use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::time::Now;
 
 use crate::collapse::flight::Hop;
 use crate::collapse::{CollapseRole, LeaderGuard};
@@ -21,7 +23,7 @@ use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::site::cache_key::build_key;
 use crate::site::fallback::match_cookieless;
-use crate::site::identity::identify;
+use crate::site::identity::Requester;
 use crate::site::origin_links::{restore_query, rewrite_origin_links};
 use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
@@ -164,17 +166,7 @@ impl RequestContext {
             return CollapseRole::Uncollapsed(self.lead_alone(key));
         }
         let hop = self.choose_hop(key);
-        match collapse.join(key, &self.client.headers, tried, required, hop, now) {
-            // On an uncacheable page, one anonymous failure must not lock out the logged-in clients.
-            CollapseRole::Follower(guard)
-                if guard.failure_expiry().is_some()
-                    && collapse.is_uncacheable(key, now)
-                    && !self.identity().is_anonymous() =>
-            {
-                CollapseRole::Uncollapsed(self.lead_alone(key))
-            }
-            role => role,
-        }
+        collapse.join(key, &self.client.headers, tried, required, hop, now)
     }
 
     pub(crate) fn choose_hop(&self, key: &CacheKey) -> Hop {
@@ -213,13 +205,35 @@ impl RequestContext {
         self.client.build_key(&self.site).into_iter().chain(cookieless).collect()
     }
 
+    pub(crate) fn requester(&self) -> Requester<'_> {
+        let Self { site, client, .. } = self;
+        let function_credentials =
+            client.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
+        Requester { site, matched: client.matched, headers: &client.headers, function_credentials }
+    }
+
+    /// Looks up `key` in memory, and decides what this request gets.
+    pub(crate) fn decide_cache(&self, key: &CacheKey, now: Now) -> Decision<CacheObject> {
+        let Self { core, client, .. } = self;
+        let found = core.edge.store.lookup(key.as_str(), &client.headers, now);
+        evaluate::decide_cache(&self.requester(), &client.method, found, now)
+    }
+
+    /// Whether the client may get the response with `head` in place of its own.
+    pub(crate) fn admits<F>(&self, head: &StoredHead<F>) -> bool {
+        admits(head, self.identity(), Usage::Reuse, &self.site.policy)
+    }
+
+    /// Whether the client may share what anonymous clients get.
+    pub(crate) fn is_guest(&self) -> bool {
+        self.identity().is_guest(&self.site.policy)
+    }
+
     /// The client's identity, computed on first use.
     pub(crate) fn identity(&self) -> &Identity {
-        let Self { site, client, .. } = self;
+        let client = &self.client;
         client.identity.get_or_init(|| {
-            let from_function =
-                client.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
-            let mut identity = identify(site, client.matched, &client.headers, from_function);
+            let mut identity = self.requester().identify();
             // NTLM and Negotiate authenticate the connection, so later requests have no header.
             identity.extend(client.login.as_ref().map(|_| Credential::Unkeyed(AUTHORIZATION)));
             // A shield knows that the other edge's function has set headers, but not which.
@@ -246,18 +260,17 @@ impl RequestContext {
         }
     }
 
-    /// Records for the Cache API that a function gets this cached or shared response.
-    pub(crate) fn record_source<F>(&self, head: &StoredHead<F>, tags: &Tags) {
+    /// Reports to the Cache API that a function gets the cached or shared `head` as `response`.
+    pub(crate) fn report_source<F>(
+        &self,
+        head: &StoredHead<F>,
+        tags: &Tags,
+        response: &mut Response<Body>,
+    ) {
         if let Some(sources) = self.client.cache_sources() {
             sources.add_tags(&self.site.name, tags);
-            self.site_request().record_head(sources, head, self.core.now());
-        }
-    }
-
-    /// Keeps the function that has sent the request, if any, from caching what it gets.
-    pub(crate) fn forbid_puts(&self, reason: &'static str) {
-        if let Some(sources) = self.client.cache_sources() {
-            sources.forbid_puts(reason);
+            let report = self.site_request().report_head(sources, head, self.core.now());
+            response.extensions_mut().insert(report);
         }
     }
 

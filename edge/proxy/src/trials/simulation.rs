@@ -13,7 +13,7 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::digest::Digest;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
-use meridian_edge_semantics::decide::{Decision, Lookup, decide};
+use meridian_edge_semantics::decide::{Decision, Lookup, check_audience, decide};
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates};
 use meridian_edge_semantics::reusable;
@@ -22,6 +22,7 @@ use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::Validators;
 
 use crate::site::cache_key::{KeyInput, build_key};
+use crate::site::identity::Requester;
 use crate::site::rewrite::rewrite_request;
 use crate::site::rules::{RuleSet, VariableValues};
 use crate::site::signatures::without_signature;
@@ -238,7 +239,10 @@ impl Simulation {
             reusable::select_variant(variants, headers).and_then(|index| variants.get(index));
         let found = found.cloned();
         let lookup = found.clone().map_or(Lookup::UriMiss, Lookup::Found);
-        let (mut hit, mut fetches) = match decide(&view, lookup, &self.site.policy, request.at) {
+        let policy = &self.site.policy;
+        let client = Requester::new(&self.site, *matched, headers);
+        let decision = decide(&view, lookup, policy, request.at);
+        let (mut hit, mut fetches) = match check_audience(decision, &view, &client, policy) {
             Decision::Serve { stored, revalidate, .. } => (Some(stored.0), revalidate.is_some()),
             Decision::Forward(forward) => (None, forward.store),
             Decision::Unsatisfiable => (None, false),

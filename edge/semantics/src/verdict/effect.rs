@@ -7,6 +7,7 @@ use http::header::SET_COOKIE;
 use http::{HeaderMap, StatusCode};
 
 use crate::cache_control::CacheControl;
+use crate::cache_meta::Audience;
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::identity::Identity;
 use crate::lookup::has_header;
@@ -122,6 +123,10 @@ impl UrlFinding {
         let is_stale = !may_serve_fresh(old, now);
         let is_older = old.arrived <= self.sent_at;
         let is_stale_and_shared = is_stale && !old.vary.has_credential();
+        // A response without a TTL never reaches a client with credentials, whose own differs anyway.
+        let has_expired = is_stale
+            && old.vary.matches(request)
+            && (is_same_variant || old.audience != Audience::AfterRevalidation);
         match self.kind {
             Kind::Hidden | Kind::Rejected if is_same_variant || identity.is_anonymous() => {
                 CacheEffect::Withdraw
@@ -132,7 +137,7 @@ impl UrlFinding {
                 CacheEffect::Withdraw
             }
             Kind::Newer if is_same_variant && is_older => CacheEffect::Outdate,
-            Kind::NewerWithCookie if is_same_variant && is_older && is_stale => {
+            Kind::Newer | Kind::NewerWithCookie | Kind::Hidden if has_expired && is_older => {
                 CacheEffect::Outdate
             }
             Kind::NoChange

@@ -3,9 +3,11 @@
 use http::StatusCode;
 
 use super::*;
+use crate::audience::{Usage, admits};
 use crate::fixtures::{at, exchange_at, headers, secs, store, store_for};
 use crate::identity::{Credential, is_credential_header};
 use crate::policy::RuleOverrides;
+use crate::stored::StoredHead;
 
 const PAGE: &str = "Cache-Control: max-age=10\nETag: \"a\"";
 
@@ -57,15 +59,15 @@ fn responses_change_older_ones_as_the_table_says() {
         (500, "", [Keep, Keep, Keep, Keep]),
         (503, "Cache-Control: no-store", [Keep, Keep, Keep, Keep]),
         (200, "Cache-Control: public, max-age=5", [Keep, Keep, Keep, Keep]),
-        (200, "Cache-Control: private", [Withdraw, Withdraw, Keep, Keep]),
-        (200, "Cache-Control: no-store", [Withdraw, Withdraw, Keep, Keep]),
-        (304, "Cache-Control: private", [Withdraw, Withdraw, Keep, Keep]),
-        (200, "Cache-Control: max-age=5\nSet-Cookie: a=1", [Keep, Outdate, Keep, Keep]),
-        (200, "", [Outdate, Outdate, Keep, Keep]),
+        (200, "Cache-Control: private", [Withdraw, Withdraw, Keep, Outdate]),
+        (200, "Cache-Control: no-store", [Withdraw, Withdraw, Keep, Outdate]),
+        (304, "Cache-Control: private", [Withdraw, Withdraw, Keep, Outdate]),
+        (200, "Cache-Control: max-age=5\nSet-Cookie: a=1", [Keep, Outdate, Keep, Outdate]),
+        (200, "", [Outdate, Outdate, Keep, Outdate]),
         (206, "", [Keep, Keep, Keep, Keep]),
-        (301, "", [Withdraw, Withdraw, Keep, Keep]),
-        (302, "", [Withdraw, Withdraw, Keep, Keep]),
-        (307, "Cache-Control: public, max-age=5", [Withdraw, Withdraw, Keep, Keep]),
+        (301, "", [Withdraw, Withdraw, Keep, Outdate]),
+        (302, "", [Withdraw, Withdraw, Keep, Outdate]),
+        (307, "Cache-Control: public, max-age=5", [Withdraw, Withdraw, Keep, Outdate]),
         (401, "", [Withdraw, Withdraw, Keep, Withdraw]),
         (403, "", [Withdraw, Withdraw, Keep, Withdraw]),
         (404, "", [Withdraw, Withdraw, Keep, Withdraw]),
@@ -143,7 +145,7 @@ fn only_public_pages_become_last_resort_copies() {
         ("", "Set-Cookie: a=1", false),
         ("Cookie: a=1", "", false),
         ("X-Api-Key: a", "Cache-Control: no-cache", false),
-        ("Cookie: a=1", "Cache-Control: public, no-cache", true),
+        ("Cookie: a=1", "Cache-Control: public, no-cache", false),
     ];
     for (request, response, is_kept) in rows {
         let verdict = judge_get(request, response, &policy);
@@ -162,15 +164,51 @@ fn credentials_in_vary_stay_off_the_disk() {
 }
 
 #[test]
-fn a_page_that_may_be_personal_stays_off_the_disk() {
-    for (request, directives, want) in [
-        ("Cookie: session=1", "no-cache", true),
-        ("Cookie: session=1", "public, no-cache", false),
-        ("Cookie: session=1", "max-age=60", false),
-        ("", "no-cache", false),
-    ] {
-        let response = format!("Cache-Control: {directives}\nETag: \"a\"");
-        let head = judge_get(request, &response, &Policy::cdn()).new.unwrap();
-        assert_eq!(head.memory_only, want, "{request} {directives}");
+fn a_response_to_credentials_needs_a_stated_ttl() {
+    let policy = Policy { default_lifetime: Some(secs(60)), ..Policy::cdn() };
+    let rows = [
+        ("Cache-Control: max-age=60", true),
+        ("Expires: @60", true),
+        ("Last-Modified: @-9000", false),
+        ("Last-Modified: @-9000\nContent-Type: image/png", false),
+        ("Last-Modified: @-9000\nVary: Cookie, X-Api-Key", false),
+        ("Cache-Control: public, max-age=0", false),
+        ("Cache-Control: public, no-cache, max-age=60", false),
+        ("Cache-Control: max-age=0, stale-if-error=60, stale-while-revalidate=60", false),
+    ];
+    for credential in ["Cookie: a=1", "X-Api-Key: a"] {
+        for (response, is_stored) in rows {
+            let verdict = judge_get(credential, &format!("{response}\nETag: \"a\""), &policy);
+            assert_eq!(verdict.new.is_ok(), is_stored, "{credential}: {response}");
+        }
+    }
+}
+
+#[test]
+fn clients_with_credentials_get_stated_ttls_and_assets() {
+    let (all, guests, anonymous) = ([true; 3], [true, false, false], [false; 3]);
+    let rows = [
+        // a guest's response; for a cookie with `serve_with_cookies`, without it, and for a key
+        (200, "Cache-Control: max-age=60", all),
+        (200, "Last-Modified: @-9000\nContent-Type: Text/CSS; charset=utf-8", all),
+        (200, "Last-Modified: @-9000\nContent-Type: text/html", guests),
+        (200, "Last-Modified: @-9000", guests),
+        (301, "Last-Modified: @-9000\nContent-Type: image/png", guests),
+        (200, "Cache-Control: max-age=0, stale-while-revalidate=9", guests),
+        (404, "Content-Type: image/png", guests),
+        (403, "Cache-Control: max-age=60", guests),
+        (200, "ETag: \"a\"\nContent-Type: image/png", anonymous),
+    ];
+    let open = &Policy { serve_with_cookies: true, ..Policy::cdn() };
+    let clients = [("Cookie: a=1", open), ("Cookie: a=1", &Policy::cdn()), ("X-Api-Key: a", open)];
+    for (status, response, want) in rows {
+        let head = store_for("", status, response, &Policy::cdn()).unwrap();
+        let check = |usage| {
+            clients.map(|(sent, policy)| admits(&head, &identify(&headers(sent)), usage, policy))
+        };
+        assert!(admits(&head, &Identity::default(), Usage::Reuse, &Policy::cdn()));
+        assert_eq!(check(Usage::Reuse), want, "{status} {response}");
+        let in_outage = if status < 400 { all } else { want };
+        assert_eq!(check(Usage::Failure), in_outage, "{status} {response}");
     }
 }

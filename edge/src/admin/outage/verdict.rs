@@ -20,13 +20,13 @@ use meridian_edge_proxy::site::fallback::{
     Fallback, find_current_stale_limit, find_last_resort_time, follows_last_resort_rules,
     remove_cookies, select_fallback,
 };
+use meridian_edge_proxy::site::identity::Requester;
 use meridian_edge_proxy::site::{Site, Sites, evaluate};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::negotiation::NEGOTIATION_HEADERS;
 use meridian_edge_proxy::traffic::targets::is_html_page;
 use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
 use meridian_edge_semantics::decide::{Decision, Lookup};
-use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::last_resort::{is_last_resort_status, is_redirect};
 use meridian_edge_semantics::time::Now;
@@ -306,9 +306,9 @@ fn judge_response(
     }
     let raised = find_current_stale_limit(site, *matched, stored, cause);
     let stale_time = head.time_left(stale_window.get().max(raised).min(site.policy.stale_max), now);
-    let request = &RequestView { method: &Method::GET, headers };
+    let client = &Requester::new(site, *matched, headers);
     let (reason, mut remaining) =
-        match evaluate::decide_cache(site, *matched, request, Lookup::Found(stored.clone()), now) {
+        match evaluate::decide_cache(client, &Method::GET, Lookup::Found(stored.clone()), now) {
             Decision::Serve { ttl, .. } => {
                 (if ttl > 0 { "fresh" } else { "stale" }, stale_time.max(last_resort_time))
             }

@@ -57,10 +57,6 @@ pub(super) const CASES: &[Case] = &[
         ..case("analytics-private", "remove-analytics", &["/table", "/table cookie: _ga=#"])
     },
     Case {
-        site: "default_ttl = '1h'\nharmless_cookies = ['a']",
-        ..case("analytics-default-ttl", "remove-analytics", &["/plain cookie: _ga=#"])
-    },
-    Case {
         site: "default_ttl = '1h'",
         ..case("harmless", "harmless-cookies", &["/plain cookie: _ga=#; theme=#"])
     },

@@ -29,7 +29,7 @@ async fn check_cookies(origin: &ScriptedOrigin, edge: &EdgeProcess) {
     {
         let path = format!("/{index}");
         origin.script_fn(&path, |seen| send_file(seen, cache_control));
-        send(edge, &format!("GET {path}"), &[RETURNING]).await;
+        edge.get(&path).await;
         for (name, method, header, code, body) in [
             ("anna", "GET", ("accept", "*/*"), 200, "file"),
             ("ben", "GET", ("accept", "*/*"), 200, "file"),

@@ -5,6 +5,7 @@ use meridian_config::edge::{Edge, RangeFill};
 use meridian_tests::client::Client;
 use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::caching::shield::{SECRET, ask, node, tiers};
 use crate::control_plane::mock_replica::Replica;
@@ -167,7 +168,7 @@ async fn a_post_through_a_shield_invalidates_a_location_with_the_origins_host() 
 }
 
 #[tokio::test]
-async fn the_response_of_a_parent_without_a_verdict_is_not_cached() {
+async fn the_response_of_a_parent_without_a_verdict_is_not_used() {
     let origin = ScriptedOrigin::start().await;
     let parent = ScriptedOrigin::start().await;
     for (path, name) in [("/old", "x-other"), ("/new", "meridian-verdict")] {
@@ -181,10 +182,11 @@ async fn the_response_of_a_parent_without_a_verdict_is_not_cached() {
     let home = tempfile::tempdir().unwrap();
     let tolerate_lag = |edge: &mut Edge| edge.site[0].max_control_lag = "1h".parse().unwrap();
     let child = node(&origin, &replica, &home, Some(&parent.address()), &tolerate_lag).await;
-    for path in ["/old", "/old", "/new", "/new"] {
-        assert_eq!(child.get(path).await.text(), "page");
+    origin.script("/old", ok("from the origin"));
+    for (path, want) in [("/new", "page"), ("/new", "page"), ("/old", "from the origin")] {
+        assert_eq!(child.get(path).await.text(), want);
     }
-    assert_eq!([parent.count("/old"), parent.count("/new")], [2, 1]);
+    assert_eq!([parent.count("/old"), parent.count("/new")], [1, 1]);
 }
 
 #[tokio::test]
@@ -251,13 +253,13 @@ async fn a_shield_confirms_no_users_page_by_a_common_validator() {
 }
 
 #[tokio::test]
-async fn a_users_page_without_a_ttl_is_served_stale_only_with_consent() {
+async fn a_users_page_without_a_ttl_is_never_served_stale() {
     let rows = [
-        ("cache-control", "max-age=0", false),
-        ("expires", "0", false),
-        ("cache-control", "public, max-age=0", true),
-        ("cache-control", "max-age=0, stale-if-error=600", true),
-        ("cache-control", "max-age=0, stale-while-revalidate=600", true),
+        ("cache-control", "max-age=0"),
+        ("expires", "0"),
+        ("cache-control", "public, max-age=0"),
+        ("cache-control", "max-age=0, stale-if-error=600"),
+        ("cache-control", "max-age=0, stale-while-revalidate=600"),
     ];
     for rule in [
         "stale_if_error = '1h'",
@@ -265,15 +267,15 @@ async fn a_users_page_without_a_ttl_is_served_stale_only_with_consent() {
         "ttl = '0s'\nstale_while_revalidate = '1h'",
     ] {
         let tiers = tiers(|edge| add_rule(edge, rule)).await;
-        for (row, (name, value, _)) in rows.into_iter().enumerate() {
+        for (row, (name, value)) in rows.into_iter().enumerate() {
             let path = format!("/{row}");
             tiers.origin.script_fn(&path, move |seen| greet(seen).header(name, value));
             assert_eq!(ask(&tiers.child, &path, &[ANNA]).await.text(), ANNA.1);
             tiers.origin.script(&path, status(500));
         }
-        for (row, (_, value, has_consent)) in rows.into_iter().enumerate() {
-            let is_shared = tiers.child.get(&format!("/{row}")).await.text() == ANNA.1;
-            assert_eq!(is_shared, has_consent && !rule.starts_with("ttl"), "{value} with {rule}");
+        for (row, (_, value)) in rows.into_iter().enumerate() {
+            let reply = tiers.child.get(&format!("/{row}")).await;
+            assert_eq!(reply.status, 500, "{value} with {rule}");
         }
     }
 }
@@ -288,4 +290,40 @@ async fn a_404_for_one_user_does_not_hide_the_page_of_another() {
     });
     assert_eq!(ask(&tiers.child, "/doc", &[("cookie", "session=ben")]).await.text(), "shell");
     assert_eq!(ask(&tiers.child, "/doc", &[ANNA]).await.text(), "doc");
+}
+
+/// As while the rule is being removed, one edge at a time.
+#[tokio::test]
+async fn a_child_guesses_no_ttl_for_what_a_rule_of_its_shield_shares() {
+    let tiers = tiers(|edge| {
+        edge.site[0].default_ttl = Some("1h".parse().unwrap());
+        if edge.name.as_str() == "iad-1" {
+            add_rule(edge, "ttl = '1h'");
+        }
+    })
+    .await;
+    tiers.origin.script_fn("/account", greet);
+    ask(&tiers.shield, "/account", &[ANNA]).await;
+    for _ in 0..2 {
+        let reply = tiers.child.get("/account").await;
+        assert!(reply.cache_statuses().contains("iad-1; hit"), "{reply:?}");
+        assert!(reply.cache_statuses().contains("fra-1; fwd=uri-miss"), "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_shield_gets_no_credentials_with_a_refresh() {
+    let tiers = tiers(|edge| add_rule(edge, "cookies.remove = ['theme']")).await;
+    tiers.origin.script_fn("/", |seen| {
+        greet(seen)
+            .header("cache-control", "max-age=1, stale-while-revalidate=600")
+            .header("age", "9")
+    });
+    tiers.child.get("/").await;
+    assert!(ask(&tiers.child, "/", &[("cookie", "theme=dark; session=anna")]).await.is_hit());
+    eventually("the page is refreshed", WAIT_TIMEOUT, async || {
+        (tiers.origin.count("/") > 1).then_some(())
+    })
+    .await;
+    assert!(tiers.origin.requests("/").iter().all(|seen| seen.header("cookie").is_none()));
 }

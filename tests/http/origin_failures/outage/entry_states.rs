@@ -63,9 +63,9 @@ fn build_answer(code: u16, headers: Headers<'_>) -> Script {
 async fn observe_state(origin: &ScriptedOrigin, edge: &EdgeProcess, path: &str) -> State {
     wait_for_rechecks(edge).await;
     origin.script(path, status(500));
-    let before = origin.count(path);
-    match edge.get(path).await.text() {
-        "old" if origin.count(path) == before => State::Fresh,
+    let reply = edge.get(path).await;
+    match reply.text() {
+        "old" if reply.cache_status().contains("; hit") => State::Fresh,
         "old" => State::Stale,
         "new" => State::Replaced,
         _ => State::Withdrawn,
@@ -90,7 +90,13 @@ async fn check_table(credentials: Headers<'_>) {
                 let row = format!("{kind}, then {code} {headers:?}");
                 origin.script(&path, page("old", old));
                 edge.get(&path).await;
-                origin.script(&path, build_answer(code, headers));
+                let name = credentials.first().map(|(name, _)| (*name).to_owned());
+                origin.script_fn(&path, move |seen| {
+                    // Guests still get the old page, when the edge refreshes it for a user.
+                    let is_refresh = name.as_ref().is_some_and(|name| seen.header(name).is_none())
+                        && seen.header("user-agent") != Some("meridian-recheck");
+                    if is_refresh { page("old", old) } else { build_answer(code, headers) }
+                });
                 let reply = get_with(&edge, &path, request).await;
                 let sent = if code == 304 || code >= 500 { (200, "old") } else { (code, "new") };
                 // A reload asks for the origin's answer, so it need not get a fallback.

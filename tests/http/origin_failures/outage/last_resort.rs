@@ -68,7 +68,7 @@ async fn personal_responses_are_never_kept() {
     })
     .await;
     let (cookie, public) = (("cookie", "session=anna"), ("cache-control", "public, no-cache"));
-    let rows: [(Headers<'_>, Headers<'_>, bool); 12] = [
+    let rows: [(Headers<'_>, Headers<'_>, bool); 13] = [
         (&[cookie], &[], false),
         (&[cookie], &[("cache-control", "no-cache"), ("etag", "\"a\"")], false),
         (&[cookie], &[("cache-control", "max-age=1, must-revalidate"), ("age", "5")], false),
@@ -79,7 +79,8 @@ async fn personal_responses_are_never_kept() {
         (&[], &[("cache-control", "private"), ("cdn-cache-control", "no-cache")], false),
         (&[], &[("set-cookie", "session=anna")], false),
         (&[], &[("vary", "*")], false),
-        (&[cookie], &[public], true),
+        (&[cookie], &[public], false),
+        (&[cookie], &[("cache-control", "s-maxage=1"), ("age", "5")], true),
         (&[("cookie", "_ga=1"), ("user-agent", "a"), ("sec-fetch-user", "?1")], &[], true),
     ];
     for (index, (request, response, is_kept)) in rows.into_iter().enumerate() {

@@ -34,7 +34,9 @@ impl Attempts<'_> {
         let hop = HopRequest {
             kind: if parent.is_peer() { HopKind::ToOwner } else { HopKind::ToShield },
             site: site.name.clone(),
-            fingerprint: Some(site.fingerprint.to_wire(&protocol.secrets.load().digest)),
+            fingerprint: Some(
+                site.fingerprint.to_wire(&protocol.secrets.load().digest, is_read(client)),
+            ),
             rollout: site.stage.as_ref().map(|stage| stage.id),
             required_cursor: required.cloned(),
             // Not with the cursor of a peer, which may have further purges.
@@ -79,11 +81,8 @@ impl Attempts<'_> {
             return Err(FetchError::HttpProtocolError { upstream: parent.name.clone(), reason });
         }
         let hop = HopResponse::read(&head.headers);
-        // An older release does not compare sites, and may have a route whose access rule has not
-        // arrived here.
-        let may_differ = is_legacy_response(&head.headers)
-            && is_read(client)
-            && site.control_loss(client.matched, now).is_some();
+        // Such a release cannot decline, and may have cached a response for a login.
+        let may_differ = is_legacy_response(&head.headers) && is_read(client);
         if hop.verdict == HopVerdict::Declined || may_differ {
             protocol.counters.rejected.fetch_add(1, Ordering::Relaxed);
             parent.bypasses.record(&site.name, site.version_id(), BypassCause::SiteMismatch, now);

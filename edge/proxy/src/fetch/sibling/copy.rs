@@ -11,11 +11,12 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::unpack_head;
+use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::vary::Vary;
-use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_semantics::verdict::{Source, StaleUse, Storable};
 use serde::{Deserialize, Serialize};
 
 use crate::respond::shield_headers::add_tags;
@@ -87,6 +88,8 @@ pub(crate) struct CopyHead {
     stale_if_disconnected: Duration,
     no_cache: bool,
     may_be_last_resort: bool,
+    audience: Audience,
+    is_superseded: bool,
 }
 
 impl CopyHead {
@@ -128,6 +131,8 @@ impl CopyHead {
             stale_if_disconnected: head.stale_if_disconnected.get(),
             no_cache: head.no_cache,
             may_be_last_resort: head.may_be_last_resort(),
+            audience: head.audience,
+            is_superseded: head.is_superseded,
         }
     }
 
@@ -160,36 +165,43 @@ impl CopyHead {
             Err(_) => *verdict.last_resort?,
         };
         // The `Vary` header also names what only selects the edge's own compression.
-        head.vary = Vary::from_headers(&request, &varying.to_map()?, site.policy.language).ok()?;
-        head.arrived = times.sent.mono.checked_sub(self.resident)?;
-        head.initial_age = self.initial_age.into();
+        head.set_vary(Vary::from_headers(&request, &varying.to_map()?, site.policy.language).ok()?);
+        head.set_arrival(times.sent.mono.checked_sub(self.resident)?, self.initial_age);
         self.limit_use(&mut head);
         Some((head, request))
     }
 
     fn limit_use(&self, head: &mut Storable) {
-        head.lifetime = head.lifetime.min(self.lifetime.into());
-        head.stale_while_revalidate =
-            head.stale_while_revalidate.min(self.stale_while_revalidate.into());
-        head.stale_if_error = head.stale_if_error.min(self.stale_if_error.into());
-        head.stale_if_disconnected =
-            head.stale_if_disconnected.min(self.stale_if_disconnected.into());
+        let mut lifetime = self.lifetime;
+        let mut stale_use = StaleUse {
+            while_revalidate: self.stale_while_revalidate,
+            if_error: self.stale_if_error,
+            if_disconnected: self.stale_if_disconnected,
+        };
         // These may only replace a failure, because the origin may have a newer response.
         if self.is_hot_copy || self.is_unconfirmed {
-            head.lifetime =
-                head.lifetime.min(self.initial_age.saturating_add(self.resident).into());
-            head.stale_while_revalidate = Duration::ZERO.into();
+            lifetime = lifetime.min(self.initial_age.saturating_add(self.resident));
+            stale_use.while_revalidate = Duration::ZERO;
         }
+        head.limit_lifetime(lifetime);
+        head.limit_stale_use(stale_use);
+        head.limit_audience(self.audience);
         if self.no_cache {
             head.require_validation();
         }
         // The first edge knows whether its client was anonymous.
         if !self.may_be_last_resort {
-            head.is_public = false;
-            head.last_resort = Duration::ZERO.into();
+            head.forbid_last_resort();
         }
-        head.is_hot_copy = self.is_hot_copy;
-        head.memory_only |= self.memory_only || self.is_hot_copy;
+        if self.is_superseded {
+            head.mark_superseded();
+        }
+        if self.is_hot_copy {
+            head.mark_hot_copy();
+        }
+        if self.memory_only || self.is_hot_copy {
+            head.keep_in_memory();
+        }
     }
 }
 

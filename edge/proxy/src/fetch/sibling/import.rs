@@ -129,14 +129,14 @@ impl Import<'_> {
         self.check_tombstones(public_key, &head)?;
         // The owner keeps the original, and sees what happens to it.
         if self.sibling.is_owner && !core.edge.peers.load().siblings.owns(public_key) {
-            head.is_hot_copy = true;
-            head.memory_only = true;
+            head.mark_hot_copy();
+            head.keep_in_memory();
         }
-        let surrogate = prepare_head(site, &mut head, &times);
+        let surrogate = prepare_head(site, head.edit(), &times);
         let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head);
         let mark = PurgeMark::new(stamp.epoch(), tags);
         let entry = if subkey.is_some_and(|name| name != ERROR_PAGE) {
-            strip_slice_head(&mut head);
+            strip_slice_head(head.edit());
             NewEntry::new(key, head, &surrogate, body, mark)
         } else if body.is_complete() {
             build_entry(site, key, head, &surrogate, body, mark)
@@ -158,7 +158,7 @@ impl Import<'_> {
         let protocol = core.edge.shield_protocol.as_ref().ok_or(MoveResult::Refused)?;
         let has_caught_up = self.has_caught_up();
         let hop = HopRequest {
-            fingerprint: Some(site.fingerprint.to_wire(&protocol.secrets.load().digest)),
+            fingerprint: Some(site.fingerprint.to_wire(&protocol.secrets.load().digest, true)),
             rollout: site.stage.as_ref().map(|stage| stage.id),
             required_cursor: core.edge.cursors.required_cursor(),
             restored_cursor: core.edge.cursors.restored_cursor(),

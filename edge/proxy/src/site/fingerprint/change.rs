@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control_wire::site_change::DroppedPaths;
 
-use crate::site::fingerprint::digest::SiteDigest;
+use crate::site::fingerprint::digest::{RuleTtl, SiteDigest};
 use crate::site::fingerprint::encoder::KeyHashes;
 use crate::site::fingerprint::paths::{ALL_PATHS, RuleDigest};
 
@@ -57,6 +57,8 @@ pub(super) struct ClassifiedSite {
     /// The key of each member.
     pub(super) members: BTreeMap<u64, &'static str>,
     pub(super) rules: Vec<RuleDigest>,
+    /// The name of the rule for each of those in the digest.
+    pub(super) rule_ttls: BTreeMap<RuleTtl, String>,
 }
 
 impl ClassifiedSite {
@@ -74,6 +76,8 @@ impl ClassifiedSite {
         if self.digest.paths != new.digest.paths {
             keys.extend(list_rule_keys(&self.rules, &new.rules));
         }
+        let lost = self.rule_ttls.iter().filter(|(ttl, _)| !new.rule_ttls.contains_key(ttl));
+        keys.extend(lost.map(|(_, name)| format!("rule.{name}.ttl")));
         Outdated { prefixes, keys }
     }
 }

@@ -6,6 +6,7 @@
 //! | content | the cache key, the request to the origin, or the tags | purges |
 //! | audience | which clients may share a response | purges |
 //! | members | hosts and origins | purges if a host leaves, or no origin stays |
+//! | rule TTL | where a response to credentials is shared | purges if a rule stops giving its TTL anywhere |
 //! | retained | TTLs, headers for clients, how a body is stored | applies from the next fetch |
 //! | none | nothing that is cached | applies from the next request |
 //!
@@ -29,7 +30,7 @@ use meridian_config::units::Address;
 use meridian_edge_semantics::policy::Policy;
 
 use crate::site::fingerprint::change::ClassifiedSite;
-use crate::site::fingerprint::digest::{OriginDigest, SiteDigest};
+use crate::site::fingerprint::digest::{OriginDigest, RuleTtl, SiteDigest};
 use crate::site::fingerprint::encoder::{Encoder, hash_text};
 use crate::site::fingerprint::paths::{RuleDigest, hash_paths, list_dependents, list_prefixes};
 use crate::site::policy::build_policy;
@@ -137,6 +138,7 @@ impl Classifier<'_> {
             resilience: _,
             total_timeout: _,
             serve_stale_after: _,
+            serve_with_cookies: _,
             honour_client_directives: _,
             upgrade: _,
             interim_responses: _,
@@ -166,6 +168,7 @@ impl Classifier<'_> {
         let rules = self.classify_rules(&mut out);
         let origins = self.digest_origins(&mut out);
         let members = self.list_members();
+        let rule_ttls = list_rule_ttls(&self.site.rule);
         let mut keys = out.hash_keys();
         keys.insert("profile".to_owned(), *profile as u64);
         let digest = SiteDigest {
@@ -173,8 +176,9 @@ impl Classifier<'_> {
             paths: hash_paths(&rules),
             members: members.keys().copied().collect(),
             origins,
+            rule_ttls: rule_ttls.keys().cloned().collect(),
         };
-        ClassifiedSite { digest, keys, members, rules }
+        ClassifiedSite { digest, keys, members, rules, rule_ttls }
     }
 
     /// The hash and the key of each member, other than origins.
@@ -291,8 +295,9 @@ impl Classifier<'_> {
             bypass,
             set_cookie,
             override_no_store,
-            // Retained. For `image_types`, the origin's `Vary` separates the variants.
+            // Rule TTL, in `list_rule_ttls`. Its length is retained.
             ttl,
+            // Retained. For `image_types`, the origin's `Vary` separates the variants.
             browser_ttl,
             stale_while_revalidate,
             stale_if_error,
@@ -419,6 +424,32 @@ impl Classifier<'_> {
             is_bucket: upstream.is_some_and(|upstream| upstream.s3.is_some()),
         }
     }
+}
+
+/// Where rules state a TTL, with the name of each rule.
+fn list_rule_ttls(rules: &[SiteRule]) -> BTreeMap<RuleTtl, String> {
+    let mut found = BTreeMap::new();
+    // The later rules with a TTL of zero, which take precedence.
+    let mut exceptions = Vec::<RuleTtl>::new();
+    for rule in rules.iter().rev().filter(|rule| !answers_by_itself(rule)) {
+        let Some(ttl) = rule.ttl else { continue };
+        for prefix in list_prefixes(&rule.when) {
+            let mut out = Encoder::default();
+            out.add("when", [hash_conditions(&rule.when)]);
+            out.add("unless", rule.unless.as_ref().map(hash_conditions));
+            if ttl.get().is_zero() {
+                exceptions.push(RuleTtl { prefix, conditions: out.finish() });
+                continue;
+            }
+            let overlaps = |other: &&RuleTtl| {
+                other.prefix.starts_with(&prefix) || prefix.starts_with(&other.prefix)
+            };
+            let overlapping = exceptions.iter().filter(overlaps).map(|other| other.conditions);
+            out.add("except", BTreeSet::from_iter(overlapping));
+            found.insert(RuleTtl { prefix, conditions: out.finish() }, rule.name.to_string());
+        }
+    }
+    found
 }
 
 /// Whether the rule depends on more than path and method.

@@ -20,6 +20,16 @@ pub struct SiteDigest {
     pub(super) members: BTreeSet<u64>,
     /// The primary and backup origins, by a hash of their server.
     pub(super) origins: BTreeMap<u64, OriginDigest>,
+    /// These may be added, but removing one purges its prefix: it may have shared a login's page.
+    pub(super) rule_ttls: BTreeSet<RuleTtl>,
+}
+
+/// Where a rule states a TTL.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RuleTtl {
+    pub(super) prefix: String,
+    /// A hash of what decides whether the rule applies.
+    pub(super) conditions: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +50,9 @@ impl SiteDigest {
         }
         let has_changed =
             |path: &&String| find_hash(&self.paths, path) != find_hash(&new.paths, path);
-        self.paths.keys().chain(new.paths.keys()).filter(has_changed).cloned().collect()
+        let changed = self.paths.keys().chain(new.paths.keys()).filter(has_changed);
+        let lost = self.rule_ttls.difference(&new.rule_ttls).map(|ttl| &ttl.prefix);
+        changed.chain(lost).cloned().collect()
     }
 
     pub fn is_compatible(&self, new: &Self) -> bool {
@@ -61,6 +73,9 @@ impl SiteDigest {
         entries.extend(self.members.iter().map(|member| (format!("{site} member {member:x}"), 0)));
         entries
             .extend(self.paths.iter().map(|(path, hash)| (format!("{site} path {path}"), *hash)));
+        for RuleTtl { prefix, conditions } in &self.rule_ttls {
+            entries.push((format!("{site} ttl {conditions:x} {prefix}"), 0));
+        }
         for (server, origin) in &self.origins {
             let role = if origin.is_primary { "primary" } else { "backup" };
             entries.push((format!("{site} {role} {server:x}"), origin.settings));
@@ -79,6 +94,11 @@ impl SiteDigest {
                 "path" => {
                     digest.paths.insert(subject.to_owned(), settings);
                 }
+                "ttl" => {
+                    let (conditions, prefix) = subject.split_once(' ')?;
+                    let conditions = parse_hash(conditions)?;
+                    digest.rule_ttls.insert(RuleTtl { prefix: prefix.to_owned(), conditions });
+                }
                 "member" => {
                     digest.members.insert(parse_hash(subject)?);
                 }
@@ -94,8 +114,8 @@ impl SiteDigest {
         Some(digest)
     }
 
-    /// Omits the members: either edge may be the first to add one. The paths become one hash, so a
-    /// parent declines the whole site until both edges have a change.
+    /// Omits the members and rule TTLs: either edge may be the first to add one. The paths become one
+    /// hash, so a parent declines the whole site until both edges have a change.
     pub(super) fn apply_key(&self, key: &[u8; 32]) -> Self {
         let origins = self.origins.iter().map(|(server, origin)| {
             let settings = hash_with_key(key, origin.settings);
@@ -108,15 +128,16 @@ impl SiteDigest {
             settings: hash_with_key(key, settings.finish()),
             paths: PathHashes::new(),
             members: BTreeSet::new(),
+            rule_ttls: BTreeSet::new(),
             origins: origins.collect(),
         }
     }
 
-    /// `SETTINGS p.SERVER.SETTINGS b.SERVER.SETTINGS`, with the primary origins first.
-    pub(super) fn format_wire(&self) -> HeaderValue {
+    /// `SETTINGS p.SERVER.SETTINGS b.SERVER.SETTINGS` after `prefix`, with the primary origins first.
+    pub(super) fn format_wire(&self, prefix: &str) -> HeaderValue {
         let mut origins: Vec<_> = self.origins.iter().collect();
         origins.sort_by_key(|(_, origin)| !origin.is_primary);
-        let mut text = format!("{:x}", self.settings);
+        let mut text = format!("{prefix}{:x}", self.settings);
         text.extend(origins.iter().take(MAX_WIRE_ORIGINS).map(|(server, origin)| {
             let role = if origin.is_primary { 'p' } else { 'b' };
             format!(" {role}.{server:x}.{:x}", origin.settings)

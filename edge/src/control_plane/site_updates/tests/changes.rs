@@ -31,8 +31,8 @@ fn assert_effect(before: &str, after: &str, want: &Effect) {
     assert_eq!(restored.as_ref(), Some(old.local()));
     let found = [
         old.local().is_compatible(new.local()),
-        old.accepts_wire(new.to_wire(KEY).as_bytes(), KEY),
-        new.accepts_wire(old.to_wire(KEY).as_bytes(), KEY),
+        old.accepts_wire(new.to_wire(KEY, true).as_bytes(), KEY),
+        new.accepts_wire(old.to_wire(KEY, true).as_bytes(), KEY),
     ];
     let answers = *want != Effect::PurgeAndMismatch;
     assert_eq!(found, [*want == Effect::Nothing, answers, answers], "{before} -> {after}");
@@ -123,6 +123,7 @@ fn other_changes_keep_the_cache() {
         ("", "rule = [{ when.cookie = ['a'], respond.status = 403 }]"),
         ("", "rule = [{ forward_auth.url = 'http://a' }]"),
         ("", "function.file = 'a.js'"),
+        ("serve_with_cookies = true", ""),
         ("", "rule = [{ when.cookie = ['a'], respond.status = 503, response_set = ['a: b'] }]"),
         ("", "rule = [{ when.cookie = ['a'], redirect.to = '/', response_set = ['a: b'] }]"),
         (
@@ -165,6 +166,34 @@ fn what_may_differ_between_edges_only_purges() {
 }
 
 #[test]
+fn a_rule_that_stops_stating_a_ttl_purges_its_paths() {
+    let wide = "{ when.path = ['/a/*'], ttl = '1d' }";
+    let zero = "{ when.path = ['/a/account'], ttl = '0s' }";
+    let rows = [
+        (wide.to_owned(), String::new(), "/a/"),
+        (wide.to_owned(), wide.replace("/a/*", "/a/img/*"), "/a/"),
+        (wide.to_owned(), wide.replace("1d", "0s"), "/a/"),
+        (wide.to_owned(), wide.replace("ttl", "unless.path = ['/a/account'], ttl"), "/a/"),
+        (wide.to_owned(), format!("{wide}, {zero}"), "/a/"),
+        (format!("{zero}, {wide}"), format!("{wide}, {zero}"), "/a/"),
+        (wide.to_owned(), format!("{wide}, {}", zero.replace("/a/", "/b/")), ""),
+        (wide.to_owned(), wide.replace("1d", "1s"), ""),
+        (String::new(), wide.to_owned(), ""),
+    ];
+    for (before, after, want) in rows {
+        let [before, after] = [before, after].map(|rules| format!("rule = [{rules}]"));
+        assert_effect(
+            &before,
+            &after,
+            if want.is_empty() { &Effect::Nothing } else { &Effect::Purge },
+        );
+        let outdated = build_fingerprint(&before).find_outdated(&build_fingerprint(&after));
+        let prefixes = outdated.into_paths("a").map(|paths| paths.prefixes).unwrap_or_default();
+        assert_eq!(prefixes.join(" "), want, "{before} -> {after}");
+    }
+}
+
+#[test]
 fn the_header_is_keyed_and_bounded() {
     let list = |first: u32| {
         let names: Vec<_> = (first..first + 100).map(|number| format!("o{number}")).collect();
@@ -172,7 +201,7 @@ fn the_header_is_keyed_and_bounded() {
     };
     assert_effect(&list(0), &list(1), &Effect::Nothing);
     let fingerprint = build_fingerprint(&list(0));
-    let header = fingerprint.to_wire(KEY);
+    let header = fingerprint.to_wire(KEY, true);
     assert!(header.len() < 600);
     assert!(!fingerprint.accepts_wire(header.as_bytes(), &[2; 32]));
     for invalid in [b"".as_slice(), b"\xff", &header.as_bytes()[..16], &header.as_bytes()[..30]] {
@@ -188,7 +217,14 @@ fn hashes_stay_the_same_across_releases() {
          when.network = ['10.0.0.0/8']\nwhen.header = [{ name = 'a', regex = 'b' }]\n\
          origin = 'http://r/v2'\nset_cookie = 'strip'\nrequest_set = ['a: b']",
     );
-    assert_eq!(fingerprint.to_wire(KEY), "a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0");
+    assert_eq!(
+        fingerprint.to_wire(KEY, false),
+        "a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0"
+    );
+    assert_eq!(
+        fingerprint.to_wire(KEY, true),
+        "2:a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0"
+    );
     let journal = [
         ("a", 0xf98b_9324_7f72_8fd6),
         ("a member a3e60205b8dfe414", 0),

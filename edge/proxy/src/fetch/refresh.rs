@@ -1,0 +1,185 @@
+//! Refreshes a stale response in the background (RFC 5861 §3).
+//!
+//! The response to a client with credentials is rarely cached, so it would never replace the stale
+//! one. The edge therefore repeats that client's request without its credentials.
+//!
+//! # Invariants
+//! - Only a URL with a cached response is refreshed: private ones would fill the origin's log with
+//!   failed logins.
+//! - One refresh runs for a key at a time, within `cache.max_background`.
+
+use std::sync::Arc;
+
+use http::header::COOKIE;
+use http::{HeaderValue, Method};
+use meridian_edge_base::message::cookies::list_cookies;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::cache_meta::Audience;
+use meridian_edge_semantics::decide::{Decision, Forward};
+
+use crate::collapse::flight::{FetchResult, WaiterGuard};
+use crate::collapse::{CollapseRole, FetchPurpose};
+use crate::fetch;
+use crate::fetch::task::Fetch;
+use crate::site::evaluate;
+use crate::state::request_context::RequestContext;
+
+/// Refreshes `stale`, which the client of `visit` has just got.
+pub(crate) fn start_refresh(visit: &RequestContext, key: &CacheKey, stale: &CacheObject) {
+    spawn_fetch(visit, key, || {
+        build_anonymous_context(visit, key, stale).or_else(|| build_own_context(visit))
+    });
+}
+
+/// Refreshes the expired response that a client with credentials has met, whose own response was
+/// not cached.
+pub(crate) fn refresh_expired(
+    visit: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+) {
+    if let Some(expired) = find_expired(visit, forward) {
+        spawn_fetch(visit, key, || build_anonymous_context(visit, key, expired));
+    }
+}
+
+/// Calls [`refresh_expired`] if the fetch that `visit` leads ends so, even after its client has left.
+pub(crate) fn refresh_after_fetch(
+    visit: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+    guard: &WaiterGuard,
+) {
+    if find_expired(visit, forward).is_none() {
+        return;
+    }
+    let flight = guard.share_flight();
+    let context = visit.clone();
+    let key = key.clone();
+    let forward = forward.clone();
+    drop(visit.core.tasks.spawn(async move {
+        let result = flight.wait_for_result().await;
+        if matches!(result, FetchResult::Private | FetchResult::ValidatedForLeader(_)) {
+            refresh_expired(&context, &key, &forward);
+        }
+    }));
+}
+
+/// A response without a TTL is always stale, and a superseded one has had its refresh. Refreshing
+/// those would double the requests of logged-in users.
+fn find_expired<'f>(
+    visit: &RequestContext,
+    forward: &'f Forward<CacheObject>,
+) -> Option<&'f CacheObject> {
+    let stale = forward.stale.as_ref()?;
+    let head = stale.head();
+    let has_expired = head.audience != Audience::AfterRevalidation
+        && !head.is_superseded
+        && !head.is_error()
+        && !visit.identity().is_anonymous()
+        && head.ttl(visit.core.now()) <= 0;
+    has_expired.then_some(stale)
+}
+
+fn spawn_fetch(
+    visit: &RequestContext,
+    key: &CacheKey,
+    build_context: impl FnOnce() -> Option<RequestContext>,
+) {
+    let core = &visit.core;
+    if core.is_rehearsal() {
+        return;
+    }
+    let Ok(permit) = Arc::clone(&core.edge.background).try_acquire_owned() else { return };
+    let Some(context) = build_context() else { return };
+    let required = core.edge.epochs.required_epoch();
+    // Private responses to logged-in clients turn collapsing off, but must not stop the refresh of the public page.
+    let is_uncollapsed = core.edge.collapse.is_uncacheable(key, core.mono());
+    let flight_key = if is_uncollapsed { key.subkey("refresh") } else { key.clone() };
+    let role = context.join_fetch(&flight_key, &[], required);
+    let CollapseRole::Leader(mut leader) = role else { return };
+    // The response may have been refreshed, withdrawn or purged since the last lookup.
+    let forward = match context.decide_cache(key, core.now()) {
+        Decision::Serve { revalidate, .. } => revalidate,
+        Decision::Forward(forward) => Some(forward).filter(|forward| forward.stale.is_some()),
+        Decision::Unsatisfiable => None,
+    };
+    let Some(forward) = forward else { return leader.flight.complete(FetchResult::AlreadyCached) };
+    leader.purpose = FetchPurpose::Background;
+    let fetching = fetch::run(Fetch { context, key: key.clone(), forward, leader });
+    drop(core.tasks.spawn(async move {
+        fetching.await;
+        drop(permit);
+    }));
+}
+
+/// The request of `visit` as a GET. `None`: it cannot be repeated.
+fn build_own_context(visit: &RequestContext) -> Option<RequestContext> {
+    let RequestContext { core, site, client, withheld } = visit;
+    let is_changed = client.method != Method::GET
+        || client.is_client_specific()
+        || client.has_unkeyed_input(site);
+    // A changed request would not match its signature.
+    if is_changed && client.is_signed() || !has_rules_of_get(visit) {
+        return None;
+    }
+    let request = client.to_background(client.headers.clone(), core.mono());
+    Some(RequestContext::new(core, site, request, withheld.clone()))
+}
+
+/// The request of `visit` as a GET without the credentials that are not in `key`. `None`: it has
+/// none, or needs them to get the response that `stale` is a version of.
+fn build_anonymous_context(
+    visit: &RequestContext,
+    key: &CacheKey,
+    stale: &CacheObject,
+) -> Option<RequestContext> {
+    let RequestContext { core, site, client, withheld } = visit;
+    // A parent does not know which credentials the child's function has set.
+    let may_be_from_function = client.child.is_some() && client.function_key.is_some();
+    if visit.identity().is_anonymous()
+        || stale.head().authorized
+        || may_be_from_function
+        || !has_rules_of_get(visit)
+    {
+        return None;
+    }
+    // From the headers before the rules, because a shield gets those.
+    let mut headers = withheld.restore(&client.headers).into_owned();
+    let requester = visit.requester();
+    for name in requester.list_unkeyed_headers() {
+        headers.remove(name);
+    }
+    let unkeyed: Vec<_> = requester.list_unkeyed_cookies().map(|cookie| cookie.name).collect();
+    let kept = list_cookies(&headers).filter(|cookie| !unkeyed.contains(&cookie.name));
+    let line = kept.map(|cookie| cookie.text).collect::<Vec<_>>().join(&b"; "[..]);
+    headers.remove(COOKIE);
+    if !line.is_empty() {
+        headers.insert(COOKIE, HeaderValue::try_from(line).ok()?);
+    }
+
+    let uri = client.to_uri()?;
+    let target = &Destination::resolve(&uri);
+    let matched = evaluate::match_rules(site, &Method::GET, target, &headers, &client.visitor);
+    if matched != visit.match_get(target) {
+        return None;
+    }
+    let values = client.variable_values();
+    let withheld = site.rules.edit_request_headers(client.matched, &mut headers, Some(&values));
+    let request = client.to_background(headers, core.mono());
+    if !stale.head().vary.matches(&request.headers) || request.build_key(site)? != *key {
+        return None;
+    }
+    Some(RequestContext::new(core, site, request, withheld))
+}
+
+/// Whether a GET would have gone upstream under the same rules as the client's request.
+fn has_rules_of_get(visit: &RequestContext) -> bool {
+    let client = &visit.client;
+    client.method == Method::GET
+        || client
+            .to_uri()
+            .is_some_and(|uri| visit.match_get(&Destination::resolve(&uri)) == client.matched)
+}

@@ -1,0 +1,191 @@
+//! Waits for upstream, and replaces a slow or failed response with a cached one. Every request with
+//! a cache key ends here: a shared fetch, a range, a file in slices, and a request for one client.
+//!
+//! # Invariants
+//! - [`recover`] alone serves a cached response in place of a failure, and [`wait_or_recover`] has
+//!   the only timer for a slow one.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::Response;
+use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_upstream::stale_timeout::StaleTimeout;
+use tokio::time::timeout;
+
+use crate::collapse::flight::{FetchResult, Flight, WaiterGuard};
+use crate::collapse::inline_fetch::InlineFetch;
+use crate::downstream::body::Body;
+use crate::fetch::fallback::find_fallback;
+use crate::fetch::refresh::refresh_after_fetch;
+use crate::fetch::sibling;
+use crate::fetch::waiting_request::{Failure, Waiter, with_deadline};
+use crate::range::slices;
+use crate::respond::can_satisfy;
+use crate::respond::from_store::repeat_lookup;
+use crate::site::fallback::Fallback;
+
+/// The origin takes too long.
+const SLOW: Failure = Failure::slow("slow-upstream");
+/// The origin's response started but was incomplete.
+const INCOMPLETE: Failure = Failure::slow("http_response_incomplete");
+
+/// A response replaces a stale one only after this much of its body has arrived, or all of it: an
+/// origin that sends its head immediately and then stalls is slow, too. A distant origin sends this
+/// much together with the head (RFC 6928: initially ten segments).
+const MIN_FIRST_BYTES: u64 = 8 << 10;
+
+/// Waits for a shared fetch. `inline`: the fetch, if its leader polls it. `None`: the result cannot
+/// serve this request.
+pub(crate) async fn wait_for_response(
+    waiter: &Waiter<'_>,
+    guard: &WaiterGuard,
+    inline: Option<InlineFetch<'_>>,
+) -> Option<Response<Body>> {
+    let Waiter { context, key, forward, is_leader, .. } = *waiter;
+    if is_leader {
+        refresh_after_fetch(context, key, forward, guard);
+    }
+    let has_failed_before = !is_leader && guard.failure_expiry().is_some();
+    let result = match inline {
+        Some(inline) => waiter.run_inline(guard, inline).await,
+        None => match wait_for_result(waiter, guard).await {
+            Ok(result) => result,
+            Err(cached) => return Some(cached),
+        },
+    };
+    let failure = match &result {
+        FetchResult::ServerError { .. } if !waiter.may_share_failure(guard, &result) => {
+            return None;
+        }
+        FetchResult::ServerError { status, .. } => Some(Failure::from_status(*status)),
+        // The leader's own request was at fault.
+        FetchResult::Failed(error) if error.is_client_error() && !is_leader => return None,
+        // One that has waited in vain has had its attempt.
+        FetchResult::Failed(_)
+            if has_failed_before && !waiter.may_share_failure(guard, &result) =>
+        {
+            return None;
+        }
+        FetchResult::Failed(error) => Some(Failure::from_error(error)),
+        FetchResult::AlreadyCached | FetchResult::Cancelled => {
+            return repeat_lookup(context, key).ok();
+        }
+        FetchResult::Complete(_)
+        | FetchResult::Shared(_)
+        | FetchResult::Validated(_)
+        | FetchResult::ValidatedForLeader(_)
+        | FetchResult::Sliced { .. }
+        | FetchResult::Private => None,
+    };
+    // An owner has searched the siblings already.
+    if let Some(failure) = failure
+        && let Some(stale) = Box::pin(recover(waiter, failure, guard.owner().is_none())).await
+    {
+        return Some(stale);
+    }
+    if let Some(response) = waiter.serve_result(guard, result) {
+        return Some(response);
+    }
+    Box::pin(slices::serve_fetched(waiter, guard)).await
+}
+
+/// The result of `flight`. It is a failure if the client's timeout expires first, although the
+/// fetch continues. `Err`: a cached response replaces a slow one.
+async fn wait_for_result(
+    waiter: &Waiter<'_>,
+    flight: &Flight,
+) -> Result<FetchResult, Response<Body>> {
+    if has_slow_fallback(waiter) {
+        let waiting = wait_for_first_bytes(flight);
+        match wait_or_recover(waiter, flight.started_at(), waiting).await? {
+            Some(Some(result)) => return Ok(result),
+            Some(None) => {
+                if let Some(stale) = Box::pin(recover(waiter, INCOMPLETE, false)).await {
+                    return Err(stale);
+                }
+            }
+            None => {}
+        }
+    }
+    let result = with_deadline(waiter.context, flight.wait_for_result()).await;
+    Ok(result.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error))))
+}
+
+/// The result of `flight`, after enough of the body has arrived; `None`: the body failed before
+/// that.
+async fn wait_for_first_bytes(flight: &Flight) -> Option<FetchResult> {
+    let result = flight.wait_for_result().await;
+    match &result {
+        FetchResult::Shared(arriving) if !arriving.body.wait_for_bytes(MIN_FIRST_BYTES).await => {
+            None
+        }
+        _ => Some(result),
+    }
+}
+
+/// Whether a cached response would replace a slow one now.
+pub(crate) fn has_slow_fallback(waiter: &Waiter<'_>) -> bool {
+    waiter.context.site.resilience.serve_stale_after.is_some()
+        && find_complete_fallback(waiter, FallbackCause::Slow).is_some()
+}
+
+/// Awaits `waiting`, for a request that was sent at `since`, until the client should get a cached
+/// response instead, which is the `Err`. `None`: that has gone meanwhile, so the client waits on.
+pub(crate) async fn wait_or_recover<T>(
+    waiter: &Waiter<'_>,
+    since: Instant,
+    waiting: impl Future<Output = T>,
+) -> Result<Option<T>, Response<Body>> {
+    let context = waiter.context;
+    let Some(stale_after) = context.site.resilience.serve_stale_after else { return Ok(None) };
+    let stale_timeout = StaleTimeout(context.site.origins_for(context.client.matched));
+    let mut waiting = pin!(waiting);
+    let remaining = |limit: Duration| {
+        limit.saturating_sub(context.core.mono().saturating_duration_since(since))
+    };
+    let first_wait = remaining(stale_timeout.first_wait(stale_after));
+    if let Ok(done) = timeout(first_wait, waiting.as_mut()).await {
+        return Ok(Some(done));
+    }
+    if !stale_timeout.is_silent(since)
+        && let Ok(done) = timeout(remaining(stale_after), waiting).await
+    {
+        return Ok(Some(done));
+    }
+    stale_timeout.record_timeout(since);
+    Box::pin(recover(waiter, SLOW, false)).await.map_or(Ok(None), Err)
+}
+
+/// The cached response that replaces `failure`. `may_search`: look on the disk and at siblings too.
+pub(crate) async fn recover(
+    waiter: &Waiter<'_>,
+    failure: Failure,
+    may_search: bool,
+) -> Option<Response<Body>> {
+    let Waiter { context, key, forward, .. } = *waiter;
+    if may_search {
+        sibling::load_fallbacks(context, key, sibling::is_absent(forward)).await;
+    }
+    if failure.cause != FallbackCause::Slow {
+        let found = find_fallback(context, key, forward, failure.cause)?;
+        slices::search_slices(context, found.stored()).await;
+    }
+    // After all waits, because a purge or withdrawal may have come meanwhile.
+    let fallback = find_complete_fallback(waiter, failure.cause)?;
+    if can_satisfy(&context.view(), fallback.stored()) {
+        return Some(waiter.serve_fallback(&fallback, failure));
+    }
+    slices::serve_fallback(waiter, &fallback).await
+}
+
+/// The response that may replace a failure, if the cache has all bytes that the request needs.
+fn find_complete_fallback(waiter: &Waiter<'_>, cause: FallbackCause) -> Option<Fallback> {
+    let Waiter { context, key, forward, .. } = *waiter;
+    let fallback = find_fallback(context, key, forward, cause)?;
+    let request = &context.view();
+    let is_complete = can_satisfy(request, fallback.stored())
+        || slices::is_probable_hit(&context.core.edge, request, fallback.stored());
+    is_complete.then_some(fallback)
+}
