@@ -2,7 +2,7 @@
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
 release_parts=(tests tls acme etcd interop profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 from-68695bb8
-    applications deployments kubernetes kubernetes-upgrades kubernetes-options seed-{2..6} simulation-{1..4} soak platforms)
+    applications logins deployments kubernetes kubernetes-upgrades kubernetes-options seed-{2..6} simulation-{1..4} soak platforms)
 
 build_release() { # COMMIT
     local source=$target/released/$1
@@ -153,6 +153,10 @@ run_release_part() { # PART
             step 'real applications' tests/interop/applications/run --install
             step 'real builds in Chromium' tests/interop/builds/run --install
             step 'SeaweedFS' tests/interop/seaweedfs/run --install
+            ;;
+        logins)
+            require_program
+            step 'applications with a login' tests/interop/logins/run --install
             ;;
         deployments)
             require_build 'build the static program' build_static_program
