@@ -52,7 +52,7 @@ pub(crate) async fn send(edge: &EdgeProcess, line: &str, headers: &[(&str, &str)
         .await
 }
 
-async fn call_admin(edge: &EdgeProcess, path: &str, body: &'static str) {
+pub(crate) async fn call_admin(edge: &EdgeProcess, path: &str, body: &'static str) {
     let (url, headers) =
         (format!("{}{path}", edge.admin()), [("content-type", "application/json")]);
     let reply = Client::request(Method::POST, &url, &headers, body.into()).await;

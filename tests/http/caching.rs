@@ -14,6 +14,7 @@ mod gzip_streams;
 mod header_updates;
 mod invalidation;
 mod large_bodies;
+mod logins;
 pub(crate) mod origin_file;
 mod purge_tags;
 pub(crate) mod purges;

@@ -1,0 +1,522 @@
+//! Clients with credentials: what they add to the cache, and what they get from it.
+//!
+//! A TTL is stated if the origin or a rule's `ttl` sets it above zero. Any other is guessed.
+
+use std::fs;
+use std::pin::pin;
+
+use meridian_config::edge::Edge;
+use meridian_config::units::HumanDuration;
+use meridian_tests::client::Reply;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+
+use crate::access::fixtures::site;
+use crate::access::mismatches::Mismatches;
+use crate::buckets::call_admin;
+
+type Header = (&'static str, &'static str);
+
+const COOKIE: Header = ("cookie", "session=anna");
+const API_KEY: Header = ("x-api-key", "anna");
+const BEARER: Header = ("authorization", "Bearer anna");
+const LOGINS: [Header; 3] = [COOKIE, API_KEY, BEARER];
+const OTHER_USER: Header = ("cookie", "session=ben");
+const CONSENT: Header = ("cookie", "consent=yes");
+
+const HTML: Header = ("content-type", "text/html");
+const MODIFIED: Header = ("last-modified", "Wed, 01 Jan 2020 00:00:00 GMT");
+/// With it, a response with a TTL of up to a minute is stale when it arrives.
+const EXPIRED: Header = ("age", "100");
+const REFRESHABLE: Header = ("cache-control", "s-maxage=2, stale-while-revalidate=31535998");
+
+/// For [`get_slowly`].
+const SHORT_WAIT: &str = "serve_stale_after = '20ms'";
+
+/// Unless `settings` say otherwise, the origin is never slow and guessed TTLs outlast the test.
+async fn start_edge(origin: &ScriptedOrigin, settings: &str) -> EdgeProcess {
+    EdgeProcess::start(origin, |edge| {
+        site(settings)(edge);
+        edge.site[0].serve_stale_after.get_or_insert(HumanDuration::secs(600));
+        edge.site[0].heuristic_max = Some(HumanDuration::secs(3600));
+        edge.origin[0].breaker.enabled = Some(false);
+    })
+    .await
+}
+
+fn name_client(seen: &ReceivedRequest) -> &'static str {
+    let has = |header: &Header| seen.header(header.0) == Some(header.1);
+    if LOGINS.iter().any(has) {
+        "anna"
+    } else if has(&OTHER_USER) {
+        "ben"
+    } else {
+        "guest"
+    }
+}
+
+fn add_headers(script: Script, headers: &[Header]) -> Script {
+    headers.iter().fold(script, |script, (name, value)| script.header(name, value))
+}
+
+/// A page whose body names the client that it was made for.
+fn greet_client(headers: &[Header]) -> impl Fn(&ReceivedRequest) -> Script + use<> {
+    let headers = headers.to_vec();
+    move |seen| add_headers(ok(name_client(seen)), &headers)
+}
+
+/// A file that only Anna may read.
+fn guard_file(headers: &[Header]) -> impl Fn(&ReceivedRequest) -> Script + use<> {
+    let file = add_headers(ok("anna"), headers);
+    move |seen| if name_client(seen) == "anna" { file.clone() } else { status(403) }
+}
+
+/// Sends a request, and holds the origin's response back until `serve_stale_after` has passed.
+async fn get_slowly(
+    origin: &ScriptedOrigin,
+    edge: &EdgeProcess,
+    path: &str,
+    headers: &[Header],
+    respond: impl Fn(&ReceivedRequest) -> Script + Send + Sync + 'static,
+) -> Reply {
+    let gate = Gate::closed();
+    let held = gate.clone();
+    origin.script_fn(path, move |seen| respond(seen).wait_for(&held));
+    let earlier = origin.count(path);
+    let outlast_timer = async {
+        eventually("the origin has the request", WAIT_TIMEOUT, async || {
+            (origin.count(path) > earlier).then_some(())
+        })
+        .await;
+        // The timer of a later request fires later.
+        let clock = format!("/clock/{}", origin.all_requests().len());
+        origin.script(&clock, ok("old").header("cache-control", "max-age=60").header("age", "100"));
+        edge.get(&clock).await;
+        origin.script(&clock, ok("new").wait_for(&gate));
+        assert_eq!(edge.get(&clock).await.text(), "old");
+    };
+    let mut request = pin!(edge.get_with(path, headers));
+    let early = tokio::select! {
+        reply = &mut request => Some(reply),
+        () = outlast_timer => None,
+    };
+    gate.open();
+    match early {
+        Some(reply) => reply,
+        None => request.await,
+    }
+}
+
+#[tokio::test]
+async fn a_users_file_with_last_modified_reaches_no_other_client() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "").await;
+    let mut wrong = Mismatches::default();
+    for login in LOGINS {
+        for kind in ["text/plain", "image/png"] {
+            for other in [None, Some(OTHER_USER)] {
+                let path = format!("/{}/{kind}/{}", login.0, other.is_some());
+                origin.script_fn(&path, guard_file(&[MODIFIED, ("content-type", kind)]));
+                assert_eq!(edge.get_with(&path, &[login]).await.text(), "anna");
+                let reply = edge.get_with(&path, other.as_slice()).await;
+                wrong.compare(path, (reply.status.as_u16(), reply.text()), (403, ""));
+            }
+        }
+    }
+    wrong.assert_none();
+}
+
+/// A date is no proof that two users have the same file.
+#[tokio::test]
+async fn a_304_for_one_user_does_not_confirm_the_file_of_another() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "").await;
+    origin.script_fn("/avatar", |seen| match seen.header("if-modified-since") {
+        Some(_) => status(304),
+        None => greet_client(&[MODIFIED])(seen),
+    });
+    assert_eq!(edge.get_with("/avatar", &[COOKIE]).await.text(), "anna");
+    assert_eq!(edge.get_with("/avatar", &[OTHER_USER]).await.text(), "ben");
+    assert_eq!(edge.get("/avatar").await.text(), "guest");
+}
+
+#[tokio::test]
+async fn a_user_gets_her_saved_file_despite_vary_cookie() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "").await;
+    let saved = ("last-modified", "Thu, 02 Jan 2020 00:00:00 GMT");
+    for (text, date) in [("draft", MODIFIED), ("saved", saved)] {
+        origin.script("/file", add_headers(ok(text), &[date, ("vary", "Cookie")]));
+        assert_eq!(edge.get_with("/file", &[COOKIE]).await.text(), text);
+    }
+}
+
+/// None of them states a TTL. The first is what Express sends with every file.
+const WITHOUT_TTL: [&str; 3] = [
+    "public, max-age=0",
+    "max-age=0, stale-if-error=3600",
+    "max-age=0, stale-while-revalidate=3600",
+];
+
+/// Lets Anna download a file with each of [`WITHOUT_TTL`] and each login. Returns their paths.
+async fn download_files(origin: &ScriptedOrigin, edge: &EdgeProcess) -> Vec<String> {
+    let mut paths = Vec::new();
+    for directives in WITHOUT_TTL {
+        for login in LOGINS {
+            let path = format!("/{}/{}", login.0, directives.replace(' ', ""));
+            let headers = [("cache-control", directives), ("etag", "W/\"4-1\""), MODIFIED];
+            origin.script_fn(&path, guard_file(&headers));
+            assert_eq!(edge.get_with(&path, &[login]).await.text(), "anna");
+            paths.push(path);
+        }
+    }
+    paths
+}
+
+#[tokio::test]
+async fn a_users_download_does_not_cover_a_slow_origin() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, SHORT_WAIT).await;
+    let mut wrong = Mismatches::default();
+    for path in download_files(&origin, &edge).await {
+        let reply = get_slowly(&origin, &edge, &path, &[], guard_file(&[])).await;
+        wrong.compare(path, (reply.status.as_u16(), reply.text()), (403, ""));
+    }
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn a_users_download_does_not_cover_an_outage() {
+    let mut wrong = Mismatches::default();
+    for settings in ["", "[[rule]]\nlast_resort = '1d'"] {
+        let origin = ScriptedOrigin::start().await;
+        let edge = start_edge(&origin, settings).await;
+        let paths = download_files(&origin, &edge).await;
+        let mut check_paths = async |outage: &str| {
+            for path in &paths {
+                for other in [None, Some(OTHER_USER)] {
+                    let reply = edge.get_with(path, other.as_slice()).await;
+                    let row = format!("{outage} {settings:?} {path} {other:?} {}", reply.status);
+                    wrong.compare(row, reply.status.is_server_error(), true);
+                }
+            }
+        };
+        paths.iter().for_each(|path| origin.script(path, status(500)));
+        check_paths("failing").await;
+        drop(origin);
+        check_paths("down").await;
+    }
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn a_reload_drops_what_a_ttl_rule_no_longer_shares() {
+    let changes = [
+        ("removed", None),
+        ("narrowed", Some("when.path = ['/blog/*']\nttl = '1d'")),
+        ("zeroed", Some("when.path = ['/*']\nttl = '0s'")),
+    ];
+    let mut wrong = Mismatches::default();
+    for (name, rule) in changes {
+        let origin = ScriptedOrigin::start().await;
+        origin.script_fn("", greet_client(&[HTML]));
+        let edge = start_edge(&origin, "[[rule]]\nwhen.path = ['/*']\nttl = '1d'").await;
+        for path in ["/account", "/orders"] {
+            edge.get_with(path, &[COOKIE]).await;
+            assert_eq!(edge.get(path).await.text(), "anna", "the rule is too wide");
+        }
+        let file = edge.home().join("edge.toml");
+        let mut config: Edge = toml::from_str(&fs::read_to_string(&file).unwrap()).unwrap();
+        config.site[0].rule = Vec::from_iter(rule.map(|rule| toml::from_str(rule).unwrap()));
+        fs::write(file, toml::to_string(&config).unwrap()).unwrap();
+        call_admin(&edge, "/v1/reload", "{}").await;
+        wrong.compare(name, edge.get("/account").await.text(), "guest");
+        origin.script_default(status(500).body("down"));
+        wrong.compare(format!("{name}, in an outage"), edge.get("/orders").await.text(), "down");
+    }
+    wrong.assert_none();
+}
+
+/// For each login, a guest caches a page, and then Anna requests it.
+async fn assert_own_pages(settings: &str, headers: &[Header]) {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", greet_client(headers));
+    let edge = start_edge(&origin, settings).await;
+    let mut wrong = Mismatches::default();
+    for login in LOGINS {
+        let path = format!("/{}", login.0);
+        edge.get(&path).await;
+        wrong.compare(&path, edge.get_with(&path, &[login]).await.text(), "anna");
+        let guest = edge.get(&path).await;
+        wrong.compare(format!("{path}, guest"), (guest.text(), guest.is_hit()), ("guest", true));
+    }
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn a_guests_page_with_last_modified_answers_no_user() {
+    assert_own_pages("", &[HTML, MODIFIED]).await;
+}
+
+#[tokio::test]
+async fn a_guests_page_under_default_ttl_answers_no_user() {
+    assert_own_pages("default_ttl = '1h'", &[HTML]).await;
+}
+
+#[tokio::test]
+async fn a_guests_error_answers_no_user() {
+    let rows = [
+        ("negative = { 404 = '1h' }", 404),
+        ("negative = { 5xx = '1h' }\nfailure_ttl = '0s'", 500),
+        ("negative = {}\nfailure_ttl = '1h'", 500),
+    ];
+    let mut wrong = Mismatches::default();
+    for (settings, code) in rows {
+        let origin = ScriptedOrigin::start().await;
+        // An error is no static asset, whatever its type.
+        origin.script_fn("", move |seen| match name_client(seen) {
+            "guest" => status(code).header("content-type", "image/png"),
+            user => ok(user),
+        });
+        let edge = start_edge(&origin, settings).await;
+        for login in LOGINS {
+            let path = format!("/{}", login.0);
+            for _ in 0..2 {
+                assert!(edge.get(&path).await.status.as_u16() >= code);
+            }
+            assert_eq!(origin.count(&path), 1, "guests share the error: {settings}");
+            let got = edge.get_with(&path, &[login]).await.status.as_u16();
+            wrong.compare(format!("{settings:?} {path}"), got, 200);
+        }
+    }
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn a_user_waits_for_her_slow_page() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, SHORT_WAIT).await;
+    origin.script_default(add_headers(ok("guest"), &[HTML, ("etag", "\"guest\"")]));
+    let mut wrong = Mismatches::default();
+    for login in LOGINS {
+        let path = format!("/{}", login.0);
+        edge.get(&path).await;
+        let own = greet_client(&[HTML, ("etag", "\"anna\"")]);
+        wrong.compare(&path, get_slowly(&origin, &edge, &path, &[login], own).await.text(), "anna");
+    }
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn visitors_with_cookies_learn_that_a_page_became_a_redirect() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "preset = 'nextjs'").await;
+    origin.script("/post", add_headers(ok("old"), &[HTML, REFRESHABLE, EXPIRED]));
+    edge.get("/post").await;
+    origin.script("/post", status(307).header("location", "/login"));
+    assert_eq!(edge.get_with("/post", &[CONSENT]).await.text(), "old");
+    eventually("the visitor is redirected", WAIT_TIMEOUT, async || {
+        (edge.get_with("/post", &[CONSENT]).await.status == 307).then_some(())
+    })
+    .await;
+    assert_eq!(edge.get("/post").await.status, 307);
+}
+
+#[tokio::test]
+async fn a_slow_password_form_ends_the_old_page() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, SHORT_WAIT).await;
+    let form = |_: &ReceivedRequest| add_headers(ok("form"), &[HTML, ("set-cookie", "csrf=1")]);
+    let old = add_headers(ok("old"), &[HTML, ("cache-control", "max-age=60"), EXPIRED]);
+    origin.script_default(old);
+    for (path, cookie) in [("/guest", None), ("/visitor", Some(CONSENT))] {
+        edge.get(path).await;
+        let visit = async || get_slowly(&origin, &edge, path, cookie.as_slice(), form).await;
+        assert_eq!(visit().await.text(), "old", "the edge has seen nothing newer");
+        eventually(format!("{path} is the form"), WAIT_TIMEOUT, async || {
+            (visit().await.text() == "form").then_some(())
+        })
+        .await;
+        assert_eq!(visit().await.text(), "form", "{path}");
+    }
+}
+
+#[tokio::test]
+async fn analytics_cookies_are_harmless_without_a_preset() {
+    let preset: toml::Table =
+        toml::from_str(include_str!("../../../config/presets/common.toml")).unwrap();
+    let names = preset["harmless_cookies"].as_array().unwrap().iter();
+    let cookies = names.map(|name| format!("{}=1", name.as_str().unwrap().replace('*', "X1")));
+    let cookies = cookies.collect::<Vec<_>>().join("; ");
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(add_headers(ok("page"), &[HTML]));
+    let edge = start_edge(&origin, "default_ttl = '1h'").await;
+    let visitor = [("cookie", cookies.as_str())];
+    edge.get_with("/", &visitor).await;
+    assert!(edge.get("/").await.is_hit(), "the visitor's response is shared");
+    assert!(edge.get_with("/", &visitor).await.is_hit());
+    let user = format!("{cookies}; session=anna");
+    assert!(!edge.get_with("/", &[("cookie", &user)]).await.is_hit());
+}
+
+#[tokio::test]
+async fn users_get_only_static_assets_with_a_guessed_ttl() {
+    let assets = [
+        "text/javascript; charset=utf-8",
+        "application/javascript",
+        "text/css",
+        "font/woff2",
+        "image/png",
+        "image/svg+xml",
+        "audio/mpeg",
+        "video/mp4",
+    ];
+    let documents = ["text/html", "text/plain", "application/json", "application/pdf"];
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "").await;
+    let mut wrong = Mismatches::default();
+    for (index, kind) in assets.into_iter().chain(documents).enumerate() {
+        // The type decides, and not the name.
+        let path = format!("/{index}.js");
+        origin.script(&path, add_headers(ok("file"), &[MODIFIED, ("content-type", kind)]));
+        edge.get(&path).await;
+        for login in LOGINS {
+            let is_hit = edge.get_with(&path, &[login]).await.is_hit();
+            wrong.compare(format!("{kind} {}", login.0), is_hit, assets.contains(&kind));
+        }
+    }
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn a_stated_ttl_is_a_hit_for_everyone() {
+    let rows = [
+        ("max-age", ("cache-control", "max-age=3600")),
+        ("s-maxage", ("cache-control", "max-age=0, s-maxage=3600")),
+        ("expires", ("expires", "Fri, 01 Jan 2100 00:00:00 GMT")),
+        ("cdn", ("cdn-cache-control", "max-age=3600")),
+        ("surrogate", ("surrogate-control", "max-age=3600")),
+        ("rule", MODIFIED),
+    ];
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "[[rule]]\nwhen.path = ['/rule/*']\nttl = '1h'").await;
+    let mut wrong = Mismatches::default();
+    for (name, header) in rows {
+        for first in [None, Some(COOKIE)] {
+            let path = format!("/{name}/{}", first.map_or("guest", |_| "user"));
+            origin.script(&path, add_headers(ok("page"), &[HTML, header]));
+            edge.get_with(&path, first.as_slice()).await;
+            for client in [None, Some(OTHER_USER), Some(API_KEY), Some(BEARER)] {
+                let is_hit = edge.get_with(&path, client.as_slice()).await.is_hit();
+                wrong.compare(format!("{path} {client:?}"), is_hit, true);
+            }
+        }
+    }
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn users_get_the_public_copy_in_an_outage() {
+    let pages: [(_, &[Header]); 3] = [
+        ("/etag", &[HTML, ("etag", "\"v1\"")]),
+        ("/guessed", &[HTML, MODIFIED]),
+        ("/stated", &[HTML, ("cache-control", "max-age=60"), EXPIRED]),
+    ];
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "").await;
+    for (path, headers) in pages {
+        origin.script_fn(path, greet_client(headers));
+        edge.get(path).await;
+        origin.script(path, status(500));
+    }
+    let mut wrong = Mismatches::default();
+    let mut check_pages = async |outage: &str| {
+        for (path, _) in pages {
+            for login in LOGINS {
+                let reply = edge.get_with(path, &[login]).await;
+                wrong.compare(format!("{outage} {path} {}", login.0), reply.text(), "guest");
+            }
+        }
+    };
+    check_pages("failing").await;
+    drop(origin);
+    check_pages("down").await;
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn serve_with_cookies_gives_guessed_pages_only_to_cookies() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", greet_client(&[HTML, MODIFIED]));
+    origin.script_fn("/default", greet_client(&[HTML]));
+    let edge = start_edge(&origin, "serve_with_cookies = true\ndefault_ttl = '1h'").await;
+    let rows: [(&[Header], _); 4] = [
+        (&[COOKIE], "guest"),
+        (&[API_KEY], "anna"),
+        (&[BEARER], "anna"),
+        (&[CONSENT, API_KEY], "anna"),
+    ];
+    let mut wrong = Mismatches::default();
+    for path in ["/heuristic", "/default"] {
+        edge.get(path).await;
+        for (headers, want) in rows {
+            let reply = edge.get_with(path, headers).await;
+            wrong.compare(format!("{path} {headers:?}"), reply.text(), want);
+        }
+    }
+    assert_eq!(edge.get_with("/account", &[COOKIE]).await.text(), "anna");
+    wrong.compare("a user's page", edge.get("/account").await.text(), "guest");
+    wrong.assert_none();
+}
+
+/// Lets a client with these headers meet a stale page, and returns the request of its refresh.
+async fn cause_refresh(
+    origin: &ScriptedOrigin,
+    edge: &EdgeProcess,
+    headers: &[Header],
+) -> ReceivedRequest {
+    origin.script("/stale", add_headers(ok("old"), &[HTML, REFRESHABLE, EXPIRED]));
+    edge.get("/stale").await;
+    origin.script_fn("/stale", greet_client(&[HTML, ("cache-control", "max-age=3600")]));
+    assert_eq!(edge.get_with("/stale", headers).await.text(), "old");
+    eventually("the page is refreshed", WAIT_TIMEOUT, async || {
+        origin.requests("/stale").get(1).cloned()
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_background_refresh_has_no_credentials() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "").await;
+    let refresh = cause_refresh(&origin, &edge, &LOGINS).await;
+    assert_eq!(LOGINS.map(|(name, _)| refresh.header(name)), [None; 3]);
+    eventually("the user gets the new page", WAIT_TIMEOUT, async || {
+        (edge.get_with("/stale", &[COOKIE]).await.text() == "guest").then_some(())
+    })
+    .await;
+}
+
+/// Such requests would fill the origin's log with failed logins.
+#[tokio::test]
+async fn private_files_are_not_fetched_anonymously() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "").await;
+    let image = ("content-type", "image/png");
+    origin.script_fn("/dated", guard_file(&[image, MODIFIED]));
+    let express = [image, ("cache-control", WITHOUT_TTL[0]), ("etag", "\"v1\"")];
+    origin.script_fn("/tagged", guard_file(&express));
+    let paths = ["/dated", "/tagged"];
+    for path in paths {
+        for client in [OTHER_USER, COOKIE, COOKIE, OTHER_USER] {
+            edge.get_with(path, &[client]).await;
+        }
+    }
+    // Any earlier background fetch has started by the time of this one.
+    cause_refresh(&origin, &edge, &[COOKIE]).await;
+    for path in paths {
+        let clients = Vec::from_iter(origin.requests(path).iter().map(name_client));
+        assert!(!clients.contains(&"guest"), "{path}: {clients:?}");
+    }
+}
