@@ -31,6 +31,7 @@ mod https_origin;
 mod joined;
 mod load_generator;
 mod local_ca;
+mod logins;
 mod memory_accounting;
 mod network_faults;
 mod openapi;
