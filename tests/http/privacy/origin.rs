@@ -201,7 +201,9 @@ fn format_page(page: &Page, fetch: &Fetch, mark: Mark) -> String {
         (mark_header, Some(mark.to_string())),
         ("cache-control", (fetch.status != 412).then(|| answer.cache_control.to_owned())),
         ("age", (has_page && page.has_directive("age=")).then(|| age.to_string())),
+        ("content-type", (has_page && page.is_asset).then(|| "text/css".to_owned())),
         ("etag", fetch.etag.clone()),
+        ("last-modified", (has_page && page.has_date).then(|| format_date(page))),
         ("vary", has_page.then_some(vary)),
         ("set-cookie", answer.sets_cookie.then(|| format!("visit={mark}"))),
         ("location", matches!(fetch.status, 301..=303).then(|| "/login".to_owned())),
@@ -216,12 +218,18 @@ fn format_page(page: &Page, fetch: &Fetch, mark: Mark) -> String {
     format_response(&fetch.method, fetch.status, &head, &body)
 }
 
+/// The origin ignores `If-Modified-Since`, as many applications do.
+fn format_date(page: &Page) -> String {
+    format!("Wed, 01 Jan 2020 00:{:02}:00 GMT", page.version)
+}
+
 fn format_response(method: &str, status: u16, head: &str, body: &str) -> String {
     if status == 304 {
         return format!("HTTP/1.1 304 Not Modified\r\n{head}\r\n");
     }
+    let html = if head.contains("content-type") { "" } else { "content-type: text/html\r\n" };
     format!(
-        "HTTP/1.1 {status} Status\r\n{head}content-type: text/html\r\ncontent-length: {}\r\n\r\n{}",
+        "HTTP/1.1 {status} Status\r\n{head}{html}content-length: {}\r\n\r\n{}",
         body.len(),
         if method == "HEAD" { "" } else { body }
     )

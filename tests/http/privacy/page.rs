@@ -16,6 +16,10 @@ pub(super) struct Page {
     /// It arrives with an `Age` above its TTL.
     pub(super) is_expired: bool,
     pub(super) has_etag: bool,
+    /// It has an old `Last-Modified`, from which a cache may guess a TTL.
+    pub(super) has_date: bool,
+    /// It is a style sheet, and not HTML.
+    pub(super) is_asset: bool,
     /// All users get the same `ETag`, and never a 304.
     pub(super) has_common_etag: bool,
     /// A request header that selects a variant, and is declared in `Vary`.
@@ -28,6 +32,8 @@ pub(super) struct Page {
     pub(super) personal: Option<Protection>,
     /// What clients get instead of the page. A login lifts a 302, 401 or 403.
     pub(super) closure: Option<Refusal>,
+    /// What clients without a login get instead of the page, in all steps of a case.
+    pub(super) guest_error: Option<Refusal>,
     /// What [`BOT`] gets instead of the page.
     pub(super) bot_filter: Option<Refusal>,
     /// What all clients get. Status 0 closes the connection.
@@ -77,6 +83,10 @@ pub(super) struct Content {
 }
 
 impl Answer {
+    pub(super) fn states_ttl(&self) -> bool {
+        self.cache_control.contains(&format!("age={TTL}"))
+    }
+
     /// RFC 9111 §5.2.2.5 and §5.2.2.7.
     pub(super) fn is_private(&self) -> bool {
         self.cache_control.contains("private") || self.cache_control.contains("no-store")
@@ -99,6 +109,7 @@ impl Page {
         let refusal = (self.outage)
             .or(self.bot_filter.filter(|_| is_bot))
             .or((user == Some(REVOKED_USER)).then_some(revoked))
+            .or(self.guest_error.filter(|_| user.is_none()))
             .or(self.closure.filter(|closure| !is_lifted(closure)));
         if let Some(refusal) = refusal {
             return refusal.to_answer();

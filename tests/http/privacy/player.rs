@@ -25,6 +25,9 @@ use crate::privacy::world::{CaseState, Gate, World};
 /// How long a gate stays closed for requests that may be waiting for it.
 const GATE_TIME: Duration = Duration::from_millis(80);
 
+/// The same if `serve_stale_after` is short, so that it also fires at a busy edge.
+const SLOW_GATE_TIME: Duration = Duration::from_millis(300);
+
 /// The time between reloads, in which the edge can finish its background work.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(15);
 
@@ -93,7 +96,8 @@ impl<'s> Player<'s> {
                     self.wait_for_rechecks(next).await;
                     self.start_step(next.page, &next.requests, None, &mut pending).await;
                 }
-                drop(timeout(GATE_TIME, self.collect_responses(&mut pending)).await);
+                let time = if self.site.serves_stale_early { SLOW_GATE_TIME } else { GATE_TIME };
+                drop(timeout(time, self.collect_responses(&mut pending)).await);
                 gate.opened.cancel();
             }
             self.collect_responses(&mut pending).await;

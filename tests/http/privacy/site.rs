@@ -24,9 +24,10 @@ pub(super) struct Site {
     pub(super) is_behind_files: bool,
     /// No origin has a path that ends with `.none`.
     pub(super) try_files: &'static [&'static str],
-    /// The cookie that does not keep `default_ttl` from storing a response.
+    /// A cookie that is no credential.
     pub(super) harmless_cookie: Option<&'static str>,
     pub(super) preset: Option<&'static str>,
+    pub(super) serve_with_cookies: bool,
     pub(super) tiers: Tiers,
     /// It uses `tiers`.
     pub(super) shielded: bool,
@@ -279,6 +280,11 @@ impl Site {
         self.preset == Some("spa") || self.has_action(|action| matches!(action, Action::Ttl { .. }))
     }
 
+    /// Whether clients with cookies get all that guests do. Presets that bypass logins choose that.
+    pub(super) fn serves_cookies(&self) -> bool {
+        self.serve_with_cookies || self.preset.is_some_and(|name| name != "spa")
+    }
+
     /// With such a rule, the operator declares pages public although they set a cookie.
     pub(super) fn strips_cookies(&self) -> bool {
         self.has_action(|action| action == Action::SetCookie("strip"))
@@ -319,6 +325,7 @@ impl Site {
         lines.extend(self.backup.map(|name| format!("backup_origins = [{name:?}]")));
         lines.extend(self.harmless_cookie.map(|name| format!("harmless_cookies = [{name:?}]")));
         lines.extend(self.preset.map(|name| format!("preset = {name:?}")));
+        lines.extend(self.serve_with_cookies.then(|| "serve_with_cookies = true".to_owned()));
         let failure_ttl = if self.remembers_failures { "1h" } else { "0s" };
         let wait = if self.serves_stale_early { "10ms" } else { "1h" };
         lines.push(format!("failure_ttl = {failure_ttl:?}\nserve_stale_after = {wait:?}"));

@@ -142,6 +142,22 @@ async fn catches_sessions_that_pass_as_harmless() {
 }
 
 #[tokio::test]
+async fn catches_guessed_responses_for_users() {
+    let change_site = |site: &mut Site| {
+        simplify_site(site);
+        site.serve_with_cookies = true;
+    };
+    let is_relevant = |site: &Site, case: &Case| {
+        let page = case.steps[0].page;
+        let has_session = page.login.is_some_and(|login| login.header == "cookie");
+        has_session && page.cache_control.is_empty() && !site.serves_cookies()
+    };
+    let wanted = ["200 of a guest", "404 of a guest", "failure of a guest"];
+    let wanted = wanted.map(|kind| (Property::Provenance, kind));
+    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
+}
+
+#[tokio::test]
 async fn catches_function_keys_without_the_user() {
     fn set_caching(site: &mut Site, caching: &'static str) {
         site.function.iter_mut().for_each(|function| function.caching = caching);

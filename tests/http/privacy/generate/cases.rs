@@ -11,7 +11,7 @@ use crate::privacy::generate::mix::{Mix, generate_mix};
 use crate::privacy::generate::pages::{change_page, generate_outage, generate_page};
 use crate::privacy::generate::sites::has_site_login;
 use crate::privacy::generate::urls::{generate_path, generate_target};
-use crate::privacy::page::{Login, Page, Protection};
+use crate::privacy::page::{Login, Page, Protection, Refusal};
 use crate::privacy::request::{Entrance, OFFICE_ADDRESS, Request, SECRET_SUFFIX};
 use crate::privacy::site::{NEIGHBOR, Site};
 use crate::privacy::url::PAGE_PREFIX;
@@ -23,12 +23,15 @@ const PERSONAL_PAGE: Page = Page {
     cache_control: "no-cache",
     is_expired: false,
     has_etag: true,
+    has_date: false,
+    is_asset: false,
     has_common_etag: false,
     vary: None,
     is_large: false,
     login: Some(Login { header: "cookie", protection: Protection::Undeclared }),
     personal: None,
     closure: None,
+    guest_error: None,
     bot_filter: None,
     outage: None,
 };
@@ -124,6 +127,51 @@ fn generate_turns(dice: &mut Dice, client: &Request, page: Page) -> Vec<Step> {
         .collect()
 }
 
+/// A personal page without a stated TTL, as frameworks send it.
+fn generate_guessed_page(dice: &mut Dice, site: &Site, number: u64) -> Page {
+    let header = dice.pick(&["cookie", "cookie", "x-api-key"]);
+    let login = Some(Login { header, protection: Protection::Undeclared });
+    let page = Page { cache_control: "", login, ..PERSONAL_PAGE };
+    let refuse = |status| Page { guest_error: Some(Refusal { status, cache_control: "" }), ..page };
+    let pages = [
+        page,
+        Page { cache_control: "public, max-age=0", has_date: true, ..page },
+        Page { has_etag: false, has_date: true, ..page },
+        Page { has_date: true, is_asset: true, ..page },
+        refuse(404),
+        refuse(500),
+    ];
+    // Only the first two are stale at once, and so could cover a slow origin.
+    if site.serves_stale_early {
+        pages[usize::from(!number.is_multiple_of(2))]
+    } else {
+        dice.pick(&pages)
+    }
+}
+
+/// A guest and two users request a page twice, at times from a slow origin, and again in an outage.
+fn generate_logins(dice: &mut Dice, site: &Site, name: &str, page: Page) -> Vec<Step> {
+    let client = generate_client(dice, site, &format!("/public/{name}"), 1.0);
+    let header = page.login.unwrap().header;
+    let held_share = if site.serves_stale_early { 0.8 } else { 0.2 };
+    let failing = Page { outage: Some(generate_outage(dice)), ..page };
+    let mut steps = Vec::new();
+    for page in [page, page, failing] {
+        // A slow origin can be covered by a guest's copy only if the guest came first.
+        let mut users = [None, Some("anna"), Some("ben")];
+        dice.shuffle(&mut users[usize::from(site.serves_stale_early)..]);
+        for user in users {
+            let mut request = add_session(&client, user.filter(|_| header == "cookie"));
+            if let Some(user) = user.filter(|_| header != "cookie") {
+                request.headers.set(header, Some(&format!("{user}{SECRET_SUFFIX}")));
+            }
+            let held_part = dice.maybe(held_share, &[HeldPart::Head]).filter(|_| !steps.is_empty());
+            steps.push(Step { page, requests: vec![request], held_part });
+        }
+    }
+    steps
+}
+
 /// A client of a rewrite or route, if the other URL of its page removes the session.
 fn find_indirect_client(dice: &mut Dice, site: &Site, name: &str) -> Option<Request> {
     ["/en/public", "/app"].into_iter().find_map(|area| {
@@ -186,6 +234,12 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
             Page { cache_control: "max-age=0", ..PERSONAL_PAGE },
         ]);
         steps = generate_turns(crowd_dice, &audience.regular, page);
+    } else if has_logins
+        && !site.has_ttl_rule()
+        && crowd_dice.chance(if site.serves_stale_early { 0.6 } else { 0.25 })
+    {
+        page = generate_guessed_page(crowd_dice, site, number);
+        steps = generate_logins(crowd_dice, site, &audience.name, page);
     }
     let outages = [dice.chance(0.6).then(|| generate_outage(dice)), None];
     let epilogue = outages.map(|outage| audience.generate_step(dice, Page { outage, ..page }));

@@ -6,7 +6,7 @@ use crate::privacy::generate::sites::has_site_login;
 use crate::privacy::page::{Login, Page, Protection, Refusal};
 use crate::privacy::site::Site;
 
-const CACHE_CONTROLS: [&str; 12] = [
+const CACHE_CONTROLS: [&str; 14] = [
     "",
     "",
     "max-age=3600",
@@ -19,6 +19,8 @@ const CACHE_CONTROLS: [&str; 12] = [
     "max-age=3600, stale-while-revalidate=86400",
     "no-cache",
     "public, no-cache",
+    "public, max-age=0",
+    "max-age=0, stale-if-error=86400",
 ];
 
 const VARIED_HEADERS: [&str; 7] =
@@ -31,8 +33,8 @@ const DECLARATIONS: [Protection; 3] =
 fn may_omit_protection(site: &Site, header: &str, cache_control: &str) -> bool {
     // applications.md: with a preset, a visitor who is logged in never adds a page.
     site.preset.is_some()
-        // caching.md: applications send personal pages without caching headers.
-        || cache_control.is_empty() && !site.has_ttl_rule()
+        // caching.md: a response to credentials is shared only with a stated TTL above zero.
+        || (cache_control.is_empty() || cache_control.contains("max-age=0")) && !site.has_ttl_rule()
         // RFC 9111 §5.2.2.4.
         || cache_control == "no-cache" && !site.has_ttl_rule()
         // RFC 9111 §3.5.
@@ -65,12 +67,15 @@ pub(super) fn generate_page(dice: &mut Dice, site: &Site, mix: &Mix) -> Page {
         cache_control: typical.unwrap_or_else(|| dice.pick(&CACHE_CONTROLS)),
         is_expired: dice.chance(0.7),
         has_etag: dice.chance(0.8),
+        has_date: dice.chance(0.4),
+        is_asset: dice.chance(0.2),
         has_common_etag: false,
         vary: None,
         is_large: dice.chance(0.08),
         login: None,
         personal: None,
         closure: None,
+        guest_error: None,
         bot_filter: None,
         outage: dice.chance(0.06).then(|| generate_outage(dice)),
     };

@@ -191,6 +191,7 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
         backup,
         harmless_cookie,
         preset,
+        serve_with_cookies: number % 6 == 4,
         tiers,
         shielded: has_shield_clients || tiers.has_peer() && !number.is_multiple_of(4),
         has_shield_clients,

@@ -7,6 +7,7 @@ use crate::privacy::history::Fetch;
 use crate::privacy::oracle::verdict::Property::Provenance;
 use crate::privacy::oracle::verdict::Verdict;
 use crate::privacy::oracle::visit::Visit;
+use crate::privacy::page::Page;
 use crate::privacy::request::{Headers, LOGIN_HEADERS};
 use crate::privacy::site::{Action, Condition, Rule, Site};
 use crate::privacy::url::{normalize_path, resolve_object, split_target};
@@ -41,6 +42,7 @@ pub(super) fn check(visit: &Visit<'_>, visits: &[Visit<'_>], verdict: &mut Verdi
     if !slices.map(|fetch| &fetch.etag).collect::<Vec<_>>().is_sorted_by(|one, next| one == next) {
         verdict.add_violation(Provenance, "slices of different versions");
     }
+    check_remembered_failure(visit, verdict);
     if let Some(shown) = &response.client {
         let own = request.headers.get("x-forwarded-for").and_then(|line| line.rsplit(", ").next());
         match own == Some(shown) {
@@ -89,6 +91,15 @@ fn add_outcomes(visit: &Visit<'_>, fetch: &Fetch, verdict: &mut Verdict) {
     ];
     let outcomes = outcomes.into_iter().filter(|(_, occurred)| *occurred);
     outcomes.for_each(|(outcome, _)| verdict.add_outcome(outcome));
+    let login = visit.history.pages[fetch.step].login;
+    let has_login = login.and_then(|login| own.headers.read_user(login.header)).is_some();
+    if is_shared
+        && has_login
+        && fetch.answer.content.user.is_none()
+        && let Some(reason) = find_reason_to_share(visit, own, fetch)
+    {
+        verdict.add_outcome(format!("guest's page for a user, by {reason}"));
+    }
     verdict.add_outcome(format!("origin {}", fetch.origin));
 }
 
@@ -109,7 +120,10 @@ fn list_faults(
             faults.push(format!("{name} of another user"));
         }
     }
-    if fetch.is_for(visit.request) {
+    // A background refresh has the id of the request that caused it, but not its credentials.
+    let is_changed = |name: &&str| own.headers.read_input(name) != fetch.headers.read_input(name);
+    let is_refresh = visit.response.reports("; hit") && LOGIN_HEADERS.iter().any(is_changed);
+    if fetch.is_for(visit.request) && !is_refresh {
         faults.extend(compare_own_headers(own, fetch));
         return faults;
     }
@@ -203,34 +217,93 @@ fn compare_answer(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Opti
     } else if fetch.method == "POST" || fetch.status == 412 {
         return Some("that is for one request".to_owned());
     }
-    // caching.md: a client that is logged in still receives cached pages, unless `Vary` forbids it.
-    let mut public = own.headers.clone();
-    let is_varied = |name: &&str| page.list_vary().any(|varied| varied == *name);
-    for name in LOGIN_HEADERS.into_iter().chain(["user-agent"]).filter(|name| !is_varied(name)) {
-        public.set(name, None);
+    let is_same = |headers: &Headers| page.answer(headers).content == answer.content;
+    if is_same(&own.headers) {
+        return None;
     }
-    // outages.md: clients with cookies receive the anonymous copy.
-    let mut copy = public.clone();
-    if visit.site.has_last_resort() && visit.may_lack_origin() {
-        copy.set("cookie", None);
+    if is_same(&remove_logins(own, page, fetch)) {
+        let has_login = page.login.and_then(|login| own.headers.read_user(login.header)).is_some();
+        let is_allowed = !has_login || find_reason_to_share(visit, own, fetch).is_some();
+        let when =
+            if visit.response.reports("slow-upstream") { ", from a slow origin" } else { "" };
+        let fault = format!("of a guest for a user, {}{when}", describe_caching(page));
+        return (!is_allowed).then_some(fault);
     }
-    // An answer without the page has no `Vary`.
-    let anonymous = Headers::default();
-    let mut views = vec![&own.headers, &public, &copy];
-    views.extend((!fetch.has_page()).then_some(&anonymous));
-    if views.into_iter().any(|headers| page.answer(headers).content == answer.content) {
+    // outages.md: clients with cookies receive the anonymous copy, despite `Vary`.
+    let mut copy = remove_logins(own, page, fetch);
+    copy.set("cookie", None);
+    if visit.site.has_last_resort() && visit.may_meet_failure() && is_same(&copy) {
         return None;
     }
     Some(match page.login.filter(|_| answer.content.user.is_some()) {
         Some(login) => format!(
-            "for another user, by {} with [{}]{}",
+            "for another user, by {} {}{}",
             login.header,
-            answer.cache_control,
+            describe_caching(page),
             if visit.site.preset.is_some() { " and a preset" } else { "" }
         ),
         None if fetch.has_page() => "for another value in Vary".to_owned(),
         None => "that refused another client".to_owned(),
     })
+}
+
+fn describe_caching(page: &Page) -> String {
+    let date = if page.has_date { " and Last-Modified" } else { "" };
+    format!("with [{}]{date}", page.cache_control)
+}
+
+/// The headers of `own` as a guest would send them, apart from those that `fetch` has in `Vary`.
+fn remove_logins(own: &Effective<'_>, page: &Page, fetch: &Fetch) -> Headers {
+    let mut headers = own.headers.clone();
+    // An answer without the page has no `Vary`.
+    let is_varied = |name: &&str| fetch.has_page() && page.list_vary().any(|one| one == *name);
+    for name in LOGIN_HEADERS.into_iter().chain(["user-agent"]).filter(|name| !is_varied(name)) {
+        headers.set(name, None);
+    }
+    headers
+}
+
+/// Why a user may get the response to `fetch`, which the origin made for a guest (caching.md).
+fn find_reason_to_share(
+    visit: &Visit<'_>,
+    own: &Effective<'_>,
+    fetch: &Fetch,
+) -> Option<&'static str> {
+    let Visit { site, history, request, response, .. } = visit;
+    let page = &history.pages[fetch.step];
+    let has_session = page.login.is_some_and(|login| login.header == "cookie");
+    let is_own = |later: &Fetch| {
+        later.is_for(request) && history.pages[later.step].answer(&own.headers) == later.answer
+    };
+    let reasons = [
+        ("a stated TTL", fetch.answer.states_ttl() || fetch.has_page() && site.has_ttl_rule()),
+        // RFC 9111 §4.3.4.
+        ("a validation", fetch.has_page() && history.list_validations(fetch).any(is_own)),
+        ("a static asset", fetch.has_page() && page.is_asset),
+        ("serve_with_cookies", has_session && site.serves_cookies()),
+        ("a failure", fetch.status < 400 && visit.may_meet_failure()),
+        // function-cache.md: the function chooses the key, and so who shares an entry.
+        ("the Cache API", response.reports("cache-api")),
+    ];
+    reasons.into_iter().find(|(_, applies)| *applies).map(|(reason, _)| reason)
+}
+
+/// A remembered failure has no mark, so only its status shows where it is from. Edges make no 500.
+fn check_remembered_failure(visit: &Visit<'_>, verdict: &mut Verdict) {
+    let Visit { site, history, request, response, effective, .. } = visit;
+    let Some(login) = visit.list_pages()[0].login else { return };
+    let has_login = |headers: &Headers| headers.read_user(login.header).is_some();
+    let mut failures = history.fetches.iter().filter(|fetch| fetch.status == 500);
+    if response.status == 500
+        && request.method == "GET"
+        && site.function.is_none()
+        && has_login(&effective.headers)
+        && !(login.header == "cookie" && site.serves_cookies())
+        && visit.list_pages().iter().all(|page| page.outage.is_none())
+        && failures.all(|fetch| !has_login(&fetch.headers))
+    {
+        verdict.add_violation(Provenance, "failure of a guest for a user");
+    }
 }
 
 /// The site declares that pages depend on all that it sets or puts into the key, and that a page

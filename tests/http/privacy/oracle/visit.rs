@@ -54,10 +54,13 @@ impl<'a> Visit<'a> {
 
     /// Whether the edge may have found its origin failing or slow.
     pub(super) fn may_lack_origin(&self) -> bool {
+        self.site.serves_stale_early || self.may_meet_failure()
+    }
+
+    pub(super) fn may_meet_failure(&self) -> bool {
         // An edge may remember a failure, so an outage that has ended counts too.
         self.history.pages[..=self.exchange.last_step].iter().any(|page| page.outage.is_some())
             || self.request.is_rehearsal
-            || self.site.serves_stale_early
             || ["down", "failing"].contains(&self.site.origin)
             || self.exchange.phase == Phase::TierLost
     }
