@@ -83,7 +83,20 @@ impl Pair<'_> {
             let status = &one.cache_status;
             status.is_empty() || status.contains("hit; ttl=-") || status.contains("hit; ttl=0")
         };
+        // If the response to credentials does not replace an expired one, an anonymous fetch does.
+        let leaves_expired = |one: &Exchange| {
+            let is_hidden = one.cache_status.is_empty() && self.step.round >= Round::Purged;
+            is_hidden
+                || one.cache_status.split(", ").any(|hop| {
+                    (hop.contains("fwd=stale") || hop.contains("fwd=miss"))
+                        && !hop.contains("stored")
+                        && !hop.contains("fwd-status=5")
+                })
+        };
+        let request = &self.step.request;
+        let has_credentials = request.has_header("cookie") || request.has_header("authorization");
         self.case.uses("/rule/stale_while_revalidate") && self.has_any(is_stale)
+            || has_credentials && self.has_any(leaves_expired)
     }
 
     /// For all properties.

@@ -81,15 +81,17 @@ impl Page {
         }
         let varied = ["accept-language", "accept", "x-device"];
         let is_error = dice.chance_for(&["404", "fallback", "try_files"]);
+        let is_guessed = dice.chance_for(&["default_ttl", "heuristic_fraction", "serve_with"]);
+        let caching = if dice.chance(0.6) { FRESH } else { dice.pick(&OTHER_CACHING) };
         Self {
             path: format!("/{}/{id}.{}", dice.pick(&["a", "a", "b"]), dice.pick(&["html", "css"])),
             id,
             status: if is_error { dice.pick(&[404, 404, 301, 302, 400]) } else { 200 },
-            caching: if dice.chance(0.6) { FRESH } else { dice.pick(&OTHER_CACHING) },
+            caching: if is_guessed { &[] } else { caching },
             vary: dice.chance_for(&["language", "image", "device"]).then(|| dice.pick(&varied)),
             personal: if is_personal { dice.pick(&marks) } else { Personal::No },
             has_etag: dice.chance(0.7),
-            has_date: dice.chance(0.3),
+            has_date: dice.chance(if is_guessed { 0.8 } else { 0.3 }),
             sets_cookie: dice.chance_for(&["set_cookie", "set-cookie", "cookie_paths"]),
             is_large: dice.has_hint("slice") && dice.chance(0.5),
             tag_header: dice.pick_hinted(&TAG_HEADERS),
@@ -99,6 +101,11 @@ impl Page {
     /// Whether a client gets the same content, whichever client has filled the cache.
     pub(super) fn declares_all_input(&self) -> bool {
         matches!(self.personal, Personal::No | Personal::Vary)
+    }
+
+    /// Whether the origin leaves the TTL to the edge.
+    pub(super) fn has_guessed_ttl(&self) -> bool {
+        self.caching.is_empty()
     }
 
     fn find_user<'r>(&self, request: &'r Message) -> Option<&'r str> {
@@ -160,7 +167,8 @@ impl Page {
         let vary =
             self.vary.into_iter().chain((self.personal == Personal::Vary).then_some("cookie"));
         let is_private = self.personal == Personal::Private && self.find_user(request).is_some();
-        let mut headers = vec![("content-type", "text/html"), ("accept-ranges", "bytes")];
+        let content_type = if self.path.ends_with(".css") { "text/css" } else { "text/html" };
+        let mut headers = vec![("content-type", content_type), ("accept-ranges", "bytes")];
         headers.extend([("x-app", "shop"), (self.tag_header, self.id.as_str())]);
         headers.extend(if is_private { &[("cache-control", "private")][..] } else { self.caching });
         headers.extend(vary.map(|name| ("vary", name)));

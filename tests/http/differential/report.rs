@@ -15,7 +15,7 @@ const MAX_LISTED_CASES: usize = 12;
 type OutcomeTest = fn(&Step, &Exchange) -> bool;
 
 /// Deployments that fail every request would agree too, so a run must have all of these in clusters.
-const OUTCOMES: [(&str, OutcomeTest); 7] = [
+const OUTCOMES: [(&str, OutcomeTest); 8] = [
     ("hit at a parent", |_, one| {
         one.cache_status.contains("hit") && one.cache_status.contains("fwd=")
     }),
@@ -28,6 +28,11 @@ const OUTCOMES: [(&str, OutcomeTest); 7] = [
         one.cache_status.contains("fwd-status=5") && one.response.get("status") == "200"
     }),
     ("personal page", |_, one| !one.response.get("body user").is_empty()),
+    ("guessed TTL for a client with cookies", |step, one| {
+        let has = |name| !one.response.header(name).is_empty();
+        let is_guessed = has("last-modified") && !has("cache-control") && !has("expires");
+        is_guessed && step.request.has_header("cookie")
+    }),
     ("redirect after a POST", |_, one| one.response.get("status") == "303"),
 ];
 

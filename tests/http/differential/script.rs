@@ -221,7 +221,8 @@ fn generate_request(dice: &mut Dice, site: &Site, page: &Page) -> Request {
         ]));
     }
     let mut cookies = Vec::new();
-    if dice.chance(if page.personal == Personal::No { 0.2 } else { 0.5 }) {
+    let session_matters = page.personal != Personal::No || page.has_guessed_ttl();
+    if dice.chance(if session_matters { 0.5 } else { 0.2 }) {
         cookies.push(dice.pick(&["session=anna", "session=anna", "session=ben"]));
     }
     if dice.chance_for(&["theme", "preset"]) {

@@ -22,6 +22,7 @@ pub(super) fn list_rows() -> Vec<Row> {
         list_late_ends(),
         list_streams(),
         list_cached(),
+        list_logins(),
         list_outages(),
         list_slices(),
         list_media(),
@@ -177,6 +178,24 @@ fn list_media() -> Vec<Row> {
         Exchange::refuse(get("", "image/webp"), "403"),
     ];
     vec![Row::new("signed path and image types", exchanges)]
+}
+
+/// Responses with only `Last-Modified`, whose TTL is a guess.
+fn list_logins() -> Vec<Row> {
+    let user = || get().header("cookie", "session=anna");
+    let file = |content_type, body: &'static str| {
+        let head = Message::new("200").header("last-modified", "Wed, 01 Jan 2020 00:00:00 GMT");
+        head.header("content-type", content_type).sized(body)
+    };
+    let page = [
+        Exchange::forward(user(), file("text/html", "anna")),
+        Exchange::forward(get(), file("text/html", "guest")),
+        Exchange::forward(user(), file("text/html", "anna")),
+        Exchange::hit(get(), file("text/html", "guest")),
+    ];
+    let image = || file("image/png", "logo");
+    let asset = [Exchange::forward(get(), image()), Exchange::hit(user(), image())];
+    vec![Row::new("guessed TTL of a page", page), Row::new("guessed TTL of an asset", asset)]
 }
 
 fn list_outages() -> Vec<Row> {
