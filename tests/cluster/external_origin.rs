@@ -47,8 +47,6 @@ async fn last_modified_gives_a_heuristic_lifetime() {
     let mut via: Vec<_> = seen.iter().map(|seen| seen.header("via").unwrap_or_default()).collect();
     via.sort_unstable();
     assert_eq!(via, ["1.1 fra-1", "1.1 iad-1"]);
-    let site = cluster.file().site;
-    assert!(seen.iter().all(|seen| seen.header("host") == site.strip_prefix("http://")));
 }
 
 #[tokio::test]

@@ -34,6 +34,10 @@ async fn clients_of_an_https_site_stay_in_the_cluster() {
             _ => status(403),
         }
     });
+    origin.script_fn("/moved", |seen: &ReceivedRequest| {
+        let own = format!("https://{}/home", seen.header("host").unwrap());
+        status(301).header("location", &own).header("cache-control", "max-age=600")
+    });
     origin.script("/old", status(302).header("location", &format!("{url}/new")));
 
     let ca = authority.origin_tls().roots;
@@ -53,6 +57,11 @@ async fn clients_of_an_https_site_stay_in_the_cluster() {
     let reply = Client::request(Method::POST, &login, &elsewhere, Bytes::from("user=a")).await;
     assert_eq!(reply.status, StatusCode::FORBIDDEN);
 
+    for _ in 0..2 {
+        let reply = Client::get(&format!("{site}/moved")).await;
+        assert_eq!(reply.header("location"), Some("/home"));
+    }
+    assert_eq!(origin.count("/moved"), 1);
     let reply = Client::get(&format!("{site}/old")).await;
     assert_eq!(reply.header("location"), Some("/new"));
     let said = cluster.up().stderr();

@@ -37,6 +37,7 @@ mod network_faults;
 mod openapi;
 mod operations;
 mod origin_failures;
+mod origin_host;
 mod outage_steps;
 mod publish;
 mod purges;

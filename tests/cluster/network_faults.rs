@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use meridian_tests::client::{Client, Reply};
-use meridian_tests::cluster::{Cluster, Node, address};
+use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::site::Site;
@@ -78,7 +78,7 @@ async fn is_stale(edge: &Node, path: &str) {
 #[tokio::test]
 async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
     let origin = origin().await;
-    let arguments = [&*origin.url(), "--regions", "fra,iad"];
+    let arguments = [&*origin.url(), "--regions", "fra,iad", "--preserve-host", "no"];
     let cluster = Cluster::with_origin_settings(&short_timeouts(), &arguments).await;
     let (edge, other) = (cluster.edge("fra"), cluster.edge("iad"));
     for path in ["/fresh", "/stale"] {
@@ -102,8 +102,11 @@ async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
     assert_eq!((healed.status.as_u16(), healed.text()), (200, "miss"), "{healed:?}");
     assert_eq!(origin.count("/miss"), 1, "what was asked during the cut is not delivered later");
     let seen = origin.requests("/miss");
-    let site = cluster.file().site;
-    assert_eq!(seen.first().unwrap().header("host"), Some(address(&site)), "not that of a link");
+    assert_eq!(
+        seen.first().unwrap().header("host"),
+        Some(&*origin.address()),
+        "not that of a link"
+    );
 }
 
 #[tokio::test]

@@ -196,7 +196,7 @@ pub(crate) struct ExternalArgs {
     #[arg(long, requires = "target")]
     pub(crate) region_cache: bool,
     /// Host header to send [default: the host in the log, the cached URLs or the sitemap, or else the
-    /// address of the target]
+    /// address of the local site or the target]
     #[arg(long, value_name = "HOST")]
     pub(crate) host: Option<String>,
     /// Memory cache size to assume in the prediction [default: that of the edges]

@@ -180,6 +180,7 @@ fn check_report(report: &Report) -> Result<(), CommandError> {
 async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
     let external = &args.foreign;
     let is_third_party = !external.target.is_empty();
+    let mut site_host = None;
     let (regions, origins, listing, admins) = if is_third_party {
         let mut regions = external_regions(&external.target, external.region_cache)?;
         let mut origins = external.origin_stats.clone();
@@ -193,6 +194,10 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         (regions, origins.into_iter().collect(), None, Vec::new())
     } else {
         let target = Target::find(&args.target)?;
+        // With `preserve_host`, the address of each edge would have its own responses.
+        let site = target.cluster.as_ref().and_then(|cluster| cluster.site.as_deref());
+        let site = site.filter(|_| args.trace.is_none()); // a trace may have its own hosts
+        site_host = site.and_then(|url| url.strip_prefix("http://")).map(str::to_owned);
         let origins = target.cluster.iter().flat_map(|cluster| &cluster.origins);
         let origins = origins.filter_map(|origin| origin.admin.as_deref());
         let origins: Vec<Endpoint> = origins.map(parse_endpoint).collect::<Result<_, _>>()?;
@@ -212,7 +217,7 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         origins,
         is_third_party,
         caches: cache_model(external),
-        host: external.host.clone().or(host),
+        host: external.host.clone().or(host).or(site_host),
         mix: build_mix(&args.mix),
         requests: args.requests,
         warm_up: args.warm_up,

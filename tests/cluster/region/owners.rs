@@ -25,7 +25,8 @@ async fn start_origin() -> ScriptedOrigin {
 async fn start_cluster(origin: &ScriptedOrigin, region_cache: &str) -> Cluster {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("site.toml");
-    fs::write(&file, format!("origin = '{}'\n{SITE}", origin.url())).unwrap();
+    fs::write(&file, format!("origin = '{}'\npreserve_host = false\n{SITE}", origin.url()))
+        .unwrap();
     let arguments = [file.to_str().unwrap(), "--edges", "3", "--region-cache", region_cache];
     let cluster = Cluster::start_in(home, &arguments).await;
     let front = cluster.file().front;

@@ -12,7 +12,6 @@ use meridian_config::edge::site_file::SiteFile;
 use meridian_config::edge::site_json::{format_site_file, site_from_json, without_defaults};
 use meridian_config::file::read_text;
 use meridian_config::load::parse_site;
-use meridian_config::origin_url::OriginUrl;
 use meridian_config::text::read_text_file;
 use meridian_config::units::SiteName;
 use meridian_config::violation::KeyPath;
@@ -82,20 +81,10 @@ pub(super) fn export_site(
     if let Some(keys) = site.as_object_mut().filter(|_| source.is_some()) {
         keys.entry("purge_allow").or_insert_with(|| Value::Array(Vec::new()));
     }
-    let Some(source) = source.filter(|source| restore_source(&mut site, source)) else {
-        return format_site(&site);
-    };
-    let text = format_site(&site)?;
-    // `up` derives these lines from its port, which may be another at the next start.
-    let address = cluster.site.as_deref().unwrap_or_default().trim_start_matches("http://");
-    let derived = [format!("default_host = \"{address}\"\n"), "preserve_host = false\n".to_owned()];
-    let is_derived = site.get("hosts").is_none()
-        && source.parse::<OriginUrl>().is_ok_and(|url| url.host().is_some() && !url.has_domain())
-        && derived.iter().all(|line| text.contains(line));
-    if !is_derived {
-        return Ok(text);
+    if let Some(source) = source {
+        restore_source(&mut site, &source);
     }
-    Ok(derived.iter().fold(text, |text, line| text.replacen(line, "", 1)))
+    format_site(&site)
 }
 
 /// Formats a stored site as a site file.

@@ -40,13 +40,11 @@ pub(crate) fn find_source(name: &str, cluster: &Cluster, dir: &Path) -> Option<S
 }
 
 /// Replaces `origin-1` in a stored site by `source`, if it is the first origin.
-pub(crate) fn restore_source(site: &mut Value, source: &str) -> bool {
+pub(crate) fn restore_source(site: &mut Value, source: &str) {
     let is_first = |path: &&str| site.pointer(path).is_some_and(|origin| origin == ORIGIN);
-    if !["/origin", "/origins/0", "/fallback_origin"].iter().any(is_first) {
-        return false;
+    if ["/origin", "/origins/0", "/fallback_origin"].iter().any(is_first) {
+        replace_origin(site, source);
     }
-    replace_origin(site, source);
-    true
 }
 
 fn replace_origin(value: &mut Value, source: &str) {
@@ -123,14 +121,5 @@ pub(crate) fn adapt_to_up(
     let keeps_hosts =
         !local.hosts.is_empty() && local.hosts.iter().all(|host| site.hosts.contains(host));
     site.default |= keeps_hosts && !explicit_keys.contains("default");
-    let local_url = local.default_host.as_ref().map(|host| format!("http://{host}"));
-    if site.preserve_host
-        && !explicit_keys.contains("preserve_host")
-        && site.hosts.is_empty()
-        && local_url.is_some_and(|url| Some(url) == cluster.site)
-    {
-        site.preserve_host = false;
-        site.default_host.clone_from(&local.default_host);
-    }
     Some(site)
 }

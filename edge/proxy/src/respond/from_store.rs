@@ -53,14 +53,14 @@ pub(crate) fn serve_hit(
     let status = CacheStatus { hit: true, ttl: Some(ttl), detail, ..status };
     let mut response = respond::from_stored(core, site, recipient, request, stored, age, &status);
     if let Recipient::Client = recipient {
-        let target = resource(key).split_targets().next().map_or("", |url| url.target);
-        let authority = None; // the response was fetched with `default_host`
+        let resource = resource(key);
+        let target = resource.split_targets().next().map_or("", |url| url.target);
         rewrite_origin_links(
             site,
             request.method,
             target,
             scheme(key),
-            authority,
+            Some(resource.host).filter(|host| !host.is_empty()),
             response.headers_mut(),
         );
     }

@@ -21,7 +21,7 @@ use crate::site::rules::RuleSet;
 use crate::site::{Site, evaluate};
 
 /// Rewrites the links that name an origin of `site` in the response to `request_target`. `scheme`:
-/// the client's scheme. `client_host`: the client's host, if the origin may have received it.
+/// the client's scheme. `client_host`: the client's host, with its port.
 pub(crate) fn rewrite_origin_links(
     site: &Site,
     method: &Method,
@@ -44,8 +44,12 @@ pub(crate) fn rewrite_origin_links(
         };
         let mut origins = site.origins.iter().filter(has_scheme).peekable();
         // The host that the origin received. An origin with TLS assumes that its clients use TLS
-        // too.
-        let client_host = client_host.filter(|_| is_https && site.default_host.is_some());
+        // too, but the port of a plaintext client has none.
+        let client_host = client_host.filter(|host| {
+            let has_custom_port = !["", ":80", ":443"].contains(&split_port(host).1);
+            let is_plaintext = site.preserve_host && scheme == "http" && has_custom_port;
+            is_https && (is_plaintext || site.default_host.is_some())
+        });
         let is_sent_host = site.default_host.as_deref().into_iter().chain(client_host).any(is_same);
         is_sent_host && (!is_https || origins.peek().is_some())
             || origins.any(|origin| origin_authorities(origin).any(is_same))

@@ -7,11 +7,9 @@ use meridian_config::site_function::Function;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::tls::CertificateSource;
 
-use crate::commands::up::addresses::to_address;
 use crate::commands::up::local_site::{list_purge_networks, use_link};
 use crate::commands::up::options::SiteSource;
 use crate::commands::up::plan::{Planner, parse_table};
-use crate::reachable::reachable_addr;
 
 impl Planner<'_> {
     pub(super) fn plan_site(&self) -> EdgeSite {
@@ -21,11 +19,7 @@ impl Planner<'_> {
         EdgeSite {
             default: true,
             profile: self.options.profile,
-            preserve_host: self.options.separates_hosts,
-            default_host: self
-                .options
-                .preserve_host
-                .then(|| to_address(reachable_addr(self.layout.site))),
+            preserve_host: self.options.preserve_host || self.options.separates_hosts,
             preset: self.options.preset,
             purge_allow: self.purge_networks(),
             rule: self.site_rules(),
@@ -47,13 +41,8 @@ impl Planner<'_> {
         }
         site.preset = self.options.preset;
         let flag = self.options.site_file.as_ref().and_then(|file| file.preserve_host);
-        if !is_written("preserve_host") && !is_written("default_host") {
+        if !is_written("preserve_host") {
             site.preserve_host = flag.unwrap_or(site.preserve_host);
-            // A fixed host lets all local addresses share one cache.
-            if site.preserve_host && site.hosts.is_empty() {
-                (site.preserve_host, site.default_host) =
-                    (false, Some(to_address(reachable_addr(self.layout.site))));
-            }
         }
         if site.certificate == CertificateSource::Acme {
             site.certificate = CertificateSource::Files; // no CA reaches this machine

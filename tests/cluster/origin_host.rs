@@ -1,0 +1,98 @@
+//! The host that an application gets from `meridian up`.
+
+use std::fs;
+
+use bytes::Bytes;
+use http::{Method, Request};
+use meridian_control_tls::config::for_origins;
+use meridian_control_tls::roots;
+use meridian_tests::client::Client;
+use meridian_tests::cluster::{Cluster, address};
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::tls::tls_handshake;
+use tokio::net::TcpStream;
+
+/// Its page has the `Host` and `X-Forwarded-Host` that it got.
+async fn start_origin() -> ScriptedOrigin {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/page", |seen| {
+        let hosts = ["host", "x-forwarded-host"].map(|name| seen.header(name).unwrap_or("none"));
+        ok(hosts.join(" ")).header("cache-control", "max-age=600")
+    });
+    origin
+}
+
+fn name_localhost(url: &str) -> String {
+    address(url).replace("127.0.0.1", "localhost")
+}
+
+/// Each visitor at `url` gets a page that was made for its own host, with either method.
+async fn assert_own_hosts(url: &str) {
+    let page = format!("{url}/page");
+    let hosts = ["other.example", address(url), &name_localhost(url)];
+    for method in [Method::POST, Method::GET, Method::GET] {
+        for host in hosts {
+            let reply = Client::request(method.clone(), &page, &[("host", host)], "".into()).await;
+            assert_eq!(reply.text(), format!("{host} {host}"), "{method}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn up_sends_the_clients_host_with_every_method() {
+    let origin = start_origin().await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("site.toml");
+    fs::write(&file, format!("origin = '{}'", origin.url())).unwrap();
+    for source in [origin.url().as_str(), file.to_str().unwrap()] {
+        let cluster = Cluster::start(&[source]).await;
+        assert_own_hosts(&cluster.file().site).await;
+    }
+}
+
+#[tokio::test]
+async fn up_sends_the_host_of_its_https_address() {
+    let origin = start_origin().await;
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    let https = cluster.file().https.unwrap();
+    let host = name_localhost(&https);
+    let ca = fs::read(cluster.home().join(".local/share/meridian/ca/ca.pem")).unwrap();
+    let config = for_origins(roots::from_pem(&ca).unwrap(), None, false).unwrap();
+    let stream = TcpStream::connect(address(&https)).await.unwrap();
+    let stream = tls_handshake(stream, "localhost", config).await.unwrap();
+    let mut client = Client::http1_over("https", &host, stream).await.unwrap();
+    for method in [Method::POST, Method::GET] {
+        let request = Request::builder().method(&method).uri("/page").body(Bytes::new()).unwrap();
+        assert_eq!(
+            client.send(request).await.unwrap().text(),
+            format!("{host} {host}"),
+            "{method}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn seeds_shields_load_and_purges_of_up_mean_the_visitors_page() {
+    let origin = start_origin().await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--shield", "iad"]).await;
+    let site = cluster.file().site;
+    let page = format!("{site}/page");
+    cluster.run_ok(&["seed", "/page"]).await;
+    assert!(cluster.run_ok(&["explain", "/page"]).await.contains("next    hit"));
+    let paths = cluster.home().join("paths");
+    fs::write(&paths, "/page\n").unwrap();
+    cluster.run_ok(&["load", "--paths", paths.to_str().unwrap(), "--requests", "20"]).await;
+    Client::get(&page).await;
+    assert_eq!(origin.count("/page"), 1);
+
+    let localhost = name_localhost(&site);
+    for url in ["/page", &page, &format!("http://{localhost}/page")] {
+        Client::get_with(&page, &[("host", &localhost)]).await;
+        cluster.run_ok(&["purge", "--url", url, "--wait", "effective", "--timeout", "30s"]).await;
+        let before = origin.count("/page");
+        for host in [address(&site), &localhost] {
+            Client::get_with(&page, &[("host", host)]).await;
+        }
+        assert_eq!(origin.count("/page"), before + 2, "{url}");
+    }
+}
