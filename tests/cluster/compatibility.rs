@@ -6,6 +6,7 @@
 
 mod disk;
 mod joined;
+mod logins;
 
 use std::fs;
 use std::path::{Path, PathBuf};
