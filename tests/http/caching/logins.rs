@@ -5,9 +5,10 @@
 use std::fs;
 use std::pin::pin;
 
+use http::Method;
 use meridian_config::edge::Edge;
 use meridian_config::units::HumanDuration;
-use meridian_tests::client::Reply;
+use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -518,5 +519,26 @@ async fn private_files_are_not_fetched_anonymously() {
     for path in paths {
         let clients = Vec::from_iter(origin.requests(path).iter().map(name_client));
         assert!(!clients.contains(&"guest"), "{path}: {clients:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_expired_asset_becomes_a_hit_again_if_only_users_request_it() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "").await;
+    let asset = [("content-type", "text/css"), MODIFIED];
+    for method in [Method::GET, Method::HEAD] {
+        let path = format!("/{method}.css");
+        origin.script(&path, add_headers(ok("guest"), &asset).header("age", "4000"));
+        edge.get(&path).await;
+        origin.script_fn(&path, greet_client(&asset));
+        let url = format!("{}{path}", edge.url());
+        let send = async || Client::request(method.clone(), &url, &[COOKIE], "".into()).await;
+        assert!(!send().await.is_hit());
+        eventually("the asset is refreshed", WAIT_TIMEOUT, async || {
+            send().await.is_hit().then_some(())
+        })
+        .await;
+        assert_eq!(edge.get(&path).await.text(), "guest");
     }
 }
