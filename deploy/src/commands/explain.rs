@@ -358,7 +358,7 @@ fn describe_uncached(reason: &str, rules: &[MatchingRule]) -> String {
             "its request had Authorization, and it lacks Cache-Control: public or a TTL"
         }
         "cookie" => {
-            "it has no stated TTL, and its request had a cookie that is not in harmless_cookies"
+            "its request had a cookie that is not in harmless_cookies, and it lacks a stated TTL or, for a session, Cache-Control: public"
         }
         "identity-header" => {
             "its request had a header such as X-Api-Key that is not in key_headers"

@@ -71,6 +71,8 @@ pub trait Credentials {
 pub enum Credential {
     /// A header that is not in the cache key: the response may be personal, and others would get it.
     Unkeyed(HeaderName),
+    /// A cookie that is not in the cache key, and is named like a session.
+    Session,
     /// A cookie or header in the cache key: the entry belongs to one client.
     Keyed,
     /// The user identified by an auth service. It is always in the cache key.
@@ -81,6 +83,7 @@ pub enum Credential {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     unkeyed: Vec<HeaderName>,
+    has_session: bool,
     is_in_key: bool,
     has_auth_user: bool,
 }
@@ -91,6 +94,7 @@ impl Extend<Credential> for Identity {
             match credential {
                 Credential::Unkeyed(name) if self.unkeyed.contains(&name) => {}
                 Credential::Unkeyed(name) => self.unkeyed.push(name),
+                Credential::Session => self.has_session = true,
                 Credential::Keyed => self.is_in_key = true,
                 Credential::AuthUser => {
                     self.is_in_key = true;
@@ -120,6 +124,12 @@ impl Identity {
     /// Whether the request has no credentials at all, in the cache key or outside it.
     pub fn is_empty(&self) -> bool {
         self.is_anonymous() && !self.is_in_key
+    }
+
+    /// Whether it has a session or a header such as `X-Api-Key` outside the cache key.
+    /// `Authorization` has its own rule (§3.5).
+    pub(crate) fn has_login(&self) -> bool {
+        self.has_session || self.unkeyed.iter().any(|name| ![COOKIE, AUTHORIZATION].contains(name))
     }
 
     /// Whether the cache key contains a credential.

@@ -197,7 +197,7 @@ impl Candidate<'_> {
         let Self { request, source, response, policy, times, .. } = *self;
         head.audience = match request.identity.find_rejection() {
             None => Audience::for_anonymous(&head, response.headers),
-            Some(_) if policy.store_with_identity && self.states_ttl(&head) => Audience::Anyone,
+            Some(_) if policy.store_with_identity && self.has_consent(&head) => Audience::Anyone,
             Some(reason) => return Err(reason),
         };
         let is_fresh = || !head.no_cache && head.ttl(times.received) > 0;
@@ -220,14 +220,26 @@ impl Candidate<'_> {
         Ok(Storable(head))
     }
 
-    /// Whether the origin or a rule has stated a TTL for this client's response.
-    fn states_ttl(&self, head: &DraftHead) -> bool {
+    /// Whether the origin or a rule allows sharing the response to this client's credentials.
+    fn has_consent(&self, head: &DraftHead) -> bool {
+        let identity = self.request.identity;
+        if !head.has_stated_ttl() {
+            return false;
+        }
+        if head.lifetime_source == LifetimeSource::Rule || head.vary.covers(identity) {
+            return true;
+        }
         // A 304 has the caching headers that a 200 would have (RFC 9110 §15.4.5). The cached ones
-        // were for another client, unless this one has its own variant.
-        let is_inherited = matches!(self.source, Source::Update(update) if update.inherits_ttl)
-            && head.lifetime_source != LifetimeSource::Rule
-            && !head.vary.covers(self.request.identity);
-        head.has_stated_ttl() && !is_inherited
+        // were for another client.
+        if matches!(self.source, Source::Update(update) if update.inherits_ttl) {
+            return false;
+        }
+        // Applications send a plain `max-age` with private data, for the user's browser.
+        let is_plain =
+            matches!(head.lifetime_source, LifetimeSource::MaxAge | LifetimeSource::Expires)
+                && !self.effective.directives.public;
+        // A function writes its TTL for this cache.
+        !(is_plain && identity.has_login()) || matches!(self.source, Source::CacheApi)
     }
 
     /// Marks a public response, and makes it a last-resort copy if a rule enables `last_resort`.

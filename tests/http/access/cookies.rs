@@ -7,7 +7,7 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 
-use crate::access::fixtures::{cacheable, get, rule, site};
+use crate::access::fixtures::{get, rule, site};
 
 /// Answers with the cookies of the request, without any caching header.
 fn echo_cookies(origin: &ScriptedOrigin, path: &str) {
@@ -20,7 +20,7 @@ fn echo_cookies(origin: &ScriptedOrigin, path: &str) {
 async fn a_page_for_a_cookie_reaches_no_other_client() {
     let origin = ScriptedOrigin::start().await;
     echo_cookies(&origin, "/a");
-    origin.script("/stated", cacheable("for all"));
+    origin.script("/stated", ok("for all").header("cache-control", "public, max-age=3600"));
     let edge = EdgeProcess::start(&origin, site("default_ttl = '1h'")).await;
     let cookie = [("cookie", "comment_author_1=anna")];
     assert_eq!(get(&edge, "/a", &cookie).await.text(), "comment_author_1=anna");

@@ -23,7 +23,10 @@ async fn a_header_that_a_function_sets_is_in_the_key_even_if_the_client_sent_it(
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, site(&table)).await;
     for path in ["/set", "/append", "/object"] {
-        echo_header(&origin, path, "x-user");
+        origin.script_fn(path, |seen: &ReceivedRequest| {
+            let user = seen.header("x-user").unwrap_or("none").to_owned();
+            ok(user).header("cache-control", "public, max-age=3600")
+        });
         assert_eq!(get(&edge, path, &[("cookie", "s=1"), ("x-user", "anna")]).await.text(), "anna");
         assert_eq!(get(&edge, path, &[]).await.text(), "none", "{path}");
         assert_eq!(get(&edge, path, &[("cookie", "s=2")]).await.text(), "anna");

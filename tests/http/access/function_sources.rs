@@ -15,7 +15,7 @@ use crate::access::mismatches::Mismatches;
 
 const ANNA: (&str, &str) = ("cookie", "session=anna");
 const BERT: (&str, &str) = ("cookie", "session=bert");
-const TTL: (&str, &str) = ("cache-control", "max-age=600");
+const TTL: (&str, &str) = ("cache-control", "public, max-age=600");
 
 /// Fetches its path without a prefix, which selects the key of its copy.
 const COPY: &str = "
@@ -58,7 +58,7 @@ async fn an_entry_keeps_clients_apart_like_its_source() {
             headers.iter().fold(page, |page, (name, value)| page.header(name, value))
         });
     }
-    origin.script("/public", cacheable("public"));
+    origin.script("/public", ok("public").header(TTL.0, TTL.1));
     let [edge, _shield] = start_shielded(&origin, &text).await;
     let mut wrong = Mismatches::default();
     for way in WAYS {

@@ -128,6 +128,19 @@ async fn a_users_file_with_last_modified_reaches_no_other_client() {
     wrong.assert_none();
 }
 
+/// As the REST API of a private MediaWiki sends it.
+#[tokio::test]
+async fn a_users_page_with_a_plain_max_age_reaches_no_other_client() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", guard_file(&[("cache-control", "max-age=600")]));
+    let edge = start_edge(&origin, "").await;
+    for login in LOGINS {
+        let path = format!("/{}", login.0);
+        assert_eq!(edge.get_with(&path, &[login]).await.text(), "anna");
+        assert_eq!(edge.get(&path).await.status, 403, "{path}");
+    }
+}
+
 /// A date is no proof that two users have the same file.
 #[tokio::test]
 async fn a_304_for_one_user_does_not_confirm_the_file_of_another() {
@@ -393,6 +406,7 @@ async fn users_get_only_static_assets_with_a_guessed_ttl() {
 #[tokio::test]
 async fn a_stated_ttl_is_a_hit_for_everyone() {
     let rows = [
+        ("public", ("cache-control", "public, max-age=3600")),
         ("max-age", ("cache-control", "max-age=3600")),
         ("s-maxage", ("cache-control", "max-age=0, s-maxage=3600")),
         ("expires", ("expires", "Fri, 01 Jan 2100 00:00:00 GMT")),
@@ -410,7 +424,10 @@ async fn a_stated_ttl_is_a_hit_for_everyone() {
             edge.get_with(&path, first.as_slice()).await;
             for client in [None, Some(OTHER_USER), Some(API_KEY), Some(BEARER)] {
                 let is_hit = edge.get_with(&path, client.as_slice()).await.is_hit();
-                wrong.compare(format!("{path} {client:?}"), is_hit, true);
+                // A plain TTL does not share a user's page, so the guest fetches the first copy.
+                let is_plain = ["max-age", "expires"].contains(&name);
+                let is_first_copy = is_plain && first.is_some() && client.is_none();
+                wrong.compare(format!("{path} {client:?}"), is_hit, !is_first_copy);
             }
         }
     }

@@ -29,7 +29,7 @@ async fn clients_that_match_and_clients_that_do_not_share_no_response() {
         ),
         ("when.network = ['10.0.0.0/8']", &[OFFICE], &[("x-forwarded-for", "192.0.2.1")]),
         ("when.country = ['DE', 'AT']", &[("x-country", "AT")], &[("x-country", "FR")]),
-        ("unless.cookie = ['session']", &[], &[("cookie", "session=1")]),
+        ("unless.cookie = ['theme']", &[], &[("cookie", "theme=1")]),
     ];
     let origin = ScriptedOrigin::start().await;
     let rules = rows.iter().enumerate().map(|(row, (condition, ..))| {

@@ -2,6 +2,7 @@
 //! here.
 
 use http::header::{COOKIE, HeaderMap, HeaderName};
+use meridian_config::tracking::is_session_cookie;
 use meridian_edge_base::message::cookies::{Cookie, list_cookies};
 use meridian_edge_semantics::identity::{Credential, Credentials, Identity, is_credential_header};
 
@@ -31,7 +32,12 @@ impl<'a> Requester<'a> {
             if self.site.auth.is_identity_header(name) {
                 identity.extend([Credential::AuthUser]);
             } else if *name == COOKIE {
-                identity.extend(self.classify_cookies().map(|(_, credential)| credential));
+                for (cookie, credential) in self.classify_cookies() {
+                    let is_session = credential != Credential::Keyed
+                        && is_session_cookie(&String::from_utf8_lossy(cookie.name));
+                    identity.extend(is_session.then_some(Credential::Session));
+                    identity.extend([credential]);
+                }
                 let is_from_function = self.function_credentials.contains(name);
                 identity.extend(is_from_function.then_some(Credential::Keyed));
             } else if is_credential_header(name) {

@@ -167,8 +167,8 @@ fn credentials_in_vary_stay_off_the_disk() {
 fn a_response_to_credentials_needs_a_stated_ttl() {
     let policy = Policy { default_lifetime: Some(secs(60)), ..Policy::cdn() };
     let rows = [
-        ("Cache-Control: max-age=60", true),
-        ("Expires: @60", true),
+        ("Cache-Control: public, max-age=60", true),
+        ("Cache-Control: public\nExpires: @60", true),
         ("Last-Modified: @-9000", false),
         ("Last-Modified: @-9000\nContent-Type: image/png", false),
         ("Last-Modified: @-9000\nVary: Cookie, X-Api-Key", false),
@@ -181,6 +181,24 @@ fn a_response_to_credentials_needs_a_stated_ttl() {
             let verdict = judge_get(credential, &format!("{response}\nETag: \"a\""), &policy);
             assert_eq!(verdict.new.is_ok(), is_stored, "{credential}: {response}");
         }
+    }
+}
+
+#[test]
+fn a_plain_max_age_does_not_share_the_response_to_a_login() {
+    let rows = [
+        // for another cookie, for a key
+        ("Cache-Control: max-age=60", [true, false]),
+        ("Cache-Control: max-age=60, must-revalidate", [true, false]),
+        ("Expires: @60", [true, false]),
+        ("Cache-Control: max-age=60\nVary: X-Api-Key", [true, true]),
+        ("Cache-Control: s-maxage=60", [true, true]),
+        ("CDN-Cache-Control: max-age=60", [true, true]),
+    ];
+    for (response, want) in rows {
+        let got = ["Cookie: a=1", "X-Api-Key: a"]
+            .map(|request| judge_get(request, response, &Policy::cdn()).new.is_ok());
+        assert_eq!(got, want, "{response}");
     }
 }
 

@@ -10,7 +10,7 @@ use crate::access::mismatches::Mismatches;
 use crate::buckets::send;
 use crate::caching::shield::tiers;
 
-const RETURNING: (&str, &str) = ("cookie", "visitor=known");
+const RETURNING: (&str, &str) = ("cookie", "_ga=known");
 
 /// Like Flask's `send_file` with a hook that gives each new visitor a cookie, also on a 304.
 fn send_file(seen: &ReceivedRequest, cache_control: &str) -> Script {

@@ -21,6 +21,8 @@ pub(super) const NO_RULES: &str = "rule = []";
 
 pub(super) const STALE: Headers<'_> =
     &[("cache-control", "max-age=60"), ("age", "100"), ("etag", "\"1\"")];
+const PUBLIC_STALE: Headers<'_> =
+    &[("cache-control", "public, max-age=60"), ("age", "100"), ("etag", "\"1\"")];
 
 /// Pages that cover an outage: the first as a stale response, the others as last-resort copies.
 const PAGES: [(&str, Headers<'_>); 3] = [
@@ -535,7 +537,7 @@ async fn a_login_redirect_withdraws_the_copy_of_one_forward_auth_user() {
     for (name, refusal) in list_refusals() {
         let path = format!("/{name}");
         let visit = async |user: &str| edge.get_with(&path, &[("cookie", user)]).await;
-        origin.script(&path, page("old", STALE));
+        origin.script(&path, page("old", PUBLIC_STALE));
         visit("sid=anna").await;
         visit("sid=ben").await;
         origin.script(&path, refusal);
@@ -555,13 +557,13 @@ async fn a_login_redirect_withdraws_the_copy_that_forward_auth_users_share() {
     let edge = start_edge(&origin, rule.leak(), |_| {}).await;
     for (path, is_closed) in [("/closed", true), ("/open", false)] {
         let visit = async |user: &str| edge.get_with(path, &[("cookie", user)]).await;
-        origin.script(path, page("old", STALE));
+        origin.script(path, page("old", PUBLIC_STALE));
         visit("sid=anna").await;
         origin.script_fn(path, move |seen| {
             if is_closed || seen.header("cookie") == Some("sid=anna") {
                 return status(302).header("location", "/login");
             }
-            page("old", STALE)
+            page("old", PUBLIC_STALE)
         });
         assert_eq!(visit("sid=anna").await.status, 302, "{path}");
         wait_for_rechecks(&edge).await;
