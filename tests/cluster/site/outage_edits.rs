@@ -316,7 +316,7 @@ async fn raised_limits_apply_to_cached_pages_unless_personal_or_withdrawn() {
         edge.origin[0].breaker.enabled = Some(false);
     })
     .await;
-    let user = [("cookie", "session=anna")];
+    let user = [("cookie", "id=anna")];
     let rows: [(_, &[_], _); _] = [
         ("/plain", &[], "max-age=1"),
         ("/strict", &[], "max-age=1, must-revalidate"),

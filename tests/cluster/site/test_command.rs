@@ -14,8 +14,8 @@ async fn start_shop() -> ScriptedOrigin {
         page("shoe", "max-age=3600, stale-if-error=86400").header("xkey", "product-1"),
     );
     shop.script("/swr", page("new", "max-age=60, stale-while-revalidate=86400"));
-    shop.script("/leaky", page("account", "max-age=60"));
-    shop.script("/leaky-when-down", page("account", "max-age=1").header("age", "9"));
+    shop.script("/leaky", page("account", "public, max-age=60"));
+    shop.script("/leaky-when-down", page("account", "public, max-age=1").header("age", "9"));
     shop.script("/private", page("account", "private"));
     shop.script("/varies", page("account", "max-age=60").header("vary", "cookie"));
     shop.script("/broken", status(500));

@@ -214,9 +214,8 @@ impl<'t> Advisor<'t> {
                 Cause::Expired,
                 "no-cache" | "max-age-0" | "analytics-no-cache" | "analytics-max-age-0",
             ) => self.advise_on_revalidation(row),
-            (Cause::Expired, "no-ttl" | "credentials") | (Cause::NotStored, "no-validator") => {
-                advise_origin_ttl()
-            }
+            (Cause::Expired, "no-ttl" | "credentials")
+            | (Cause::NotStored, "no-validator" | "credentials") => advise_origin_ttl(),
             (Cause::Expired, "must-revalidate") => Advice::Withheld(
                 "must-revalidate, s-maxage or stale_max forbids a refresh in the background".into(),
             ),

@@ -100,6 +100,7 @@ pub(crate) fn explain_reason(reason: &str) -> String {
         "private" => "it has Cache-Control: private",
         "authorization" => "the request had an Authorization header",
         "cookie" => "the request had a cookie that may make it personal",
+        "credentials" => "it has no TTL, and the request had a cookie",
         "vary-cookie" => "the request had a cookie, and the response has Vary: Cookie",
         "identity-header" => {
             "the request had a header, such as X-Api-Key, that may make it personal"

@@ -17,6 +17,7 @@ use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::freshness::LifetimeSource;
@@ -25,6 +26,7 @@ use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::body::UpstreamBody;
 
+use crate::site::fallback::remove_cookies;
 use crate::site::verdict::predict_head;
 use crate::state::miss_count::{find_client_target, strip_query};
 use crate::state::request_context::RequestContext;
@@ -42,6 +44,8 @@ const MAX_KEPT_COOKIES: usize = 32;
 
 // Details of misses.
 const NO_TTL: &str = "no-ttl";
+/// The request had credentials, and the response has no TTL for anyone.
+const CREDENTIALS: NotStoredReason = NotStoredReason("credentials");
 const EVENT_STREAM: NotStoredReason = NotStoredReason("event-stream");
 const VARY_COOKIE: NotStoredReason = NotStoredReason("vary-cookie");
 const ANALYTICS_COOKIES: NotStoredReason = NotStoredReason("analytics-cookies");
@@ -98,7 +102,7 @@ fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails
         && !context.identity().has_auth_user()
         && is_anonymous_visitor(&context.withheld.restore(&context.client.headers));
     if has_credentials && !has_only_analytics {
-        return always("credentials");
+        return always(CREDENTIALS.0);
     }
     if has_identity && !has_only_analytics {
         return always(NotStorable::IdentityHeader.token());
@@ -300,7 +304,13 @@ pub(super) fn examine_unstored(
         if is_due_to_analytics(context, key, forwarded, reason, response) {
             return record_not_stored(context, ANALYTICS_COOKIES);
         }
-        return record_not_stored(context, refine_reason(context, reason, response.headers()));
+        let reason = refine_reason(context, reason, response.headers());
+        // Declaring the cookie harmless would not help.
+        if reason.0 == NotStorable::Cookie.token() && !has_ttl_for_guests(context, response, times)
+        {
+            return record_not_stored(context, CREDENTIALS);
+        }
+        return record_not_stored(context, reason);
     }
     let names = list_set_cookies(response.headers());
     *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, names.clone()));
@@ -321,6 +331,17 @@ pub(super) fn examine_unstored(
     compare_bodies(context, response.body_mut(), digest, entry, earlier, move |context, equal| {
         names.split(' ').for_each(|name| add_pair(context, name, equal));
     });
+}
+
+fn has_ttl_for_guests(
+    context: &RequestContext,
+    response: &Response<UpstreamBody>,
+    times: &ExchangeTimes,
+) -> bool {
+    let RequestContext { site, client, .. } = context;
+    let view = ResponseView { status: response.status(), headers: response.headers() };
+    let head = predict_head(site, client.matched, &remove_cookies(&client.headers), &view, times);
+    !head.is_ok_and(|head| head.audience == Audience::AfterRevalidation)
 }
 
 /// Whether the origin forbids caching a public URL for a visitor with only analytics cookies. Some
