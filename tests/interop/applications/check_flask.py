@@ -1,4 +1,7 @@
-"""Flask's `send_file`, in an application that gives each new visitor a cookie, also with a 304."""
+"""Flask's `send_file`, in an application that gives each new visitor a cookie, also with a 304.
+
+It is an analytics cookie: any other may be a login, so the file would not be cached.
+"""
 
 from stage import Visitor, claim
 
@@ -14,8 +17,8 @@ def send_index():
 
 @app.after_request
 def set_cookie(response):
-    if "visitor" not in request.cookies:
-        response.set_cookie("visitor", uuid.uuid4().hex)
+    if "_ga" not in request.cookies:
+        response.set_cookie("_ga", uuid.uuid4().hex)
     return response
 """
 
@@ -25,7 +28,7 @@ def check(stage):
     (stage.folder / "index.html").write_text("Welcome")
     stage.serve(stage.packages / "python/bin/flask", "run", "--host", "127.0.0.1", "--port", str(stage.port))
     stage.start_cluster(stage.origin, "--shield", "iad")
-    returning = Visitor(stage, visitor="known")
+    returning = Visitor(stage, _ga="known")
     etag = returning.visit_all("/")[0].headers["etag"]
 
     for headers, want in [({}, (200, "Welcome")), ({"If-None-Match": etag}, (304, ""))]:
@@ -35,5 +38,5 @@ def check(stage):
         claim("and each gets its own cookie", len(cookies) == len(pages), pages)
 
     pages = returning.visit_all("/")
-    claim("a returning visitor keeps its cookie", returning.cookies == {"visitor": "known"}, pages)
+    claim("a returning visitor keeps its cookie", returning.cookies == {"_ga": "known"}, pages)
     claim("and the file is still cached", all("fwd-status=304" in str(page.headers) for page in pages), pages)
