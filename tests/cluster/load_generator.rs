@@ -251,7 +251,7 @@ async fn serves_objects_of_a_written_trace() {
 async fn tables_in_a_pipe_have_no_progress_bar() {
     let cluster = Cluster::start(&["--regions", "fra"]).await;
     let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&["load", "--requests", "200", "--dir", dir]).await;
+    let ended = Process::run(&["load", "--requests", "200", "--details", "--dir", dir]).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
     for word in ["fra", "total", "hit", "claimed", "p99.9"] {
         assert!(ended.stdout.contains(word), "{word} is missing: {}", ended.stdout);
@@ -290,13 +290,14 @@ async fn plans_with_the_rules_of_a_site_file() {
     };
 
     let text = plan(&[]).await.stdout;
-    let (input, text) = text.split_once("\n\n").unwrap();
-    assert!(input.starts_with("read 40 requests as a table\n  columns used: "), "{input}");
-    assert!(text.starts_with("You will get a hit ratio of 57.50 %"), "{text}");
-    let causes = "25.00 % not cacheable, 10.00 % expired, 7.50 % first requests";
+    assert!(text.starts_with("57 % of 40 requests") && !text.contains("columns used"), "{text}");
+    let text = plan(&["--details"]).await.stdout;
+    assert!(text.contains("read 40 requests as a table\n  columns used: "), "{text}");
+    let causes = "25 % not cacheable, 10 % expired, 8 % first requests";
     assert!(text.contains(causes) && !text.contains("sieve"), "{text}");
     assert!(plan(&["--all-policies"]).await.stdout.contains("sieve"));
     let json: Plan = serde_json::from_str(&plan(&["--json"]).await.stdout).unwrap();
+    assert_eq!(json.forecast.ratios.hit_ratio, 23.0 / 40.0);
     assert_eq!((json.total.curves.len(), json.total.objects), (9, 4));
 
     let refused = plan(&["--memory", "12,500"]).await;
@@ -417,10 +418,31 @@ async fn a_fast_replay_leads_with_the_real_pace() {
             Process::run(&["load", "--trace", &file, "--dir", cluster.dir().to_str().unwrap()])
                 .await
                 .stdout;
-        let (_, result) = text.split_once("\n\n").unwrap();
-        let want = "At the log's own pace, the edges will have a hit ratio of 50.00 %";
-        assert!(result.starts_with(want), "{caches}: {text}");
+        assert!(text.starts_with("50 % of 100 requests"), "{caches}: {text}");
     }
+}
+
+#[tokio::test]
+async fn a_replay_names_the_plan_that_gives_its_figure() {
+    // 30 clients read the same six objects: each region misses six times.
+    let rows: String = (0..180).map(|at| format!("{at},{},{},10\n", at / 6, at % 6)).collect();
+    let home = tempfile::tempdir().unwrap();
+    let file = write_input(&home, "trace.csv", &format!("t,client,key,size\n{rows}"));
+    let cluster =
+        Cluster::start(&["--trace", &file, "--ttl", "10m", "--regions", "fra,iad,nrt"]).await;
+    let replay = cluster.run(&["load", "--trace", &file]).await.stdout;
+    assert!(replay.starts_with("90 % of 180 ") && replay.contains(" 6 URLs"), "{replay}");
+    assert!(replay.lines().count() <= 24, "{replay}");
+
+    let mut plan = vec!["load", "plan", &file, "--ttl", "10m"];
+    let text = Process::run(&plan).await.stdout;
+    assert!(text.starts_with("97 % of 180 ") && text.contains("one cache"), "{text}");
+    plan.extend(replay.split('`').find(|part| part.starts_with("--")).unwrap().split(' '));
+    let text = Process::run(&plan).await.stdout;
+    assert!(text.starts_with("90 % of 180 ") && text.contains("3 caches"), "{text}");
+
+    let timed = load(&cluster, &["--duration", "300ms"]).await;
+    assert!(timed.duration_seconds >= 0.3 && !timed.stopped, "{timed:?}");
 }
 
 #[tokio::test]
@@ -435,7 +457,7 @@ async fn uncached_pages_are_no_hits_at_the_real_pace() {
     let file = write_input(&home, "trace.csv", &rows);
     let dir = cluster.dir().to_str().unwrap();
     let ended = Process::run(&["load", "--trace", &file, "--dir", dir]).await;
-    assert!(ended.stdout.contains("will have a hit ratio of 20.00 %"), "{ended:?}");
+    assert!(ended.stdout.starts_with("20 % of 20 requests would"), "{ended:?}");
 }
 
 #[tokio::test]
@@ -469,7 +491,7 @@ async fn escape_characters_in_files_do_not_reach_the_terminal() {
     origin.script_default(status(404));
     let sitemap = format!("load --requests 1 --target {} --sitemap", origin.url());
     let inputs = [
-        ("load plan", "key,region,ESC\n1,ESC,\n2,fra,\n"),
+        ("load plan --details", "key,region,ESC\n1,ESC,\n2,fra,\n"),
         (&*sitemap, "<sitemapindex><sitemap><loc>ESC</loc></sitemap></sitemapindex>"),
         (&*sitemap, "<urlset><url><loc>/aESC</loc></url></urlset>"),
         (&*sitemap, "<aESC/>"),
@@ -526,7 +548,7 @@ async fn a_plan_caches_without_a_ttl_only_what_the_log_shows() {
     let home = tempfile::tempdir().unwrap();
     let file = write_input(&home, "log.csv", &log);
     let text = Process::run(&["load", "plan", &file, "--ttl", "1h"]).await.stdout;
-    assert!(text.contains("a hit ratio of 25.00 % to 75.00 %"), "{text}");
+    assert!(text.starts_with("25 % to 75 % of 12 "), "{text}");
 }
 
 #[tokio::test]

@@ -5,9 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::document::{Document, Section};
+use crate::format::{format_bytes, format_duration, format_ratio, format_share, placeholder};
+use crate::report::plots::plot_comparison;
 use crate::report::{Latency, Report};
-use crate::sizes::format_bytes;
-use crate::table::{align_rows, format_duration, format_ratio, placeholder};
 
 /// The comparison of two reports.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -106,9 +107,10 @@ pub fn compare(before: &Report, after: &Report) -> Comparison {
     }
 }
 
-/// The comparison as text, ending with a line break.
-pub fn render(comparison: &Comparison) -> String {
-    let mut rows = vec![["", "before", "after", "change"].map(str::to_owned).to_vec()];
+/// The report of a comparison.
+pub fn describe_comparison(before: &Report, after: &Report) -> Document {
+    let comparison = compare(before, after);
+    let mut rows = Vec::new();
     for row in &comparison.rows {
         let value = |value: Option<f64>| {
             value.map_or_else(placeholder, |value| format_value(row.unit, value))
@@ -119,8 +121,26 @@ pub fn render(comparison: &Comparison) -> String {
         });
         rows.push(vec![row.figure.clone(), value(row.before), value(row.after), change]);
     }
-    let notes: String = comparison.notes.iter().map(|note| format!("note: {note}\n")).collect();
-    align_rows(&rows) + &notes
+    let mut figures = Vec::new();
+    let mut describe = |caption: &str, get: fn(&Report) -> Option<String>| {
+        let [old, new] =
+            [before, after].map(|report| get(report).unwrap_or_else(|| "unknown".to_owned()));
+        figures.push((new.clone(), format!("{caption}; before: {old}")));
+        format!("{old} to {new}")
+    };
+    let hits = describe("hits", |report| report.total.find_hit_ratio().map(format_share));
+    let p99 =
+        describe("p99 latency", |report| total_latency(report, |all| all.p99).map(format_duration));
+    let errors = describe("errors", |report| Some(report.total.failed().to_string()));
+    Document {
+        title: "Comparison of two load tests".to_owned(),
+        answer: format!("Hits went from {hits}, p99 latency from {p99}, and errors from {errors}."),
+        advice: comparison.notes.iter().map(|note| format!("Note: {note}.")).collect(),
+        figures,
+        plots: plot_comparison(&before.timeline, &after.timeline),
+        sections: vec![Section::from_rows("All figures", &["", "before", "after", "change"], rows)],
+        ..Document::default()
+    }
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "counts and bytes are whole and not negative")]

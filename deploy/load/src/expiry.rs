@@ -60,23 +60,53 @@ const INVALIDATED: f64 = f64::NEG_INFINITY;
 /// A cache that tracks the age of its objects.
 pub(crate) struct ExpiringCache<'a> {
     cache: Box<dyn Cache + 'a>,
+    ages: Ages<'a>,
+}
+
+impl<'a> ExpiringCache<'a> {
+    pub(crate) fn new(cache: Box<dyn Cache + 'a>, freshness: &'a [Freshness]) -> Self {
+        Self { cache, ages: Ages::new(freshness) }
+    }
+
+    pub(crate) fn request(&mut self, object: u32, now: f64) -> CacheOutcome {
+        self.ages.request(object, now, || self.cache.access(object))
+    }
+
+    /// Like `request`, for an object that another edge owns.
+    pub(crate) fn request_copy(&mut self, object: u32, now: f64) -> CacheOutcome {
+        self.ages.request(object, now, || self.cache.access_copy(object))
+    }
+
+    pub(crate) fn invalidate(&mut self, object: u32) {
+        self.ages.invalidate(object);
+    }
+
+    pub(crate) fn contains(&self, object: u32) -> bool {
+        self.cache.contains(object)
+    }
+
+    /// Copies the object's age from `upstream`, as the `Age` header would.
+    pub(crate) fn copy_age(&mut self, upstream: &ExpiringCache<'_>, object: u32) {
+        let file = self.ages.freshness.get(object as usize).and_then(|freshness| freshness.file);
+        for object in file.into_iter().chain([object]) {
+            self.ages.set_fetch_time(
+                object,
+                upstream.ages.fetched_at.get(object as usize).copied().flatten(),
+            );
+        }
+    }
+}
+
+/// The ages of the objects at one cache.
+pub(crate) struct Ages<'a> {
     freshness: &'a [Freshness],
     /// When the origin last sent or revalidated each object.
     fetched_at: Vec<Option<f64>>,
 }
 
-impl<'a> ExpiringCache<'a> {
-    pub(crate) fn new(cache: Box<dyn Cache + 'a>, freshness: &'a [Freshness]) -> Self {
-        Self { cache, freshness, fetched_at: vec![None; freshness.len()] }
-    }
-
-    pub(crate) fn request(&mut self, object: u32, now: f64) -> CacheOutcome {
-        self.request_with(object, now, |cache| cache.access(object))
-    }
-
-    /// Like `request`, for an object that another edge owns.
-    pub(crate) fn request_copy(&mut self, object: u32, now: f64) -> CacheOutcome {
-        self.request_with(object, now, |cache| cache.access_copy(object))
+impl<'a> Ages<'a> {
+    pub(crate) fn new(freshness: &'a [Freshness]) -> Self {
+        Self { freshness, fetched_at: vec![None; freshness.len()] }
     }
 
     pub(crate) fn invalidate(&mut self, object: u32) {
@@ -85,20 +115,17 @@ impl<'a> ExpiringCache<'a> {
         }
     }
 
-    pub(crate) fn contains(&self, object: u32) -> bool {
-        self.cache.contains(object)
-    }
-
-    fn request_with(
+    /// `access` looks the object up in the cache. It is called only for cacheable objects.
+    pub(crate) fn request(
         &mut self,
         object: u32,
         now: f64,
-        access: impl FnOnce(&mut dyn Cache) -> bool,
+        access: impl FnOnce() -> bool,
     ) -> CacheOutcome {
         let freshness =
             self.freshness.get(object as usize).filter(|freshness| freshness.is_stored());
         let Some(freshness) = freshness else { return CacheOutcome::Uncacheable };
-        let is_cached = access(&mut *self.cache);
+        let is_cached = access();
         let file = freshness.file.filter(|_| !freshness.is_seek).unwrap_or(object);
         let fetched_at = |object: u32| self.fetched_at.get(object as usize).copied().flatten();
         let own = fetched_at(object);
@@ -124,17 +151,6 @@ impl<'a> ExpiringCache<'a> {
     fn set_fetch_time(&mut self, object: u32, time: Option<f64>) {
         if let Some(fetched_at) = self.fetched_at.get_mut(object as usize) {
             *fetched_at = time;
-        }
-    }
-
-    /// Copies the object's age from `upstream`, as the `Age` header would.
-    pub(crate) fn copy_age(&mut self, upstream: &ExpiringCache<'_>, object: u32) {
-        let file = self.freshness.get(object as usize).and_then(|freshness| freshness.file);
-        for object in file.into_iter().chain([object]) {
-            self.set_fetch_time(
-                object,
-                upstream.fetched_at.get(object as usize).copied().flatten(),
-            );
         }
     }
 }

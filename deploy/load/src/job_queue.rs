@@ -168,6 +168,8 @@ mod tests {
             workload: Workload::Trace { file: file.path().into() },
             mix: RequestMix::default(),
             requests: None,
+            duration: None,
+            compares_policies: true,
             warm_up: 0,
             pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },
             connections: NonZeroU32::MIN,

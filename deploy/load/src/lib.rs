@@ -13,15 +13,15 @@
 //!   [`timeline`] statistics over time
 //! - `workers` runs all connections; `upstream_counts` reads the origin's counters; `origin_series`
 //!   polls them; [`run`](mod@run) a complete run; `summary` computes its report
-//! - [`report`] the results; [`table`] with [`columns`] formats them; [`compare`](mod@compare)
-//!   compares two reports
+//! - [`report`] the results; [`compare`](mod@compare) compares two reports
 //! - [`plan`](mod@plan) simulates a trace offline with other caches: `requests` the sampled trace,
 //!   [`slices`] ranges and large files,
 //!   [`policies`] eviction, `expiry` TTLs, `region_cache` edges that act as one cache,
 //!   `simulated_cache` one cache at each size, `tiers` edges with a shield;
 //!   [`predict`] does this for a run
 //! - [`estimate`] the edges' own estimates for other memory sizes
-//! - [`page`] HTML pages with plots; [`machine`] describes the machine
+//! - [`document`] the text and the page of each report, with `format` for numbers, [`columns`] for
+//!   tables and [`page`] for HTML and plots; [`machine`] describes the machine
 //! - [`arrivals`] requests at a fixed rate or in a burst, for the demos; [`client_stats`] their
 //!   results
 //!
@@ -44,10 +44,12 @@ pub mod client_stats;
 pub mod columns;
 pub mod compare;
 mod counters;
+pub mod document;
 pub mod endpoint;
 pub mod error;
 pub mod estimate;
 mod expiry;
+mod format;
 mod hash;
 mod http1;
 mod job_queue;
@@ -71,7 +73,6 @@ mod simulated_cache;
 pub mod sizes;
 pub mod slices;
 mod summary;
-pub mod table;
 mod tiers;
 pub mod timeline;
 pub mod ttls;

@@ -38,6 +38,10 @@ pub struct Options {
     pub mix: RequestMix,
     /// Number of requests, including the warm-up. Default: [`ZIPF_REQUESTS`], or the entire trace.
     pub requests: Option<NonZeroU64>,
+    /// Sends no more requests this long after the warm-up.
+    pub duration: Option<Duration>,
+    /// Predicts the hit ratio for all eviction policies, not only for that of the caches.
+    pub compares_policies: bool,
     /// Number of initial requests that only fill the caches and are not measured.
     pub warm_up: u64,
     /// The schedule of requests.
@@ -269,6 +273,9 @@ impl Options {
         }
         if self.timeout.is_zero() {
             return Err(LoadError::options("the timeout must be above 0s"));
+        }
+        if self.duration.is_some_and(|duration| duration.is_zero()) {
+            return Err(LoadError::options("--duration must be above 0s"));
         }
         let is_trace = matches!(self.workload, Workload::Trace { .. });
         match self.pacing {

@@ -15,12 +15,16 @@ const STYLE: &str = include_str!("page/style.css");
 
 /// A complete page; `body` is markup, `title` is text.
 pub fn render_document(title: &str, body: &str) -> String {
+    render_shell(title, &format!("<h1>{}</h1>\n{body}", escape_html(title)))
+}
+
+/// A complete page whose `body` has its own heading.
+pub(crate) fn render_shell(title: &str, body: &str) -> String {
     let title = escape_html(title);
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\
-         <title>{title}</title><style>\n{STYLE}</style></head>\n<body>\
-         <h1>{title}</h1>\n{body}</body></html>\n"
+         <title>{title}</title><style>\n{STYLE}</style></head>\n<body>{body}</body></html>\n"
     )
 }
 
@@ -29,9 +33,17 @@ pub fn render_section(title: &str, body: &str) -> String {
     format!("<section><h2>{}</h2>\n{body}</section>\n", escape_html(title))
 }
 
-/// A paragraph for each text.
+/// A paragraph for each text. Backticks enclose code.
 pub fn render_paragraphs(texts: &[String]) -> String {
-    texts.iter().map(|paragraph| format!("<p>{}</p>\n", escape_html(paragraph))).collect()
+    let mut markup = String::new();
+    for text in texts {
+        let mut text = escape_html(text);
+        while let [before, code, after] = Vec::from_iter(text.splitn(3, '`'))[..] {
+            text = format!("{before}<code>{code}</code>{after}");
+        }
+        markup += &format!("<p>{text}</p>\n");
+    }
+    markup
 }
 
 /// A table with a header row. The first `text_columns` columns hold text, the others numbers.
@@ -62,11 +74,13 @@ pub fn render_table(text_columns: usize, rows: &[Vec<String>]) -> String {
 /// Whether a phone is too narrow for a table.
 fn is_wide(header: &[String], rows: &[Vec<String>]) -> bool {
     const SPACE: f64 = 10.0;
+    // Headers wrap, and most characters of a table are narrower than `text_width` assumes.
+    const MAX_WIDTH: f64 = 1.25 * MIN_WIDTH;
     let column = |(index, name): (usize, &String)| {
-        let cells = rows.iter().filter_map(|row| row.get(index)).chain([name]);
-        cells.map(|cell| text_width(cell)).fold(0.0, f64::max) + SPACE
+        let cells = rows.iter().filter_map(|row| row.get(index)).map(String::as_str);
+        cells.chain(name.split(' ')).map(text_width).fold(0.0, f64::max) + SPACE
     };
-    header.iter().enumerate().map(column).sum::<f64>() > MIN_WIDTH
+    header.iter().enumerate().map(column).sum::<f64>() > MAX_WIDTH
 }
 
 /// Escapes text for HTML. Bidirectional overrides and control characters are replaced with U+FFFD.

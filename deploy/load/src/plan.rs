@@ -18,27 +18,29 @@ use meridian_origin_trace::reader::{Reader, SkippedLines};
 use meridian_origin_trace::summary::Summary;
 
 use crate::error::LoadError;
+use crate::format::{format_bytes, format_count};
 use crate::hash::hash;
 use crate::options::{CacheSettings, RegionTarget};
 use crate::placement::{Placement, select_entry};
 use crate::plan::caching::{MIN_UNIX_TIME, SiteRules, TraceClock, TtlSources};
 use crate::plan::forecast::Forecaster;
-use crate::plan::results::{Plan, RegionResult, Unit};
+use crate::plan::grid::{MIN_BYTES, list_round_sizes};
+use crate::plan::results::{Plan, PlanView, RegionResult, Unit};
 use crate::plan::simulation::Simulation;
 use crate::policies::Policy;
 use crate::region_cache::find_owner;
 use crate::region_shares::RegionShares;
 use crate::requests::{Arrival, Request, SampledTrace, TraceBuilder, limit_sample};
 use crate::simulated_cache::{SimulatedCache, Strategy};
-use crate::sizes::format_bytes;
 use crate::slices::Slicing;
 
 pub mod caching;
+pub mod document;
 mod forecast;
-pub mod page;
+mod grid;
 pub mod results;
 pub(crate) mod simulation;
-pub mod text;
+mod tables;
 
 /// Parameters of a plan.
 #[derive(Debug, Clone)]
@@ -47,11 +49,13 @@ pub struct Options {
     pub traces: Vec<PathBuf>,
     /// The policies. Empty: all.
     pub policies: Vec<Policy>,
-    /// Memory sizes of each cache. The forecast is for the first. Empty: from 0.5 % of all objects
-    /// to all of them, and a forecast for the default of an edge.
+    /// Memory sizes of each cache. The forecast is for the first. Empty: up to the size of all
+    /// objects, and a forecast for the default of an edge.
     pub memory: Vec<MemorySize>,
     /// The target hit ratio for which the memory is computed, from 0 to 1.
-    pub goal: f64,
+    pub goal: Option<f64>,
+    /// How much is simulated.
+    pub scope: Scope,
     /// Traffic shares of the regions, each with its own cache, unless the trace assigns regions.
     /// Empty: one cache for all.
     pub shares: RegionShares,
@@ -72,6 +76,17 @@ pub struct Options {
     pub ttl: Option<Duration>,
     /// Decides cache keys, TTLs and what is cacheable.
     pub site: Option<Arc<dyn SiteRules>>,
+}
+
+/// The parts of a plan that its reader will see.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// No curves of policies, regions or peers.
+    Answer,
+    /// All curves, at round sizes.
+    Details,
+    /// All curves, at fixed shares of all objects.
+    Json,
 }
 
 /// Max requests without sampling: a few seconds on a laptop.
@@ -151,27 +166,28 @@ impl FromStr for MemoryList {
 /// Default memory sizes, as shares of all objects.
 pub(crate) const DEFAULT_SHARES: [f64; 8] = [0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0];
 
-/// Reads the trace and runs all simulations, on all processors. Blocks.
-pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
+/// Reads the trace and runs all simulations, on all processors. `progress` receives a text for each
+/// step. Blocks.
+pub fn plan_capacity(options: &Options, progress: &dyn Fn(String)) -> Result<Plan, LoadError> {
     let mut ttls = TtlSources::new(options.ttl, options.site.as_deref());
     let mut clock = TraceClock::default();
-    let Input { requests, names, skipped, summary } = read_traces(options, &mut ttls, &mut clock)?;
+    let Input { requests, names, skipped, summary } =
+        read_traces(options, &mut ttls, &mut clock, progress)?;
     let caches: Vec<SimulatedCache<'_>> =
         requests.caches.iter().map(|stream| SimulatedCache::new(&requests, stream)).collect();
     let total_size = requests.upscaled(requests.weights.iter().sum());
-    let defaults = DEFAULT_SHARES.map(MemorySize::Share);
-    let memory = if options.memory.is_empty() { &defaults[..] } else { &options.memory };
-    let memory = resolve_sizes(memory, total_size);
+    let sizes = select_sizes(options, total_size, requests.is_sized);
     let policies = if options.policies.is_empty() { &Policy::ALL[..] } else { &options.policies };
-    let strategies: Vec<Strategy> =
-        policies.iter().copied().map(Strategy::Policy).chain([Strategy::Bound]).collect();
+    let has_curves = options.scope != Scope::Answer;
+    let strategies = if has_curves { Strategy::list_with_bound(policies) } else { Vec::new() };
 
     let simulation = Simulation {
         requests: &requests,
         caches: &caches,
         strategies: &strategies,
-        memory: &memory,
+        memory: &sizes.curves,
     };
+    progress("simulating eviction policies".to_owned());
     let hits = simulation.simulate_hits();
     let all: Vec<usize> = (0..caches.len()).collect();
     let regions = names.iter().enumerate().filter(|_| names.len() > 1);
@@ -180,7 +196,6 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
         outlook: simulation.build_result(&hits, &[index]),
     };
     let has_edge_policy = policies.contains(&CacheSettings::EDGE_POLICY);
-    let default = if requests.is_sized { Cache::default().capacity.get() } else { total_size };
     let forecaster = Forecaster {
         simulation: &simulation,
         policy: policies
@@ -188,12 +203,77 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
             .copied()
             .filter(|_| !has_edge_policy)
             .unwrap_or(CacheSettings::EDGE_POLICY),
-        memory: options.memory.first().map_or(default, |memory| memory.resolve(total_size)),
+        memory: sizes.forecast,
         has_ttls: ttls.has_any(),
         has_times: clock.has_times(),
     };
     let mut assumptions = ttls.list_assumptions(clock.has_times());
-    assumptions.push(describe_memory(options, requests.is_sized));
+    assumptions.extend(list_assumptions(options, &requests, &summary));
+    progress(format!("simulating {} sizes with each TTL", sizes.grid.len()));
+    let (forecast, grid) = forecaster.build_forecast(&sizes.grid, total_size, &summary);
+    let build_notes = |skipped: &SkippedLines| {
+        let notes = describe_sampling(&requests).into_iter().chain(skipped.notes());
+        Vec::from_iter(notes.chain(clock.describe_gaps()))
+    };
+    // The answer itself accounts for the ignored lines.
+    let mut doubts = build_notes(&SkippedLines { ignored: 0, ..skipped.clone() });
+    doubts.extend(summary.list_doubts());
+    doubts.extend(check_overhead(options, &requests, total_size));
+    let edges = options.edges.get();
+    Ok(Plan {
+        version: 1,
+        trace: describe_traces(&options.traces),
+        input: summary.describe(),
+        unit: if requests.is_sized { Unit::Bytes } else { Unit::Objects },
+        sampled: (requests.sample_shift > 0).then(|| 1.0 / requests.scale()),
+        notes: build_notes(&skipped),
+        goal: options
+            .goal
+            .map(|goal| simulation.solve_goal(&hits, goal, total_size))
+            .unwrap_or_default(),
+        total: simulation.build_result(&hits, &all),
+        regions: regions.map(region).collect(),
+        shield: options
+            .shield
+            .map(|memory| simulation.simulate_shield(policies, memory.resolve(total_size))),
+        region_cache: (edges > 1)
+            .then(|| simulation.simulate_peers(&hits, forecaster.policy, edges)),
+        disk: simulation.simulate_disks(&resolve_sizes(&options.disk, total_size)),
+        forecast,
+        assumptions,
+        other_requests: summary.other_requests,
+        recommendation: grid.recommend_settings(),
+        view: PlanView { grid, ttl_seconds: forecaster.find_common_ttl(), edges, doubts },
+    })
+}
+
+/// The memory sizes of a plan. Lists are in ascending order.
+struct Sizes {
+    forecast: u64,
+    /// The candidates for the recommendation, including `forecast`.
+    grid: Vec<u64>,
+    /// For policies, regions, the shield and disks.
+    curves: Vec<u64>,
+}
+
+fn select_sizes(options: &Options, total_size: u64, is_sized: bool) -> Sizes {
+    let default = if is_sized { Cache::default().capacity.get() } else { total_size };
+    let forecast = options.memory.first().map_or(default, |memory| memory.resolve(total_size));
+    let round = list_round_sizes(total_size, is_sized).into_iter().chain([forecast]);
+    let grid = Vec::from_iter(round.map(MemorySize::Amount).chain(options.memory.clone()));
+    let grid = resolve_sizes(&grid, total_size);
+    let curves = if !options.memory.is_empty() {
+        resolve_sizes(&options.memory, total_size)
+    } else if options.scope == Scope::Json {
+        resolve_sizes(&DEFAULT_SHARES.map(MemorySize::Share), total_size)
+    } else {
+        grid.clone()
+    };
+    Sizes { forecast, grid, curves }
+}
+
+fn list_assumptions(options: &Options, requests: &SampledTrace, summary: &Summary) -> Vec<String> {
+    let mut assumptions = vec![describe_memory(options, requests.is_sized)];
     assumptions.extend(summary.has_several_hosts().then(|| describe_hosts(options).to_owned()));
     if let Some(slicing) = requests.slicing {
         assumptions.push(describe_slicing(slicing));
@@ -214,25 +294,7 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
             "{edges} edges act as one cache, and clients reach them at random; sizes are per edge"
         ));
     }
-    Ok(Plan {
-        version: 1,
-        trace: describe_traces(&options.traces),
-        input: summary.describe(),
-        unit: if requests.is_sized { Unit::Bytes } else { Unit::Objects },
-        sampled: (requests.sample_shift > 0).then(|| 1.0 / requests.scale()),
-        notes: build_notes(&requests, &skipped).into_iter().chain(clock.describe_gaps()).collect(),
-        goal: simulation.solve_goal(&hits, options.goal, total_size),
-        total: simulation.build_result(&hits, &all),
-        regions: regions.map(region).collect(),
-        shield: options
-            .shield
-            .map(|memory| simulation.simulate_shield(policies, memory.resolve(total_size))),
-        region_cache: (edges > 1)
-            .then(|| simulation.simulate_peers(&hits, forecaster.policy, edges)),
-        disk: simulation.simulate_disks(&resolve_sizes(&options.disk, total_size)),
-        forecast: forecaster.build_forecast(total_size, &summary),
-        assumptions,
-    })
+    assumptions
 }
 
 fn describe_hosts(options: &Options) -> &'static str {
@@ -274,17 +336,23 @@ fn resolve_sizes(sizes: &[MemorySize], total_size: u64) -> Vec<u64> {
     sizes
 }
 
-fn build_notes(requests: &SampledTrace, skipped: &SkippedLines) -> Vec<String> {
-    let mut notes = Vec::new();
-    if requests.sample_shift > 0 {
-        notes.push(format!(
+fn describe_sampling(requests: &SampledTrace) -> Option<String> {
+    (requests.sample_shift > 0).then(|| {
+        format!(
             "only one of {} objects was simulated: expect errors of one point in the ratios, and \
              of two or three for the smallest caches",
             requests.scale()
-        ));
-    }
-    notes.extend(skipped.notes());
-    notes
+        )
+    })
+}
+
+/// A doubt if objects are so small that their headers would add a quarter to the memory.
+fn check_overhead(options: &Options, requests: &SampledTrace, total_size: u64) -> Option<String> {
+    let each = CacheSettings::EDGE_OVERHEAD;
+    let overhead = requests.upscaled(requests.sizes.len() as u64).saturating_mul(each);
+    let matters = requests.is_sized && overhead > total_size.max(MIN_BYTES) / 4;
+    (matters && options.overhead == 0)
+        .then(|| format!("the objects are small, so count their headers too: `--overhead {each}B`"))
 }
 
 /// The first file, and how many more there are.
@@ -309,6 +377,7 @@ fn read_traces(
     options: &Options,
     ttls: &mut TtlSources<'_>,
     clock: &mut TraceClock,
+    progress: &dyn Fn(String),
 ) -> Result<Input, LoadError> {
     let edges = options.edges.get();
     let mut builder = TraceBuilder::new(limit_sample(options.max_requests, edges.into()));
@@ -323,6 +392,9 @@ fn read_traces(
         clock.start_file();
         while let Some(row) = reader.next_row_or_write()? {
             number += u64::from(!row.is_write);
+            if number.is_multiple_of(10_000) {
+                progress(format!("reading: {}", format_count(number, "request")));
+            }
             let cache = assigner.select_cache(row.region.as_deref(), row.client.as_deref(), number);
             let (key, reuse) = ttls.classify_row(&row);
             let time = clock.read_time(&row, |cause| reader.row_error(cause).to_string());

@@ -153,8 +153,10 @@ pub(crate) fn simulate(
     memory.sort_unstable();
     memory.dedup();
     let strategy = Strategy::Policy(caches.policy);
-    let strategies: Vec<Strategy> =
-        Policy::ALL.into_iter().map(Strategy::Policy).chain([Strategy::Bound]).collect();
+    let mut strategies = vec![strategy];
+    if options.compares_policies {
+        strategies = Strategy::list_with_bound(&Policy::ALL);
+    }
     let simulation = Simulation {
         requests: &requests,
         caches: &simulated,

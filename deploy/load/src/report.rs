@@ -22,7 +22,8 @@ use crate::predict::{CauseCount, Prediction, RealPace};
 use crate::timeline::Step;
 use crate::upstream_counts::UpstreamCount;
 
-pub mod page;
+pub mod document;
+pub(crate) mod plots;
 
 /// The report of a run; its JSON format is stable within a `version`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -78,6 +79,9 @@ pub struct Report {
     pub tool: GeneratorLoad,
     /// The machine of the measurement.
     pub machine: Machine,
+    /// Distinct URLs of the whole run.
+    #[serde(default)]
+    pub urls: u64,
     /// All regions together.
     pub total: TrafficStats,
     /// Each region.
@@ -226,6 +230,11 @@ impl TrafficStats {
     /// Number of failed requests.
     pub fn failed(&self) -> u64 {
         self.errors.values().sum()
+    }
+
+    /// The measured hit ratio, or else the claimed one.
+    pub(crate) fn find_hit_ratio(&self) -> Option<f64> {
+        self.hit_ratio.or(self.claimed_hit_ratio)
     }
 
     /// Computes the statistics; `origin` is absent if requests were not counted there.

@@ -21,7 +21,7 @@ use crate::progress::Progress;
 use crate::report::Report;
 use crate::summary::{Measurements, UpstreamTotals, build_report};
 use crate::upstream_counts::{self, CounterSource, fetch_cache_settings};
-use crate::workers::{RunCounters, WorkerPool, run_workers};
+use crate::workers::{RunCounters, RunLength, WorkerPool, run_workers};
 use crate::workload::{JobSource, Survey, scan_trace, zipf_requests};
 
 /// Runs the load and returns a report. Once `stop` is cancelled, sends no more requests and reports
@@ -52,7 +52,8 @@ pub async fn run(
     let mut observed = Observed::default();
     if warm_up > 0 {
         let unmeasured = RunCounters::new(&options.regions);
-        (pool, _) = run_workers(pool, &queue, &unmeasured, (progress, warm_up), &stop).await?;
+        let length = RunLength { requests: warm_up, duration: None };
+        (pool, _) = run_workers(pool, &queue, &unmeasured, length, progress, &stop).await?;
         if stop.is_cancelled() {
             return Err(LoadError::options("stopped during warm-up: nothing was measured"));
         }
@@ -67,7 +68,8 @@ pub async fn run(
     let started = Instant::now();
     let cpu_time = processor_time();
     let cpu_wait = read_cpu_wait();
-    let running = run_workers(pool, &queue, &counters, (progress, planned - warm_up), &stop);
+    let length = RunLength { requests: planned - warm_up, duration: options.duration };
+    let running = run_workers(pool, &queue, &counters, length, progress, &stop);
     let (result, series) = OriginSeries::record_during(running, &source, &before).await;
     let (_, timeline) = result?;
     let duration = started.elapsed();

@@ -7,7 +7,7 @@
 use std::fmt;
 use std::sync::OnceLock;
 
-use crate::expiry::{CacheOutcome, Freshness};
+use crate::expiry::{Ages, CacheOutcome, Freshness};
 use crate::policies::Policy;
 use crate::policies::bound::{Bound, belady_hits};
 use crate::policies::cache::Cache;
@@ -23,6 +23,12 @@ pub(crate) enum Strategy {
     Policy(Policy),
     /// The upper bound: an oracle that knows future requests.
     Bound,
+}
+
+impl Strategy {
+    pub(crate) fn list_with_bound(policies: &[Policy]) -> Vec<Self> {
+        policies.iter().copied().map(Self::Policy).chain([Self::Bound]).collect()
+    }
 }
 
 impl fmt::Display for Strategy {
@@ -114,14 +120,59 @@ impl<'a> SimulatedCache<'a> {
         self.upscale_hits(Traffic { requests, bytes })
     }
 
-    /// Hits of a cache with this `capacity`, if the objects had other TTLs.
-    pub(crate) fn count_hits_with(
+    /// Hits of a cache with this `capacity`, for each set of TTLs.
+    pub(crate) fn count_hits_by_ttl(
         &self,
         policy: Policy,
         capacity: u64,
-        reuse: &[Freshness],
-    ) -> Traffic {
-        self.upscale_hits(self.replay(policy, self.trace.scaled(capacity), reuse))
+        variants: &[Vec<Freshness>],
+    ) -> Vec<Traffic> {
+        let capacity = self.trace.scaled(capacity);
+        // TTLs change neither what a single edge evicts, nor usually what it stores. So one run of
+        // the policy, which is the expensive part, serves all of them.
+        let stores_the_same = |one: &Vec<Freshness>, other: &Vec<Freshness>| {
+            self.requests.edges == 1
+                && one.iter().zip(other).all(|(one, other)| one.is_stored() == other.is_stored())
+        };
+        let mut hits = Vec::new();
+        for group in variants.chunk_by(stores_the_same) {
+            match group {
+                [] => {}
+                [only] => hits.push(self.replay(policy, capacity, only)),
+                [first, ..] => {
+                    let presence = self.record_presence(policy, capacity, first);
+                    hits.extend(group.iter().map(|reuse| self.replay_ages(&presence, reuse)));
+                }
+            }
+        }
+        hits.into_iter().map(|hits| self.upscale_hits(hits)).collect()
+    }
+
+    /// Whether each request finds its object at a single edge, fresh or not.
+    fn record_presence(&self, policy: Policy, capacity: u64, reuse: &[Freshness]) -> Vec<bool> {
+        let mut cache = self.build_cache(policy, capacity);
+        let is_stored = |object: u32| reuse.get(object as usize).is_some_and(Freshness::is_stored);
+        self.requests
+            .objects
+            .iter()
+            .map(|object| is_stored(*object) && cache.access(*object))
+            .collect()
+    }
+
+    fn replay_ages(&self, presence: &[bool], reuse: &[Freshness]) -> Traffic {
+        let mut ages = Ages::new(reuse);
+        let mut hits = Traffic::default();
+        for (index, (object, time, _, read)) in self.requests.iter().enumerate() {
+            if read.is_invalidated {
+                ages.invalidate(object);
+            }
+            let outcome = ages.request(object, time, || presence.get(index) == Some(&true));
+            if index >= self.requests.warm_up {
+                let saved = read.count_saved(outcome, self.size(object));
+                hits.add(saved.requests, saved.bytes);
+            }
+        }
+        hits
     }
 
     /// The hits if no object has more of them than in the log, and the origin sends the body of each

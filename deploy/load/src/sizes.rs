@@ -259,21 +259,6 @@ impl fmt::Display for SizeDistribution {
     }
 }
 
-pub(crate) fn format_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut size = bytes as f64;
-    let mut units = UNITS.iter();
-    let mut unit = units.next().copied().unwrap_or_default();
-    for larger in units {
-        if size < 1024.0 {
-            break;
-        }
-        size /= 1024.0;
-        unit = larger;
-    }
-    if unit == "B" { format!("{bytes}B") } else { format!("{size:.1}{unit}") }
-}
-
 #[cfg(test)]
 mod tests {
     use super::SizeDistribution;

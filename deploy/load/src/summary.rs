@@ -106,6 +106,7 @@ pub(crate) fn build_report(
     let seconds = measured.duration.as_secs_f64();
     let mut total = EdgeSum::new();
     let mut regions = Vec::new();
+    let mut urls = HashSet::<u64>::new();
     for (region_index, region) in options.regions.iter().enumerate() {
         let mut sum = EdgeSum::new();
         let mut edges = Vec::new();
@@ -113,6 +114,7 @@ pub(crate) fn build_report(
         for (edge_index, edge) in region.edges.iter().enumerate() {
             let origin = upstream.for_edge(options, edge.name.as_str());
             measured.counters.with_edge(region_index, edge_index, |counters| {
+                urls.extend(&counters.paths);
                 let distinct = counters.paths.len() as u64;
                 let stats = TrafficStats::new(counters, distinct, origin, seconds);
                 edges.push(EdgeStats { edge: edge.name.clone(), figures: stats });
@@ -165,6 +167,7 @@ pub(crate) fn build_report(
         latency: LatencyDistribution::by_outcome(&total.counters),
         tool: generator,
         machine: Machine::detect(),
+        urls: urls.len() as u64,
         total: total.stats(seconds),
         regions,
     }
@@ -274,7 +277,7 @@ fn build_notes(
         ),
         (
             measured.was_warm,
-            "the caches were not empty at the start, as the prediction assumes: expect more hits"
+            "the caches were not empty at the start, so this run had more hits than a cold one"
                 .to_owned(),
         ),
         (

@@ -265,13 +265,30 @@ struct WorkerContext {
     stop: CancellationToken,
 }
 
-/// Runs all workers until the stream ends, and reports progress. After `stop` it waits at most
+/// When a run ends: at whichever of these comes first.
+#[derive(Clone, Copy)]
+pub(crate) struct RunLength {
+    pub(crate) requests: u64,
+    pub(crate) duration: Option<Duration>,
+}
+
+impl RunLength {
+    /// The requests of the whole run, if it goes on at its rate so far.
+    fn estimate_requests(self, done: u64, elapsed: Duration) -> u64 {
+        let Some(duration) = self.duration else { return self.requests };
+        let total = u128::from(done) * duration.as_millis() / elapsed.as_millis().max(1);
+        u64::try_from(total).unwrap_or(u64::MAX).min(self.requests).max(done)
+    }
+}
+
+/// Runs all workers until the run ends, and reports progress. After `stop` it waits at most
 /// [`STOP_GRACE`] for requests in flight; workers that are still running then are not returned.
 pub(crate) async fn run_workers(
     pool: WorkerPool,
     queue: &Arc<JobQueue>,
     counters: &RunCounters,
-    progress: (&dyn Progress, u64),
+    length: RunLength,
+    progress: &dyn Progress,
     stop: &CancellationToken,
 ) -> Result<(WorkerPool, Timeline), LoadError> {
     let started_at = Instant::now();
@@ -279,7 +296,7 @@ pub(crate) async fn run_workers(
         queue: Arc::clone(queue),
         counters: counters.clone(),
         started_at,
-        stop: stop.clone(),
+        stop: stop.child_token(),
     };
     let mut tasks = JoinSet::new();
     for worker in pool.0 {
@@ -292,7 +309,7 @@ pub(crate) async fn run_workers(
     ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let report_progress = || {
         let (done, failed) = counters.progress();
-        progress.0.advance(done, failed, progress.1);
+        progress.advance(done, failed, length.estimate_requests(done, started_at.elapsed()));
     };
     loop {
         tokio::select! { // cancel safe
@@ -302,9 +319,12 @@ pub(crate) async fn run_workers(
             },
             now = ticker.tick() => {
                 report_progress();
+                if length.duration.is_some_and(|duration| started_at.elapsed() >= duration) {
+                    context.stop.cancel(); // unlike `stop`, this lets slow requests finish
+                }
                 if now >= next {
                     let (seconds, window) = (started_at.elapsed().as_secs_f64(), counters.take_window());
-                    progress.0.report_step(&Step::new(seconds, &window, None));
+                    progress.report_step(&Step::new(seconds, &window, None));
                     timeline.add(seconds, window);
                     next += TIMELINE_STEP;
                 }

@@ -397,7 +397,8 @@ pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<Survey, LoadE
 
 /// Number of requests in a run with a Zipf distribution.
 pub(crate) fn zipf_requests(options: &Options) -> u64 {
-    options.requests.map_or(ZIPF_REQUESTS, std::num::NonZeroU64::get)
+    let default = if options.duration.is_some() { u64::MAX } else { ZIPF_REQUESTS };
+    options.requests.map_or(default, std::num::NonZeroU64::get)
 }
 
 /// The Zipf distribution over `1..=objects`, sampled in constant time (rejection-inversion).
@@ -446,6 +447,8 @@ mod tests {
             workload,
             mix: RequestMix::default(),
             requests: NonZeroU64::new(1_000),
+            duration: None,
+            compares_policies: true,
             warm_up: 0,
             pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },
             connections: NonZeroU32::MIN,

@@ -31,7 +31,7 @@ pub(crate) struct LoadArgs {
 
 const RUN_HELP: &str = "\
 The hit ratio is measured by comparing the responses that clients received with those that the origin
-sent. The report checks it against the Cache-Status headers and a simulation of the same requests.
+sent. --details compares it with the Cache-Status headers and a simulation of the same requests.
 
 Without --trace, --objects, --paths or --sitemap, the command requests all files that a Meridian
 origin lists. In front of another server it requests the URLs that the edges have cached, or else the
@@ -43,7 +43,7 @@ measured from the scheduled time (open loop), which shows what users would exper
 
 Examples:
   meridian load --requests 20000
-  meridian load --rate 5000 --requests 100000 --warm-up 20000 --report load.html
+  meridian load --rate 5000 --duration 30s --warm-up 20000 --report load.html
 
   meridian load objects trace.csv --objects 10000 --sizes lognormal:median=13KiB,p99=270KiB
   meridian up --trace trace.csv          (in another terminal)
@@ -63,7 +63,7 @@ pub(crate) enum LoadCommand {
     Run(Box<LoadRunArgs>),
     /// Write a list of synthetic objects for `meridian up --trace`
     Objects(LoadObjectsArgs),
-    /// Predict hit ratios from a trace or access log, by TTL, cache size and region
+    /// Predict the hit ratio of an access log, and recommend a TTL and a cache size
     Plan(Box<LoadPlanArgs>),
     /// Compare two JSON reports
     Compare(LoadCompareArgs),
@@ -93,6 +93,9 @@ pub(crate) struct LoadRunArgs {
     /// Number of requests [default: 100000, or the whole trace]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) requests: Option<NonZeroU64>,
+    /// Run for this time instead of a number of requests; a trace may end earlier
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["requests", "flash_crowd"])]
+    pub(crate) duration: Option<HumanDuration>,
     /// Number of initial requests that warm the cache and are not measured
     #[arg(long, value_name = "N", default_value = "0")]
     pub(crate) warm_up: u64,
@@ -119,7 +122,10 @@ pub(crate) struct LoadRunArgs {
     /// Number of threads [default: one per CPU]
     #[arg(long, value_name = "N")]
     pub(crate) threads: Option<NonZeroUsize>,
-    /// Also write an HTML page with plots
+    /// Also print each edge, byte hit ratios, all percentiles, predictions and the method
+    #[arg(long)]
+    pub(crate) details: bool,
+    /// Also write an HTML report
     #[arg(long, value_name = "FILE")]
     pub(crate) report: Option<PathBuf>,
     /// Write each second as a line of JSON to standard error, and stop when standard input closes: for the console
@@ -238,6 +244,9 @@ pub(crate) struct LoadCompareArgs {
     pub(crate) before: PathBuf,
     /// The report to compare it with
     pub(crate) after: PathBuf,
+    /// Also write an HTML report
+    #[arg(long, value_name = "FILE")]
+    pub(crate) report: Option<PathBuf>,
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
@@ -310,7 +319,7 @@ pub(crate) struct LoadPlanArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) site: Option<PathBuf>,
     /// Memory cache sizes to simulate, in bytes or as a percentage of all objects; the answer is for
-    /// the first [default: 256MiB, and a table from 0.5% to 100%]
+    /// the first [default: 256MiB, and a table up to the size of all objects]
     #[arg(long, value_name = "SIZES", allow_negative_numbers = true)]
     pub(crate) memory: Vec<MemoryList>,
     /// Compare all eviction policies and the upper bound
@@ -319,9 +328,9 @@ pub(crate) struct LoadPlanArgs {
     /// Compare these eviction policies [default: meridian; all for --json and --report]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) policy: Vec<Policy>,
-    /// Report the memory needed for this request hit ratio
-    #[arg(long, value_name = "SHARE", default_value = "90%", value_parser = parse_percentage)]
-    pub(crate) hit_ratio: f64,
+    /// Report the memory needed for this request hit ratio [default: 90% for --json]
+    #[arg(long, value_name = "SHARE", value_parser = parse_percentage)]
+    pub(crate) hit_ratio: Option<f64>,
     /// Spread the clients over regions with one cache each: `fra,iad` or `fra=2,iad=1` [default:
     /// the regions in the trace, or a single cache]
     #[arg(long, value_name = "REGIONS", value_parser = parse_region_shares)]
@@ -344,7 +353,10 @@ pub(crate) struct LoadPlanArgs {
     /// Sample the objects if the trace has more requests than this
     #[arg(long, value_name = "N", default_value_t = default_max_requests())]
     pub(crate) most: NonZeroUsize,
-    /// Also write an HTML page with plots of the curves
+    /// Also print causes of misses, bytes, each region, what was read and the assumptions
+    #[arg(long)]
+    pub(crate) details: bool,
+    /// Also write an HTML report
     #[arg(long, value_name = "FILE")]
     pub(crate) report: Option<PathBuf>,
     /// Print the result as JSON

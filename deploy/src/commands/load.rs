@@ -16,7 +16,8 @@ use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_control_node::open_files;
 use meridian_control_wire::Edges;
 use meridian_load::catalogue::{list_origin, read_paths, write_trace, write_trace_objects};
-use meridian_load::compare::{self, compare};
+use meridian_load::compare::{compare, describe_comparison};
+use meridian_load::document::{Document, wrap_lines};
 use meridian_load::endpoint::Endpoint;
 use meridian_load::error::LoadError;
 use meridian_load::mix::{PRIVATE_PATHS, RequestMix};
@@ -24,12 +25,12 @@ use meridian_load::options::{
     CacheSettings, EdgeTarget, ListedObject, Objects, Options, OriginStatsUrl, Pacing, Protocol,
     RegionTarget, Workload,
 };
-use meridian_load::plan::{page as plan_page, text as plan_text};
+use meridian_load::plan::document::describe_plan;
 use meridian_load::policies::Policy;
 use meridian_load::progress::Progress;
-use meridian_load::report::{self, Report};
+use meridian_load::report::Report;
+use meridian_load::report::document::describe_run;
 use meridian_load::run::run;
-use meridian_load::table::{render, render_input};
 use meridian_load::timeline::Step;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -56,8 +57,16 @@ pub(crate) fn run_load(args: LoadArgs) -> Result<(), CommandError> {
         Some(LoadCommand::Objects(objects)) => write_objects(&objects),
         Some(LoadCommand::Plan(args)) => print_plan(&args),
         Some(LoadCommand::Compare(args)) => {
-            let comparison = compare(&read_report(&args.before)?, &read_report(&args.after)?);
-            write_result(&comparison, Format::from_flag(args.json), compare::render)
+            let before = read_report(&args.before)?;
+            let after = read_report(&args.after)?;
+            let document = describe_comparison(&before, &after);
+            print_report(
+                &compare(&before, &after),
+                &document,
+                args.json,
+                false,
+                args.report.as_deref(),
+            )
         }
     }
 }
@@ -66,7 +75,7 @@ fn write_objects(args: &LoadObjectsArgs) -> Result<(), CommandError> {
     let count = match &args.from {
         Some(trace) => {
             let (count, summary) = write_trace_objects(trace, &args.file)?;
-            print_notice(render_input(&summary.describe()).trim_end());
+            print_notice(wrap_lines(&summary.describe(), "").trim_end());
             count
         }
         None => {
@@ -84,27 +93,23 @@ fn write_objects(args: &LoadObjectsArgs) -> Result<(), CommandError> {
 
 /// Runs a prediction and prints it.
 fn print_plan(args: &LoadPlanArgs) -> Result<(), CommandError> {
-    let render = if args.lists_policies() { plan_text::render } else { plan_text::render_forecast };
-    print_report(
-        &plan::build_plan(args)?,
-        args.json,
-        render,
-        plan_page::render_page,
-        args.report.as_deref(),
-    )
+    let plan = plan::build_plan(args)?;
+    let document = describe_plan(&plan, args.lists_policies());
+    print_report(&plan, &document, args.json, args.details, args.report.as_deref())
 }
 
 /// Prints the result before writing the page: a failed write must not lose the result of a long
 /// run.
 fn print_report<T: Serialize>(
     report: &T,
+    document: &Document,
     is_json: bool,
-    text: fn(&T) -> String,
-    page: fn(&T) -> String,
+    shows_details: bool,
     file: Option<&Path>,
 ) -> Result<(), CommandError> {
-    let written = write_result(report, Format::from_flag(is_json), text);
-    file.map_or(Ok(()), |file| write_file(file, &page(report)))?;
+    let written =
+        write_result(report, Format::from_flag(is_json), |_| document.render_text(shows_details));
+    file.map_or(Ok(()), |file| write_file(file, &document.render_html()))?;
     written
 }
 
@@ -158,13 +163,8 @@ fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
         bar.0.finish_and_clear();
         Ok::<_, CommandError>(report?)
     })?;
-    print_report(
-        &report,
-        args.target.json,
-        render,
-        report::page::render_page,
-        args.report.as_deref(),
-    )?;
+    let document = describe_run(&report);
+    print_report(&report, &document, args.target.json, args.details, args.report.as_deref())?;
     check_report(&report)
 }
 
@@ -220,6 +220,8 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         host: external.host.clone().or(host).or(site_host),
         mix: build_mix(&args.mix),
         requests: args.requests,
+        duration: args.duration.map(HumanDuration::get),
+        compares_policies: args.target.json,
         warm_up: args.warm_up,
         pacing: build_pace(&args.pace),
         connections: args.connections,
@@ -369,11 +371,12 @@ async fn build_workload(
 
 /// The paths that the origin lists.
 async fn fetch_listing(origin: &Endpoint) -> Result<Vec<ListedObject>, CommandError> {
-    let list = list_origin(origin).await.inspect_err(|_error| {
-        print_notice("use --paths, --objects or --trace instead");
-    })?;
-    print_notice(&format!("requesting the {} objects that the origin lists", list.len()));
-    Ok(list)
+    list_origin(origin)
+        .await
+        .inspect_err(|_error| {
+            print_notice("use --paths, --objects or --trace instead");
+        })
+        .map_err(CommandError::from)
 }
 
 fn parse_endpoint(url: &str) -> Result<Endpoint, CommandError> {

@@ -32,7 +32,7 @@ pub(crate) fn is_event(line: &str) -> bool {
 
 pub(crate) fn parse_line(line: &str) -> ParsedLine {
     let Some((before, values)) = line.split_once(REQUEST) else {
-        return if line.trim().is_empty() { ParsedLine::Empty } else { ParsedLine::Ignored };
+        return if line.trim().is_empty() { ParsedLine::Empty } else { ParsedLine::NoPath };
     };
     let mut fields = Fields::default();
     if let Some(time) = before.split_ascii_whitespace().rev().nth(1) {

@@ -231,7 +231,7 @@ impl<'a> Fields<'a> {
     /// Parses these values as a log entry.
     pub(crate) fn parse_log_entry(&self) -> ParsedLine {
         if self.get(Field::IsEdge).is_some_and(|value| value.eq_ignore_ascii_case("false")) {
-            return ParsedLine::Ignored;
+            return ParsedLine::NoPath; // not a client's request: a shield's entry repeats one
         }
         let (method, target) = match (self.get(Field::RequestLine), self.get(Field::Target)) {
             (Some(line), _) if !line.starts_with('/') => {

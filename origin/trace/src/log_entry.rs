@@ -17,7 +17,7 @@ use crate::values::{is_missing, normalize_client, normalize_region, parse_intege
 pub(crate) enum ParsedLine {
     /// A request.
     Row(Row),
-    /// An entry that no cache could serve, or another event.
+    /// A request that no cache could serve.
     Ignored,
     /// An event without a known field for the path.
     NoPath,

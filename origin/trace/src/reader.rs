@@ -225,6 +225,7 @@ impl Reader {
         }
         summary.columns = self.format.list_columns();
         summary.skipped = self.skipped.ignored + self.skipped.unreadable;
+        summary.other_requests = self.skipped.ignored - self.without_path;
         summary
     }
 

@@ -1,5 +1,5 @@
 //! What was understood of a log: the columns that are used and ignored, and what is assumed for
-//! missing ones. Every report on a log begins with this.
+//! missing ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +18,8 @@ pub struct Summary {
     pub(crate) columns: ColumnNames,
     pub(crate) requests: u64,
     pub(crate) skipped: u64,
+    /// Requests that no ratio includes: errors, redirects, and other methods than GET.
+    pub other_requests: u64,
     hosts: BTreeSet<String>,
     /// The number of requests that lack each value.
     gaps: BTreeMap<Gap, u64>,
@@ -103,6 +105,7 @@ impl Summary {
             *self.outcomes.entry(outcome).or_default() += count;
         }
         self.skipped += other.skipped;
+        self.other_requests += other.other_requests;
         other.hosts.iter().for_each(|host| self.add_host(host));
         for (gap, count) in other.gaps {
             *self.gaps.entry(gap).or_default() += count;
@@ -150,7 +153,7 @@ impl Summary {
             let share = count as f64 / (count + self.requests) as f64 * 100.0;
             lines.push(format!("not in the ratios: {count} lines ({share:.1} %), such as errors, redirects and POSTs"));
         }
-        lines.extend(self.describe_gaps());
+        lines.extend(self.describe_gaps(|_| true));
         lines
     }
 
@@ -180,9 +183,18 @@ impl Summary {
         lines
     }
 
-    fn describe_gaps(&self) -> Vec<String> {
+    /// What this log lacks that usual logs have, and that changes hits or sizes.
+    pub fn list_doubts(&self) -> Vec<String> {
+        // A few ranges do not change a result.
+        let is_common = |gap| self.gaps.get(&gap).is_some_and(|count| count * 20 > self.requests);
+        self.describe_gaps(|gap| {
+            matches!(gap, Gap::Time | Gap::Range | Gap::Status) && is_common(gap)
+        })
+    }
+
+    fn describe_gaps(&self, is_wanted: impl Fn(Gap) -> bool) -> Vec<String> {
         let mut lines = Vec::new();
-        for (gap, count) in &self.gaps {
+        for (gap, count) in self.gaps.iter().filter(|(gap, _)| is_wanted(**gap)) {
             let (name, assumption) = gap.describe();
             let some = if *count < self.requests {
                 format!(" in {count} of the requests")

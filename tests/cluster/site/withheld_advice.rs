@@ -70,7 +70,7 @@ async fn reports_read_the_log_of_up_and_seed_no_error() {
     })
     .await;
     let plan = Process::run(&["load", "plan", log.to_str().unwrap()]).await;
-    assert!(plan.stdout.contains("hit ratio of at most 75.00 %"), "{plan:?}");
+    assert!(plan.stdout.starts_with("75 % of 4 "), "{plan:?}");
 
     save(&log.with_file_name("trace.csv"), "key\n/fresh\n/fresh?id=1\n");
     let report = cluster

@@ -143,7 +143,10 @@ pub(crate) fn stack_marks(marks: &[(f64, String)], inner: f64) -> Vec<Label> {
             y: LINE_HEIGHT - DESCENT,
         };
         if label.span(inner).1 > inner {
-            (label.share, label.shift, label.anchor) = (1.0, 0.0, Anchor::End); // no room to the right
+            (label.shift, label.anchor) = (-SHIFT / 2.0, Anchor::End); // no room to the right
+        }
+        if label.span(inner).0 < 0.0 {
+            (label.share, label.shift) = (1.0, 0.0); // nor to the left
         }
         while labels.iter().any(|other| label.overlaps(other, inner)) {
             label.y += LINE_HEIGHT;

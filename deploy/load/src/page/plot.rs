@@ -14,6 +14,10 @@ use crate::page::scale::Scale;
 
 /// Min height of the plot area.
 const MIN_HEIGHT: f64 = 150.0;
+/// Height of the plot area of a page's main chart.
+const CHART_HEIGHT: f64 = 280.0;
+/// From this width of its plot area on, a plot shows further tick labels. The style sheet repeats it.
+const WIDE_PLOT: f64 = 480.0;
 /// Space below the plot area, for the tick labels of the x axis.
 const BOTTOM_MARGIN: f64 = 22.0;
 /// Gap between an axis and its tick labels.
@@ -46,6 +50,9 @@ impl Colour {
     pub const ATTEMPTS: Self = Self("attempts");
     /// Colours for lines without a special meaning.
     pub const PALETTE: [Self; 4] = [Self::ATTEMPTS, Self::HITS, Self::STALE, Self::ERRORS];
+    /// Colours for up to six lines of one kind.
+    pub(crate) const SERIES: [Self; 6] =
+        [Self::ATTEMPTS, Self::STALE, Self::HITS, Self("violet"), Self("teal"), Self::REQUESTS];
 }
 
 /// A line of a plot.
@@ -96,14 +103,19 @@ struct PlotLayout {
 
 /// Renders plots side by side, as many as fit on the page.
 pub fn render_plots(all: &[Plot<'_>]) -> String {
-    let all: String = all.iter().map(Plot::render).collect();
+    let all: String = all.iter().map(|plot| plot.render(MIN_HEIGHT)).collect();
     format!("<div class=\"plots\">{all}</div>\n")
+}
+
+/// Renders one plot across the whole page.
+pub(crate) fn render_chart(plot: &Plot<'_>) -> String {
+    plot.render(CHART_HEIGHT)
 }
 
 impl Plot<'_> {
     /// The plot as markup.
-    fn render(&self) -> String {
-        let layout = self.compute_layout();
+    fn render(&self, min_height: f64) -> String {
+        let layout = self.compute_layout(min_height);
         let title = escape_html(self.title);
         let height = layout.base + BOTTOM_MARGIN;
         let (left, right) = layout.margins;
@@ -129,8 +141,12 @@ impl Plot<'_> {
             let y = self.y(*y, &layout);
             svg += &format!("<circle cx=\"{x:.2}%\" cy=\"{y:.1}\" r=\"5\"/>");
         }
-        let texts = layout.ticks.iter().chain(&layout.marks).chain(&layout.dot);
-        svg.extend(texts.map(render_label));
+        svg.extend(layout.marks.iter().chain(&layout.dot).map(render_label));
+        let wide_ticks = self.tick_labels(&layout, WIDE_PLOT);
+        for (class, ticks) in [("few-ticks", &layout.ticks), ("many-ticks", &wide_ticks)] {
+            let labels: String = ticks.iter().map(render_label).collect();
+            svg += &format!("<g class=\"{class}\">{labels}</g>");
+        }
         format!(
             "<figure><figcaption>{title}</figcaption><div style=\"padding:0 {right:.0}px 0 \
              {left:.0}px\"><svg height=\"{height:.0}\" role=\"img\" aria-label=\"{title}\">{svg}\
@@ -143,7 +159,7 @@ impl Plot<'_> {
         layout.base - self.y_axis.0.position(value) * (layout.base - layout.top)
     }
 
-    fn compute_layout(&self) -> PlotLayout {
+    fn compute_layout(&self, min_height: f64) -> PlotLayout {
         let widest =
             |texts: &[String]| texts.iter().map(|text| text_width(text)).fold(0.0, f64::max);
         let (scale, format) = self.y_axis;
@@ -157,7 +173,7 @@ impl Plot<'_> {
             |(position, name): &(f64, String)| (self.x_axis.0.position(*position), name.clone());
         let marks = stack_marks(&self.marks.iter().map(share).collect::<Vec<_>>(), inner);
         let top = marks.iter().map(|mark| mark.y).fold(0.0, f64::max) + LINE_HEIGHT;
-        let base = top + MIN_HEIGHT.max(names.len() as f64 * LINE_HEIGHT);
+        let base = top + min_height.max(names.len() as f64 * LINE_HEIGHT);
         let ticks = Vec::new();
         let dot = None;
         let mut layout = PlotLayout { margins, top, base, ticks, marks, names: Vec::new(), dot };

@@ -26,7 +26,7 @@ impl Scale {
     /// A logarithmic scale for memory sizes. Spans exactly the values, unless it must be widened to
     /// include two grid lines.
     pub fn log4(values: impl Iterator<Item = f64>) -> Self {
-        let exponents = values.filter(|value| *value > 0.0).map(|value| value.log(4.0));
+        let exponents = values.filter(|value| *value > 0.0).map(|value| value.log2() / 2.0);
         let (from, to) = exponents
             .fold((f64::MAX, 1.0_f64), |(from, to), value| (from.min(value), to.max(value)));
         let from = from.min(to);

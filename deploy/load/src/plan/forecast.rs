@@ -1,15 +1,20 @@
 //! The main result of a plan: the hit ratio of one cache, the causes of its misses, and the gain
 //! from a longer TTL or more memory.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
 use meridian_origin_trace::outcome::Outcome;
 use meridian_origin_trace::summary::Summary;
 
 use crate::expiry::{CacheOutcome, Freshness};
+use crate::format::format_share;
+use crate::plan::grid::{Column, Grid};
 use crate::plan::results::{Forecast, HitRatios, Misses, Point, TtlCurve, TtlPoint};
 use crate::plan::simulation::{Simulation, parallel_map};
 use crate::policies::Policy;
 use crate::requests::Traffic;
-use crate::simulated_cache::SimulatedCache;
+use crate::simulated_cache::{SimulatedCache, Strategy};
 
 /// The TTLs to try, in seconds: from a minute to a week.
 const TTLS: [u64; 5] = [60, 600, 3_600, 86_400, 604_800];
@@ -30,25 +35,64 @@ pub(super) struct Forecaster<'a> {
 }
 
 impl Forecaster<'_> {
-    /// `total_size` is the memory needed for all objects.
-    pub(super) fn build_forecast(&self, total_size: u64, log: &Summary) -> Forecast {
-        let reuse = &self.simulation.requests.reuse;
-        let ratios = self.simulate(self.memory, reuse);
+    /// The forecast, and the grid of `sizes`. `total_size` is the memory needed for all objects.
+    pub(super) fn build_forecast(
+        &self,
+        sizes: &[u64],
+        total_size: u64,
+        log: &Summary,
+    ) -> (Forecast, Grid) {
+        let ttls = self.list_ttls();
+        let rows = self.simulate_rows(&ttls, &[sizes, self.simulation.memory].concat());
+        // Column 0 has the TTLs of the input.
+        let read_cell = |column: usize, memory: u64| {
+            rows.get(&memory).and_then(|row| row.get(column)).copied().unwrap_or_default()
+        };
+        let read_column = |column: usize, sizes: &[u64]| {
+            sizes
+                .iter()
+                .map(|&memory| Point { memory, ratios: read_cell(column, memory) })
+                .collect()
+        };
+        let mut other_ttls = Vec::new();
+        let mut by_ttl = Vec::new();
+        let mut columns = Vec::new();
+        for (column, &ttl_seconds) in (1..).zip(&ttls) {
+            other_ttls.push(TtlPoint { ttl_seconds, ratios: read_cell(column, self.memory) });
+            by_ttl.push(TtlCurve {
+                ttl_seconds,
+                points: read_column(column, self.simulation.memory),
+            });
+            columns.push(Column {
+                ttl_seconds: Some(ttl_seconds),
+                points: read_column(column, sizes),
+            });
+        }
+        // TTLs beyond the length of the log all give the same.
+        while matches!(columns.as_slice(), [.., shorter, longest] if shorter.points == longest.points)
+        {
+            columns.pop();
+        }
+        let given = Column { ttl_seconds: None, points: read_column(0, sizes) };
+        columns.insert(if self.has_ttls { 0 } else { columns.len() }, given);
+
+        let ratios = read_cell(0, self.memory);
         let is_better = |other: &HitRatios| other.hit_ratio >= ratios.hit_ratio + MIN_GAIN;
-        let by_ttl = parallel_map(&self.list_ttls(), |ttl| self.simulate_ttl(*ttl));
-        let (other_ttls, by_ttl): (Vec<TtlPoint>, Vec<TtlCurve>) = by_ttl.into_iter().unzip();
         let longer_ttl = other_ttls.iter().find(|point| is_better(&point.ratios)).copied();
         let larger = [2, 4, 16].map(|factor| self.memory.saturating_mul(factor));
         let larger = larger.into_iter().filter(|memory| *memory < total_size).chain([total_size]);
         let more_memory = larger
             .filter(|memory| *memory > self.memory)
-            .map(|memory| Point { memory, ratios: self.simulate(memory, reuse) })
+            .map(|memory| {
+                let known = rows.get(&memory).and_then(|row| row.first().copied());
+                Point { memory, ratios: known.unwrap_or_else(|| self.simulate_given_ttls(memory)) }
+            })
             .find(|point| is_better(&point.ratios));
         let worst = self.simulate_worst_case();
         let has_logged_misses = self.simulation.requests.has_hitless_object
             || worst.hit_ratio + MIN_GAIN < ratios.hit_ratio;
         let misses = self.count_misses();
-        Forecast {
+        let forecast = Forecast {
             policy: self.policy.to_string(),
             memory: self.memory,
             ratios,
@@ -62,7 +106,8 @@ impl Forecaster<'_> {
             more_memory,
             other_ttls,
             by_ttl,
-        }
+        };
+        (forecast, Grid { columns })
     }
 
     /// A log does not show whether a miss was due to the settings, or to cookies and headers.
@@ -73,6 +118,17 @@ impl Forecaster<'_> {
         self.simulation.ratios(Traffic::sum(hits), self.simulation.requests.total())
     }
 
+    /// The TTL of the input, if all cacheable objects have the same.
+    pub(super) fn find_common_ttl(&self) -> Option<u64> {
+        let mut cacheable =
+            self.simulation.requests.reuse.iter().filter(|reuse| reuse.is_cacheable);
+        let ttl = cacheable.next()?.ttl;
+        if !self.has_times || cacheable.any(|reuse| reuse.ttl != ttl) {
+            return None;
+        }
+        Some(Duration::try_from_secs_f64(ttl).ok()?.as_secs())
+    }
+
     /// The candidate TTLs that would change the result.
     fn list_ttls(&self) -> Vec<u64> {
         let cacheable = self.simulation.requests.reuse.iter().filter(|reuse| reuse.is_cacheable);
@@ -81,24 +137,35 @@ impl Forecaster<'_> {
         TTLS.into_iter().filter(|_| self.has_times).filter(differs).collect()
     }
 
-    /// Simulates a minimum TTL of `ttl_seconds`. If no TTL is known, all objects get that TTL.
-    fn simulate_ttl(&self, ttl_seconds: u64) -> (TtlPoint, TtlCurve) {
-        let ttl = ttl_seconds as f64;
-        let change = |own: &Freshness| Freshness {
-            ttl: if self.has_ttls { own.ttl.max(ttl) } else { ttl },
-            ..*own
-        };
-        let reuse: Vec<Freshness> = self.simulation.requests.reuse.iter().map(change).collect();
-        let point =
-            |memory: &u64| Point { memory: *memory, ratios: self.simulate(*memory, &reuse) };
-        (
-            TtlPoint { ttl_seconds, ratios: self.simulate(self.memory, &reuse) },
-            TtlCurve { ttl_seconds, points: self.simulation.memory.iter().map(point).collect() },
-        )
+    /// For each size, the hit ratios with the TTLs of the input, and then with each of `ttls` as a
+    /// minimum. If no TTL is known, all objects get that TTL.
+    fn simulate_rows(&self, ttls: &[u64], sizes: &[u64]) -> BTreeMap<u64, Vec<HitRatios>> {
+        let requests = self.simulation.requests;
+        let mut variants = vec![requests.reuse.clone()];
+        for ttl in ttls.iter().map(|ttl| *ttl as f64) {
+            let change = |own: &Freshness| Freshness {
+                ttl: if self.has_ttls { own.ttl.max(ttl) } else { ttl },
+                ..*own
+            };
+            variants.push(requests.reuse.iter().map(change).collect());
+        }
+        let sizes = Vec::from_iter(BTreeSet::from_iter(sizes));
+        let rows = parallel_map(&sizes, |&&memory| {
+            let mut sums = vec![Traffic::default(); variants.len()];
+            for cache in self.simulation.caches {
+                let hits = cache.count_hits_by_ttl(self.policy, memory, &variants);
+                for (sum, hits) in sums.iter_mut().zip(hits) {
+                    sum.add(hits.requests, hits.bytes);
+                }
+            }
+            let row = sums.into_iter().map(|hits| self.simulation.ratios(hits, requests.total()));
+            (memory, row.collect())
+        });
+        rows.into_iter().collect()
     }
 
-    fn simulate(&self, memory: u64, reuse: &[Freshness]) -> HitRatios {
-        let hits = |cache: &SimulatedCache<'_>| cache.count_hits_with(self.policy, memory, reuse);
+    fn simulate_given_ttls(&self, memory: u64) -> HitRatios {
+        let hits = |cache: &SimulatedCache<'_>| cache.hits(Strategy::Policy(self.policy), memory);
         let hits = Traffic::sum(self.simulation.caches.iter().map(hits));
         self.simulation.ratios(hits, self.simulation.requests.total())
     }
@@ -167,8 +234,8 @@ fn explain_difference(planned: f64, misses: Misses, log: &Summary) -> Option<Str
         .chain([(log.find_unknown_share(), "many requests in the log have no cache status")]);
     let (_, cause) = causes.max_by(|(one, _), (other, _)| one.total_cmp(other))?;
     Some(format!(
-        "The log itself shows {:.2} % hits, not {:.2} %.\nLikely cause: {cause}.",
-        logged * 100.0,
-        planned * 100.0
+        "The log itself shows {} hits, not {}.\nLikely cause: {cause}.",
+        format_share(logged),
+        format_share(planned)
     ))
 }

@@ -5,6 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::format::{format_bytes, format_count};
+use crate::plan::grid::Grid;
+
 /// The result of a plan.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
@@ -39,6 +42,37 @@ pub struct Plan {
     pub forecast: Forecast,
     /// The assumptions of the simulation.
     pub assumptions: Vec<String>,
+    /// Requests of the log that are in no ratio: errors, redirects, and other methods than GET.
+    #[serde(default)]
+    pub other_requests: u64,
+    /// Absent if no TTL or size gives a percent of hits.
+    #[serde(default)]
+    pub recommendation: Option<Recommendation>,
+    #[serde(skip)]
+    pub(crate) view: PlanView,
+}
+
+/// What only the report for people needs.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct PlanView {
+    pub(crate) grid: Grid,
+    /// The TTL of the input, if all cacheable objects have the same.
+    pub(crate) ttl_seconds: Option<u64>,
+    pub(crate) edges: u8,
+    /// Weaknesses of the input that can change the recommendation.
+    pub(crate) doubts: Vec<String>,
+}
+
+/// The shortest TTL and the smallest cache that come close to the best hit ratio.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Recommendation {
+    /// The minimum TTL. Absent: as in the input.
+    pub ttl_seconds: Option<u64>,
+    /// Memory of each cache.
+    pub memory: u64,
+    /// The hit ratios.
+    #[serde(flatten)]
+    pub ratios: HitRatios,
 }
 
 /// Predicted hit ratios with one cache per region, and the changes that would improve them.
@@ -127,6 +161,19 @@ pub enum Unit {
     Objects,
 }
 
+impl Unit {
+    pub(crate) fn format_memory(self, amount: u64) -> String {
+        match self {
+            Self::Bytes => format_bytes(amount),
+            Self::Objects => format_count(amount, "object"),
+        }
+    }
+
+    pub(crate) fn format_need(self, need: &RequiredMemory) -> String {
+        need.memory.map_or_else(|| "no size".to_owned(), |size| self.format_memory(size))
+    }
+}
+
 /// Simulated results for the requests of one or more caches.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SimulationResult {
@@ -143,7 +190,7 @@ pub struct SimulationResult {
 }
 
 /// Hit ratios by requests and by bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct HitRatios {
     /// Share of requests.
     pub hit_ratio: f64,
@@ -171,7 +218,7 @@ pub struct Point {
 }
 
 /// The memory needed for a hit ratio.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Goal {
     /// The target request hit ratio.
     pub hit_ratio: f64,

@@ -6,18 +6,43 @@ use std::time::Duration;
 
 use proptest::prelude::{ProptestConfig, prop_assert, proptest};
 
-use super::{MAX_REQUESTS, MemoryList, MemorySize, Options, plan_capacity};
-use crate::plan::page::render_page;
+use super::{MAX_REQUESTS, MemoryList, MemorySize, Options, Scope, plan_capacity};
+use crate::plan::document::describe_plan;
 use crate::plan::results::{Plan, Unit};
-use crate::plan::text::{render, render_forecast};
 use crate::region_shares::RegionShares;
+
+mod answers;
+
+fn render_forecast(plan: &Plan) -> String {
+    describe_plan(plan, false).render_text(false)
+}
+
+fn render(plan: &Plan) -> String {
+    describe_plan(plan, true).render_text(true)
+}
+
+fn render_page(plan: &Plan) -> String {
+    describe_plan(plan, false).render_html()
+}
+
+/// A cell of the first table in `text` that has this column.
+fn read_cell<'t>(text: &'t str, row: &str, column: &str) -> &'t str {
+    let split = |line: &'t str| {
+        Vec::from_iter(line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()))
+    };
+    let mut rows = text.lines().map(split).filter(|cells| !cells.is_empty());
+    let header = rows.find(|cells| cells[0] == "memory" && cells.contains(&column)).expect(text);
+    let index = header.iter().position(|name| *name == column).unwrap();
+    rows.find(|cells| cells[0] == row).expect(text)[index]
+}
 
 fn options(trace: PathBuf) -> Options {
     Options {
         traces: vec![trace],
         policies: Vec::new(),
         memory: Vec::new(),
-        goal: 0.5,
+        goal: Some(0.5),
+        scope: Scope::Json,
         shares: RegionShares::default(),
         edges: NonZeroU8::MIN,
         shield: None,
@@ -37,7 +62,7 @@ fn planned(rows: &str, change: impl FnOnce(&mut Options)) -> Plan {
     std::fs::write(&file, rows).unwrap();
     let mut options = options(file);
     change(&mut options);
-    plan_capacity(&options).unwrap()
+    plan_capacity(&options, &drop).unwrap()
 }
 
 #[test]
@@ -61,7 +86,7 @@ fn the_edges_of_a_region_add_up_their_memory() {
     // Three of four requests reach another edge than the owner, and some of those find a copy.
     assert!((0.6..0.74).contains(&point.peer_ratio), "{point:?}");
     assert!((0.24..0.35).contains(&point.local_hit_ratio), "{point:?}");
-    assert!(render_forecast(&plan).contains("of memory at each of 4 edges"));
+    assert!(render_forecast(&plan).contains("one cache of 4 edges with 700 B each"));
     assert!(render_page(&plan).contains("traffic between 4 edges"));
 }
 
@@ -100,12 +125,12 @@ fn a_plan_has_the_hits_of_each_store() {
     assert!(found.goal.needs[1].memory.unwrap() <= 13, "{:?}", found.goal);
 
     let text = render(&found);
-    assert!(text.contains("\nmemory      lru    bound\n10B      0.00 %"), "{text}");
-    assert!(text.contains("for a hit ratio of 50.00 %: 20B with lru, 1"), "{text}");
+    assert_eq!(read_cell(&text, "10 B", "lru"), "0.00 %");
+    assert_eq!(read_cell(&text, "for 50 %", "lru"), "20 B");
     let page = render_page(&found);
     assert!(page.matches("<figure>").count() == 1, "{page}");
     let json = serde_json::to_string(&found).unwrap();
-    assert_eq!(serde_json::from_str::<Plan>(&json).unwrap(), found);
+    assert_eq!(Plan { view: found.view.clone(), ..serde_json::from_str(&json).unwrap() }, found);
 }
 
 #[test]
@@ -143,8 +168,12 @@ fn a_disk_adds_room() {
     // After one round all three are on a disk that has room for them.
     assert_eq!(ratios, [(0, 0.0), (10, 1.0 / 15.0), (30, 12.0 / 15.0)]);
     let text = render(&found);
-    assert!(text.contains("\nmemory  no disk     10B      30B\n10B      0.00 %"), "{text}");
-    assert!(render_page(&found).contains("with a disk behind each cache"));
+    assert_eq!(
+        ["no disk", "30 B"].map(|disk| read_cell(&text, "10 B", disk)),
+        ["0.00 %", "80.00 %"]
+    );
+    assert!(text.lines().nth(1).unwrap().contains("30 B makes that 80 %"), "{text}");
+    assert!(render_page(&found).contains("with a disk at each edge"));
 }
 
 #[test]
@@ -228,7 +257,7 @@ fn refuses_traces_without_requests() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("t.csv");
     std::fs::write(&file, "key\n").unwrap();
-    let error = plan_capacity(&options(file)).unwrap_err().to_string();
+    let error = plan_capacity(&options(file), &drop).unwrap_err().to_string();
     assert!(error.ends_with(":1: the trace contains no request"), "{error}");
 }
 
@@ -250,20 +279,15 @@ fn no_policy_hits_if_every_response_has_expired() {
     assert!(found.goal.needs.iter().all(|need| need.memory.is_none()), "{:?}", found.goal);
     let mut tiers = found.shield.iter().flat_map(|all| &all.curves).flat_map(|one| &one.points);
     assert!(tiers.all(|point| point.edges.hit_ratio + point.shield.hit_ratio == 0.0));
-    let want = "You will get a hit ratio of 0.00 % (0.00 % to 99.00 % of the bytes) with 256.0MiB of memory.\n\
-                That assumes requests without cookies, and responses without no-cache, private, Vary or Set-Cookie.\n\
-                A log shows none of these. With them, it can be 0 % whatever the TTL: check with meridian site try.\n\
-                The upper limit for bytes needs ETag or Last-Modified on all responses, which a log does not show.\n\
-                A TTL of at least 10m gives at most 83.00 %.\n\
-                More memory gains less than one point.\n\
-                The rest reaches the origin: 99.00 % expired, 1.00 % first requests.\n";
-    let text = render_forecast(&found);
+    let text = render(&found);
     assert!(
-        skip_input(&text).starts_with(want) && text.contains("sends the TTLs in the trace"),
+        text.starts_with("0 % of 100 requests") && text.contains("0 % to 99 % of the bytes"),
         "{text}"
     );
-    assert!(!text.contains("sieve") && render(&found).contains("sieve"), "{text}");
-    assert!(render_page(&found).contains("A TTL of at least 10m gives at most 83.00 %."));
+    assert!(text.contains("99 % expired, 1 % first requests") && text.contains("sieve"), "{text}");
+    assert!(!render_forecast(&found).contains("sieve"));
+    let longer = found.forecast.longer_ttl.unwrap();
+    assert_eq!((longer.ttl_seconds, longer.ratios.hit_ratio), (600, 0.83));
 }
 
 #[test]
@@ -281,8 +305,9 @@ fn the_ttl_option_is_for_objects_without_a_lifetime() {
 #[test]
 fn without_ttls_the_answer_is_an_upper_limit() {
     let text = render_forecast(&planned(&build_steady_trace(""), |_| {}));
-    assert!(skip_input(&text).starts_with("You will get a hit ratio of at most 99.00 %"), "{text}");
-    assert!(text.contains("A TTL of 1m gives at most 0.00 %, 10m gives at most 83.00 %"), "{text}");
+    let answer = text.lines().next().unwrap();
+    assert!(answer.starts_with("99 % of 100") && answer.contains("no expiry"), "{text}");
+    assert_eq!(["1m", "10m"].map(|ttl| read_cell(&text, "256 MiB", ttl)), ["0 %", "83 %"]);
 }
 
 #[test]
@@ -291,8 +316,8 @@ fn explains_a_negative_lower_limit() {
     let rows = "time,url,bytes,status\n1800000000,/a,1000,200\n1800000100,/a,900,206\n\
                 1800000200,/a,1000,200\n";
     let plan = planned(rows, |options| options.ttl = Some(Duration::from_secs(1)));
-    let text = render_forecast(&plan);
-    assert!(text.contains("(-3.45 % to") && text.contains("Below 0 %"), "{text}");
+    let text = render(&plan);
+    assert!(text.contains("-3 % to") && text.contains("more bytes than clients read"), "{text}");
 }
 
 #[test]
@@ -302,9 +327,13 @@ fn advises_more_memory_if_objects_are_evicted() {
         options.memory = vec![MemorySize::Amount(10), MemorySize::Amount(5)];
         options.policies = vec!["lru".parse().unwrap()];
     });
-    let text = render_forecast(&found);
-    assert!(text.contains("More memory (20B) gives at most 80.00 %.\n"), "{text}");
-    assert!(text.contains("origin: 80.00 % evicted, 20.00 % first requests."), "{text}");
+    let text = render(&found);
+    assert_eq!(
+        found.forecast.more_memory.map(|more| (more.memory, more.ratios.hit_ratio)),
+        Some((20, 0.8))
+    );
+    assert!(text.contains("1 MiB, for 80 %"), "{text}");
+    assert!(text.contains("80 % evicted, 20 % first requests."), "{text}");
 }
 
 #[test]
@@ -341,7 +370,7 @@ fn refuses_a_ttl_for_a_trace_without_times() {
     let file = folder.path().join("t.csv");
     std::fs::write(&file, "key\n1\n1\n").unwrap();
     let options = Options { ttl: Some(Duration::from_secs(60)), ..options(file) };
-    let error = plan_capacity(&options).unwrap_err().to_string();
+    let error = plan_capacity(&options, &drop).unwrap_err().to_string();
     assert!(error.starts_with("--ttl needs the time of each request: "), "{error}");
     assert!(error.ends_with("t.csv:2: there is no time (t)"), "{error}");
 }
@@ -357,12 +386,6 @@ fn commas_in_numbers_are_not_taken_for_lists() {
         let list: MemoryList = text.parse().unwrap();
         assert_eq!((list.sizes.len(), list.ambiguity.is_some()), (2, is_ambiguous), "{text}");
     }
-}
-
-/// The text after the paragraph on what was read.
-fn skip_input(text: &str) -> &str {
-    assert!(text.starts_with("read "), "{text}");
-    text.split_once("\n\n").unwrap().1
 }
 
 #[test]
@@ -432,8 +455,7 @@ fn a_plan_is_compared_with_the_hits_in_its_log() {
             (Some(logged), min),
             "{text}"
         );
-        let lines: Vec<&str> = skip_input(&text).lines().collect();
-        assert_eq!(lines[1].starts_with("WARNING: The log itself"), cause.is_some(), "{text}");
-        assert!(lines[2].contains(cause.unwrap_or_default()), "{text}");
+        assert_eq!(text.contains("The log itself"), cause.is_some(), "{text}");
+        assert!(text.replace("\n  ", " ").contains(cause.unwrap_or_default()), "{text}");
     }
 }

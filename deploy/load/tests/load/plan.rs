@@ -7,7 +7,7 @@ use std::num::NonZeroU8;
 use std::path::PathBuf;
 
 use meridian_load::plan::results::{HitRatios, Plan};
-use meridian_load::plan::{MAX_REQUESTS, MemorySize, Options, plan_capacity};
+use meridian_load::plan::{MAX_REQUESTS, MemorySize, Options, Scope, plan_capacity};
 use meridian_load::policies::Policy;
 use meridian_load::region_shares::RegionShares;
 
@@ -24,7 +24,8 @@ fn options(trace: PathBuf, policies: &[Policy], memory: &[u64]) -> Options {
         traces: vec![trace],
         policies: policies.to_vec(),
         memory: memory.iter().copied().map(MemorySize::Amount).collect(),
-        goal: 0.5,
+        goal: Some(0.5),
+        scope: Scope::Json,
         shares: RegionShares::default(),
         edges: NonZeroU8::MIN,
         shield: None,
@@ -92,7 +93,8 @@ const NEAR: f64 = 0.0005;
 fn lru_sieve_and_the_bound_match_the_reference() {
     for (name, memory, lru, sieve, bound) in SIZED {
         let Some(file) = trace(name) else { return };
-        let plan = plan_capacity(&options(file, &[Policy::Lru, Policy::Sieve], &[memory])).unwrap();
+        let plan =
+            plan_capacity(&options(file, &[Policy::Lru, Policy::Sieve], &[memory]), &drop).unwrap();
         for (policy, want) in [("lru", lru), ("sieve", sieve), ("bound", bound)] {
             let found = missed(&plan, policy, memory);
             let off = (found.0 - want.0).abs().max((found.1 - want.1).abs());
@@ -113,7 +115,7 @@ const BY_SIZE: [(&str, u64, (f64, f64)); 4] = [
 fn gdsf_rejects_objects_with_low_scores() {
     for (name, memory, want) in BY_SIZE {
         let Some(file) = trace(name) else { return };
-        let plan = plan_capacity(&options(file, &[Policy::Gdsf], &[memory])).unwrap();
+        let plan = plan_capacity(&options(file, &[Policy::Gdsf], &[memory]), &drop).unwrap();
         let found = missed(&plan, "gdsf", memory);
         let off = (found.0 - want.0).abs().max((found.1 - want.1).abs());
         assert!(off < NEAR, "{name}, {memory}: {found:?}, not {want:?}");
@@ -131,8 +133,8 @@ const UNSIZED: [(u64, [f64; 5]); 3] = [
 fn predictions_match_for_objects_of_equal_size() {
     let Some(file) = trace("web12.csv") else { return };
     let policies = [Policy::Lru, Policy::Sieve, Policy::S3Fifo, Policy::WTinyLfu];
-    let plan =
-        plan_capacity(&options(file, &policies, &UNSIZED.map(|(memory, _)| memory))).unwrap();
+    let plan = plan_capacity(&options(file, &policies, &UNSIZED.map(|(memory, _)| memory)), &drop)
+        .unwrap();
     // Papers and programs interpret the last two policies differently.
     let near =
         [("lru", NEAR), ("sieve", NEAR), ("s3-fifo", 0.01), ("w-tiny-lfu", 0.03), ("bound", NEAR)];
@@ -150,7 +152,8 @@ fn samples_are_close_to_the_whole_trace() {
     let memory = [688, 1_376, 3_439];
     let whole = options(file, &[Policy::Lru, Policy::S3Fifo], &memory);
     let part = Options { max_requests: 30_000, ..whole.clone() };
-    let (whole, part) = (plan_capacity(&whole).unwrap(), plan_capacity(&part).unwrap());
+    let (whole, part) =
+        (plan_capacity(&whole, &drop).unwrap(), plan_capacity(&part, &drop).unwrap());
     assert!(part.sampled.unwrap() <= 0.5 && whole.sampled.is_none());
     for policy in ["lru", "s3-fifo", "bound"] {
         for memory in memory {

@@ -13,11 +13,10 @@ use meridian_load::policies::Policy;
 use meridian_load::progress::{NoProgress, Progress};
 use meridian_load::report::CountedBy;
 use meridian_load::run::run;
-use meridian_load::table::render;
 use tokio_util::sync::CancellationToken;
 
 use crate::run::server::Server;
-use crate::run::setting::{filter_notes, finish, numbered, options, region, trace};
+use crate::run::setting::{filter_notes, finish, numbered, options, region, render, trace};
 
 mod pacing;
 mod server;
@@ -60,7 +59,9 @@ async fn measured_values_equal_those_of_the_servers() {
     assert_eq!((fra.asked(), iad.asked()), (200, 100));
     let text = render(&report);
     assert!(
-        text.contains("fra          200       0  90.00 %   90.00 %  90.00 %          20"),
+        Vec::from_iter(text.split_whitespace())
+            .join(" ")
+            .contains("fra 200 0 90.00 % 90.00 % 90.00 %"),
         "{text}"
     );
 }
@@ -79,7 +80,7 @@ async fn a_path_uses_one_edge_of_a_region() {
     assert!(one.stored().is_disjoint(&two.stored()) && distinct.iter().all(|count| *count > 40));
     assert_eq!(fra.figures.bytes, 2_000 * 100);
     let text = render(&report);
-    assert!(text.contains("\n  fra-2 "), "{text}");
+    assert!(text.contains("\n    fra-2 "), "{text}");
 }
 
 #[tokio::test]
@@ -116,7 +117,10 @@ async fn counts_errors_by_kind() {
     assert_eq!(errors, want);
     assert_eq!((report.total.requests, report.total.served, report.total.bytes), (7, 2, 4));
     let text = render(&report);
-    assert!(text.contains("1 broken, 1 status-404, 2 status-502, 1 wrong-size"), "{text}");
+    assert!(text.starts_with("5 of "), "failures are the answer: {text}");
+    for errors in ["1 broken", "1 status-404", "2 status-502", "1 wrong-size"] {
+        assert!(text.contains(errors), "{text}");
+    }
 
     // Separately, because a timeout that must fire could also hit the requests above.
     options.workload = trace(&folder, "key,size\n/silent,\n");
@@ -141,7 +145,7 @@ async fn errors_are_not_hits() {
     assert_eq!((total.answered, total.refused, total.relayed), (10, 6, 0));
     assert_eq!((total.hit_ratio, total.claimed_hit_ratio), (Some(0.5), Some(0.5)), "not 80 %");
     assert!(report.notes.iter().any(|note| note.starts_with("6 of 10 requests failed")));
-    assert!(render(&report).contains("such as: status-502 /status/502"));
+    assert!(render(&report).contains("status-502, such as /status/502"));
 }
 
 /// Resets a server after 150 requests.

@@ -5,18 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::uri::{Authority, PathAndQuery};
+use indicatif::ProgressBar;
 use meridian_config::edge::{RangeFill, Site};
 use meridian_config::load::load_site;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_edge::{CachePrediction, SiteModel};
 use meridian_load::plan::caching::{Caching, SiteRules};
 use meridian_load::plan::results::{Plan, Unit};
-use meridian_load::plan::{MemoryList, MemorySize, Options, plan_capacity};
+use meridian_load::plan::{MemoryList, MemorySize, Options, Scope, plan_capacity};
 use meridian_load::policies::Policy;
 use meridian_load::slices::Slicing;
 
 use crate::cli::load::LoadPlanArgs;
 use crate::error::CommandError;
+
+/// The default of `--hit-ratio`.
+const DEFAULT_GOAL: f64 = 0.9;
 
 /// Runs the simulations that the output needs.
 pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
@@ -26,11 +30,19 @@ pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
     let join = |lists: &[MemoryList]| -> Vec<MemorySize> {
         lists.iter().flat_map(|list| list.sizes.iter().copied()).collect()
     };
-    let result = plan_capacity(&Options {
+    let scope = if args.json {
+        Scope::Json
+    } else if needs_policies || args.details || args.hit_ratio.is_some() {
+        Scope::Details
+    } else {
+        Scope::Answer
+    };
+    let options = Options {
         traces: args.trace.clone(),
         policies: if needs_policies { args.policy.clone() } else { vec![Policy::Meridian] },
         memory: join(&args.memory),
-        goal: args.hit_ratio,
+        goal: args.hit_ratio.or(args.json.then_some(DEFAULT_GOAL)),
+        scope,
         shares: args.regions.clone().unwrap_or_default(),
         edges: args.edges,
         shield: args.shield,
@@ -40,7 +52,12 @@ pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
         max_requests: args.most.get(),
         ttl: args.ttl.map(HumanDuration::get),
         site: site.map(|site| -> Arc<dyn SiteRules> { Arc::new(site) }),
-    })?;
+    };
+    let spinner = ProgressBar::new_spinner(); // hidden unless standard error is a terminal
+    spinner.enable_steady_tick(Duration::from_millis(100));
+    let result = plan_capacity(&options, &|step| spinner.set_message(step));
+    spinner.finish_and_clear();
+    let result = result?;
     // `50,100` is a plausible list of object counts, but not of bytes.
     let ambiguity = args.memory.iter().chain(&args.disk).find_map(|list| list.ambiguity.clone());
     match ambiguity.filter(|_| result.unit == Unit::Bytes) {

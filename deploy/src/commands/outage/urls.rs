@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use meridian_console::outage::{UrlList, WeightedUrl};
-use meridian_load::table::render_input;
+use meridian_load::document::wrap_lines;
 use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::Reader;
@@ -72,7 +72,7 @@ fn read_trace(file: &Path) -> Result<UrlList, TraceError> {
     if requests == 0 {
         return Err(reader.no_requests_error());
     }
-    print_notice(render_input(&reader.summarize().describe()).trim_end());
+    print_notice(wrap_lines(&reader.summarize().describe(), "").trim_end());
     if !reader.has_several_hosts() {
         // The site may run under another name here.
         for (url, requests) in std::mem::take(&mut counts) {

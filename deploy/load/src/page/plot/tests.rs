@@ -51,7 +51,7 @@ fn lost(frame: &PlotLayout, texts: &[&Label]) -> Vec<String> {
 fn names_of_similar_lines_are_apart() {
     let ends = [94.1, 94.2, 94.2, 94.3, 94.3, 94.3, 94.4, 94.4, 94.4];
     let lines = ends.map(|end| line("w-tiny-lfu", &[10.0, end])).to_vec();
-    let frame = plot(lines, Vec::new(), Scale::Linear(100.0)).compute_layout();
+    let frame = plot(lines, Vec::new(), Scale::Linear(100.0)).compute_layout(super::MIN_HEIGHT);
     assert_eq!(lost(&frame, &texts(&frame)), Vec::<String>::new());
 
     // Names right at the ends of their lines would overlap, and this is noticed.
@@ -63,7 +63,8 @@ fn names_of_similar_lines_are_apart() {
 #[test]
 fn a_late_mark_stays_within_the_plot() {
     let marks = vec![(55.0, "recovered".to_owned()), (59.0, "after".to_owned())];
-    let frame = plot(vec![line("", &[1.0])], marks, Scale::Linear(1.0)).compute_layout();
+    let frame =
+        plot(vec![line("", &[1.0])], marks, Scale::Linear(1.0)).compute_layout(super::MIN_HEIGHT);
     assert_eq!(lost(&frame, &texts(&frame)), Vec::<String>::new());
 
     let beyond = frame.marks.iter().map(|mark| Label { share: 0.99, shift: 3.0, ..mark.clone() });
@@ -76,7 +77,7 @@ fn a_late_mark_stays_within_the_plot() {
 fn a_point_beyond_the_axis_stays_within_the_plot() {
     let mut plot = plot(Vec::new(), Vec::new(), Scale::Linear(1.0));
     plot.dot = Some(((600.0, 0.5), "measured".to_owned()));
-    let frame = plot.compute_layout();
+    let frame = plot.compute_layout(super::MIN_HEIGHT);
     assert_eq!(lost(&frame, &texts(&frame)), Vec::<String>::new());
 }
 
@@ -112,7 +113,7 @@ proptest! {
         let mut plot = plot(lines, marks, up);
         plot.x_axis.0 = across;
         plot.dot = dot.map(|at| (at, "measured".to_owned()));
-        let frame = plot.compute_layout();
+        let frame = plot.compute_layout(super::MIN_HEIGHT);
         prop_assert!(frame.margins.1 >= RIGHT_MARGIN.min(LEADER_LENGTH));
         prop_assert_eq!(lost(&frame, &texts(&frame)), Vec::<String>::new());
     }

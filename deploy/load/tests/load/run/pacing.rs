@@ -3,12 +3,12 @@
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
 
-use meridian_load::compare::{self, compare};
+use meridian_load::compare::{compare, describe_comparison};
 use meridian_load::mix::RequestMix;
 use meridian_load::options::{CacheSettings, OriginStatsUrl, Pacing, Protocol};
 use meridian_load::policies::Policy;
 use meridian_load::predict::{Cause, CauseCount};
-use meridian_load::report::page::render_page;
+use meridian_load::report::document::describe_run;
 
 use crate::run::server::Server;
 use crate::run::setting::{filter_notes, finish, numbered, options, region, trace};
@@ -25,6 +25,21 @@ async fn open_loops_keep_their_schedule() {
     assert_eq!((report.total.requests, report.total.failed()), (300, 0));
     assert!(report.duration_seconds > 0.2, "{} s", report.duration_seconds);
     assert!(report.pace.contains("open loop, 1000 requests/s"), "{}", report.pace);
+}
+
+#[tokio::test]
+async fn a_duration_ends_the_run_and_waits_for_slow_responses() {
+    // Longer than a stopped run waits.
+    let fra = Server::slow("fra-1", Duration::from_millis(1_500)).await;
+    let folder = tempfile::tempdir().unwrap();
+    let workload = trace(&folder, "t,key\n0,1\n0,2\n86400,3\n");
+    let mut options = options(vec![region("fra", &[&fra])], workload);
+    options.pacing = Pacing::Trace { speed: 1.0 };
+    options.duration = Some(Duration::from_millis(200));
+
+    let report = finish(options).await;
+
+    assert_eq!((report.total.requests, report.total.served, report.stopped), (2, 2, false));
 }
 
 #[tokio::test]
@@ -166,7 +181,7 @@ async fn reports_can_be_shown_and_compared() {
     options.seed = 2;
     let after = finish(options).await;
 
-    let page = render_page(&before);
+    let page = describe_run(&before).render_html();
     assert!(page.contains(">measured</text>") && page.contains("<polyline"), "{page}");
     for outside in ["<script", "<link", "src=", "@import", "url("] {
         assert!(!page.contains(outside), "{outside} in {page}");
@@ -175,6 +190,7 @@ async fn reports_can_be_shown_and_compared() {
     assert_eq!(comparison.notes, ["the seeds differ"]);
     let row = comparison.rows.iter().find(|row| row.figure == "hit ratio, measured").unwrap();
     assert_eq!((row.before, row.after), (Some(1.0 - 2.0 / 3.0), Some(1.0)));
-    let text = compare::render(&comparison);
+    let text = describe_comparison(&before, &after).render_text(false);
+    assert!(text.lines().next().unwrap().contains("33 % to 100 %"), "{text}");
     assert!(text.contains("33.33 %  100.00 %  +66.67 points"), "{text}");
 }

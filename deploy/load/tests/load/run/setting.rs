@@ -11,8 +11,8 @@ use meridian_load::options::{
 use meridian_load::progress::NoProgress;
 use meridian_load::region_shares::RegionShares;
 use meridian_load::report::Report;
+use meridian_load::report::document::describe_run;
 use meridian_load::run::run;
-use meridian_load::table::render;
 use tokio_util::sync::CancellationToken;
 
 use crate::run::server::Server;
@@ -39,6 +39,8 @@ pub(crate) fn options(regions: Vec<RegionTarget>, workload: Workload) -> Options
         workload,
         mix: RequestMix::default(),
         requests: None,
+        duration: None,
+        compares_policies: true,
         warm_up: 0,
         pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },
         protocol: Protocol::Http1,
@@ -59,6 +61,10 @@ pub(crate) fn numbered(count: u64, sizes: &str) -> Workload {
     let count = NonZeroU64::new(count).unwrap();
     let objects = Objects::Numbered { count, sizes: Some(sizes.parse().unwrap()) };
     Workload::Zipf { objects, alpha: "0.9".parse().unwrap() }
+}
+
+pub(crate) fn render(report: &Report) -> String {
+    describe_run(report).render_text(true)
 }
 
 pub(crate) async fn finish(options: Options) -> Report {

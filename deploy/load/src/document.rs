@@ -1,0 +1,163 @@
+//! What a plan, a load test or a comparison says, as text or as an HTML page.
+//!
+//! # Invariants
+//! - Both forms have the same order: the answer, what to do, the evidence, doubts, details.
+
+use crate::columns::{Align, align_columns};
+use crate::page::plot::{Plot, render_chart, render_plots};
+use crate::page::{escape_html, render_paragraphs, render_section, render_shell, render_table};
+
+/// Max width of a sentence in the terminal.
+const MAX_WIDTH: usize = 100;
+
+/// A report for people.
+#[derive(Debug, Default)]
+pub struct Document {
+    /// The kind of report, and its input.
+    pub(crate) title: String,
+    /// The result, in one sentence.
+    pub(crate) answer: String,
+    pub(crate) advice: Vec<String>,
+    /// Values with their captions, which only the page shows.
+    pub(crate) figures: Vec<(String, String)>,
+    pub(crate) plots: Vec<Plot<'static>>,
+    pub(crate) sections: Vec<Section>,
+    /// Only those that this input raises.
+    pub(crate) doubts: Vec<String>,
+    /// Printed with `--details`, and folded away on the page.
+    pub(crate) details: Vec<Section>,
+}
+
+/// A title over sentences, a table or plots.
+#[derive(Debug, Default)]
+pub(crate) struct Section {
+    pub(crate) title: String,
+    pub(crate) lines: Vec<String>,
+    /// The first row is the header.
+    pub(crate) rows: Vec<Vec<String>>,
+    pub(crate) plots: Vec<Plot<'static>>,
+}
+
+impl Section {
+    pub(crate) fn from_lines(title: &str, lines: Vec<String>) -> Self {
+        Self { title: title.to_owned(), lines, ..Self::default() }
+    }
+
+    pub(crate) fn from_rows(title: &str, header: &[&str], mut rows: Vec<Vec<String>>) -> Self {
+        rows.insert(0, header.iter().map(|name| (*name).to_owned()).collect());
+        Self { title: title.to_owned(), rows, ..Self::default() }
+    }
+
+    fn has_content(&self) -> bool {
+        !self.lines.is_empty() || self.rows.len() > 1
+    }
+
+    fn render_text(&self) -> String {
+        let mut columns = vec![Align::Left];
+        columns.resize(self.rows.first().map_or(0, Vec::len), Align::Right);
+        let mut text = format!("\n{}\n{}", self.title, wrap_lines(&self.lines, "  "));
+        for row in align_columns(&self.rows, &columns).lines() {
+            text += &format!("  {row}\n");
+        }
+        text
+    }
+
+    fn render_html(&self) -> String {
+        render_paragraphs(&self.lines) + &render_table(1, &self.rows) + &render_plots(&self.plots)
+    }
+}
+
+impl Document {
+    /// The text for a terminal, ending with a line break.
+    pub fn render_text(&self, shows_details: bool) -> String {
+        let mut text = format!("{}\n{}", self.answer, wrap_lines(&self.advice, "  "));
+        text.extend(self.sections.iter().map(Section::render_text));
+        if !self.doubts.is_empty() {
+            text += &format!("\n{}", wrap_lines(&self.doubts, ""));
+        }
+        if shows_details {
+            let details = self.details.iter().filter(|section| section.has_content());
+            text.extend(details.map(Section::render_text));
+        }
+        text
+    }
+
+    /// A complete HTML page.
+    pub fn render_html(&self) -> String {
+        let [title, answer] = [&self.title, &self.answer].map(|text| escape_html(text));
+        let mut body = format!(
+            "<main class=\"report\"><p class=\"subject\"><b>Meridian</b> {title}</p>\
+             <h1>{answer}</h1>\n<div class=\"figures\">"
+        );
+        for (value, caption) in &self.figures {
+            body += &format!("<p><b>{}</b>{}</p>", escape_html(value), escape_html(caption));
+        }
+        body += &format!("</div>\n<div class=\"advice\">{}</div>", render_paragraphs(&self.advice));
+        body += &match self.plots.as_slice() {
+            [only] => render_chart(only),
+            several => render_plots(several),
+        };
+        for section in &self.sections {
+            body += &render_section(&section.title, &section.render_html());
+        }
+        body += &format!("<div class=\"doubts\">{}</div>\n", render_paragraphs(&self.doubts));
+        for section in self.details.iter().filter(|section| section.has_content()) {
+            let title = escape_html(&section.title);
+            let content = section.render_html();
+            body += &format!("<details><summary>{title}</summary>{content}</details>\n");
+        }
+        render_shell(&self.title, &(body + "</main>"))
+    }
+}
+
+/// Breaks long lines at spaces, except inside a `command`.
+pub fn wrap_lines(lines: &[String], indent: &str) -> String {
+    let mut text = String::new();
+    for sentence in lines {
+        let mut is_quoted = false;
+        let words = sentence.split(|letter| {
+            is_quoted ^= letter == '`';
+            letter == ' ' && !is_quoted
+        });
+        let mut line = indent.to_owned();
+        for (index, word) in words.enumerate() {
+            if index > 0 && line.len() + word.len() > MAX_WIDTH {
+                text.extend([line.trim_end(), "\n"]);
+                line = format!("{indent}  ");
+            }
+            line.extend([word, " "]);
+        }
+        text.extend([line.trim_end(), "\n"]);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_text_of_a_page_is_escaped() {
+        let text = || "<x>".to_owned();
+        let section = || Section::from_lines("<x>", vec![text()]);
+        let document = Document {
+            title: text(),
+            answer: text(),
+            advice: vec![text()],
+            figures: vec![(text(), text())],
+            plots: Vec::new(),
+            sections: vec![section()],
+            doubts: vec![text()],
+            details: vec![section()],
+        };
+        let page = document.render_html();
+        assert_eq!((page.matches("&lt;x&gt;").count(), page.contains("<x>")), (11, false));
+    }
+
+    #[test]
+    fn a_command_stays_on_one_line() {
+        let start = "a".repeat(95);
+        let text = wrap_lines(&[format!("{start} `b c d` e")], "");
+        assert_eq!(text, format!("{start}\n  `b c d` e\n"));
+    }
+}
