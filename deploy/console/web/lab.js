@@ -13,15 +13,15 @@ const MOST = 60; // requests that are drawn of half a second
 
 const cities = () => (live.cluster?.regions ?? []).slice(0, 3).map(({ region: id, city: name }) => ({ id, name }));
 const EXPERIMENTS = {
-  cap: { link: "Cut off", title: "Cut off, what should a replica say?", columns: ["CP", "AP"], lines: cities,
-    text: "It cannot know whether its value is still the newest. It may refuse, or answer with what it has.",
+  cap: { link: "CAP", title: "CAP theorem: refuse or answer?", columns: ["CP", "AP"], lines: cities,
+    text: "A replica that is cut off cannot know whether its value is still the newest. It may refuse, or answer with what it has.",
     ways: ["A replica that is cut off", ["cp", "Refuses (CP)"], ["ap", "Answers (AP)"]] },
-  copies: { link: "Old copies", title: "The fix is out. Who sees it?", columns: ["Found"], lines: cities,
+  copies: { link: "Cache busting", title: "Cache busting: who sees the fix?", columns: ["Found"], lines: cities,
     text: "Each region keeps a copy of the page, which may be old for a minute. A purge removes the copies." },
-  orders: { link: "Ordered twice", title: "No reply. Order again?", columns: ["Found"],
+  orders: { link: "Idempotency", title: "Idempotency: is a retry safe?", columns: ["Found"],
     lines: () => ["Client", "Edge", "Order book"].map((name) => ({ id: name, name })),
     text: "A lost reply looks like a lost order. With an idempotency key it does no harm to order again." },
-  breaker: { link: "Failing origin", title: "Slow is worse than dead", columns: ["Breaker", "Retries", "No limit"], lines: () => [],
+  breaker: { link: "Circuit breaker", title: "Circuit breaker: wait or fail fast?", columns: ["Breaker", "Retries", "No limit"], lines: () => [],
     text: "Clients keep requesting new pages. Once the circuit breaker is open, no client waits for the origin. Unlimited retries overload a failing origin.",
     ways: ["The edge has", ["breaker", "A breaker"], ["retries", "Few retries"], ["storm", "No limit"]] },
 };

@@ -27,7 +27,7 @@ export function lifelines(lines, { wall = false, look = () => {} } = {}) {
   element.style.setProperty("--columns", `var(--time) repeat(${last}, minmax(0, 1fr)) ${wall ? "var(--wall)" : ""} minmax(0, 1fr)`);
 
   const arrow = ({ from, to, stopped }) => {
-    const [a, b] = [column[from], stopped ? barrier : column[to]];
+    const [a, b] = [column[from], stopped && wall ? barrier : column[to]];
     return put(h("i", { class: `arrow${b < a ? " back" : ""}${stopped ? " stopped" : ""}` }), Math.min(a, b), Math.max(a, b));
   };
   const lives = () => lines.map(({ id }) => put(h("i", { class: "life" }), column[id]));

@@ -169,21 +169,24 @@ async function orders (place) {
   await screen.press('Start')
   claim('the book is open', await said(screen, 'the order book is open', STARTS), await screen.text())
   const before = await count()
-  await screen.press('with one key')
-  claim('with a key there is one order', await said(screen, '1 new order\n') && await count() === before + 1, await screen.text())
+  await screen.press('with an idempotency key')
+  claim('with a key there is one order', await said(screen, '1 order\nthe client gets') && await count() === before + 1, await screen.text())
   await screen.press('without a key')
-  claim('without one there are two', await said(screen, '2 new orders instead of one') && await count() === before + 3, await screen.text())
+  claim('without one there are two', await said(screen, '2 orders instead of 1') && await count() === before + 3, await screen.text())
+  const lost = await screen.see("[...document.querySelectorAll('.arrow.back.stopped')].filter(one => one.offsetWidth > 20).length")
+  claim('both lost replies are drawn', lost === 2, lost)
+  claim('the duplicate is marked as a failure', await screen.becomes("document.querySelector('.notes .fail')?.innerText.startsWith('2 orders')"), await screen.text())
   await screen.press('with the same key')
   claim('another order with the same key is refused', await said(screen, '422 idempotency_mismatch') && await count() === before + 3, await screen.text())
   claim('the verdict: once', await eventually(async () => await note(screen, 'Verdict') === 'with a key: once'), await screen.text())
 
   // Again by digits, while the origin is killed: it comes back with its book.
   process.kill(read().origins[0].pid, 'SIGKILL')
-  await digit(screen, 1)
-  claim('by a digit, and with a killed origin: one order', await twice(screen, '1 new order\n', RETURNS), await screen.text())
-  claim('as its book says', await count() === before + 4, await count())
   await digit(screen, 2)
-  claim('two without a key', await twice(screen, '2 new orders instead of one') && await count() === before + 6, await screen.text())
+  claim('by a digit, and with a killed origin: one order', await twice(screen, '1 order\nthe client gets', RETURNS), await screen.text())
+  claim('as its book says', await count() === before + 4, await count())
+  await digit(screen, 1)
+  claim('two without a key', await twice(screen, '2 orders instead of 1') && await count() === before + 6, await screen.text())
   await digit(screen, 3)
   claim('none for another order', await twice(screen, '422 idempotency_mismatch') && await count() === before + 6, await screen.text())
   claim('the verdict is still: once', await eventually(async () => await note(screen, 'Verdict') === 'with a key: once'), await screen.text())
@@ -274,8 +277,8 @@ export const LAB = [
   ['lab: cut off, refuses', refuses],
   ['lab: sick origin', sick],
   ['lab: retry storm', storm],
-  ['lab: old copies', copies],
-  ['lab: ordered twice', orders]
+  ['lab: cache busting', copies],
+  ['lab: idempotency', orders]
 ]
 
 // Before a cluster whose replicas answer for themselves.

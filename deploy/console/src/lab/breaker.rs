@@ -1,5 +1,5 @@
-//! *Sick origin*: a slow origin is worse than a dead one. Clients keep requesting uncached pages; a
-//! circuit breaker ends their wait, and unlimited retries become a storm.
+//! *Circuit breaker*: a slow origin is worse than a dead one. Clients keep requesting uncached
+//! pages; the breaker ends their wait, and unlimited retries become a storm.
 //!
 //! - `traffic` the clients · `history` their results, and the findings derived from them
 //!

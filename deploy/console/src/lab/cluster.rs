@@ -52,6 +52,8 @@ pub(crate) struct NodeResponse {
     pub(crate) etag: Option<String>,
     pub(crate) consistency: String,
     pub(crate) cache_status: String,
+    /// Whether this repeats the response to an earlier request with the same idempotency key.
+    pub(crate) is_replayed: bool,
     pub(crate) elapsed: Duration,
 }
 
@@ -69,6 +71,7 @@ impl NodeResponse {
             text: String::from_utf8_lossy(response.body()).trim().to_owned(),
             etag: Some(header("etag")).filter(|etag| !etag.is_empty()),
             consistency: header("meridian-consistency"),
+            is_replayed: header("idempotency-replayed") == "true",
             cache_status: header("cache-status"),
             elapsed,
         }

@@ -1,4 +1,4 @@
-//! *Ordered twice*: a response is lost, and the client orders again. With an idempotency key, only
+//! *Idempotency*: a response is lost, and the client orders again. With an idempotency key, only
 //! one order is created.
 //!
 //! # Invariants
@@ -19,9 +19,7 @@ use crate::cluster::{Node, Role};
 use crate::lab::cluster::{LabCluster, NodeResponse};
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;
-use crate::lab::record::{
-    Arrow, Cell, Outcome, Participant, ParticipantState, Record, Row, Step, format_duration,
-};
+use crate::lab::record::{Arrow, Cell, Outcome, Participant, ParticipantState, Record, Row, Step};
 use crate::lab::undo::UndoAction;
 
 const ORDERS: &str = "/v1/orders";
@@ -34,11 +32,10 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
-pub(crate) const NOTES: [&str; 5] = [
-    "With a key, reply lost",
+pub(crate) const NOTES: [&str; 4] = [
     "Without a key, reply lost",
+    "With a key, reply lost",
     "The same key, another order",
-    "Intended and actual orders",
     "Verdict",
 ];
 
@@ -99,35 +96,23 @@ impl Idempotency {
         self.lose_next_response(cluster).await?;
         let key = format!("lab-{:016x}", sys::random_u64());
         self.intended += 1;
-        let (one, other) = tokio::join!(
-            self.order_with_retries(cluster, &key),
-            self.order_with_retries(cluster, &key)
-        );
+        self.add_row(record, "client", order_row(Outcome::Done, "orders a book", "with a key"));
+        // The origin may have been killed. The key makes these retries safe too.
+        let send = || self.send_order(cluster, "book", Some(&key));
+        let response =
+            poll_until(RESTART_TIMEOUT, RETRY_INTERVAL, send, NodeResponse::is_success).await;
         self.key = Some(key);
         let new = self.count_new_orders(cluster).await?;
         self.restore(cluster).await?;
-        let both_succeeded = one.is_success() && other.is_success();
-        let is_same_order = both_succeeded && order_id(&one) == order_id(&other);
-        let first = format_duration(one.elapsed);
-        let second = format_duration(other.elapsed);
-        let detail = format!(
-            "{} and {}, after {first} and {second}",
-            describe_order(&one),
-            describe_order(&other)
-        );
-        let kind = if is_same_order { Outcome::Done } else { Outcome::Refused };
-        self.add_row(
-            record,
-            "client",
-            order_row(kind, "orders twice at once, with one key", detail),
-        );
-        let title = format!("{new} new {}", if new == 1 { "order" } else { "orders" });
-        let detail = if is_same_order { "both clients know its number" } else { "" };
-        self.add_row(record, "book", Row::new(Outcome::Done, title, detail));
-        if both_succeeded || new > 1 {
-            self.passed = Some(self.passed.unwrap_or(true) && new == 1 && is_same_order);
+        if response.is_replayed {
+            self.add_lost_reply(record);
+            let row = Row::new(Outcome::Done, "sends it again", "with the same key");
+            self.add_row(record, "edge", Row { arrows: vec![Arrow::new("edge", "book")], ..row });
         }
-        let cell = Cell::verdict(new == 1, "1 order", &format!("{new} orders"));
+        if response.is_success() || new > 1 {
+            self.passed = Some(self.passed.unwrap_or(true) && new == 1);
+        }
+        let cell = self.add_result(record, new, &response);
         record.set_note("With a key, reply lost", cell);
         Ok(())
     }
@@ -139,27 +124,38 @@ impl Idempotency {
     ) -> Result<(), Problem> {
         self.lose_next_response(cluster).await?;
         self.intended += 1;
+        self.add_row(record, "client", order_row(Outcome::Done, "orders a book", "without a key"));
         let first = self.send_order(cluster, "book", None).await;
         let created = self.count_new_orders(cluster).await?;
-        let detail = if created > 0 { "the order was made" } else { "no order was made" };
-        let title = format!("orders without a key: {}", describe_order(&first));
-        let kind = if first.is_success() { Outcome::Done } else { Outcome::Refused };
-        self.add_row(record, "client", order_row(kind, title, detail));
+        if created > 0 && !first.is_success() {
+            self.add_lost_reply(record);
+        }
+        let detail = format!("after it got {}", describe_order(&first));
+        self.add_row(record, "client", order_row(Outcome::Done, "orders again", detail));
         let retried = self.send_order(cluster, "book", None).await;
         let new = created + self.count_new_orders(cluster).await?;
         self.restore(cluster).await?;
-        let title = format!("tries again: {}", describe_order(&retried));
-        self.add_row(record, "client", order_row(Outcome::Done, title, ""));
-        let title = format!("{new} new orders instead of one");
-        let kind = if new == 1 { Outcome::Done } else { Outcome::Old };
-        self.add_row(record, "book", Row::new(kind, title, ""));
-        let cell = if new == 1 {
-            Cell::success("1 order")
-        } else {
-            Cell::warning(format!("{new} orders"))
-        };
+        let cell = self.add_result(record, new, &retried);
         record.set_note("Without a key, reply lost", cell);
         Ok(())
+    }
+
+    fn add_lost_reply(&self, record: &Record) {
+        let arrows = vec![Arrow { stopped: true, ..Arrow::new("book", "edge") }];
+        let row = Row::new(Outcome::Refused, "the reply is lost", "but the order was created");
+        self.add_row(record, "book", Row { arrows, ..row });
+    }
+
+    /// Draws the last reply to an order that was created `new` times. Returns its note.
+    fn add_result(&self, record: &Record, new: u64, response: &NodeResponse) -> Cell {
+        let cell = Cell::verdict(new == 1, "1 order", &format!("{new} orders instead of 1"));
+        let detail = format!("the client gets {}", describe_order(response));
+        let mut row = Row::new(cell.kind, &cell.text, detail);
+        if response.is_success() {
+            row.arrows = vec![Arrow::new("book", "edge"), Arrow::new("edge", "client")];
+        }
+        self.add_row(record, "book", row);
+        cell
     }
 
     async fn reuse_key(&mut self, cluster: &LabCluster, record: &Record) -> Result<(), Problem> {
@@ -194,16 +190,6 @@ impl Idempotency {
         cluster.send_as_client(&self.edge, head, Some(&json!({ "item": item })), TIMEOUT).await
     }
 
-    /// Sends an order until it succeeds, as the origin may have been killed. The key makes retries
-    /// safe.
-    async fn order_with_retries(&self, cluster: &LabCluster, key: &str) -> NodeResponse {
-        let started = sys::now();
-        let send = || self.send_order(cluster, "book", Some(key));
-        let response =
-            poll_until(RESTART_TIMEOUT, RETRY_INTERVAL, send, NodeResponse::is_success).await;
-        NodeResponse { elapsed: sys::now().saturating_duration_since(started), ..response }
-    }
-
     /// Returns the number of orders created since the last call.
     async fn count_new_orders(&mut self, cluster: &LabCluster) -> Result<u64, Problem> {
         let orders = self.count_orders(cluster).await?.saturating_sub(self.baseline);
@@ -230,9 +216,9 @@ impl Idempotency {
             ..ParticipantState::default()
         };
         let heads = vec![
-            head(self.intended.to_string(), "wishes"),
+            head(self.intended.to_string(), "orders wanted"),
             head(String::new(), "retries requests with a key"),
-            head(self.orders.to_string(), "orders"),
+            head(self.orders.to_string(), "orders created"),
         ];
         record.add_row(Row { on: on.to_owned(), heads, ..row });
     }
@@ -256,8 +242,8 @@ impl Experiment for Idempotency {
     fn steps(&self) -> Vec<Step> {
         let command = "meridian demo lost-reply";
         vec![
-            Step::new("keyed", "Order twice at once, with one key", true).with_command(command),
-            Step::new("bare", "Order without a key, and again", true).with_command(command),
+            Step::new("bare", "Order without a key", true).with_command(command),
+            Step::new("keyed", "Order with an idempotency key", true).with_command(command),
             Step::new("other", "Another order with the same key", self.key.is_some()),
         ]
     }
@@ -286,8 +272,6 @@ impl Experiment for Idempotency {
                 "other" => self.reuse_key(cluster, record).await?,
                 _ => return Err(unknown_step(step)),
             }
-            let both = format!("{} and {}", self.intended, self.orders);
-            record.set_note("Intended and actual orders", Cell::success(both));
             if let Some(passed) = self.passed {
                 let yes = "with a key: once";
                 let no = "ordered twice in spite of the key";

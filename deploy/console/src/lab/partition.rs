@@ -1,4 +1,4 @@
-//! *Cut off*: a replica that cannot reach the others either rejects calls (CP), or serves its local
+//! *CAP*: a replica that cannot reach the others either rejects calls (CP), or serves its local
 //! state (AP).
 //!
 //! # Invariants

@@ -1,4 +1,4 @@
-//! *Old copies*: a fix is deployed, and users still see the old page until a purge or a new name.
+//! *Cache busting*: a fix is deployed, and users see the old page until a purge or a new name.
 //!
 //! It runs on a private cluster, whose site is one page that this experiment writes.
 //!

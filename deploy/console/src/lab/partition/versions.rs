@@ -1,4 +1,4 @@
-//! Parses, compares and formats the register values of *Cut off*: `v1`, `v2` and so on.
+//! Parses, compares and formats the register values of *CAP*: `v1`, `v2` and so on.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
