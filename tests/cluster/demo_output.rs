@@ -1,6 +1,7 @@
 //! The rules for what any demo prints.
 
 const MAX_WIDTH: usize = 100;
+const MAX_LINES: usize = 24;
 const MAX_COLUMNS: usize = 7;
 
 /// Whether `cell` joins a result and a measurement, like `never, 474.6 ms`.
@@ -22,17 +23,20 @@ pub(crate) fn find_bad_line(text: &str) -> Option<String> {
     })
 }
 
-/// Whether the last paragraph is one sentence, other than the count of claims.
-fn ends_with_lesson(text: &str) -> bool {
-    let last = text.trim_end().rsplit("\n\n").next().unwrap();
-    last.starts_with(char::is_uppercase)
-        && last.ends_with('.')
-        && !["\n", ". ", "claims"].iter().any(|part| last.contains(part))
+/// Whether the first line is a whole sentence with a figure, and the next step follows soon.
+fn starts_with_answer(text: &str) -> bool {
+    let first = text.lines().next().unwrap();
+    first.contains(|c: char| c.is_ascii_digit())
+        && first.ends_with('.')
+        && text.lines().take(5).any(|line| line.starts_with("Next: "))
 }
 
+/// `text` may begin with the steps, as on standard error with `--json`.
 pub(crate) fn assert_readable(text: &str) {
     assert_eq!(find_bad_line(text), None, "{text}");
-    assert!(ends_with_lesson(text), "no closing sentence: {text}");
+    let result: Vec<_> = text.lines().skip_while(|line| line.starts_with('[')).collect();
+    assert!(result.len() <= MAX_LINES, "too long: {text}");
+    assert!(starts_with_answer(&result.join("\n")), "no answer: {text}");
 }
 
 #[test]
@@ -40,7 +44,7 @@ fn each_rule_catches_its_violation() {
     for line in [&"x".repeat(101), &"1  ".repeat(8), "purge  never, 474.6 ms", "missing: {\"a\"}"] {
         assert!(find_bad_line(line).is_some(), "{line}");
     }
-    for end in ["All claims hold.", "One. Two.", "ok  errors  0"] {
-        assert!(!ends_with_lesson(&format!("A step.\n\n{end}\n")), "{end}");
+    for text in ["All is well.\nNext: go.", "errors  0\nNext: go.", "3 of 4 were served."] {
+        assert!(!starts_with_answer(text), "{text}");
     }
 }

@@ -31,7 +31,11 @@ async fn run_demo(url: &str, options: &[&str]) -> (ProcessOutput, String) {
     let ended = Process::run(&[&command, rate, options].concat()).await;
     if ended.status.success() && !options.contains(&"--json") {
         assert_eq!(find_bad_line(&ended.stderr), None);
-        assert_readable(&ended.stdout);
+        if options.contains(&"--details") {
+            assert_eq!(find_bad_line(&ended.stdout), None);
+        } else {
+            assert_readable(&ended.stdout);
+        }
     }
     (ended, fs::read_to_string(&file).unwrap_or_default())
 }
@@ -118,6 +122,11 @@ async fn measures_each_url_and_what_last_resort_saves() {
         assert!(ended.stdout.contains(text) && page.contains(text), "{text}: {ended:?}");
     }
     assert!(page.contains("&lt;script&gt;") && !page.contains("<script"), "{page}");
+
+    let (ended, _) = run_demo(&format_url(&origin), &["--details"]).await;
+    for text in ["/fresh", "/bare", "/private", "/cookie", "set_cookie"] {
+        assert!(ended.stdout.contains(text), "{text}: {ended:?}");
+    }
 }
 
 #[tokio::test]

@@ -61,6 +61,7 @@ async fn holds(name: &str) -> Value {
     assert!(claims(&document, "ok").len() >= 3, "{document}");
     assert!(ended.stderr.contains('['), "it narrates beside the document: {ended:?}");
     assert_readable(&ended.stderr);
+    assert!(!ended.stderr.contains("verdict"), "checks that pass are not printed: {ended:?}");
     document
 }
 
@@ -91,6 +92,25 @@ async fn demo_retry_storm() {
 #[tokio::test]
 async fn demo_herd() {
     holds("herd").await;
+}
+
+/// The numbers in each line of `text` that contains `label`.
+fn find_numbers(text: &str, label: &str) -> Vec<Vec<u64>> {
+    let lines = text.lines().filter(|line| line.contains(label));
+    lines
+        .map(|line| line.split([' ', '.']).filter_map(|word| word.parse().ok()).collect())
+        .collect()
+}
+
+/// 200 clients at two edges: the origin gets a request from each edge, or from each client.
+#[tokio::test]
+async fn compares_runs_with_and_without_the_protection() {
+    let ended = play(&["herd", "--seconds", "1", "--details"]).await;
+    assert_eq!(ended.status.code(), Some(0), "only the first run is checked: {ended:?}");
+    assert_readable(&ended.stdout);
+    assert_eq!(find_numbers(&ended.stdout, "")[..2], [[2, 200], [200, 200]], "{ended:?}");
+    let rows = find_numbers(&ended.stdout, "requests that reached the origin");
+    assert_eq!(rows, [[2, 200], [2, 200], [2, 2], [2, 2]], "two phases, two checks: {ended:?}");
 }
 
 #[tokio::test]
@@ -140,11 +160,8 @@ async fn demo_restart() {
 
 #[tokio::test]
 async fn demo_replace() {
-    let ended = play(&["replace", "--seconds", "1"]).await;
-    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
-    assert!(ended.stdout.contains("40 of 40 pages are served"), "{ended:?}");
-    assert_readable(&ended.stdout);
-    assert!(ended.stdout.trim_end().ends_with("before it exits."), "{ended:?}");
+    let document = holds("replace").await;
+    assert_eq!(find_measured(&document, "after: pages that are served"), "40 of 40");
 }
 
 /// Runs a demo with its guarantee turned off, and expects that the claim about it fails.
@@ -153,12 +170,25 @@ async fn fails(name: &str, claim: &str) {
     assert_eq!(ended.status.code(), Some(1), "{ended:?}");
     let failed = claims(&document(&ended), "FAILED");
     assert!(failed.iter().any(|failed| failed.starts_with(claim)), "{claim}: {failed:?}");
-    assert_eq!(find_bad_line(&ended.stderr), None);
+    assert_readable(&ended.stderr);
+    assert!(ended.stderr.contains("--broken turned off"), "{ended:?}");
+    assert!(failed.iter().all(|claim| ended.stderr.contains(claim)), "{ended:?}");
 }
 
 #[tokio::test]
 async fn broken_outage_fails() {
     fails("outage", "outage: errors on cached paths").await;
+}
+
+#[tokio::test]
+async fn broken_outage_stands_beside_the_protected_one() {
+    let ended = play(&["outage", "--seconds", "1"]).await;
+    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+    assert_readable(&ended.stdout);
+    let phases = find_numbers(&ended.stdout, "cached pages served");
+    assert_eq!(phases.first().unwrap(), &[100, 0], "percent, with and without: {ended:?}");
+    let lines = find_numbers(&ended.stdout, "");
+    assert_eq!([lines[0][0], lines[1][0]], [100, 0], "the answer: {ended:?}");
 }
 
 #[tokio::test]
@@ -253,7 +283,7 @@ async fn demo_outage_reports_failures_and_heals_a_running_cluster() {
     let failed = claims(&document(&ended), "FAILED");
     let claim = "outage: errors on cached paths";
     assert!(failed.iter().any(|failed| failed == claim), "{failed:?}");
-    assert!(std::fs::read_to_string(&report).unwrap().contains("Some claims failed."));
+    assert!(std::fs::read_to_string(&report).unwrap().contains("Some checks failed."));
 
     // Its links are healed.
     let unstored = format!("{}/app.js?after-the-demo", cluster.edge("fra").url);
@@ -292,7 +322,7 @@ async fn interrupted_demos_leave_nothing_behind() {
     let mut demo = Process::start(logs.path(), &["demo", "slow-origin", "--seconds", "60"]);
     let up = eventually("its clients ask", DEMO_PATIENCE, async || {
         assert!(demo.is_running(), "{}", demo.stderr());
-        demo.stdout().contains("p99 ms").then(|| list_descendants(demo.pid()))
+        demo.stderr().contains("[normal]").then(|| list_descendants(demo.pid()))
     })
     .await;
     assert!(up.len() >= 5, "up, front, control, origin, edges: {up:?}");
@@ -311,7 +341,7 @@ async fn killed_demos_leave_no_process() {
     let logs = tempfile::tempdir().unwrap();
     let mut demo = Process::start(logs.path(), &["demo", "slow-origin", "--seconds", "60"]);
     let up = eventually("its clients ask", DEMO_PATIENCE, async || {
-        demo.stdout().contains("p99 ms").then(|| list_descendants(demo.pid()))
+        demo.stderr().contains("[normal]").then(|| list_descendants(demo.pid()))
     })
     .await;
     let home = folder(&demo);

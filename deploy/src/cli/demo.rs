@@ -10,10 +10,10 @@ use meridian_config::units::HumanDuration;
 /// `meridian demo`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each demo starts a small cluster, describes its steps, prints one line per second, and ends with a
-verdict for each claim and a lesson. Without a name, the command lists the demos.
+Each demo starts a small cluster, injects a failure, and prints what happened with and without the
+protection. Its steps go to standard error. Without a name, the command lists the demos.
 
-Exit status: 0 all claims passed, 1 a claim failed, 2 usage error. With a URL, 0 means that the
+Exit status: 0 all checks passed, 1 a check failed, 2 usage error. With a URL, 0 means that the
 report was written, whatever it shows.
 
 Examples:
@@ -32,10 +32,13 @@ pub(crate) struct DemoArgs {
     /// Length of each phase in seconds; below 8, the cluster and the load are smaller
     #[arg(long, value_name = "N", default_value = "10")]
     pub(crate) seconds: NonZeroU32,
-    /// Disable the protection that the demo shows, so that its claims fail
+    /// Run only without the protection that the demo shows, so that its checks fail
     #[arg(long, conflicts_with = "dir")]
     pub(crate) broken: bool,
-    /// Print the result as JSON, and progress to standard error
+    /// Also print every check, and the measurements of each second; with a URL, every failing URL
+    #[arg(long)]
+    pub(crate) details: bool,
+    /// Print the result as JSON, and skip the second run without the protection
     #[arg(long)]
     pub(crate) json: bool,
     /// Also write a self-contained HTML page with plots of the timeline [default with a URL:
@@ -113,26 +116,4 @@ pub(crate) enum DemoName {
     Restart,
     /// Every edge is replaced while the origin is down: the site stays up
     Replace,
-}
-
-impl DemoName {
-    /// Its name on the command line.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Outage => "outage",
-            Self::SlowOrigin => "slow-origin",
-            Self::Flapping => "flapping",
-            Self::RetryStorm => "retry-storm",
-            Self::Herd => "herd",
-            Self::LostReply => "lost-reply",
-            Self::StalePurge => "stale-purge",
-            Self::PartitionCp => "partition-cp",
-            Self::PartitionAp => "partition-ap",
-            Self::Partition => "partition",
-            Self::Release => "release",
-            Self::ColdRegion => "cold-region",
-            Self::Restart => "restart",
-            Self::Replace => "replace",
-        }
-    }
 }

@@ -6,7 +6,6 @@
 
 use std::env;
 use std::fs;
-use std::ops::Deref;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -118,40 +117,6 @@ pub(crate) struct DemoCluster {
     private: Option<StopOnDrop>,
 }
 
-/// A running cluster, or the demo's own.
-#[derive(Debug)]
-pub(crate) enum ClusterRef<'a> {
-    Running(&'a DemoCluster),
-    Private(Box<DemoCluster>),
-}
-
-impl<'a> ClusterRef<'a> {
-    pub(crate) async fn reuse_or_start(
-        running: Option<&'a DemoCluster>,
-        options: &ClusterOptions,
-    ) -> Result<Self, CommandError> {
-        let Some(cluster) = running else {
-            return Ok(Self::Private(Box::new(DemoCluster::start(options).await?)));
-        };
-        if options.consistency == "ap" && cluster.info.consistency != "ap" {
-            let text = "the replicas of this cluster use cp mode: start it with --consistency ap";
-            return Err(CommandError::Usage(text.to_owned()));
-        }
-        Ok(Self::Running(cluster))
-    }
-}
-
-impl Deref for ClusterRef<'_> {
-    type Target = DemoCluster;
-
-    fn deref(&self) -> &DemoCluster {
-        match self {
-            Self::Running(cluster) => cluster,
-            Self::Private(cluster) => cluster,
-        }
-    }
-}
-
 /// Stops the cluster on drop, and blocks until it has exited. A signal drops the demo's future, so
 /// an async stop would not run.
 #[derive(Debug)]
@@ -164,6 +129,20 @@ impl Drop for StopOnDrop {
 }
 
 impl DemoCluster {
+    /// Uses the cluster that runs in `dir`, or starts one.
+    pub(crate) async fn open(
+        dir: Option<&Path>,
+        options: &ClusterOptions,
+    ) -> Result<Self, CommandError> {
+        let Some(dir) = dir else { return Self::start(options).await };
+        let cluster = Self::attach(dir)?;
+        if options.consistency == "ap" && cluster.info.consistency != "ap" {
+            let text = "the replicas of this cluster use cp mode: start it with --consistency ap";
+            return Err(CommandError::Usage(text.to_owned()));
+        }
+        Ok(cluster)
+    }
+
     /// Starts a cluster, and waits until its edges follow the control plane.
     pub(crate) async fn start(options: &ClusterOptions) -> Result<Self, CommandError> {
         let mut private = StopOnDrop(spawn_cluster(options)?);
@@ -397,9 +376,6 @@ impl DemoCluster {
 
     /// Removes faults and restores links in a cluster that continues to run.
     pub(crate) async fn restore(&self) -> Result<(), CommandError> {
-        if self.is_private() {
-            return Ok(());
-        }
         self.set_faults(&json!([])).await?;
         if self.links_api.is_some() { self.heal().await } else { Ok(()) }
     }

@@ -9,7 +9,8 @@ use meridian_load::catalogue::list_origin;
 use crate::client::Client;
 use crate::commands::demo::clients::ClientPool;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
-use crate::commands::demo::report::{Bound, Report, milliseconds};
+use crate::commands::demo::report::{Bound, Report};
+use crate::commands::demo::results::{format_share, format_time};
 use crate::commands::demo::wait::connect;
 use crate::error::CommandError;
 
@@ -36,15 +37,7 @@ enum Route {
     OtherRegion,
 }
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
-    if running.is_some() {
-        let text = "this demo needs its own cluster: omit --dir, or try `meridian region syd add \
-                    --warm`";
-        return Err(CommandError::Usage(text.to_owned()));
-    }
+pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
     let options = ClusterOptions::new(report.regions(&["nrt", "iad"], 1));
     let cluster =
         DemoCluster::start(&ClusterOptions { site: Some(ClusterOptions::long_ttl()), ..options })
@@ -58,7 +51,7 @@ pub(crate) async fn run(
         "{CLIENTS} clients in Sydney request {} files; Tokyo is the nearest region.",
         paths.len()
     );
-    report.begin_phase("without", &text)?;
+    report.begin_phase("without", &text);
     let tokyo = connect_to_tokyo(&cluster)?;
     for path in &paths {
         tokyo.get_bytes(path).await?; // slow clients would not reach every path in time
@@ -66,20 +59,21 @@ pub(crate) async fn run(
     let clients = start_clients(&cluster, &paths)?;
     clients.run_for(observe_time).await?;
 
-    report.begin_phase("added", "Edges start in Sydney and fetch what Tokyo has cached.")?;
+    report.begin_phase("added", "A region is added in Sydney.");
     let started = Instant::now();
     let mut add = vec!["region", NEW_REGION, "add", "--edges", edges];
     add.extend((!report.broken).then_some("--warm"));
     cluster.run_command(&add).await?;
     let added = Instant::now();
-    report.print(&format!(
-        "  the region gets clients after {:.0} ms",
-        milliseconds(added - started)
-    ))?;
+    report.show(
+        "Sydney is added",
+        "time until it gets clients",
+        format_time(Some(added - started)),
+    );
     let (misses, mismatches) = check_first_requests(&cluster, &paths).await?;
     clients.run_for(observe_time).await?;
 
-    report.begin_phase("removed", "The region is removed.")?;
+    report.begin_phase("removed", "The region is removed.");
     let removal_started = Instant::now();
     cluster.run_command(&["region", NEW_REGION, "remove"]).await?;
     clients.run_for(observe_time).await?;
@@ -111,6 +105,10 @@ pub(crate) async fn run(
     );
     let errors = records.iter().filter(|record| record.result.is_none()).count() as f64;
     report.check_amount("whole demo: errors", errors, &format!("of {}", records.len()), zero);
+    report.show("Sydney is added", "cache misses", misses);
+    report.show("Sydney is added", "files that differ from Tokyo's", mismatches);
+    report.show("whole demo", "failed requests", format_share(errors, records.len()));
+    report.set_answer(misses, "requests missed the cache in a region that was added under load");
     Ok(())
 }
 

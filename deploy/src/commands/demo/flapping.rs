@@ -3,12 +3,14 @@
 
 use std::time::{Duration, Instant};
 
+use meridian_load::client_stats::ClientStats;
 use serde_json::json;
 
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
-use crate::commands::demo::load::{CACHED_PATHS, Load, Paths, Phase, UNIQUE_SHARE};
+use crate::commands::demo::load::{Load, Paths, Phase, UNIQUE_SHARE, describe_load};
 use crate::commands::demo::outage::peak_attempt_rate;
 use crate::commands::demo::report::{Bound, Report};
+use crate::commands::demo::results::format_served;
 use crate::commands::demo::wait::TIMEOUT;
 use crate::error::CommandError;
 
@@ -70,8 +72,10 @@ fn max_probe_rounds(mut cool_down: Duration, max: Duration, time: Duration) -> u
 /// Sums over all outages.
 #[derive(Debug, Default)]
 struct FlapStats {
-    /// All phases combined.
-    all: Phase,
+    outages: u32,
+    /// The traffic of all phases, and of the recoveries alone.
+    all: ClientStats,
+    up: ClientStats,
     /// Outages in which the breakers let only probes through in the end.
     only_probing: u32,
     /// Recoveries in which the breakers admitted requests again.
@@ -88,14 +92,7 @@ struct FlapStats {
     probe_rounds: u64,
 }
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
-    if running.is_some() {
-        let text = "this demo needs edges with its own settings: omit --dir";
-        return Err(CommandError::Usage(text.to_owned()));
-    }
+pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
     let schedule = match report.is_long() {
         true => Schedule { half_period: 5, flaps: 5, rate: 300.0 },
         false => Schedule { half_period: 2, flaps: 2, rate: 60.0 },
@@ -106,16 +103,9 @@ pub(crate) async fn run(
     let edges = cluster.info.edges.len() as u64;
     let paths = Paths::discover(&cluster).await?;
     paths.warm(&cluster).await?;
-    report.begin_phase(
-        "normal",
-        &format!(
-            "Each edge has {CACHED_PATHS} paths cached. {} requests arrive each second, one in \
-             five of them for a path that is not cached.",
-            schedule.rate
-        ),
-    )?;
+    report.begin_phase("normal", &describe_load(schedule.rate));
     let mut load = Load::start(&cluster, &paths, schedule.rate, UNIQUE_SHARE, TIMEOUT).await?;
-    let normal = load.measure_for(report, report.seconds.div_ceil(2)).await?;
+    let normal = load.measure_for(report, report.seconds.div_ceil(2)).await;
 
     let mut flaps = FlapStats::default();
     for number in 1..=schedule.flaps {
@@ -125,16 +115,22 @@ pub(crate) async fn run(
         }
     }
 
+    let rate = flaps.max_rate_down.round();
+    report.set_answer(rate, "requests per second reached the failing origin in its worst outage");
+    report.show("origin is down", "origin requests per second", rate);
+    report.show("it is up again", "uncached pages served", format_served(&flaps.up.unique));
+    report.show("whole demo", "outages", flaps.outages);
+    report.show("whole demo", "cached pages served", format_served(&flaps.all.cached));
     let zero = Bound::Exactly(0.0);
     report.check_count("before: failed requests", normal.traffic.total().errors as f64, zero);
     check_flaps(report, schedule, edges, &flaps);
     if flaps.only_probing < schedule.flaps {
         return Ok(());
     }
-    report.begin_phase("back", "The origin stays up. The breakers close.")?;
+    report.begin_phase("back", "The origin stays up.");
     let (_, has_closed) = load.measure_recovery(report).await?;
-    report.begin_phase("after", "All breakers are closed again.")?;
-    let after = load.measure_for(report, report.seconds.div_ceil(2)).await?;
+    report.begin_phase("after", "The requests continue.");
+    let after = load.measure_for(report, report.seconds.div_ceil(2)).await;
     let errors = after.traffic.total().errors + load.stop().await?.total().errors;
     report.check("after: all breakers are closed", has_closed);
     report.check_count("after: failed requests", errors as f64, zero);
@@ -150,34 +146,27 @@ async fn run_flap(
     flaps: &mut FlapStats,
 ) -> Result<(), CommandError> {
     let cluster = load.cluster;
-    let Schedule { half_period, flaps: total, .. } = schedule;
-    let has_lasted = |phase: &Phase| phase.samples.len() >= half_period as usize;
+    let has_lasted = |phase: &Phase| phase.samples.len() >= schedule.half_period as usize;
     let before = cluster.edge_stats().await;
     let requests = cluster.origin_requests().await?;
     let failed = Instant::now();
     cluster.set_faults(&json!([{ "reset": true }])).await?;
     cluster.expire_all().await?;
-    report.begin_phase(
-        "down",
-        &format!(
-            "Outage {number} of {total}: all cached responses are marked as stale, and for \
-         {half_period} s the origin resets every connection with a request."
-        ),
-    )?;
+    let text = format!("Outage {number}: all pages expire, and the origin resets connections.");
+    report.begin_phase("down", &text);
     let is_done = |phase: &Phase| {
         has_lasted(phase) && (phase.is_only_probing() || phase.should_have_tripped())
     };
-    let (down, _) = load.measure_until(report, is_done).await?;
+    let (down, _) = load.measure_until(report, is_done).await;
     flaps.only_probing += u32::from(down.is_only_probing());
     let while_down = cluster.origin_requests().await? - requests;
     cluster.set_faults(&json!([])).await?;
     let down_for = failed.elapsed();
     flaps.max_rate_down = flaps.max_rate_down.max(while_down as f64 / down_for.as_secs_f64());
 
-    report.begin_phase("up", &format!("The origin is up for {half_period} s."))?;
-    let (up, has_resumed) = load
-        .measure_until(report, |phase| has_lasted(phase) && phase.last_stats.none_open())
-        .await?;
+    report.begin_phase("up", "The origin works again.");
+    let (up, has_resumed) =
+        load.measure_until(report, |phase| has_lasted(phase) && phase.last_stats.none_open()).await;
     flaps.resumed += u32::from(has_resumed);
     flaps.max_rate_up = flaps.max_rate_up.max(peak_attempt_rate(up.samples.iter()));
 
@@ -188,35 +177,26 @@ async fn run_flap(
     // One round may be in flight at the recovery, and the next one succeeds.
     flaps.probe_rounds +=
         trips * (max_probe_rounds(schedule.cool_down(), schedule.cool_down_max(), down_for) + 2);
-    for phase in [down, up] {
-        flaps.all.traffic.merge(&phase.traffic);
-    }
+    flaps.all.merge(&down.traffic);
+    flaps.all.merge(&up.traffic);
+    flaps.up.merge(&up.traffic);
+    flaps.outages = number;
     Ok(())
 }
 
 fn check_flaps(report: &mut Report, schedule: Schedule, edges: u64, flaps: &FlapStats) {
-    let FlapStats {
-        all,
-        only_probing,
-        resumed,
-        max_rate_down,
-        max_rate_up,
-        trips,
-        transitions,
-        probes,
-        probe_rounds,
-    } = flaps;
+    let FlapStats { all, trips, transitions, probes, probe_rounds, .. } = flaps;
     let at_most = |max: u64| Bound::AtMost(max as f64);
-    let errors = all.traffic.cached.errors as f64;
+    let errors = all.cached.errors as f64;
     report.check_count("flapping: errors on cached paths", errors, Bound::Exactly(0.0));
-    let stale = all.traffic.cached.stale as f64;
+    let stale = all.cached.stale as f64;
     report.check_count("flapping: stale responses instead", stale, Bound::AtLeast(1.0));
     let every_flap = Bound::Exactly(f64::from(schedule.flaps));
     let claim = "down: outages that ended with only probes at the origin";
-    report.check_count(claim, f64::from(*only_probing), every_flap);
+    report.check_count(claim, f64::from(flaps.only_probing), every_flap);
     report.check_count(
         "up: recoveries in which the origin was used again",
-        f64::from(*resumed),
+        f64::from(flaps.resumed),
         every_flap,
     );
     let claim = "flapping: breaker trips, worst outage";
@@ -225,11 +205,14 @@ fn check_flaps(report: &mut Report, schedule: Schedule, edges: u64, flaps: &Flap
     let max = 2 * probe_rounds + 2 * MAX_TRIPS * edges * u64::from(schedule.flaps);
     report.check_count("flapping: breaker transitions", *transitions as f64, at_most(max));
     report.check_count("flapping: probes", *probes as f64, at_most(PROBES * probe_rounds));
-    let share =
-        100.0 * all.traffic.unique.errors as f64 / all.traffic.unique.requests.max(1) as f64;
+    let share = 100.0 * all.unique.errors as f64 / all.unique.requests.max(1) as f64;
     report.record_value("flapping: errors on other paths", share, "%");
-    report.record_value("down: origin requests per second, worst outage", *max_rate_down, "");
-    report.record_value("up: attempts in the busiest second, worst recovery", *max_rate_up, "");
+    report.record_value("down: origin requests per second, worst outage", flaps.max_rate_down, "");
+    report.record_value(
+        "up: attempts in the busiest second, worst recovery",
+        flaps.max_rate_up,
+        "",
+    );
 }
 
 #[cfg(test)]

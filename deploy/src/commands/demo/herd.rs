@@ -1,15 +1,17 @@
 //! Hundreds of clients request one cold object concurrently, and again after it has expired: the
 //! origin gets one request per edge.
 
+use std::path::Path;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use meridian_load::arrivals::{ClientResult, run_burst, unique_paths};
 use serde_json::json;
 
-use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
+use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::load::Paths;
 use crate::commands::demo::report::{Bound, Report};
+use crate::commands::demo::results::format_share;
 use crate::commands::demo::wait::{TIMEOUT, wait_until};
 use crate::error::CommandError;
 
@@ -18,38 +20,28 @@ struct Burst {
     origin_requests: u64,
 }
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), CommandError> {
     let site = report.broken.then(|| json!({ "rule": [{ "name": "demo", "bypass": true }] }));
     let options =
         ClusterOptions { site, ..ClusterOptions::new(report.regions(&["fra", "iad", "nrt"], 2)) };
-    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
+    let cluster = DemoCluster::open(dir, &options).await?;
     let clients: usize = if report.is_long() { 500 } else { 200 };
     let edges = cluster.info.edges.len();
     let path = unique_paths(&Paths::discover(&cluster).await?.unique, rand::random(), 1)?;
     cluster.set_faults(&json!([{ "delay": "500ms" }])).await?;
 
-    report.begin_phase(
-        "cold",
-        &format!(
-            "{clients} clients, each with its own connection, request one object that is not \
-             cached from {edges} edges. The origin takes half a second for it."
-        ),
-    )?;
+    let text = format!("{clients} clients request one uncached page. The origin takes 0.5 s.");
+    report.begin_phase("cold", &text);
     let cold = send_burst(&cluster, &path, clients).await?;
-    print_burst(report, &cold)?;
 
     cluster.expire_all().await?;
-    report.begin_phase(
-        "expired",
-        "Every edge marks the object as stale, and all clients request it again at once.",
-    )?;
+    report.begin_phase("expired", "The page expires, and all clients request it again.");
     let expired = send_burst(&cluster, &path, clients).await?;
-    print_burst(report, &expired)?;
     cluster.set_faults(&json!([])).await?;
 
+    let rest = "simultaneous requests for one uncached page reached the origin";
+    report.set_answer(format_share(cold.origin_requests, clients), rest);
+    report.show("start", "edges", edges);
     for (when, herd) in [("cold", cold), ("expired", expired)] {
         let origin_requests = herd.origin_requests as f64;
         let claim = format!("{when}: requests that reached the origin");
@@ -61,6 +53,8 @@ pub(crate) async fn run(
         let slowest = herd.results.iter().map(|result| result.elapsed).max();
         let claim = format!("{when}: time until the last response");
         report.record_time(&claim, slowest);
+        report.show(when, "requests that reached the origin", origin_requests);
+        report.show(when, "clients served", format_share(successful, clients));
     }
     Ok(())
 }
@@ -76,13 +70,4 @@ async fn send_burst(
     // All clients may have been served stale before the revalidation reached the origin.
     wait_until(async || cluster.edge_stats().await.in_flight == 0).await;
     Ok(Burst { results, origin_requests: cluster.origin_requests().await? - before })
-}
-
-fn print_burst(report: &Report, herd: &Burst) -> Result<(), CommandError> {
-    let shared = herd.results.iter().filter(|result| result.is_collapsed).count();
-    let clients = herd.results.len();
-    report.print(&format!(
-        "  {clients} responses, {shared} of them from a shared fetch; requests to the origin: {}",
-        herd.origin_requests
-    ))
 }

@@ -5,10 +5,11 @@
 
 use meridian_load::page::plot::{Colour, Curve, Plot, render_plots};
 use meridian_load::page::scale::{Scale, format_number};
-use meridian_load::page::{escape_html, render_document, render_section};
+use meridian_load::page::{render_document, render_paragraphs, render_section, render_table};
 
 use crate::commands::demo::edge_stats::BREAKER_STATES;
-use crate::commands::demo::report::{Check, Report, Sample, Step, Verdict};
+use crate::commands::demo::report::{Report, Sample, Step};
+use crate::commands::demo::text::{list_checks, summarize_report};
 
 /// A line of a plot: its colour, name and value.
 type Series = (Colour, &'static str, fn(&Sample) -> Option<f64>);
@@ -29,7 +30,7 @@ const BREAKER: [Series; 1] = [(Colour::ERRORS, "", |sample| {
 const LATENCIES: [Series; 3] = [
     (Colour::REQUESTS, "p50", |sample| sample.p50_ms),
     (Colour::ERRORS, "p99", |sample| sample.p99_ms),
-    (Colour::HITS, "p99, stored", |sample| sample.stored_p99_ms),
+    (Colour::HITS, "p99, cached", |sample| sample.stored_p99_ms),
 ];
 
 const WAITING: [Series; 2] = [
@@ -46,65 +47,34 @@ const RESOURCES: [Series; 2] = [
 const MAX_GAP: f64 = 2.5;
 
 pub(crate) fn render(report: &Report) -> String {
-    let summary = if report.ok { "All claims hold." } else { "Some claims failed." };
-    let is_measured = |check: &Check| check.verdict == Verdict::Measured;
-    let note = if report.verdicts.iter().any(is_measured) {
-        " Times depend on the machine: they are measured, not judged."
-    } else {
-        ""
-    };
-    let charts = if report.timeline.is_empty() {
-        String::new()
-    } else {
-        render_section("Second by second", &render_plots(&build_plots(report)))
-    };
-    let body = format!(
-        "<p>{about}</p>\n<p class=\"{class}\">{summary}</p>\n{verdicts}<p class=\"soft\">{note}</p>\n\
-         <p>{lesson}</p>\n{charts}{steps}",
-        lesson = escape_html(report.lesson),
-        about = escape_html(&report.about),
-        class = if report.ok { "ok" } else { "failed" },
-        verdicts = render_checks(&report.verdicts),
-        steps = render_section("What was done", &render_steps(&report.marks)),
-    );
+    let mut body = render_paragraphs(&summarize_report(report));
+    body += &render_rows(report.results.build_table());
+    if !report.timeline.is_empty() {
+        body += &render_section("Second by second", &render_plots(&build_plots(report)));
+    }
+    let describe = |step: &Step| format!("{:.0} s, {}: {}", step.at, step.phase, step.text);
+    let steps: Vec<_> = report.marks.iter().map(describe).collect();
+    body += &render_section("Steps", &render_paragraphs(&steps));
+    let checks = render_rows(list_checks(report, true));
+    let open = if report.ok { "" } else { " open" };
+    body += &format!("<details{open}><summary>Checks</summary>\n{checks}</details>\n");
     render_document(&format!("meridian demo {}", report.demo), &body)
 }
 
-fn render_checks(checks: &[Check]) -> String {
-    let row = |check: &Check| {
-        let class = match check.verdict {
-            Verdict::Ok => "ok",
-            Verdict::Failed => "failed",
-            Verdict::Measured => "soft",
-        };
-        format!(
-            "<tr><td class=\"words {class}\">{}</td><td class=\"words\">{}</td><td>{}</td>\
-             <td class=\"soft\">{}</td></tr>\n",
-            check.verdict.text(),
-            escape_html(&check.claim),
-            escape_html(&check.measured),
-            escape_html(&check.limit)
-        )
-    };
-    format!(
-        "<table class=\"verdicts\"><thead><tr><th class=\"words\">verdict</th>\
-         <th class=\"words\">claim</th><th>measured</th><th>expected</th></tr></thead><tbody>\n\
-         {}</tbody></table>\n",
-        checks.iter().map(row).collect::<String>()
-    )
-}
-
-fn render_steps(steps: &[Step]) -> String {
-    let row = |step: &Step| {
-        let phase = escape_html(&step.phase);
-        let description = escape_html(&step.text);
-        format!(
-            "<tr><td>{:.1} s</td><td class=\"words\"><b>{phase}</b> {description}</td></tr>\n",
-            step.at
-        )
-    };
-    let rows: String = steps.iter().map(row).collect();
-    format!("<table class=\"steps\"><tbody>\n{rows}</tbody></table>\n")
+/// Joins the two columns of text, because a phone has room for only one. An empty first cell
+/// repeats the one above.
+fn render_rows(mut rows: Vec<Vec<String>>) -> String {
+    let mut group = String::new();
+    for (index, row) in rows.iter_mut().enumerate() {
+        let first = row.remove(0);
+        if !first.is_empty() {
+            group = first;
+        }
+        if let Some(label) = row.first_mut() {
+            *label = if index == 0 { String::new() } else { format!("{group} – {label}") };
+        }
+    }
+    render_table(1, &rows)
 }
 
 fn build_plots(report: &Report) -> [Plot<'static>; 6] {
@@ -127,7 +97,7 @@ fn build_plots(report: &Report) -> [Plot<'static>; 6] {
     }
     [
         plot("Responses per second", &RESPONSES),
-        plot("Attempts at the origin per second", &ATTEMPTS),
+        plot("Attempts to reach the origin", &ATTEMPTS),
         breaker,
         self::plot(report, "Latency in milliseconds", &LATENCIES, Scale::log10(times)),
         plot("Requests of the edges to the origin", &WAITING),
@@ -174,8 +144,8 @@ fn plot(report: &Report, title: &'static str, series: &[Series], y_scale: Scale)
 #[cfg(test)]
 mod tests {
     use super::{render, to_staircase};
+    use crate::cli::demo::DemoName;
     use crate::commands::demo::report::{Bound, Report, Sample};
-    use crate::output::Format;
 
     #[test]
     fn states_change_in_steps_and_are_not_known_in_gaps() {
@@ -190,18 +160,18 @@ mod tests {
 
     #[test]
     fn contains_the_report_and_no_external_resource() {
-        let mut report = Report::new("outage", 2, Format::Json);
-        report.begin_phase("gone", "links <b> & \"such\" are cut").unwrap();
+        let mut report = Report::new(DemoName::Outage, 2, false);
+        report.begin_phase("gone", "links <b> & \"such\" are cut");
         let breaker = "half-open".to_owned();
         let sample =
             Sample { at: 1.0, requests: 70, p99_ms: Some(3.0), breaker, ..Sample::default() };
-        report.add_sample(sample).unwrap();
+        report.timeline.push(sample);
         report.check_count("nothing > everything", 0.0, Bound::Exactly(0.0));
         report.finish();
         let page = render(&report);
         assert!(page.contains("links &lt;b&gt; &amp; &quot;such&quot; are cut"), "{page}");
         assert!(page.contains("nothing &gt; everything"), "{page}");
-        assert!(page.contains("All claims hold.") && page.contains("<polyline"), "{page}");
+        assert!(page.contains(report.story.lesson) && page.contains("<polyline"), "{page}");
         assert!(page.contains(">half-open</text>"), "{page}");
         assert_eq!(page.matches("<svg").count(), page.matches("</svg>").count());
         for outside in ["http:", "https:", "<script", "<link", "src=", "@import", "url("] {

@@ -80,6 +80,10 @@ impl Paths {
     }
 }
 
+pub(crate) fn describe_load(rate: f64) -> String {
+    format!("{rate} requests arrive each second, four in five of them for a cached page.")
+}
+
 /// Running clients and their measurements.
 #[derive(Debug)]
 pub(crate) struct Load<'a> {
@@ -185,11 +189,7 @@ impl<'a> Load<'a> {
     }
 
     /// Waits until the next sample is due, about a second after the last one.
-    async fn take_sample(
-        &mut self,
-        report: &mut Report,
-        phase: &mut Phase,
-    ) -> Result<(), CommandError> {
+    async fn take_sample(&mut self, report: &mut Report, phase: &mut Phase) {
         self.next_sample =
             (self.next_sample + Duration::from_secs(1)).max(Instant::now() + MIN_INTERVAL);
         sleep_until(self.next_sample).await;
@@ -223,19 +223,15 @@ impl<'a> Load<'a> {
         phase.admitted = stats.admitted_since(&self.last_stats);
         phase.last_stats = stats.clone();
         self.last_stats = stats;
-        report.add_sample(sample)
+        report.timeline.push(sample);
     }
 
-    pub(crate) async fn measure_for(
-        &mut self,
-        report: &mut Report,
-        seconds: u32,
-    ) -> Result<Phase, CommandError> {
+    pub(crate) async fn measure_for(&mut self, report: &mut Report, seconds: u32) -> Phase {
         let mut phase = Phase::default();
         for _ in 0..seconds {
-            self.take_sample(report, &mut phase).await?;
+            self.take_sample(report, &mut phase).await;
         }
-        Ok(phase)
+        phase
     }
 
     /// Takes samples until `is_done`, for at most [`MAX_SECONDS`]. Also returns whether `is_done`
@@ -244,15 +240,15 @@ impl<'a> Load<'a> {
         &mut self,
         report: &mut Report,
         is_done: impl Fn(&Phase) -> bool,
-    ) -> Result<(Phase, bool), CommandError> {
+    ) -> (Phase, bool) {
         let mut phase = Phase::default();
         for _ in 0..MAX_SECONDS {
-            self.take_sample(report, &mut phase).await?;
+            self.take_sample(report, &mut phase).await;
             if is_done(&phase) {
-                return Ok((phase, true));
+                return (phase, true);
             }
         }
-        Ok((phase, false))
+        (phase, false)
     }
 
     /// Measures until all breakers are closed and nothing from before is in flight. Returns whether
@@ -263,7 +259,7 @@ impl<'a> Load<'a> {
     ) -> Result<(Phase, bool), CommandError> {
         let mut phase = Phase::default();
         for _ in 0..MAX_SECONDS {
-            self.take_sample(report, &mut phase).await?;
+            self.take_sample(report, &mut phase).await;
             if phase.last_stats.all_closed() {
                 phase.traffic.merge(&self.drain().await?);
                 // The last failures may have reopened a breaker.

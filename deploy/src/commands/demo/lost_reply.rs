@@ -1,6 +1,7 @@
 //! Clients place orders, and the responses get lost. With an idempotency key a repeated order
 //! exists once; without a key it exists once per attempt.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -10,11 +11,10 @@ use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster, random_key};
+use crate::commands::demo::cluster::{ClusterOptions, DemoCluster, random_key};
 use crate::commands::demo::report::{Bound, Report};
 use crate::commands::demo::wait::{TIMEOUT, connect};
 use crate::error::CommandError;
-use crate::table::Table;
 
 /// Clients that place an order concurrently.
 const CLIENTS: usize = 100;
@@ -34,6 +34,11 @@ struct OrderStats {
 }
 
 impl OrderStats {
+    fn show(&self, report: &mut Report, phase: &'static str) {
+        report.show(phase, "replies lost", self.lost_responses());
+        report.show(phase, "orders created", self.orders);
+    }
+
     fn distinct_orders(&self) -> usize {
         let mut ids: Vec<&str> =
             self.responses.iter().filter_map(|response| response.get("id")?.as_str()).collect();
@@ -48,61 +53,43 @@ impl OrderStats {
     }
 }
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), CommandError> {
     let drops_keys =
         || json!({ "rule": [{ "name": "demo", "request_remove": ["Idempotency-Key"] }] });
     let regions = report.regions(&["fra", "iad", "nrt"], 2);
     let options =
         ClusterOptions { site: report.broken.then(drops_keys), ..ClusterOptions::new(regions) };
-    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
-    let edges = cluster.info.edges.len();
+    let cluster = DemoCluster::open(dir, &options).await?;
     let lossy = json!([{ "path": ORDERS, "method": "POST", "share": 0.3, "lose_reply": true }]);
     cluster.set_faults(&lossy).await?;
-    report.begin_phase(
-        "loss",
-        "From now on, the origin processes each order, but three of ten connections break before \
-         the response: a client cannot distinguish a lost response from a failed order.",
-    )?;
+    report.begin_phase("loss", "The origin takes each order, but three in ten replies are lost.");
 
-    report.begin_phase(
-        "without a key",
-        &format!(
-            "{CLIENTS} clients place one order each, through {edges} edges. A client that gets no \
-             response sends its order again."
-        ),
-    )?;
+    let text = format!("{CLIENTS} clients place one order each, and retry until they get a reply.");
+    report.begin_phase("without a key", &text);
     let unkeyed = place_orders(&cluster, |client| (client, None)).await?;
-    report.begin_phase(
-        "with a key",
-        &format!(
-            "The same {CLIENTS} orders, each with its own Idempotency-Key. The origin answers a \
-             repeated key with its first response, so edges may retry too."
-        ),
-    )?;
+    report.begin_phase("with a key", "The same orders, each with its own Idempotency-Key.");
     let keyed = place_orders(&cluster, |client| (client, Some(random_key()))).await?;
-    report.begin_phase(
-        "at once",
-        &format!(
-            "As after a double click, one order with one key arrives {CLIENTS} times at once."
-        ),
-    )?;
+    let text = format!("One order with one key arrives {CLIENTS} times at once.");
+    report.begin_phase("at once", &text);
     let key = random_key();
     let concurrent = place_orders(&cluster, |_| (0, Some(key.clone()))).await?;
     cluster.set_faults(&json!([])).await?;
 
-    let phases = [
-        ("without a key", CLIENTS, &unkeyed),
-        ("with a key", CLIENTS, &keyed),
-        ("at once", 1, &concurrent),
-    ];
-    report.print(&format_orders(&phases))?;
+    let column = if report.broken { "with the key removed" } else { "with an idempotency key" };
+    report.column = "without a key";
+    unkeyed.show(report, "100 orders");
+    report.column = column;
+    keyed.show(report, "100 orders");
+    concurrent.show(report, "1 order, sent 100 times");
+    let rest = format!(
+        "orders were created for {CLIENTS} customers {column}, and {} without a key",
+        unkeyed.orders
+    );
+    report.set_answer(keyed.orders, &rest);
     let clients = CLIENTS as f64;
     let claim = "without a key: new orders, including duplicates";
     report.check_count(claim, unkeyed.orders as f64, Bound::AtLeast(clients + 1.0));
-    for (phase, wanted, stats) in phases.into_iter().skip(1) {
+    for (phase, wanted, stats) in [("with a key", CLIENTS, &keyed), ("at once", 1, &concurrent)] {
         let wanted = Bound::Exactly(wanted as f64);
         for (claim, value, bound) in [
             ("new orders", stats.orders as f64, wanted),
@@ -114,20 +101,6 @@ pub(crate) async fn run(
         }
     }
     Ok(())
-}
-
-/// `phases` has the name of each phase, the orders that its clients want, and its result.
-fn format_orders(phases: &[(&str, usize, &OrderStats)]) -> String {
-    let mut table = Table::default()
-        .text_col("phase")
-        .num_col("orders wanted")
-        .num_col("responses lost")
-        .num_col("orders created");
-    for (phase, wanted, stats) in phases {
-        let lost = stats.lost_responses().to_string();
-        table.add_row([(*phase).to_owned(), wanted.to_string(), lost, stats.orders.to_string()]);
-    }
-    format!("\n{table}")
 }
 
 /// `choose_order` gives each client the number and the idempotency key of its order.

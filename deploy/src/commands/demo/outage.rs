@@ -1,13 +1,16 @@
 //! The origin fails under load: cached responses are still served, the rest fails fast, and the
 //! recovery does not overload the origin.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use meridian_load::client_stats::RequestStats;
 use serde_json::json;
 
-use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
-use crate::commands::demo::load::{CACHED_PATHS, Load, Paths, Phase, UNIQUE_SHARE};
+use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
+use crate::commands::demo::load::{CACHED_PATHS, Load, Paths, Phase, UNIQUE_SHARE, describe_load};
 use crate::commands::demo::report::{Bound, Report, Sample};
+use crate::commands::demo::results::{format_served, format_time};
 use crate::commands::demo::wait::TIMEOUT;
 use crate::error::CommandError;
 
@@ -28,70 +31,58 @@ const TTL: Duration = Duration::from_secs(60);
 /// Max concurrent probes of a half-open breaker.
 const MAX_PROBES: u64 = 3;
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), CommandError> {
     let no_stale =
         || json!({ "stale_if_error": "0s", "stale_if_disconnected": "0s", "stale_max": "0s" });
     let options = ClusterOptions {
-        settings: SETTINGS.to_owned(),
+        settings: format!("{SETTINGS}enabled = {}\n", !report.broken),
         site: report.broken.then(no_stale),
         ..ClusterOptions::new(report.regions(&["fra", "iad"], 1))
     };
-    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
+    let cluster = DemoCluster::open(dir, &options).await?;
     let edges = cluster.info.edges.len() as u64;
     let paths = Paths::discover(&cluster).await?;
     paths.warm(&cluster).await?;
     let seconds = report.seconds;
     let rate = if report.is_long() { 300.0 } else { 60.0 };
 
-    report.begin_phase(
-        "normal",
-        &format!(
-            "Each edge has {CACHED_PATHS} paths cached. {rate} requests arrive each second, one \
-             in five of them for a path that is not cached."
-        ),
-    )?;
+    report.begin_phase("normal", &describe_load(rate));
     let mut load = Load::start(&cluster, &paths, rate, UNIQUE_SHARE, TIMEOUT * 2).await?;
-    let normal = load.measure_for(report, seconds.div_ceil(2)).await?;
+    let normal = load.measure_for(report, seconds.div_ceil(2)).await;
 
     cluster.cut_origin().await?; // before the purge, or edges would revalidate in between
     cluster.expire_all().await?;
-    report.begin_phase(
-        "gone",
-        "The links to the origin are cut, and all cached responses are marked as stale. Cached \
-         paths are served stale; the other requests wait for their deadline until the breakers \
-         open.",
-    )?;
-    // The phase ends once only probes are still waiting for the origin.
-    let is_done =
+    report.begin_phase("gone", "The links to the origin are cut, and all cached pages expire.");
+    // With breakers, the phase ends once only probes are still waiting for the origin.
+    let is_open =
         |phase: &Phase| phase.is_only_probing() && phase.last_stats.in_flight <= MAX_PROBES * edges;
-    let (down, has_opened) = load.measure_until(report, is_done).await?;
+    let has_failed = |phase: &Phase| phase.traffic.unique.errors > 0;
+    let is_broken = report.broken;
+    let is_done = |phase: &Phase| if is_broken { has_failed(phase) } else { is_open(phase) };
+    let (down, _) = load.measure_until(report, is_done).await;
+    let has_opened = is_open(&down);
 
-    report.begin_phase(
-        "open",
-        "The breakers are open: requests no longer wait for the origin. From time to time, a probe \
-         tests it.",
-    )?;
+    if has_opened {
+        report
+            .begin_phase("open", "The links stay cut. The breakers only send probes (half-open).");
+    } else {
+        report.begin_phase("down", "The links stay cut.");
+    }
     let opened = Instant::now();
-    let open = load.measure_for(report, seconds.max(2)).await?;
+    let open = load.measure_for(report, seconds.max(2)).await;
     let open_for = opened.elapsed();
     let healed = Instant::now();
 
     cluster.heal().await?;
-    report.begin_phase(
-        "back",
-        "The links work again. A probe succeeds, the breakers close, and admit a growing share of \
-         requests.",
-    )?;
+    report.begin_phase("back", "The links are restored.");
     let (recovery, has_closed) = load.measure_recovery(report).await?;
-    report.begin_phase("after", "All breakers are closed again.")?;
-    let mut after = load.measure_for(report, seconds.div_ceil(2)).await?;
+    report.begin_phase("after", "The requests continue.");
+    let mut after = load.measure_for(report, seconds.div_ceil(2)).await;
     after.traffic.merge(&load.stop().await?);
     after.last_stats = cluster.edge_stats().await;
 
     let results = Results { edges, normal, down, open, recovery, after };
+    results.show(report);
     results.check_outage(report, has_opened, open_for);
     results.check_recovery(report, has_closed, healed.elapsed());
     Ok(())
@@ -107,6 +98,35 @@ struct Results {
 }
 
 impl Results {
+    fn show(&self, report: &mut Report) {
+        report.show("origin is up", "requests served", format_served(&self.normal.traffic.total()));
+        let mut outage = RequestStats::default();
+        for (name, phase, label, quantile) in [
+            ("it goes down", &self.down, "other pages: slowest error", 1.0),
+            ("it stays down", &self.open, "other pages: median time to error", 0.5),
+        ] {
+            let mut expired = phase.traffic.cached.clone();
+            expired.requests -= expired.hits; // fresh hits are from just before the phase
+            outage.merge(&expired);
+            report.show(name, "cached pages served", format_served(&expired));
+            report.show(name, label, format_time(phase.traffic.unique.failure_latency(quantile)));
+        }
+        report.show("it stays down", "attempts to reach the origin", self.count_open_attempts());
+        report.show(
+            "it comes back",
+            "requests served",
+            format_served(&self.recovery.traffic.total()),
+        );
+        report.show("afterwards", "requests served", format_served(&self.after.traffic.total()));
+        let total = outage.requests;
+        let rest = format!("of {total} requests for cached pages were served with the origin down");
+        report.set_answer(format_served(&outage), &rest);
+    }
+
+    fn count_open_attempts(&self) -> u64 {
+        self.open.samples.iter().map(|sample| sample.attempts).sum()
+    }
+
     fn check_outage(&self, report: &mut Report, has_opened: bool, open_for: Duration) {
         let Self { normal, down, open, recovery, .. } = self;
         let zero = Bound::Exactly(0.0);
@@ -118,7 +138,10 @@ impl Results {
         report.check_count("outage: stale responses instead", stale as f64, Bound::AtLeast(1.0));
 
         self.check_all_edges(report, "breakers opened", has_opened);
-        let attempts: u64 = open.samples.iter().map(|sample| sample.attempts).sum();
+        if !has_opened {
+            return;
+        }
+        let attempts = self.count_open_attempts();
         // The slowest failures are those of the probes, which wait for the origin.
         let rejected_share =
             1.0 - (attempts as f64 / open.traffic.unique.errors.max(1) as f64).min(1.0);

@@ -68,10 +68,9 @@ pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> 
     let report = Report::new(target.start.as_str(), after, last_resort, rows, notes);
     let file = args.report.as_deref().unwrap_or(Path::new(DEFAULT_REPORT));
     let saved = write_file(file, &render::format_page(&report));
-    if saved.is_ok() {
-        print_step(&format!("The report with every URL is in {}", file.display()));
-    }
-    write_result(&report, Format::from_flag(args.json), render::format_text).and(saved)
+    let text = render::format_text(&report, saved.is_ok().then_some(file), args.details);
+    print_notice(if args.json { &text } else { "" }); // an empty line ends the steps
+    write_result(&report, Format::from_flag(args.json), |_| text).and(saved)
 }
 
 fn print_step(text: &str) {

@@ -13,9 +13,9 @@ use crate::commands::demo::replica::{
     retry_until_decided, timed,
 };
 use crate::commands::demo::report::{Bound, Report};
+use crate::commands::demo::results::format_share;
 use crate::commands::demo::wait::{repeat_until, retry};
 use crate::error::CommandError;
-use crate::table::Table;
 
 const ACCEPTED: &str = "accepted";
 const REFUSED: &str = "refused";
@@ -33,17 +33,15 @@ struct Results {
 }
 
 impl Results {
-    /// The state of the network, the step, and its result.
-    fn list_rows(&self) -> [[&str; 3]; 7] {
-        [
-            ["whole", "read at A, B and C", &self.before],
-            ["C is cut off", "write v2 at A", ACCEPTED],
-            ["", "read at A", &self.majority_read],
-            ["", "read at C", &self.isolated_read],
-            ["", "write v3 at C", &self.isolated_write],
-            ["", "read at C", &self.isolated_reread],
-            ["healed", "read at A, B and C", &self.healed],
-        ]
+    fn show(&self, report: &mut Report, column: &'static str) {
+        report.column = column;
+        report.show("connected", "read at A, B and C", &self.before);
+        report.show("C is cut off", "write v2 at A", ACCEPTED);
+        report.show("C is cut off", "read at A", &self.majority_read);
+        report.show("C is cut off", "read at C", &self.isolated_read);
+        report.show("C is cut off", "write v3 at C", &self.isolated_write);
+        report.show("C is cut off", "read at C again", &self.isolated_reread);
+        report.show("healed", "read at A, B and C", &self.healed);
     }
 
     fn count_refusals(&self) -> f64 {
@@ -53,31 +51,19 @@ impl Results {
 }
 
 /// Runs the demo with its own clusters.
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
-    if running.is_some() {
-        let text = "this demo compares two clusters of its own: omit --dir";
-        return Err(CommandError::Usage(text.to_owned()));
-    }
-    report.begin_phase(
-        "cp",
-        "The replicas A, B and C have the value v1. C is cut off, and clients read and write on \
-         both sides. In cp mode, a replica responds only if it reaches a majority.",
-    )?;
-    let cp = run_steps(if report.broken { "ap" } else { "cp" }).await?;
-    report
-        .begin_phase("ap", "The same steps in ap mode, where each replica responds on its own.")?;
+pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
+    let mode = if report.broken { "ap" } else { "cp" };
+    report.begin_phase(mode, "Of the replicas A, B and C, C is cut off. Clients use both sides.");
+    let cp = run_steps(mode).await?;
+    report.begin_phase("ap", "The same steps in a second cluster.");
     let ap = run_steps("ap").await?;
 
-    let mut table =
-        Table::default().text_col("network").text_col("step").text_col("cp").text_col("ap");
-    for ([network, step, cp], [.., ap]) in cp.list_rows().into_iter().zip(ap.list_rows()) {
-        table.add_row([network, step, cp, ap].map(str::to_owned));
-    }
-    report.print(&format!("\n{table}"))?;
-
+    cp.show(report, if report.broken { "ap instead of cp" } else { "cp" });
+    ap.show(report, "ap");
+    let refused = ap.count_refusals();
+    let rest =
+        format!("calls at a cut-off replica were refused in {mode} mode, and {refused} in ap mode");
+    report.set_answer(format_share(cp.count_refusals(), 3), &rest);
     for (mode, results, refusals) in [("cp", &cp, 3.0), ("ap", &ap, 0.0)] {
         let claim = format!("{mode}: calls that the disconnected replica refuses");
         report.check_count(&claim, results.count_refusals(), Bound::Exactly(refusals));

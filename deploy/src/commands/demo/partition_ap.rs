@@ -2,6 +2,7 @@
 //! every replica has all changes.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt};
@@ -9,32 +10,27 @@ use meridian_control_wire::register::{Conflict, Conflicts, Register};
 use meridian_control_wire::selector::Selector;
 use serde_json::json;
 
-use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
+use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::replica::{
     KEY, Replica, connect_replicas, describe_result, expect_all, purge_body, purge_tag,
     read_register, register_path, replace_value, retry_until_decided, timed,
 };
 use crate::commands::demo::report::{Bound, Report};
+use crate::commands::demo::results::{format_share, format_time};
 use crate::commands::demo::wait::{TIMEOUT, repeat_until, retry, wait_until};
 use crate::error::CommandError;
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), CommandError> {
     let options =
         ClusterOptions::replicated("iad,fra,nrt", if report.broken { "cp" } else { "ap" });
-    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
+    let cluster = DemoCluster::open(dir, &options).await?;
     let replicas = connect_replicas(&cluster)?;
     let regions: BTreeSet<&str> = replicas.iter().map(|replica| replica.region.as_str()).collect();
     let [first, .., _] = replicas.as_slice() else {
         let text = "this cluster has one replica, which cannot be cut: start it with --replicas 3";
         return Err(CommandError::Usage(text.to_owned()));
     };
-    report.begin_phase(
-        "whole",
-        &format!("{} accepts a value and replicates it at once.", first.name),
-    )?;
+    report.begin_phase("whole", &format!("A value is written at {}.", first.name));
     let before = json!("before the cut");
     let started = Instant::now();
     retry(async || replace_value(first, &before).await.result).await?;
@@ -45,11 +41,7 @@ pub(crate) async fn run(
     report.record_time("whole: until every replica returns the value", Some(elapsed));
     let applied = cluster.purges_applied().await?;
 
-    let names: Vec<&str> = regions.iter().copied().collect();
-    report.begin_phase(
-        "cut",
-        &format!("All links between the regions {} are cut.", names.join(", ")),
-    )?;
+    report.begin_phase("cut", "All links between the regions are cut. Each replica gets a write.");
     for (at, one) in regions.iter().enumerate() {
         for other in regions.iter().skip(at + 1) {
             cluster.cut(one, other).await?;
@@ -61,10 +53,7 @@ pub(crate) async fn run(
     }
     check_isolated_replicas(&replicas, &tag, report).await?;
 
-    report.begin_phase(
-        "healed",
-        "All links work again. The purges add up, but the values conflict.",
-    )?;
+    report.begin_phase("healed", "The links are restored.");
     let started = Instant::now();
     cluster.heal().await?;
     // Expected purges: one per replica, one that all replicas got with the same idempotency key,
@@ -104,12 +93,6 @@ async fn check_isolated_writes(
         let value = json!(format!("by {}", replica.name));
         let put = retry_until_decided(async || replace_value(replica, &value).await).await;
         let purged = retry_until_decided(async || purge_tag(replica, tag).await).await;
-        report.print(&format!(
-            "  {}: write of {value} {}, purge {}",
-            replica.name,
-            describe_result(&put.result),
-            describe_result(&purged.result),
-        ))?;
         accepted += usize::from(put.result.is_ok() && purged.result.is_ok());
     }
     report.check_count(
@@ -117,6 +100,9 @@ async fn check_isolated_writes(
         accepted as f64,
         expect_all(replicas),
     );
+    let share = format_share(accepted, replicas.len());
+    report.show("all are cut off", "replicas that accept writes", &share);
+    report.set_answer(share, "replicas accepted writes while they were cut off from each other");
     Ok(accepted == replicas.len())
 }
 
@@ -151,12 +137,6 @@ async fn check_isolated_replicas(
         let quorum = purge_body(&format!("{key}-quorum"));
         let quorum_purge =
             describe_result(&client.post_at_level("/v1/purges", quorum.into(), "quorum").await);
-        report.print(&format!(
-            "  {}: reads work, and report a staleness of {staleness}\n    \
-             if a client requires a quorum: read {}, purge {quorum_purge}",
-            replica.name,
-            describe_result(&read),
-        ))?;
         let one = |yes: bool| f64::from(u8::from(yes));
         reached += one(is_applied(&purged));
         reported += one(staleness != "0s" && staleness != "not reported");
@@ -165,22 +145,12 @@ async fn check_isolated_replicas(
         under_replicated +=
             one(["504 durability_short", "504 outcome_unknown"].contains(&quorum_purge.as_str()));
     }
-    report.check_count(
-        "cut: regions whose edges apply the purges of their replica",
-        reached,
-        expect_all(replicas),
-    );
-    report.check_count(
-        "cut: replicas that report how stale they may be",
-        reported,
-        expect_all(replicas),
-    );
-    report.check_count("cut: refused quorum reads (no_quorum)", rejected, expect_all(replicas));
-    report.check_count(
-        "cut: purges that report missing copies",
-        under_replicated,
-        expect_all(replicas),
-    );
+    let all = expect_all(replicas);
+    report.check_count("cut: regions whose edges apply the purges of their replica", reached, all);
+    report.check_count("cut: replicas that report how stale they may be", reported, all);
+    report.check_count("cut: refused quorum reads (no_quorum)", rejected, all);
+    report.check_count("cut: purges that report missing copies", under_replicated, all);
+    report.show("all are cut off", "quorum reads refused", format_share(rejected, replicas.len()));
     Ok(())
 }
 
@@ -239,8 +209,10 @@ async fn check_convergence(
     let edges = applied.len() as f64;
     let claim = "healed: edges that applied each purge, once";
     report.check_count(claim, once as f64, Bound::Exactly(edges));
+    report.show("healed", "edges that applied every purge", format_share(once, edges));
+    report.show("healed", "replicas with the conflict", format_share(siblings, replicas.len()));
 
-    report.begin_phase("resolved", "An operator chooses one of the values.")?;
+    report.begin_phase("resolved", "An operator chooses one of the values.");
     let chosen = json!("chosen");
     let started = Instant::now();
     if let Some(first) = replicas.first() {
@@ -255,5 +227,6 @@ async fn check_convergence(
     };
     let elapsed = wait_for_all(replicas, started, returns_chosen).await?;
     report.record_time("resolved: until every replica returns the chosen value", Some(elapsed));
+    report.show("a value is chosen", "time until all return it", format_time(Some(elapsed)));
     Ok(())
 }

@@ -1,39 +1,35 @@
 //! Partitions the control replicas: the minority rejects calls, the majority continues, and after
 //! healing all have the same state.
 
+use std::path::Path;
 use std::time::Instant;
 
 use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use serde_json::{Value, json};
 
-use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster, random_key};
+use crate::commands::demo::cluster::{ClusterOptions, DemoCluster, random_key};
 use crate::commands::demo::replica::{
     Replica, Timed, connect_replicas, describe_result, expect_all, purge_tag, read_register,
     retry_timed, retry_until_decided, timed, write_register,
 };
-use crate::commands::demo::report::{Report, milliseconds};
+use crate::commands::demo::report::Report;
+use crate::commands::demo::results::{format_share, format_time};
 use crate::error::CommandError;
 
 const NO_QUORUM: &str = "503 no_quorum";
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), CommandError> {
     let regions = report.regions(&["iad", "fra", "nrt"], 1);
     let options = ClusterOptions::replicated(&regions, if report.broken { "ap" } else { "cp" });
-    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
+    let cluster = DemoCluster::open(dir, &options).await?;
     let replicas = connect_replicas(&cluster)?;
     let [first, .., last] = replicas.as_slice() else {
         let text = "this cluster has too few replicas for a partition: start it with --replicas 3";
         return Err(CommandError::Usage(text.to_owned()));
     };
-    report.begin_phase(
-        "whole",
-        &format!("{} control replicas are connected; each accepts a write.", replicas.len()),
-    )?;
-    let agreed = write_to_each(&replicas, report).await?;
+    report.begin_phase("whole", "Each control replica gets a write.");
+    let agreed = write_to_each(&replicas).await?;
     report.check_count(
         "whole: writes that every replica returns at once",
         agreed,
@@ -47,14 +43,9 @@ pub(crate) async fn run(
             Some(leader) => (leader, last),
             None => (last, first),
         };
-    report.begin_phase(
-        "cut",
-        &format!(
-            "{} is the leader; now its links to the other replicas are cut. Edges and clients \
-             still reach all replicas.",
-            minority.name
-        ),
-    )?;
+    let text =
+        format!("{} is cut off from the other replicas, but not from clients.", minority.name);
+    report.begin_phase("cut", &text);
     let cut = Instant::now();
     for other in replicas.iter().filter(|other| other.name != minority.name) {
         cluster.cut(&minority.name, &other.name).await?;
@@ -66,19 +57,19 @@ pub(crate) async fn run(
         MinorityResults::collect(minority, &key),
         retry_timed(cut, async || write_register(majority, &value).await)
     );
-    minority_results.check(minority, report)?;
+    minority_results.check(report);
     let (_, elapsed) = written?;
     report.record_time("majority: from the cut until it accepts writes", Some(elapsed));
+    report.show("one is cut off", "the others accept a write after", format_time(Some(elapsed)));
     check_majority(majority, &key, report).await?;
     let second_write =
         retry_until_decided(async || write_register(minority, &json!("by the minority")).await)
             .await;
     check_no_quorum(report, "minority: a second write is refused (no_quorum)", &second_write);
 
-    report.begin_phase("healed", "All links work again.")?;
-    let started = Instant::now();
+    report.begin_phase("healed", "The links are restored.");
     cluster.heal().await?;
-    check_healed(&replicas, &key, started, report).await
+    check_healed(&replicas, &key, report).await
 }
 
 /// The leader that the replicas follow; `None` during an election.
@@ -94,24 +85,17 @@ async fn find_leader(replicas: &[Replica]) -> Option<String> {
 
 /// Writes to each replica. Returns how many of these writes were immediately readable at all
 /// replicas.
-async fn write_to_each(replicas: &[Replica], report: &Report) -> Result<f64, CommandError> {
+async fn write_to_each(replicas: &[Replica]) -> Result<f64, CommandError> {
     let mut agreed = 0.0;
     for writer in replicas {
         let value = json!(format!("by {}", writer.name));
-        let (_, elapsed) =
-            retry_timed(Instant::now(), async || write_register(writer, &value).await).await?;
+        retry_timed(Instant::now(), async || write_register(writer, &value).await).await?;
         let mut agreeing = 0;
         for reader in replicas {
             let (found, _) =
                 retry_timed(Instant::now(), async || read_register(reader).await).await?;
             agreeing += usize::from(found == value);
         }
-        report.print(&format!(
-            "  {} accepted a write in {:.0} ms; {agreeing} of {} replicas return it",
-            writer.name,
-            milliseconds(elapsed),
-            replicas.len()
-        ))?;
         agreed += f64::from(u8::from(agreeing == replicas.len()));
     }
     Ok(agreed)
@@ -134,16 +118,20 @@ impl MinorityResults {
     }
 
     /// Checks that the minority rejected the calls.
-    fn check(&self, minority: &Replica, report: &mut Report) -> Result<(), CommandError> {
+    fn check(&self, report: &mut Report) {
         let Self { written, purged, read } = self;
         let slowest = written.elapsed.max(purged.elapsed).max(read.elapsed);
-        report.print(&format!(
-            "  {}: write {}, purge {}, read {}",
-            minority.name,
-            describe_result(&written.result),
-            describe_result(&purged.result),
-            describe_result(&read.result)
-        ))?;
+        let results = [
+            ("write at that replica", describe_result(&written.result)),
+            ("purge at that replica", describe_result(&purged.result)),
+            ("read at that replica", describe_result(&read.result)),
+        ];
+        for (label, result) in &results {
+            report.show("one is cut off", label, result);
+        }
+        let done = results.iter().filter(|(_, result)| result == "done").count();
+        let rest = "calls succeeded at a replica that was cut off from the majority";
+        report.set_answer(format_share(done, results.len()), rest);
         // A former leader may have appended the change before it noticed the partition. Then it
         // reports an unknown outcome.
         let accepted = [NO_QUORUM, "504 outcome_unknown"];
@@ -154,7 +142,6 @@ impl MinorityResults {
         report.check(claim, is_rejected(describe_result(&purged.result)));
         check_no_quorum(report, "minority: a linearizable read is refused (no_quorum)", read);
         report.record_time("minority: the slowest refusal", Some(slowest));
-        Ok(())
     }
 }
 
@@ -165,7 +152,6 @@ async fn check_majority(
     report: &mut Report,
 ) -> Result<(), CommandError> {
     retry_timed(Instant::now(), async || purge_tag(majority, key).await).await?;
-    report.print(&format!("  {}: accepts the purge that the minority refused", majority.name))?;
     let (value, _) = retry_timed(Instant::now(), async || read_register(majority).await).await?;
     report.check("majority: reads return its write", value == "by the majority");
     Ok(())
@@ -175,19 +161,14 @@ async fn check_majority(
 async fn check_healed(
     replicas: &[Replica],
     key: &str,
-    started: Instant,
     report: &mut Report,
 ) -> Result<(), CommandError> {
     let mut values = Vec::new();
     for replica in replicas {
-        values.push(retry_timed(started, async || read_register(replica).await).await?.0);
+        values.push(retry_timed(Instant::now(), async || read_register(replica).await).await?.0);
     }
-    let elapsed = started.elapsed();
     let same = values.iter().filter(|value| **value == "by the majority").count();
-    report.print(&format!(
-        "  {same} replicas return the majority's write, {:.0} ms later",
-        milliseconds(elapsed)
-    ))?;
+    report.show("healed", "replicas with only that write", format_share(same, replicas.len()));
     report.check_count(
         "healed: replicas that return the majority's write",
         same as f64,

@@ -15,7 +15,8 @@ use tempfile::TempDir;
 use crate::client::Client;
 use crate::commands::demo::clients::ClientPool;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
-use crate::commands::demo::report::{Bound, Report, milliseconds};
+use crate::commands::demo::report::{Bound, Report};
+use crate::commands::demo::results::format_share;
 use crate::commands::demo::wait::connect;
 use crate::error::CommandError;
 
@@ -66,22 +67,12 @@ struct Change {
     outdated: u64,
 }
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
-    if running.is_some() {
-        let text = "this demo would replace the site of a running cluster: omit --dir";
-        return Err(CommandError::Usage(text.to_owned()));
-    }
+pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
     let site = TestSite::start(report).await?;
-    let files = SITE.len() + 1; // with THEME
     report.begin_phase(
         "published",
-        &format!(
-            "{files} files are published, while {CLIENTS} clients in each region send requests."
-        ),
-    )?;
+        "A site is published, and clients keep requesting its home page.",
+    );
     site.cluster.run_command(&["publish", &site.path(), "--verify"]).await?;
     let old_assets = site.fetch_assets().await?;
     let clients = site.start_clients();
@@ -96,6 +87,7 @@ pub(crate) async fn run(
     let total = format!("of {}", old_assets.len() * site.edges.len());
     let zero = Bound::Exactly(0.0);
     report.check_amount("changed: missing assets of the old page", missing, &total, zero);
+    report.show("a file changes", "assets of the old page lost", format!("{missing} {total}"));
 
     let rolled_back = site.roll_back(report).await?;
     clients.run_for(site.observe_time).await?;
@@ -104,13 +96,18 @@ pub(crate) async fn run(
         ("changed: old pages in later requests", &changed, rolled_back.started),
         ("rolled back: withdrawn pages in later requests", &rolled_back, Instant::now()),
     ];
-    for (claim, change, end) in steps {
+    let [after_change, after_rollback] = steps.map(|(claim, change, end)| {
         let during =
             records.iter().filter(|record| record.started >= change.done && record.started < end);
         let outdated =
             during.clone().filter(|record| record.result == Some(change.outdated)).count();
-        report.check_amount(claim, outdated as f64, &format!("of {}", during.count()), zero);
-    }
+        let total = during.count();
+        report.check_amount(claim, outdated as f64, &format!("of {total}"), zero);
+        format_share(outdated, total)
+    });
+    report.show("a file changes", "old pages afterwards", &after_change);
+    report.show("rollback", "withdrawn pages afterwards", after_rollback);
+    report.set_answer(after_change, "requests got the old page after a new release was published");
     let errors = records.iter().filter(|record| record.result.is_none()).count() as f64;
     report.check_amount("whole demo: errors", errors, &format!("of {}", records.len()), zero);
     // After the clients have stopped: edges compress with a lower priority than they serve.
@@ -141,8 +138,10 @@ impl TestSite {
     }
 
     async fn hash_page(&self) -> Result<u64, CommandError> {
-        let edge = self.edges.first().ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
-        Ok(hash(&edge.get_bytes("/").await?))
+        // An edge that missed the purge would return the page before it.
+        let origin = self.cluster.info.origins.first();
+        let origin = origin.ok_or_else(|| CommandError::Failed("no origin".to_owned()))?;
+        Ok(hash(&connect(&origin.url, None)?.get_bytes("/").await?))
     }
 
     /// Changes one file, publishes, and checks the purge.
@@ -152,17 +151,14 @@ impl TestSite {
         }
         let outdated = self.hash_page().await?;
         let text = format!("One line of {STYLE} changes, and the site is published again.");
-        report.begin_phase("changed", &text)?;
+        report.begin_phase("changed", &text);
         write_file(self.dir.path(), STYLE, "body { color: rebeccapurple }\n")?;
         let started = Instant::now();
         let output =
             self.cluster.run_command(&["publish", &self.path(), "--wait", self.wait]).await?;
         let done = Instant::now();
         let changed = output.get("changed").cloned().unwrap_or_default();
-        let elapsed = milliseconds(done - started);
-        let paths = changed.as_array().into_iter().flatten().filter_map(|path| path.as_str());
-        let paths = Vec::from_iter(paths).join(" ");
-        report.print(&format!("  done in {elapsed:.0} ms, with one purge of {paths}"))?;
+        report.show("a file changes", "files affected", changed.as_array().map_or(0, Vec::len));
         report
             .check("changed: purged exactly the files with new content", changed == json!(CHANGED));
         let mut fetched = 0;
@@ -176,16 +172,14 @@ impl TestSite {
     }
 
     async fn measure_delta(&self, report: &mut Report) -> Result<(), CommandError> {
-        report.begin_phase(
-            "delta",
-            &format!("One of 2,000 lines of {THEME} changes. Browsers have the old version."),
-        )?;
+        report.begin_phase("delta", &format!("One of 2,000 lines of {THEME} changes."));
         write_file(self.dir.path(), THEME, &build_theme("teal"))?;
         let output = self.cluster.run_command(&["publish", &self.path()]).await?;
         let size = |key| output.pointer(key).and_then(Value::as_f64);
         let sizes = size("/deltas/0/bytes").zip(size("/deltas/0/full_bytes"));
         let (delta, full) =
             sizes.ok_or_else(|| CommandError::Failed("no edge made a delta".to_owned()))?;
+        report.show("a large file changes", "bytes sent as a delta", format_share(delta, full));
         let claim = "delta: bytes that a returning browser downloads";
         report.check_amount(
             claim,
@@ -198,7 +192,7 @@ impl TestSite {
 
     async fn roll_back(&self, report: &mut Report) -> Result<Change, CommandError> {
         let outdated = self.hash_page().await?;
-        report.begin_phase("rolled back", "The previous release is restored.")?;
+        report.begin_phase("rolled back", "The previous release is restored.");
         let started = Instant::now();
         self.cluster.run_command(&["rollback", "previous", "--wait", self.wait]).await?;
         Ok(Change { started, done: Instant::now(), outdated })

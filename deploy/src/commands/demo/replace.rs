@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
@@ -16,6 +16,7 @@ use crate::commands::demo::clients::ClientPool;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster, signal_edge};
 use crate::commands::demo::load::Paths;
 use crate::commands::demo::report::{Bound, Report};
+use crate::commands::demo::results::format_share;
 use crate::commands::demo::wait::{connect, wait_until};
 use crate::error::CommandError;
 
@@ -24,14 +25,7 @@ const BUSY_PAGES: usize = 10;
 const PURGED_PAGES: usize = 10;
 const CLIENTS: usize = 2;
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
-    if running.is_some() {
-        let text = "this demo needs edges without disks, and starts its own cluster: omit --dir";
-        return Err(CommandError::Usage(text.to_owned()));
-    }
+pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
     let edges = if report.is_long() { 3 } else { 2 };
     let count = if report.is_long() { 200 } else { 40 };
     let cluster = start_cluster(edges, report.broken).await?;
@@ -42,32 +36,31 @@ pub(crate) async fn run(
 
     let cached = count_served(&cluster, &pages).await? + count_served(&cluster, &purged).await?;
     let text = format!("{edges} edges without disks share one cache, which has {cached} pages.");
-    report.begin_phase("normal", &text)?;
+    report.begin_phase("normal", &text);
 
     cluster.set_faults(&json!([{ "path": "/*", "reset": true }])).await?;
     cluster.expire_all().await?;
     let selectors = purged.iter().cloned().map(Selector::Url).collect();
     cluster.purge_everywhere(&PurgeSpec::new(selectors, false)).await?;
     let text = format!("The origin goes down, all pages expire, and {PURGED_PAGES} are purged.");
-    report.begin_phase("gone", &text)?;
+    report.begin_phase("gone", &text);
     let before = count_served(&cluster, &pages).await?;
-    report.print(&format!("  {before} of the other {count} pages are served stale"))?;
+    report.show("origin is down", "pages served", format_share(before, count));
 
-    let text = format!(
-        "Each edge in turn gets SIGTERM, and a new one starts with an empty cache. Clients use the \
-         other edges meanwhile. The handover is {}.",
-        if report.broken { "off" } else { "on" }
-    );
-    report.begin_phase("replace", &text)?;
+    report.begin_phase("replace", "Each edge in turn is replaced by one with an empty cache.");
     let mut errors = 0;
     for edge in &cluster.reload_info()?.edges {
         errors += replace_edge(&cluster, edge, &pages, report).await?;
     }
 
-    report.begin_phase("after", "No running edge has ever received a page from the origin.")?;
+    report.begin_phase("after", "Every page is requested again.");
     let after = count_served(&cluster, &pages).await?;
     let returned = count_served(&cluster, &purged).await?;
-    report.print(&format!("  {after} of {count} pages are served"))?;
+    report.show("edges are replaced", "failed requests", errors);
+    report.show("all edges are new", "pages served", format_share(after, count));
+    report.show("all edges are new", "purged pages served", format_share(returned, PURGED_PAGES));
+    let rest = "pages were still served after every edge was replaced during an origin outage";
+    report.set_answer(format_share(after, count), rest);
 
     let total = format!("of {count}");
     let all = Bound::Exactly(count as f64);
@@ -128,20 +121,12 @@ async fn replace_edge(
             Ok(client.probe(&page).await?.0.is_success())
         }
     });
-    let started = Instant::now();
     signal_edge(edge, Signal::TERM)?;
     cluster.wait_for_restart(edge).await?;
     wait_for_members(cluster).await?;
-    let seconds = started.elapsed().as_secs_f64();
     clients.run_for(Duration::from_secs(report.seconds.into()) / 4).await?;
     let requests = clients.stop().await;
-    let errors = requests.iter().filter(|request| request.result != Some(true)).count();
-    report.print(&format!(
-        "  {} is replaced after {seconds:.1} s; {errors} of {} requests failed",
-        edge.name,
-        requests.len()
-    ))?;
-    Ok(errors)
+    Ok(requests.iter().filter(|request| request.result != Some(true)).count())
 }
 
 async fn wait_for_members(cluster: &DemoCluster) -> Result<(), CommandError> {

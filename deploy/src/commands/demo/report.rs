@@ -2,16 +2,18 @@
 //!
 //! # Invariants
 //! - A demo succeeds if at least one check passed and none failed.
-//! - Live output goes to standard output, or to standard error if standard output gets a JSON
-//!   document.
+//! - A step says what the demo does, or has measured, never what it expects.
 
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::cli::demo::DemoName;
+use crate::commands::demo::results::{Cell, Results};
+use crate::commands::demo::story::{Story, describe_demo, select_story};
 use crate::commands::demo::width::wrap_text;
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_text};
+use crate::output::print_notice;
 
 /// With phases of at least this many seconds, demos use more edges and more clients.
 const MIN_LONG_SECONDS: u32 = 8;
@@ -19,7 +21,7 @@ const MIN_LONG_SECONDS: u32 = 8;
 /// The results of a demo. Also serialized as its JSON output.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
-    pub(crate) demo: &'static str,
+    pub(crate) demo: String,
     /// A description in one sentence.
     pub(crate) about: String,
     /// Length of each phase in seconds.
@@ -36,11 +38,16 @@ pub(crate) struct Report {
     pub(crate) timeline: Vec<Sample>,
     /// Claims with their measurements.
     pub(crate) verdicts: Vec<Check>,
-    /// The last sentence of the text output.
     #[serde(skip)]
-    pub(crate) lesson: &'static str,
+    pub(crate) story: Story,
     #[serde(skip)]
-    format: Format,
+    pub(crate) results: Results,
+    /// The title of the column that [`Self::show`] fills.
+    #[serde(skip)]
+    pub(crate) column: &'static str,
+    /// Whether steps are not printed.
+    #[serde(skip)]
+    pub(crate) is_quiet: bool,
     #[serde(skip)]
     started: Instant,
 }
@@ -158,19 +165,24 @@ fn format_number(value: f64, unit: &str) -> String {
 }
 
 impl Report {
-    pub(crate) fn new(demo: &'static str, seconds: u32, format: Format) -> Self {
+    pub(crate) fn new(name: DemoName, seconds: u32, broken: bool) -> Self {
+        let [demo, about] = describe_demo(name);
+        let story = select_story(name);
+        let [protected, unprotected] = story.columns.unwrap_or_default();
         Self {
             demo,
-            about: String::new(),
+            about,
             seconds,
             judges_times: false,
-            broken: false,
+            broken,
             ok: false,
             marks: Vec::new(),
             timeline: Vec::new(),
             verdicts: Vec::new(),
-            lesson: "",
-            format,
+            story,
+            results: Results::default(),
+            column: if broken { unprotected } else { protected },
+            is_quiet: false,
             started: Instant::now(),
         }
     }
@@ -190,25 +202,25 @@ impl Report {
         (self.started.elapsed().as_secs_f64() * 10.0).round() / 10.0
     }
 
-    pub(crate) fn begin_phase(&mut self, phase: &str, text: &str) -> Result<(), CommandError> {
+    pub(crate) fn begin_phase(&mut self, phase: &str, text: &str) {
         let step =
             Step { at: self.elapsed_seconds(), phase: phase.to_owned(), text: text.to_owned() };
         self.marks.push(step);
-        self.print(&format!("\n[{phase}] {text}"))
+        if !self.is_quiet {
+            print_notice(&wrap_text(&format!("[{phase}] {text}")));
+        }
     }
 
-    /// Records and prints a sample, with the column headers at the start of a phase.
-    pub(crate) fn add_sample(&mut self, sample: Sample) -> Result<(), CommandError> {
-        let is_first = self.timeline.last().is_none_or(|last| last.phase != sample.phase);
-        let line = format_sample(&sample);
-        if self.timeline.is_empty() {
-            self.print(SAMPLE_LEGEND)?;
-        }
-        self.timeline.push(sample);
-        if is_first {
-            self.print(SAMPLE_HEADER)?;
-        }
-        self.print(&line)
+    /// Sets the first line of the output: `figure`, and the `rest` of its sentence.
+    pub(crate) fn set_answer(&mut self, figure: impl Display, rest: &str) {
+        self.results.figure = figure.to_string();
+        self.results.answer = format!("{figure} {rest}.");
+    }
+
+    /// Adds a measurement to the table.
+    pub(crate) fn show(&mut self, phase: &'static str, label: &'static str, value: impl Display) {
+        let value = value.to_string();
+        self.results.cells.push(Cell { row: [phase, label], column: self.column, value });
     }
 
     pub(crate) fn check_count(&mut self, claim: &str, value: f64, bound: Bound) {
@@ -252,18 +264,6 @@ impl Report {
         self.ok = any_passed && self.verdicts.iter().all(|check| check.verdict != Verdict::Failed);
         self.ok
     }
-
-    /// Prints live output.
-    pub(crate) fn print(&self, text: &str) -> Result<(), CommandError> {
-        let text = &wrap_text(text);
-        match self.format {
-            Format::Text => write_text(text),
-            Format::Json => {
-                print_notice(text);
-                Ok(())
-            }
-        }
-    }
 }
 
 /// `time` in milliseconds, rounded to two decimals.
@@ -271,28 +271,16 @@ pub(crate) fn milliseconds(time: Duration) -> f64 {
     (time.as_secs_f64() * 100_000.0).round() / 100.0
 }
 
-const SAMPLE_LEGEND: &str =
-    "  A row counts cache hits, stale responses, errors and origin requests since the row before.";
-
-/// The other values of a sample are in the JSON output.
-const SAMPLE_HEADER: &str = "    second    hits   stale  errors  to origin    p99 ms  breaker";
-
-fn format_sample(sample: &Sample) -> String {
-    let Sample { at, hits, stale, errors, attempts, breaker, .. } = sample;
-    let p99 = sample.p99_ms.map_or("-".to_owned(), |time| format!("{time:.1}"));
-    format!("{at:>10.1}{hits:>8}{stale:>8}{errors:>8}{attempts:>11}{p99:>10}  {breaker}")
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use super::{Bound, Report, Verdict};
-    use crate::output::Format;
+    use crate::cli::demo::DemoName;
 
     #[test]
     fn succeeds_if_claims_were_judged_and_none_failed() {
-        let new_report = |seconds| Report::new("outage", seconds, Format::Json);
+        let new_report = |seconds| Report::new(DemoName::Outage, seconds, false);
         assert!(!new_report(10).finish(), "nothing was judged");
         let ms = Duration::from_millis;
 

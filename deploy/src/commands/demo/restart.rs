@@ -1,6 +1,7 @@
 //! An edge is killed under load, and URLs are purged before it is back. It then serves its cache
 //! from disk, except for the purged URLs.
 
+use std::path::Path;
 use std::time::Instant;
 
 use http::uri::PathAndQuery;
@@ -11,9 +12,10 @@ use meridian_load::client_stats::ClientStats;
 use rustix::process::Signal;
 
 use crate::cluster::EdgeEntry;
-use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster, signal_edge};
+use crate::commands::demo::cluster::{ClusterOptions, DemoCluster, signal_edge};
 use crate::commands::demo::load::{CACHED_PATHS, Load, Paths};
-use crate::commands::demo::report::{Bound, Report, milliseconds};
+use crate::commands::demo::report::{Bound, Report};
+use crate::commands::demo::results::{format_share, format_time};
 use crate::commands::demo::wait::{TIMEOUT, connect, repeat_until};
 use crate::error::CommandError;
 
@@ -31,18 +33,12 @@ const RATE: f64 = 60.0;
 /// Percentage points by which the hit ratio may drop.
 const TOLERANCE: f64 = 2.0;
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
-    let has_disk_cache = !report.broken;
+pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), CommandError> {
     let site = Some(ClusterOptions::long_ttl());
     let options = ClusterOptions::new(report.regions(&["fra", "iad"], 1));
-    let cluster = ClusterRef::reuse_or_start(
-        running,
-        &ClusterOptions { has_disk: has_disk_cache, site, ..options },
-    )
-    .await?;
+    let cluster =
+        DemoCluster::open(dir, &ClusterOptions { has_disk: !report.broken, site, ..options })
+            .await?;
     let paths = Paths::discover(&cluster).await?;
     let edge = cluster.info.edges.first().cloned();
     let edge = edge.ok_or_else(|| CommandError::Failed("this cluster has no edge".to_owned()))?;
@@ -50,24 +46,15 @@ pub(crate) async fn run(
     let purged_urls = build_urls(&paths, "purged")?;
     fill_cache(&cluster, &paths, &edge, &[&cached_urls[..], &purged_urls[..]].concat()).await?;
 
-    report.begin_phase(
-        "normal",
-        &format!(
-            "{} has {} URLs cached, in memory and on its disk. {RATE} requests arrive each second, \
-             for {CACHED_PATHS} of them.",
-            edge.name,
-            2 * URLS + CACHED_PATHS
-        ),
-    )?;
+    let text = format!("{RATE} requests for cached pages arrive each second.");
+    report.begin_phase("normal", &text);
     let phase = report.seconds.div_ceil(2);
     let mut load = Load::start(&cluster, &paths, RATE, 0.0, TIMEOUT).await?;
-    let mut normal = load.measure_for(report, phase).await?;
+    let mut normal = load.measure_for(report, phase).await;
     normal.traffic.merge(&load.drain().await?);
 
-    report.begin_phase(
-        "killed",
-        &format!("{} gets SIGKILL, and {URLS} of its URLs are purged.", edge.name),
-    )?;
+    let text = format!("{} is killed, and {URLS} of its pages are purged.", edge.name);
+    report.begin_phase("killed", &text);
     let killed = Instant::now();
     signal_edge(&edge, Signal::KILL)?;
     purge(&cluster, &purged_urls).await?;
@@ -81,16 +68,17 @@ pub(crate) async fn run(
     let downtime = killed.elapsed();
     let cached_hits = count_hits(&edge, cached_urls.iter()).await?;
     let purged_hits = count_hits(&edge, purged_urls.iter()).await?;
-    report.print(&format!(
-        "  purged after {:.0} ms, back after {:.0} ms",
-        milliseconds(purged.duration_since(killed)),
-        milliseconds(downtime)
-    ))?;
-    load.measure_for(report, 1).await?; // the second in which the edge was down
+    let kept = format_share(cached_hits, URLS);
+    report.show("before", "hit ratio", format!("{:.0} %", hit_ratio(&normal.traffic)));
+    report.show("edge is killed", "time until it is back", format_time(Some(downtime)));
+    report.show("it is back", "pages still cached", &kept);
+    report.show("it is back", "purged pages still cached", format_share(purged_hits, URLS));
+    report.set_answer(kept, "pages were still cached after their edge was killed and restarted");
+    load.measure_for(report, 1).await; // the second in which the edge was down
     load.drain().await?;
 
-    report.begin_phase("back", &format!("{} restarts with its cache intact.", edge.name))?;
-    let mut after = load.measure_for(report, phase).await?;
+    report.begin_phase("back", "The requests continue.");
+    let mut after = load.measure_for(report, phase).await;
     after.traffic.merge(&load.stop().await?);
 
     let total = format!("of {URLS}");

@@ -60,44 +60,27 @@ fn max_attempts_with_budget(misses: u64, time: Duration) -> f64 {
     misses as f64 * (1.0 + budget_share.get()) + minimum
 }
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
-    if running.is_some() {
-        let text = "this demo needs edges with its own settings: omit --dir";
-        return Err(CommandError::Usage(text.to_owned()));
-    }
-    let without = run_config(
-        report,
-        "neither",
-        "The origin answers 503 to everything. An edge may retry each request three times, without \
-         a budget and without a breaker.",
-        UNLIMITED_RETRIES,
-    )
-    .await?;
-    let budget = run_config(
-        report,
-        "budget",
-        "The same with the default budget: at most a fifth of the requests may be retries, and ten \
-         more at the start.",
-        if report.broken { UNLIMITED_RETRIES } else { WITH_BUDGET },
-    )
-    .await?;
-    let both = run_config(
-        report,
-        "both",
-        "The same with budget and breaker: soon the origin gets hardly any requests.",
-        WITH_BUDGET_AND_BREAKER,
-    )
-    .await?;
+pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
+    report.column = "unlimited";
+    let text = "The origin answers 503 to everything. The edge retries up to three times.";
+    let without = run_config(report, "neither", text, UNLIMITED_RETRIES).await?;
+    let (column, settings) = if report.broken {
+        ("budget off", UNLIMITED_RETRIES)
+    } else {
+        ("retry budget", WITH_BUDGET)
+    };
+    report.column = column;
+    let budget =
+        run_config(report, "budget", &format!("The same with the {column}."), settings).await?;
+    report.column = "budget and breaker";
+    let text = "The same with the retry budget and the circuit breaker.";
+    let both = run_config(report, "both", text, WITH_BUDGET_AND_BREAKER).await?;
 
-    report.print(&format!(
-        "\n  attempts per miss: {:.2} with neither, {:.2} with the budget, {:.2} with both",
-        without.ratio(),
-        budget.ratio(),
-        both.ratio(),
-    ))?;
+    let rest = format!(
+        "attempts per request hit the failing origin with the {column}, and {:.1} with no limit",
+        without.ratio()
+    );
+    report.set_answer(format!("{:.1}", budget.ratio()), &rest);
     let misses = without.misses.min(budget.misses).min(both.misses);
     report.check_count(
         "misses per configuration",
@@ -127,7 +110,7 @@ async fn run_config(
     let paths = Paths::discover(&cluster).await?;
     cluster.set_faults(&json!([{ "status": 503 }])).await?;
     let before = cluster.origin_requests().await?;
-    report.begin_phase(phase, text)?;
+    report.begin_phase(phase, text);
     let started = Instant::now();
     let mut load = Load::start(&cluster, &paths, RATE, 1.0, TIMEOUT).await?;
     let seconds = report.seconds as usize;
@@ -137,16 +120,16 @@ async fn run_config(
             phase.samples.len() >= seconds && phase.traffic.unique.requests >= MIN_MISSES;
         is_enough && (!has_breaker || phase.is_only_probing() || phase.should_have_tripped())
     };
-    let (observed, _) = load.measure_until(report, is_done).await?;
+    let (observed, _) = load.measure_until(report, is_done).await;
     let rest = load.stop().await?;
     let attempts = cluster.origin_requests().await? - before;
     let misses = observed.traffic.unique.requests + rest.unique.requests;
-    Ok(Run {
-        misses,
-        attempts,
-        elapsed: started.elapsed(),
-        is_only_probing: observed.is_only_probing(),
-    })
+    let is_only_probing = observed.is_only_probing();
+    let run = Run { misses, attempts, elapsed: started.elapsed(), is_only_probing };
+    report.show("origin fails", "client requests", misses);
+    report.show("origin fails", "attempts at the origin", attempts);
+    report.show("origin fails", "attempts per request", format!("{:.2}", run.ratio()));
+    Ok(run)
 }
 
 #[cfg(test)]

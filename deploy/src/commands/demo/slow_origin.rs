@@ -8,18 +8,19 @@
 //! once.
 
 use std::cell::Cell;
+use std::path::Path;
 use std::time::Duration;
 
 use meridian_load::arrivals::{ClientResult, run_burst, unique_paths};
 use serde_json::json;
 
-use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
+use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::edge_stats::EdgeStats;
-use crate::commands::demo::load::{CACHED_PATHS, Load, Paths, Phase, UNIQUE_SHARE};
-use crate::commands::demo::report::{Bound, Report, Sample, milliseconds};
+use crate::commands::demo::load::{Load, Paths, Phase, UNIQUE_SHARE, describe_load};
+use crate::commands::demo::report::{Bound, Report, Sample};
+use crate::commands::demo::results::{format_served, format_time};
 use crate::commands::demo::wait::{TIMEOUT, repeat_until};
 use crate::error::CommandError;
-use crate::table::Table;
 
 #[derive(Debug, Clone, Copy)]
 struct Limits {
@@ -100,63 +101,42 @@ struct Results {
     idle: EdgeStats,
 }
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), CommandError> {
     let seconds = report.seconds;
     let is_long = report.is_long();
     let (rate, clients, private) = if is_long { (200.0, 2_000, LARGE) } else { (60.0, 200, SMALL) };
-    let limits = if running.is_some() { DEFAULTS } else { private };
+    let limits = if dir.is_some() { DEFAULTS } else { private };
     let unlimited = Limits { max_requests: 10_000, max_queue: 10_000, ..private };
     let settings = if report.broken { unlimited } else { private }.settings();
     let options = ClusterOptions { settings, ..ClusterOptions::new("fra") };
-    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
+    let cluster = DemoCluster::open(dir, &options).await?;
     let paths = Paths::discover(&cluster).await?;
     paths.warm(&cluster).await?;
 
-    report.begin_phase(
-        "normal",
-        &format!(
-            "{CACHED_PATHS} paths are cached. {rate} requests arrive each second, one in five of \
-         them for a path that is not cached."
-        ),
-    )?;
+    report.begin_phase("normal", &describe_load(rate));
     let timeout = limits.deadline + TIMEOUT;
     let mut load = Load::start(&cluster, &paths, rate, UNIQUE_SHARE, timeout).await?;
-    let normal = load.measure_for(report, seconds.div_ceil(2)).await?;
+    let normal = load.measure_for(report, seconds.div_ceil(2)).await;
     let burst = Burst { paths: &paths, clients, timeout, seconds };
     let spread_over = Duration::from_secs(if is_long { 4 } else { 1 });
 
-    report.begin_phase(
-        "crowd",
-        &format!(
-            "The origin is fast, and {clients} more clients come within {} s, each with its own \
-         connection and for a path that is not cached: this measures the effect of the new \
-         connections alone.",
-            spread_over.as_secs()
-        ),
-    )?;
+    let text = format!("{clients} more clients request uncached pages within {spread_over:?}.");
+    report.begin_phase("crowd", &text);
     let fast = burst.run(&mut load, report, spread_over).await?;
 
     let slow = json!([{ "delay": format!("{}s", DELAY.as_secs()) }]);
     cluster.set_faults(&slow).await?;
-    report.begin_phase("slow", &format!(
-        "The origin now takes 30 s for each response, and {clients} more clients come in the same way."
-    ))?;
+    report.begin_phase("slow", "The same crowd, but the origin takes 30 s for each response.");
     let spread = burst.run(&mut load, report, spread_over).await?;
     let mut has_closed = recover(&cluster, &mut load, report).await?;
 
     cluster.set_faults(&slow).await?;
-    report.begin_phase(
-        "spike",
-        &format!("The same again, but all {clients} clients come at once."),
-    )?;
+    report.begin_phase("spike", "The origin is slow again, and the whole crowd comes at once.");
     let spike = burst.run(&mut load, report, Duration::ZERO).await?;
     has_closed &= recover(&cluster, &mut load, report).await?;
 
-    report.begin_phase("after", "Everything works again without a restart.")?;
-    let mut after = load.measure_for(report, seconds.div_ceil(2)).await?;
+    report.begin_phase("after", "The requests continue.");
+    let mut after = load.measure_for(report, seconds.div_ceil(2)).await;
     after.traffic.merge(&load.stop().await?);
     let edges = cluster.info.edges.len() as u64;
     let idle = wait_until_idle(&cluster, &normal).await;
@@ -173,7 +153,7 @@ pub(crate) async fn run(
         after,
         idle,
     };
-    results.print(report)?;
+    results.show(report);
     results.check(report);
     Ok(())
 }
@@ -204,7 +184,7 @@ impl Burst<'_> {
         };
         let is_done = |phase: &Phase| has_ended.get() && phase.samples.len() >= seconds as usize;
         let (results, observed) = tokio::join!(clients, load.measure_until(report, is_done));
-        let (mut phase, _) = observed?;
+        let (mut phase, _) = observed;
         phase.traffic.merge(&load.drain().await?); // the longest waits are the last to end
         Ok(BurstResult { phase, results: results? })
     }
@@ -217,8 +197,7 @@ async fn recover(
     report: &mut Report,
 ) -> Result<bool, CommandError> {
     cluster.set_faults(&json!([])).await?;
-    report
-        .begin_phase("back", "The origin is fast again. Probes succeed, and the breakers close.")?;
+    report.begin_phase("back", "The origin is fast again.");
     Ok(load.measure_recovery(report).await?.1)
 }
 
@@ -234,42 +213,24 @@ async fn wait_until_idle(cluster: &DemoCluster, normal: &Phase) -> EdgeStats {
 /// Reads one resource from a measurement.
 type Metric = fn(&Sample) -> u64;
 
-/// The resources of an edge.
-const RESOURCES: [(&str, Metric); 7] = [
-    ("client connections", |sample| sample.connections),
-    ("client requests in flight", |sample| sample.clients),
-    ("requests in flight to the origin", |sample| sample.in_flight),
-    ("requests waiting for the origin", |sample| sample.queue),
-    ("tasks", |sample| sample.tasks),
-    ("open files", |sample| sample.files),
-    ("memory in MiB", |sample| sample.memory_mib.unwrap_or_default()),
-];
-
 impl Results {
-    /// Prints the resources before, during and after the bursts.
-    fn print(&self, report: &Report) -> Result<(), CommandError> {
-        let mut table = Table::default()
-            .text_col("peak")
-            .num_col("before")
-            .num_col("crowd")
-            .num_col("slow")
-            .num_col("spike")
-            .num_col("after");
-        let [fast, spread, spike] =
-            [&self.fast, &self.spread, &self.spike].map(|burst| &burst.phase);
-        let phases = [&self.normal, fast, spread, spike, &self.after];
-        for (name, metric) in RESOURCES {
-            let [before, fast, slow, spike, after] =
-                phases.map(|phase| phase.max(metric).to_string());
-            table.add_row([name.to_owned(), before, fast, slow, spike, after]);
+    fn show(&self, report: &mut Report) {
+        let mut peak: f64 = 0.0;
+        report.show("fast origin, crowd", "cached pages: p99", format_time(Some(self.fast.p99())));
+        for (name, burst) in [("slow origin, crowd", &self.spread), ("all at once", &self.spike)] {
+            let in_flight = burst.phase.max(|sample| sample.in_flight);
+            peak = peak.max(in_flight);
+            report.show(name, "open origin requests, peak", in_flight);
+            report.show(name, "cached pages served", format_served(&burst.phase.traffic.cached));
+            report.show(name, "cached pages: p99", format_time(Some(burst.p99())));
+            report.show(name, "other pages: longest wait", format_time(Some(burst.slowest())));
         }
-        let p99 = |phase: &Phase| {
-            let p99 = phase.traffic.cached.latency(0.99);
-            p99.map_or("-".to_owned(), |time| format!("{:.1}", milliseconds(time)))
-        };
-        let [before, fast, slow, spike, after] = phases.map(p99);
-        table.add_row(["p99 of cached paths in ms".to_owned(), before, fast, slow, spike, after]);
-        report.print(&format!("\n{table}"))
+        report.show("afterwards", "requests served", format_served(&self.after.traffic.total()));
+        let rest = format!(
+            "requests at most were open at the slow origin when {} clients came",
+            self.clients
+        );
+        report.set_answer(peak, &rest);
     }
 
     fn check(&self, report: &mut Report) {
@@ -328,22 +289,21 @@ impl Results {
         let max = |metric: Metric| slow.iter().map(|phase| phase.max(metric)).fold(0.0, f64::max);
         let at_most = |bound: u64| Bound::AtMost((bound * self.edges) as f64);
         let connections = self.max_connections();
-        let [client_connections, _, in_flight, queue, tasks, _, memory] =
-            RESOURCES.map(|(_, metric)| max(metric));
-        report.check_count(
-            "slow: client connections",
-            client_connections,
-            Bound::AtMost(connections.floor()),
-        );
+        let bound = Bound::AtMost(connections.floor());
+        report.check_count("slow: client connections", max(|sample| sample.connections), bound);
         let claim = "slow: requests in flight to the origin";
-        report.check_count(claim, in_flight, at_most(self.limits.max_requests));
+        report.check_count(
+            claim,
+            max(|sample| sample.in_flight),
+            at_most(self.limits.max_requests),
+        );
         let claim = "slow: requests waiting for the origin";
-        report.check_count(claim, queue, at_most(self.limits.max_queue));
+        report.check_count(claim, max(|sample| sample.queue), at_most(self.limits.max_queue));
         let bound = connections * TASKS_PER_CONNECTION as f64 + BASE_TASKS as f64;
-        report.check_count("slow: tasks", tasks, Bound::AtMost(bound.floor()));
-        let before = self.normal.max(|sample| sample.memory_mib.unwrap_or_default());
-        let bound = before + self.clients as f64 * MEMORY_PER_CLIENT + BASE_MEMORY;
+        report.check_count("slow: tasks", max(|sample| sample.tasks), Bound::AtMost(bound.floor()));
+        let memory: Metric = |sample| sample.memory_mib.unwrap_or_default();
+        let bound = self.normal.max(memory) + self.clients as f64 * MEMORY_PER_CLIENT + BASE_MEMORY;
         let claim = "slow: memory of the edges";
-        report.check_amount(claim, memory, "MiB", Bound::AtMost(bound));
+        report.check_amount(claim, max(memory), "MiB", Bound::AtMost(bound));
     }
 }

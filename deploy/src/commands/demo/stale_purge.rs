@@ -2,6 +2,7 @@
 //! after the purge is effective, and the receipt names the missing edge.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use meridian_control_wire::purge::{Delivery, PurgeSpec};
@@ -11,9 +12,10 @@ use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
+use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::load::Paths;
-use crate::commands::demo::report::{Bound, Report, milliseconds};
+use crate::commands::demo::report::{Bound, Report};
+use crate::commands::demo::results::format_share;
 use crate::commands::demo::wait::{connect, wait_until};
 use crate::error::CommandError;
 
@@ -44,12 +46,9 @@ impl Edge {
     }
 }
 
-pub(crate) async fn run(
-    running: Option<&DemoCluster>,
-    report: &mut Report,
-) -> Result<(), CommandError> {
+pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), CommandError> {
     let options = ClusterOptions::new(report.regions(&["fra", "iad", "nrt"], 2));
-    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
+    let cluster = DemoCluster::open(dir, &options).await?;
     let paths = Paths::discover(&cluster).await?;
     let path = paths.cached.first().ok_or_else(|| {
         CommandError::Usage("the origin of this cluster has no small file".to_owned())
@@ -58,14 +57,7 @@ pub(crate) async fn run(
     let rounds: u32 = if report.is_long() { 3 } else { 1 };
     // Purging cannot be turned off, so `--broken` purges the wrong URL.
     let request = build_purge(if report.broken { "/another-page" } else { path.as_str() });
-    report.begin_phase(
-        "in flight",
-        &format!(
-            "The origin takes a second for {path}. Every edge fetches it, and it is purged during \
-             these fetches. Their responses may answer the requests from before the purge, but no \
-             later ones."
-        ),
-    )?;
+    report.begin_phase("in flight", "A purge arrives while every edge is fetching a page.");
     let mut delay = DELAY;
     let mut raced = 0;
     let mut stale_hits = 0;
@@ -73,7 +65,7 @@ pub(crate) async fn run(
     while raced < rounds && delay <= MAX_DELAY {
         let slow = json!([{ "path": path.path(), "delay": format!("{}ms", delay.as_millis()) }]);
         cluster.set_faults(&slow).await?;
-        if purge_during_fetches(&cluster, &edges, &request, report).await? {
+        if purge_during_fetches(&cluster, &edges, &request).await? {
             raced += 1;
         } else {
             delay *= 2;
@@ -86,6 +78,9 @@ pub(crate) async fn run(
     }
     let claim = "in flight: purges that every edge applied during its fetch";
     report.check_count(claim, f64::from(raced), Bound::Exactly(f64::from(rounds)));
+    let share = format_share(stale_hits, requests);
+    report.show("purge during a fetch", "old pages afterwards", &share);
+    report.set_answer(share, "requests got the old page after a purge that raced with its fetch");
     let requests = format!("of {requests}");
     let zero = Bound::Exactly(0.0);
     report.check_amount(
@@ -103,7 +98,6 @@ async fn purge_during_fetches(
     cluster: &DemoCluster,
     edges: &[Edge],
     purge: &PurgeSpec,
-    report: &Report,
 ) -> Result<bool, CommandError> {
     if let Some(edge) = edges.first() {
         cluster.purge_everywhere(&build_purge(&edge.path)).await?;
@@ -122,20 +116,12 @@ async fn purge_during_fetches(
             "not every edge has sent a request to the origin".to_owned(),
         ));
     }
-    let started = Instant::now();
-    let receipt = cluster.purge_everywhere(purge).await?;
+    cluster.purge_everywhere(purge).await?;
     let purged = Instant::now();
     let mut was_in_time = true;
     for responded_at in fetches.join_all().await {
         was_in_time &= responded_at? > purged;
     }
-    report.print(&format!(
-        "  purged at {} of {} edges in {:.0} ms, {}",
-        receipt.edges.acked,
-        receipt.edges.total,
-        milliseconds(purged - started),
-        if was_in_time { "during their fetches" } else { "too late: again with a slower origin" }
-    ))?;
     Ok(was_in_time)
 }
 
@@ -150,14 +136,8 @@ async fn purge_with_isolated_edge(
     for edge in edges {
         edge.fetch().await?; // now cached on every edge
     }
-    report.begin_phase(
-        "cut off",
-        &format!(
-            "The links between {} and the control plane are cut, and {} is purged: a purge that \
-             waits for every edge must not report that it is effective.",
-            isolated.name, isolated.path
-        ),
-    )?;
+    let text = format!("{} is cut off from the control plane before a purge.", isolated.name);
+    report.begin_phase("cut off", &text);
     cluster.cut(&isolated.name, "control").await?;
     let is_at_others =
         |edges: &Delivery| list_missing(edges).iter().all(|name| *name == isolated.name);
@@ -169,12 +149,10 @@ async fn purge_with_isolated_edge(
         stale_hits += u32::from(edge.serves_hit().await?);
     }
     let is_still_cached = isolated.serves_hit().await?;
-    report.print(&format!(
-        "  the purge has not reached {}; {} {} its cached response",
-        if missing.is_empty() { "no edge".to_owned() } else { Vec::from_iter(missing).join(", ") },
-        isolated.name,
-        if is_still_cached { "serves" } else { "does not serve" }
-    ))?;
+    let phase = "one edge is cut off";
+    report.show(phase, "edges that the purge reports missing", missing.len());
+    report.show(phase, "old pages from that edge", format_share(u8::from(is_still_cached), 1));
+    report.show(phase, "old pages from the others", format_share(stale_hits, others.len()));
     report.check("disconnected: the receipt names exactly this edge", named);
     let zero = Bound::Exactly(0.0);
     report.check_count(
@@ -183,7 +161,7 @@ async fn purge_with_isolated_edge(
         zero,
     );
 
-    report.begin_phase("healed", "All links work again.")?;
+    report.begin_phase("healed", "The links are restored.");
     let started = Instant::now();
     cluster.heal().await?;
     let is_everywhere = async || {
@@ -195,6 +173,7 @@ async fn purge_with_isolated_edge(
         Some(started.elapsed()),
     );
     let stale_hits = f64::from(u8::from(isolated.serves_hit().await?));
+    report.show("healed", "old pages from that edge", format_share(stale_hits, 1));
     report.check_count("healed: purged responses from that edge", stale_hits, zero);
     Ok(())
 }

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::iter::once;
+use std::path::Path;
 
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::outage::Fix;
@@ -17,57 +18,51 @@ use crate::commands::demo::own_site::report::{Kind, Report, Row};
 use crate::commands::demo::width::{truncate_lines, wrap_text};
 use crate::table::Table;
 
-/// Max rows of a table in the terminal.
-const MAX_ROWS: usize = 15;
+/// Max rows of a table in the terminal, without `--details`.
+const MAX_ROWS: usize = 3;
 
 /// A table; the first row is its header.
 type Cells = Vec<Vec<String>>;
 
-pub(super) fn format_text(report: &Report) -> String {
+/// `page` is the file with the HTML report, if it was written.
+pub(super) fn format_text(report: &Report, page: Option<&Path>, has_details: bool) -> String {
+    let mut summary = summarize_outcome(report);
+    summary.extend(suggest_rule(report));
+    summary.extend(
+        page.map(|page| format!("Next: see the result for each URL in {}", page.display())),
+    );
+    summary.extend(report.notes.iter().cloned());
     let mut lost = list_urls(report, Row::is_lost);
     for row in &mut lost {
         row.pop(); // drops the Cache-Control column
         row.drain(1..3); // and the statuses before and at the cut
         row.rotate_left(1); // URL last: a long one would push the other columns off the screen
     }
-    let mut parts = vec![format_table(&count_served(report)), format_table(&lost)];
-    parts.extend(
-        [list_causes(report), list_degraded_pages(report)].map(|cells| format_records(&cells)),
-    );
-    parts.push(report.notes.iter().map(|note| wrap_text(note) + "\n").collect());
-    let mut summary = summarize_outcome(report);
-    let headline = summary.remove(0);
-    parts.extend(
-        suggest_rule(report).map(|rule| format!("{}\n{}\n", summary.concat(), rule.trim_end())),
-    );
-    parts.push(wrap_text(&headline));
+    let max_rows = if has_details { usize::MAX } else { MAX_ROWS };
+    let mut parts = vec![wrap_text(&summary.join("\n")) + "\n"];
+    for cells in [count_served(report), list_degraded_pages(report), lost] {
+        parts.push(truncate_lines(&format_table(&cells, max_rows)));
+    }
+    if has_details {
+        for cause in list_causes(report).iter().skip(1) {
+            if let [reason, urls, fix] = cause.as_slice() {
+                parts.push(wrap_text(&format!("URLs with {reason}: {urls}\n  fix: {fix}\n")));
+            }
+        }
+    }
     parts.retain(|part| !part.is_empty());
-    truncate_lines(&format!("\n{}", parts.join("\n")))
+    parts.join("\n")
 }
 
-fn format_table(cells: &[Vec<String>]) -> String {
+fn format_table(cells: &[Vec<String>], max_rows: usize) -> String {
     let Some((header, rows)) = cells.split_first().filter(|(_, rows)| !rows.is_empty()) else {
         return String::new();
     };
     let mut table = header.iter().fold(Table::default(), |table, title| table.text_col(title));
-    rows.iter().take(MAX_ROWS).for_each(|row| table.add_row(row.clone()));
-    format!("{table}{}", count_omitted(rows))
-}
-
-/// Gives each cell its own line, for a table with several long columns.
-fn format_records(cells: &[Vec<String>]) -> String {
-    let Some((header, rows)) = cells.split_first() else { return String::new() };
-    let records = rows.iter().take(MAX_ROWS).map(|row| {
-        let lines = header.iter().zip(row).map(|(title, cell)| format!("{title}: {cell}"));
-        wrap_text(&Vec::from_iter(lines).join("\n  ")) + "\n"
-    });
-    records.chain([count_omitted(rows)]).collect()
-}
-
-fn count_omitted(rows: &[Vec<String>]) -> String {
-    match rows.len().saturating_sub(MAX_ROWS) {
-        0 => String::new(),
-        more => format!("and {more} more\n"),
+    rows.iter().take(max_rows).for_each(|row| table.add_row(row.clone()));
+    match rows.len().saturating_sub(max_rows) {
+        0 => table.to_string(),
+        more => format!("{table}and {more} more (--details)\n"),
     }
 }
 
@@ -123,7 +118,7 @@ fn summarize_outcome(report: &Report) -> Vec<String> {
 }
 
 fn suggest_rule(report: &Report) -> Option<String> {
-    let rule = format!("\n  [[rule]]\n  last_resort = \"{}\"\n\n", report.last_resort);
+    let rule = format!("  [[rule]]\n  last_resort = \"{}\"", report.last_resort);
     report.urls.iter().any(Row::is_saved).then_some(rule)
 }
 
