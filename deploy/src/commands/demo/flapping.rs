@@ -154,8 +154,9 @@ async fn run_flap(
     cluster.expire_all().await?;
     let text = format!("Outage {number}: all pages expire, and the origin resets connections.");
     report.begin_phase("down", &text);
+    let is_broken = report.broken;
     let is_done = |phase: &Phase| {
-        has_lasted(phase) && (phase.is_only_probing() || phase.should_have_tripped())
+        has_lasted(phase) && (phase.is_only_probing() || (is_broken && phase.should_have_tripped()))
     };
     let (down, _) = load.measure_until(report, is_done).await;
     flaps.only_probing += u32::from(down.is_only_probing());

@@ -143,8 +143,9 @@ impl Results {
         }
         let attempts = self.count_open_attempts();
         // The slowest failures are those of the probes, which wait for the origin.
+        let probes = attempts + down.last_stats.in_flight;
         let rejected_share =
-            1.0 - (attempts as f64 / open.traffic.unique.errors.max(1) as f64).min(1.0);
+            1.0 - (probes as f64 / open.traffic.unique.errors.max(1) as f64).min(1.0);
         let p99 = open.traffic.unique.failure_latency(0.99 * rejected_share);
         report.record_time("breakers open: p99 of refusals", p99);
         let max = Bound::AtMost((MAX_PROBES * self.edges * (open_for.as_secs() + 2)) as f64);

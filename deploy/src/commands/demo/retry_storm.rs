@@ -118,7 +118,7 @@ async fn run_config(
     let is_done = |phase: &Phase| {
         let is_enough =
             phase.samples.len() >= seconds && phase.traffic.unique.requests >= MIN_MISSES;
-        is_enough && (!has_breaker || phase.is_only_probing() || phase.should_have_tripped())
+        is_enough && (!has_breaker || phase.is_only_probing())
     };
     let (observed, _) = load.measure_until(report, is_done).await;
     let rest = load.stop().await?;
