@@ -102,8 +102,6 @@ struct Progress {
     last_progress: Option<Instant>,
     /// After a restore: the leading entries of the new log that the edge had already applied.
     shared_entries: u64,
-    /// Whether the current snapshot is that of another log.
-    is_new_log: bool,
     resets: SiteResets,
 }
 
@@ -414,7 +412,6 @@ impl ChangeStream {
             }
             // The log no longer reaches back to this edge, so a summary replaces its purges.
             Frame::SnapBegin { purge_all, cursor, .. } => {
-                progress.is_new_log = false;
                 edge.cursors.begin_snapshot(&cursor, edge.epochs.current(), purge_all);
                 edge.purger.counters.snapshots.fetch_add(1, Ordering::Relaxed);
                 if purge_all {
@@ -428,18 +425,14 @@ impl ChangeStream {
             Frame::SnapItem(item) => {
                 edge.cursors.end_interim();
                 let site = item.site.as_deref();
-                self.registry.purge_absent_sites(edge, site, &item.selectors, item.soft);
                 edge.purger.hosts.record_purge(&edge.sites.load(), &item.selectors, &edge.journal);
                 edge.purger.purge(&edge.sites.load(), site, &item.selectors, item.soft);
             }
             Frame::SnapEnd { cursor } => {
                 edge.purger.forget_operations();
-                let mut received_keys = std::mem::take(&mut progress.received_keys);
-                if progress.is_new_log {
-                    received_keys.extend(progress.resets.list_keys()); // a restore brings them back
-                }
+                let received_keys = std::mem::take(&mut progress.received_keys);
                 progress.resets.retain_keys(&received_keys);
-                self.retain_keys(received_keys, progress.is_new_log);
+                self.retain_keys(received_keys);
                 self.set_cursor(&mut progress, cursor);
             }
             Frame::Op { cursor, operation } => {
@@ -450,8 +443,6 @@ impl ChangeStream {
                 // First, so that a fetch with the new stamp requires this purge of its parent.
                 edge.cursors
                     .announce(&progress.merge_cursor(cursor.clone()), edge.epochs.current());
-                let site = operation.site.as_deref();
-                self.registry.purge_absent_sites(edge, site, &operation.selectors, operation.soft);
                 edge.purger.hosts.record_purge(
                     &edge.sites.load(),
                     &operation.selectors,
@@ -472,7 +463,7 @@ impl ChangeStream {
                 let received_keys = std::mem::take(&mut progress.received_keys);
                 // The first bookmark ends the full list of keys that a new edge gets.
                 if progress.cursor.is_none() {
-                    self.retain_keys(received_keys, false);
+                    self.retain_keys(received_keys);
                 }
                 self.set_cursor(&mut progress, cursor);
             }
@@ -482,8 +473,8 @@ impl ChangeStream {
     }
 
     /// Removes all registers that are not in `keys`: the control plane has removed them.
-    fn retain_keys(&self, mut keys: BTreeSet<String>, is_new_log: bool) {
-        self.registry.retain_keys(&self.edge, &keys, is_new_log);
+    fn retain_keys(&self, mut keys: BTreeSet<String>) {
+        self.registry.retain_keys(&self.edge, &keys);
         self.edge.secrets.retain_keys(&keys);
         keys.extend([LINEAGE_KEY, PEERS_KEY, restore::STAMP_KEY].map(str::to_owned));
         self.edge.journal.retain_registers(&keys);
@@ -526,7 +517,6 @@ impl ChangeStream {
     }
 
     fn mark_caught_up(&self) {
-        self.registry.purge_awaited_sites(&self.edge);
         self.edge.lag.mark_registered();
         if self.edge.counters.caught_up.swap(1, Ordering::Relaxed) == 0 {
             info!(target: "event", "purges and sites are up to date");
@@ -611,7 +601,6 @@ fn begin_restore(edge: &Edge, progress: &mut Progress, cursor: &Cursor) {
     progress.shared_entries =
         edge.cursors.begin_restore(own, cursor, edge.epochs.current(), edge.clock.mono());
     progress.merges_cursors = false;
-    progress.is_new_log = true;
     restore::begin(edge);
 }
 

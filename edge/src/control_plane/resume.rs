@@ -31,7 +31,7 @@ pub(crate) fn resume(edge: &Edge, registry: &SiteRegistry) {
             edge.secrets.apply(key, Some(value));
         }
         let keys: BTreeSet<String> = resumed.registers.keys().cloned().collect();
-        registry.retain_keys(edge, &keys, false);
+        registry.retain_keys(edge, &keys);
         edge.secrets.retain_keys(&keys);
         let applied = edge.epochs.current();
         edge.cursors.announce(&resumed.cursor, applied);

@@ -13,8 +13,6 @@
 //! - The paths that a new version of a site outdates are purged before requests see it, with or
 //!   without a disk, and also after a restart ([`journal`]).
 
-mod absent;
-mod awaited;
 mod draft;
 mod journal;
 pub(crate) mod old_journal;
@@ -56,7 +54,6 @@ use crate::control_plane::function_updates::{self, FunctionNotReady};
 use crate::control_plane::rollout_reports::RolloutReports;
 use crate::control_plane::site_builder::{SiteBuilder, Stages};
 use crate::control_plane::site_decryption::SiteDecryptor;
-use crate::control_plane::site_updates::awaited::AwaitedSites;
 use crate::control_plane::stored_code::StoredCode;
 use crate::control_plane::stored_sites::{self, SITES_FILE, StoredSites, StoredSitesError};
 
@@ -74,9 +71,6 @@ pub(crate) struct SiteRegistry {
     stripped: Mutex<EdgeConfig>,
     cores: usize,
     managed: Mutex<BTreeMap<String, SiteConfig>>,
-    /// The sites that a new control plane lacks. Changes only while `managed` is locked.
-    absent: ArcSwap<Sites>,
-    awaited: Mutex<AwaitedSites>,
     /// Persists the sites of the control plane.
     persisted: Option<Mutex<StoredSites>>,
     /// The running rollout stages by site. Changes only while `managed`, which has the staged
@@ -144,8 +138,6 @@ impl SiteRegistry {
             stripped: Mutex::new(strip_sites(file)),
             cores,
             managed: Mutex::default(),
-            absent: ArcSwap::from_pointee(Sites::new(Vec::new())),
-            awaited: Mutex::default(),
             stages: ArcSwap::default(),
             reports: Mutex::default(),
             persisted: sites_path.clone().map(|path| Mutex::new(StoredSites::new(path))),
@@ -319,17 +311,13 @@ impl SiteRegistry {
         self.persist(&managed, None, Some(keyring));
     }
 
-    /// Removes every site whose key is not in `keys`: the control plane has removed it or, with
-    /// `is_new_log`, may not have restored it yet.
-    pub(crate) fn retain_keys(&self, edge: &Edge, keys: &BTreeSet<String>, is_new_log: bool) {
+    /// Removes every site whose key is not in `keys`, and purges it.
+    pub(crate) fn retain_keys(&self, edge: &Edge, keys: &BTreeSet<String>) {
         self.decryptor.retain_keys(keys);
         edge.counters
             .problems
             .retain(SITE_REJECTED, |name| keys.contains(&format!("{SITE_PREFIX}{name}")));
         self.end_other_rollouts(edge, keys);
-        if is_new_log {
-            self.keep_absent_sites(edge, keys);
-        }
         let stages = self.stages.load_full();
         let is_retained = |name: &String| {
             keys.contains(&format!("{SITE_PREFIX}{name}")) || stages.contains_key(name)
@@ -435,24 +423,17 @@ impl SiteRegistry {
         mut outdated: OutdatedSites,
     ) -> Vec<DroppedPaths> {
         let live = edge.sites.load_full();
-        let absent = self.absent.load_full();
-        // Held during the swap, so that a purge is either deferred or finds the running site.
-        let mut awaited = self.awaited.lock();
         // While resuming, `end_resuming` compares with the journal instead.
         let is_resuming = self.is_resuming.load(Ordering::Relaxed);
         if !is_resuming {
-            for old in list_replaced_sites(&live, &sites).chain(absent.all()) {
+            for old in list_replaced_sites(&live, &sites) {
                 let found = match sites.by_name(&old.name) {
                     Some(new) => old.fingerprint.find_outdated(&new.fingerprint),
-                    None if absent.by_name(&old.name).is_some() => continue,
                     None => Outdated::for_removed_site(),
                 };
                 outdated.entry(old.name.clone()).or_default().merge(found);
             }
-            let moved = edge.purger.hosts.list_outdated_sites(&sites, &absent);
-            for (name, found) in awaited.accept_sites(edge, &sites, &moved) {
-                outdated.entry(name).or_default().merge(found);
-            }
+            let moved = edge.purger.hosts.list_outdated_sites(&sites);
             for name in moved.into_iter().filter(|name| live.by_name(name).is_some()) {
                 outdated.entry(name).or_default().merge(Outdated::for_moved_host());
             }
@@ -473,7 +454,6 @@ impl SiteRegistry {
             purge::purge_paths(edge, paths);
         }
         edge.replace_sites(sites);
-        drop(awaited);
         // And after it, for the fetches that the old version has started meanwhile.
         for paths @ DroppedPaths { site, prefixes, keys } in &dropped {
             purge::purge_paths(edge, paths);
@@ -481,17 +461,12 @@ impl SiteRegistry {
         }
         let sites = edge.sites.load_full();
         if !is_resuming {
-            edge.purger.hosts.record_moves(&sites, &absent, &edge.journal);
+            edge.purger.hosts.record_moves(&sites, &edge.journal);
         }
-        self.forget_returned_sites(&sites);
         if edge.journal.tracks_meta() && !is_resuming {
-            let was_absent = absent.all().iter().filter(|site| live.by_name(&site.name).is_none());
-            let still_absent = self.absent.load_full();
             edge.journal.update_key_rules(
-                &journal::list_entries(list_replaced_sites(&live, &sites).chain(was_absent)),
-                &journal::list_entries(
-                    list_replaced_sites(&sites, &live).chain(still_absent.all()),
-                ),
+                &journal::list_entries(list_replaced_sites(&live, &sites)),
+                &journal::list_entries(list_replaced_sites(&sites, &live)),
             );
         }
         dropped
@@ -509,8 +484,7 @@ impl SiteRegistry {
                 base.chain([new]).for_each(|site| site.fingerprint.mark_changed());
             }
         }
-        let has_absent = !self.absent.load().all().is_empty();
-        if has_absent || purged.iter().any(|name| sites.by_name(name).is_none()) {
+        if purged.iter().any(|name| sites.by_name(name).is_none()) {
             self.has_removed_site.store(true, Ordering::Relaxed);
         }
     }
@@ -526,20 +500,8 @@ impl SiteRegistry {
         let managed = self.managed.lock();
         self.is_resuming.store(false, Ordering::Relaxed);
         if edge.journal.tracks_meta() {
-            let is_registered = |name: &str| {
-                let key = format!("{SITE_PREFIX}{name}");
-                edge.journal
-                    .resume_state()
-                    .is_some_and(|resumed| resumed.registers.contains_key(&key))
-            };
-            let config = self.merged_config(&managed);
-            *self.awaited.lock() = journal::purge_outdated_sites(edge, &config, is_registered);
+            journal::purge_outdated_sites(edge, &self.merged_config(&managed));
         }
-    }
-
-    /// Call it once the edge has caught up: from then on, it would miss their withdrawals.
-    pub(crate) fn purge_awaited_sites(&self, edge: &Edge) {
-        self.awaited.lock().purge_all(edge);
     }
 
     /// The configuration file with the sites in `managed` overriding its own.

@@ -169,7 +169,7 @@ async fn an_upgrade_is_refused_if_the_disk_folder_is_changed_or_deleted() {
 }
 
 #[tokio::test]
-async fn an_edge_that_misses_a_key_rotation_keeps_what_is_not_purged_or_outdated() {
+async fn an_edge_that_misses_a_key_rotation_purges_the_sites_that_it_cannot_read() {
     let format_rules = |secret: &str| {
         format!("[[rule]]\nwhen.path = ['/changed']\nrequest_set = ['X-Key: {secret}']")
     };
@@ -178,7 +178,7 @@ async fn an_edge_that_misses_a_key_rotation_keeps_what_is_not_purged_or_outdated
     let url = origin.url();
     origin.script_default(ok("page").header("cache-control", "max-age=600"));
     cluster.put_site(&url, &format_rules("old")).await;
-    let paths = ["/kept", "/purged", "/changed"];
+    let paths = ["/other", "/purged", "/changed"];
     for path in paths {
         assert_eq!(cluster.node("fra-1").get(path).await.text(), "page");
     }
@@ -205,8 +205,8 @@ async fn an_edge_that_misses_a_key_rotation_keeps_what_is_not_purged_or_outdated
     for _ in 0..2 {
         cluster.node_mut("fra-1").start().await;
         wait_for_text(&cluster, "fra-1", "/metrics", r#"edge_disk_gate{state="current"} 1"#).await;
-        for (path, want) in paths.into_iter().zip([200, 503, 503]) {
-            assert_eq!(cluster.node("fra-1").get(path).await.status, want, "{path}");
+        for path in paths {
+            assert_eq!(cluster.node("fra-1").get(path).await.status, 503, "{path}");
         }
         cluster.node_mut("fra-1").stop(Signal::TERM).await;
     }

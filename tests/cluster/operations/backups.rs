@@ -136,7 +136,7 @@ async fn new_mixed_replicas_restore_a_backup() {
 }
 
 #[tokio::test]
-async fn pages_return_with_their_site_unless_purged_or_changed() {
+async fn a_site_that_empty_replicas_lack_returns_without_its_pages() {
     let origin = ScriptedOrigin::start().await;
     let url = origin.url();
     let mut cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
@@ -152,48 +152,26 @@ async fn pages_return_with_their_site_unless_purged_or_changed() {
         })
         .await;
     };
-    let paths = ["/kept", "/purged", "/soft"];
-    for path in paths {
-        origin.script(path, ok("page").header("cache-control", "max-age=3600"));
-    }
+    let paths = ["/other", "/purged"];
+    origin.script_default(ok("page").header("cache-control", "max-age=3600"));
     origin.script("/never", status(418));
-    let sites = ["same", "changed", "removed"];
-    for site in sites {
-        done(&cluster, &["site", "add", site, site, "--origin", &url]).await;
-        for path in paths {
-            assert_eq!(get(site, path).await.text(), "page");
-        }
+    done(&cluster, &["site", "add", "shop", "shop", "--origin", &url]).await;
+    wait_for_status("shop", 418).await;
+    for path in paths {
+        assert_eq!(get("shop", path).await.text(), "page");
     }
     done(&cluster, &["backup", file]).await;
-    for path in paths {
-        origin.script(path, status(503));
-    }
+    origin.script_default(status(503));
 
     lose_control(&mut cluster).await;
-    wait_for_status("same", 404).await; // from the default site
-    assert_eq!(get("same", "/kept").await.status, 404);
-    done(&cluster, &["purge", "http://same/purged"]).await;
-    done(&cluster, &["purge", "--soft", "http://same/soft"]).await;
-    let other = format!("{url}/v2");
-    let report = done(&cluster, &["site", "add", "changed", "changed", "--origin", &other]).await;
-    assert_ne!(get("changed", "/kept").await.text(), "page");
-    done(&cluster, &["site", "add", "removed", "removed", "--origin", &url]).await;
-    done(&cluster, &["site", "remove", "removed"]).await;
-    wait_for_status("removed", 404).await;
+    wait_for_status("shop", 404).await; // from the default site
+    done(&cluster, &["purge", "http://shop/purged"]).await;
     done(&cluster, &["restore", file, "--replace"]).await;
 
-    let mut served = Vec::new();
-    for site in sites {
-        wait_for_status(site, 418).await;
-        for path in paths {
-            if get(site, path).await.text() == "page" {
-                served.push(format!("{site}{path}"));
-            }
-        }
+    wait_for_status("shop", 418).await;
+    for path in paths {
+        assert_eq!(get("shop", path).await.status, 503, "{path}");
     }
-    assert_eq!(served, ["same/kept", "same/soft"]);
-    assert!(get("same", "/kept").await.cache_status().contains("control-lag=unknown"));
-    assert!(report.contains("dropped all cached responses"), "{report}");
 }
 
 #[tokio::test]

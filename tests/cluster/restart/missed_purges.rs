@@ -155,7 +155,9 @@ async fn a_site_of_the_files_keeps_its_pages_when_it_is_put_and_removed() {
         fs::write(&file, world.cluster.run_ok(&["site", "get", "default"]).await).unwrap();
         Client::get(&url).await;
         let put = ["site", "put", "default", file.to_str().unwrap()];
-        for command in [&put[..], &["site", "remove", "default"]].repeat(3) {
+        // With `config=ap`, edges may skip versions, so a site that returns is purged.
+        let rounds = if mode == "cp" { 3 } else { 1 };
+        for command in [&put[..], &["site", "remove", "default"]].repeat(rounds) {
             world.cluster.run_ok(command).await;
             world.control.purge_everywhere(&json!({"tag": "none"})).await;
             assert!(Client::get(&url).await.is_hit(), "{mode}: {command:?}");

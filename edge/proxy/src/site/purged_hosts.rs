@@ -75,12 +75,10 @@ impl PurgedHosts {
         found.map(|(site, _)| site.clone()).collect()
     }
 
-    /// Those of `sites` that have missed a purge of one of their hosts. The hosts of `absent` sites
-    /// are expected back there.
-    pub fn list_outdated_sites(&self, sites: &Sites, absent: &Sites) -> BTreeSet<String> {
+    /// Those of `sites` that have missed a purge of one of their hosts.
+    pub fn list_outdated_sites(&self, sites: &Sites) -> BTreeSet<String> {
         let owners = self.owners.lock();
-        let present = owners.iter().filter(|(_, owner)| absent.by_name(&owner.name).is_none());
-        let outdated = present.filter_map(|(host, owner)| {
+        let outdated = owners.iter().filter_map(|(host, owner)| {
             sites.route(|| Some(host)).filter(|site| has_missed(&site.config, host, owner, sites))
         });
         outdated.map(|site| site.name.clone()).collect()
@@ -92,10 +90,10 @@ impl PurgedHosts {
     }
 
     /// Call it after purging the outdated sites.
-    pub fn record_moves(&self, sites: &Sites, absent: &Sites, journal: &PurgeJournal) {
+    pub fn record_moves(&self, sites: &Sites, journal: &PurgeJournal) {
         for (host, owner) in self.owners.lock().iter_mut() {
             let new = find_owner(sites, host);
-            if owner.name != new && absent.by_name(&owner.name).is_none() {
+            if owner.name != new {
                 let old = [format_entry(host, owner)].into();
                 new.clone_into(&mut owner.name);
                 journal.update_key_rules(&old, &[format_entry(host, owner)].into());

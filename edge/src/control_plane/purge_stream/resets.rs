@@ -1,5 +1,5 @@
-//! Purges a site that was removed or lost a host in a version that this edge has skipped. The purges
-//! of that time may name a host that the edge never learns.
+//! Purges a site that was removed or lost a host in a version that this edge may have skipped. The
+//! purges of that time may name a host that the edge never learns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,14 +8,10 @@ use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 use tracing::info;
 
-use crate::control_plane::site_updates::SITE_PREFIX;
-
 #[derive(Default)]
 pub(super) struct SiteResets {
     /// The time of the last reset of each site that this edge knows, by key.
     times: BTreeMap<String, u64>,
-    /// The sites that a removal since then has reverted to the edge's files. Others have no responses left.
-    reverted: BTreeSet<String>,
 }
 
 fn parse_reset(value: &Value) -> Option<SiteReset> {
@@ -28,7 +24,7 @@ impl SiteResets {
         let registers = edge.journal.resume_state().into_iter().flat_map(|state| &state.registers);
         let resets = registers.filter(|(key, _)| key.starts_with(RESET_PREFIX));
         let times = resets.filter_map(|(key, reset)| Some((key.clone(), parse_reset(reset)?.at)));
-        Self { times: times.collect(), reverted: BTreeSet::new() }
+        Self { times: times.collect() }
     }
 
     /// Call it before the journal records the key, so that a crash cannot lose the purge.
@@ -40,11 +36,6 @@ impl SiteResets {
         value: Option<&Value>,
         is_new: bool,
     ) {
-        if let Some(site) = key.strip_prefix(SITE_PREFIX).filter(|_| value.is_none())
-            && edge.sites.load().by_name(site).is_some()
-        {
-            self.reverted.insert(site.to_owned());
-        }
         let Some(site) = key.strip_prefix(RESET_PREFIX) else { return };
         let known = self.times.remove(key).unwrap_or_default();
         let Some(reset) = value.and_then(parse_reset) else { return };
@@ -53,19 +44,12 @@ impl SiteResets {
         if reset.at <= known || is_new {
             return;
         }
-        let has_seen_cause = self.reverted.remove(site) && reset.returns_after == Some(known);
-        if !has_seen_cause {
-            edge.purger.purge_site(site);
-            info!(site, "purged a site that was removed or has lost a host");
-        }
+        edge.purger.purge_site(site);
+        info!(site, "purged a site that was removed or has lost a host");
     }
 
     /// Forgets the resets that are not in `keys`.
     pub(super) fn retain_keys(&mut self, keys: &BTreeSet<String>) {
         self.times.retain(|key, _| keys.contains(key));
-    }
-
-    pub(super) fn list_keys(&self) -> impl Iterator<Item = String> {
-        self.times.keys().cloned()
     }
 }

@@ -147,33 +147,17 @@ fn purges_sites_whose_keys_have_changed_while_it_was_away() {
 }
 
 #[test]
-fn a_restart_purges_a_site_only_if_the_new_log_still_lacks_it() {
-    for has_returned in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let is_purged = |stream: &ChangeStream| {
-            stream.edge.epochs.newest_for_selector(Selector::Site("shop")).hard > 0
-        };
-        begun(folder.path());
-        let stream = start(folder.path(), "");
-        stream.edge.counters.caught_up.store(1, Ordering::Relaxed);
-        let item = json!({"selectors": [{"url": "http://shop.example/b"}]});
-        stream.hear([
-            Frame::SnapBegin { cursor: cursor(7), purge_all: true, restored: true },
-            Frame::SnapEnd { cursor: cursor(7) },
-            Frame::SnapBegin { cursor: cursor(8), purge_all: false, restored: false },
-            Frame::SnapItem(serde_json::from_value(item).unwrap()),
-            Frame::SnapEnd { cursor: cursor(8) },
-        ]);
-        let url = Resource { site: "shop", host: "", target: "/b" };
-        assert!(stream.edge.epochs.newest_for_selector(Selector::Url(url)).hard > 0);
-        if has_returned {
-            let value = Some(json!({"hosts": ["shop.example"], "origins": ["o"]}));
-            stream.hear([Frame::Config { cursor: cursor(9), key: "site/shop".to_owned(), value }]);
-        }
-        assert!(!is_purged(&stream));
-        drop(stream);
-        assert_eq!(is_purged(&start(folder.path(), "")), !has_returned);
-    }
+fn a_new_log_purges_only_the_sites_that_it_lacks() {
+    let folder = tempfile::tempdir().unwrap();
+    begun(folder.path());
+    let stream = start(folder.path(), "");
+    stream.edge.counters.caught_up.store(1, Ordering::Relaxed);
+    stream.hear([
+        Frame::SnapBegin { cursor: cursor(7), purge_all: true, restored: true },
+        Frame::SnapEnd { cursor: cursor(7) },
+    ]);
+    let is_purged = |site| stream.edge.epochs.newest_for_selector(Selector::Site(site)).hard > 0;
+    assert_eq!((is_purged("shop"), is_purged("filed"), stream.dropped_all()), (true, false, 0));
 }
 
 fn build_tag_purge(position: usize, site: &str) -> Frame {
@@ -193,22 +177,5 @@ fn a_new_log_may_reuse_the_id_of_a_purge() {
         ]);
         stream.hear([build_tag_purge(8, "filed"), build_tag_purge(9, "filed")]);
         assert_eq!(stream.edge.purger.applied_count(), 2, "once in each log");
-    }
-}
-
-#[test]
-fn an_absent_site_gets_the_tag_purges_of_the_site_with_its_host() {
-    let folder = tempfile::tempdir().unwrap();
-    begun(folder.path());
-    let stream = start(folder.path(), "default = true");
-    stream.edge.counters.caught_up.store(1, Ordering::Relaxed);
-    stream.hear([
-        Frame::SnapBegin { cursor: cursor(7), purge_all: true, restored: true },
-        Frame::SnapEnd { cursor: cursor(7) },
-    ]);
-    for (position, site, is_purged) in [(8, "other", false), (9, "filed", true)] {
-        stream.hear([build_tag_purge(position, site)]);
-        let tag = Selector::SiteTag { site: "shop", tag: "t" };
-        assert_eq!(stream.edge.epochs.newest_for_selector(tag).hard > 0, is_purged, "{site}");
     }
 }

@@ -190,7 +190,6 @@ impl Draft<'_> {
         }
         if value.is_none() {
             self.registry.decryptor.remove(key);
-            self.registry.awaited.lock().purge_site(self.edge, name);
         }
         let result = site.and_then(|site| self.set_base(key, name, site));
         let error = result.as_ref().err().filter(|reason| {

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
+use meridian_edge_proxy::site::Site;
 use meridian_edge_proxy::site::fingerprint::{Outdated, SiteDigest};
 use meridian_edge_proxy::site::rules::labels::OldKeys;
-use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use tracing::info;
 
-use crate::control_plane::site_updates::awaited::AwaitedSites;
 use crate::control_plane::site_updates::old_journal;
 use crate::control_plane::site_updates::purge::purge_paths;
 
@@ -46,20 +45,13 @@ fn read_old_keys(site: &str, journal: &BTreeMap<String, u64>) -> OldKeys {
 }
 
 /// Compares the running sites, which are those of `config`, with the journal, and records them.
-/// `is_registered`: whether the control plane had that site before the restart.
-pub(super) fn purge_outdated_sites(
-    edge: &Edge,
-    config: &EdgeConfig,
-    is_registered: impl Fn(&str) -> bool,
-) -> AwaitedSites {
+pub(super) fn purge_outdated_sites(edge: &Edge, config: &EdgeConfig) {
     let mut journal = edge.journal.key_rules();
     edge.purger.hosts.take_entries(&mut journal);
     let sites = edge.sites.load_full();
-    let absent = Sites::new(Vec::new());
-    let moved = edge.purger.hosts.list_outdated_sites(&sites, &absent);
+    let moved = edge.purger.hosts.list_outdated_sites(&sites);
     let is_classified = journal.contains_key(CLASSIFIED_KEYS);
     let untrusted = (!is_classified).then(|| old_journal::list_outdated_sites(&journal, config));
-    let mut awaited = BTreeMap::new();
     for name in journal.keys().map(String::as_str).filter(|entry| !entry.contains(' ')) {
         let site = sites.by_name(name);
         let outdated = match (site, &untrusted) {
@@ -73,12 +65,6 @@ pub(super) fn purge_outdated_sites(
                 keep_old_keys(site, site.rules.derive_old_keys());
                 continue;
             }
-            // Tombstones that arrive before the site would not find old keys.
-            (None, None) if is_registered(name) && read_old_keys(name, &journal).is_empty() => {
-                let old = SiteDigest::from_journal(name, &journal).unwrap_or_default();
-                awaited.insert(name.to_owned(), old);
-                continue;
-            }
             _ => Outdated::for_removed_site(),
         };
         if let Some(paths) = outdated.into_paths(name) {
@@ -90,11 +76,8 @@ pub(super) fn purge_outdated_sites(
             );
         }
     }
-    edge.purger.hosts.record_moves(&sites, &absent, &edge.journal);
-    let mut entries = list_entries(sites.all());
-    entries.extend(awaited.iter().flat_map(|(name, digest)| digest.to_journal(name)));
-    edge.journal.update_key_rules(&journal, &entries);
-    AwaitedSites::new(awaited)
+    edge.purger.hosts.record_moves(&sites, &edge.journal);
+    edge.journal.update_key_rules(&journal, &list_entries(sites.all()));
 }
 
 fn keep_old_keys(site: &Arc<Site>, keys: OldKeys) {

@@ -42,13 +42,7 @@ impl SiteRegistry {
             .iter()
             .flat_map(|name| [format!("{ROLLOUT_PREFIX}{name}"), format!("{SITE_PREFIX}{name}")]);
         for key in staged_keys.filter(|key| !keys.contains(key)) {
-            // The caller removes a site that has no stage, and decides whether that purges it.
-            if key
-                .strip_prefix(SITE_PREFIX)
-                .is_none_or(|name| self.stages.load().contains_key(name))
-            {
-                self.apply_changes(edge, [(key.as_str(), None)]);
-            }
+            self.apply_changes(edge, [(key.as_str(), None)]);
         }
     }
 

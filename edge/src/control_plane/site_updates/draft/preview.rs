@@ -6,7 +6,7 @@ use meridian_config::reload::diff_config;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_tls::redacted_sites::restore;
 use meridian_control_wire::site_change::SitePreview;
-use meridian_edge_proxy::site::fingerprint::{Depth, Fingerprint, Outdated};
+use meridian_edge_proxy::site::fingerprint::{Depth, Outdated};
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 
@@ -41,9 +41,6 @@ impl Draft<'_> {
         // Writing a site aborts its rollout.
         let depth = if self.stages.contains_key(name) { Depth::All } else { Depth::Content };
         let mut outdated = self.find_outdated(name, Some(&site), depth);
-        if let Some(old) = self.registry.absent.load().by_name(name) {
-            outdated.merge(old.fingerprint.find_outdated(&Fingerprint::new(&site, &self.origins)));
-        }
         if self.live.by_name(name).is_some() && self.edge.purger.hosts.is_outdated(&site, self.live)
         {
             outdated.merge(Outdated::for_moved_host());
