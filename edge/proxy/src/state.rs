@@ -67,7 +67,7 @@ use crate::downstream::counters::EdgeCounters;
 use crate::downstream::record::RequestRecord;
 use crate::downstream::tunnel::Tunnels;
 use crate::functions::edge_functions::EdgeFunctions;
-use crate::site::purger::Purger;
+use crate::site::purger::{IncomingPurge, Purger};
 use crate::site::settings::{EdgeSettings, SharedSettings};
 use crate::site::{Site, Sites};
 use crate::state::handover::HandoverState;
@@ -268,8 +268,8 @@ impl Edge {
             return Err("this edge has a control plane: send purges to POST /v1/purges of a \
                         control replica, which reaches every edge");
         }
-        self.purger.hosts.record_purge(&self.sites.load(), &purge.selectors, &self.journal);
-        let epoch = self.purger.apply_local(&self.sites.load(), purge);
+        let epoch =
+            self.purger.receive_purge(&self.sites, &self.journal, IncomingPurge::Local(purge));
         Ok(EdgePurgeReceipt { edge: self.name.clone(), epoch })
     }
 

@@ -40,6 +40,7 @@ use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::{Bye, ByeReason, Frame, FrameDecoder, Mode};
 use meridian_control_wire::operation::{Ack, Pong};
 use meridian_edge_cache::purge::control_lag::SyncPoint;
+use meridian_edge_proxy::site::purger::IncomingPurge;
 use meridian_edge_proxy::state::Edge;
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
@@ -424,9 +425,11 @@ impl ChangeStream {
             }
             Frame::SnapItem(item) => {
                 edge.cursors.end_interim();
-                let site = item.site.as_deref();
-                edge.purger.hosts.record_purge(&edge.sites.load(), &item.selectors, &edge.journal);
-                edge.purger.purge(&edge.sites.load(), site, &item.selectors, item.soft);
+                edge.purger.receive_purge(
+                    &edge.sites,
+                    &edge.journal,
+                    IncomingPurge::Snapshot(&item),
+                );
             }
             Frame::SnapEnd { cursor } => {
                 edge.purger.forget_operations();
@@ -443,12 +446,11 @@ impl ChangeStream {
                 // First, so that a fetch with the new stamp requires this purge of its parent.
                 edge.cursors
                     .announce(&progress.merge_cursor(cursor.clone()), edge.epochs.current());
-                edge.purger.hosts.record_purge(
-                    &edge.sites.load(),
-                    &operation.selectors,
+                edge.purger.receive_purge(
+                    &edge.sites,
                     &edge.journal,
+                    IncomingPurge::Logged(&operation),
                 );
-                edge.purger.apply(&edge.sites.load(), &operation);
                 self.advance_cursor(&mut progress, cursor);
             }
             Frame::Config { cursor, key, value } => {

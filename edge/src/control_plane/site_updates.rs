@@ -423,6 +423,7 @@ impl SiteRegistry {
         mut outdated: OutdatedSites,
     ) -> Vec<DroppedPaths> {
         let live = edge.sites.load_full();
+        let paused = edge.purger.pause_purges();
         // While resuming, `end_resuming` compares with the journal instead.
         let is_resuming = self.is_resuming.load(Ordering::Relaxed);
         if !is_resuming {
@@ -463,6 +464,7 @@ impl SiteRegistry {
         if !is_resuming {
             edge.purger.hosts.record_moves(&sites, &edge.journal);
         }
+        drop(paused);
         if edge.journal.tracks_meta() && !is_resuming {
             edge.journal.update_key_rules(
                 &journal::list_entries(list_replaced_sites(&live, &sites)),

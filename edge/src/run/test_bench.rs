@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use meridian_control_wire::purge::PurgeSpec;
+use meridian_edge_proxy::site::purger::IncomingPurge;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::outcome::Outcome;
 use meridian_edge_upstream::resilience::breaker::ForcedState;
@@ -41,7 +42,8 @@ impl TestBench {
 
     /// Applies a purge.
     pub fn purge(&self, order: &PurgeSpec) {
-        self.edge.purger.apply_local(&self.edge.sites.load(), order);
+        let edge = &self.edge;
+        edge.purger.receive_purge(&edge.sites, &edge.journal, IncomingPurge::Local(order));
     }
 
     /// Increases the age of all cached responses by `age`.

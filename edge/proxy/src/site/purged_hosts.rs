@@ -41,8 +41,12 @@ struct Owner {
 }
 
 impl PurgedHosts {
-    /// Call it before applying a purge of `selectors`.
-    pub fn record_purge(&self, sites: &Sites, selectors: &[Selector], journal: &PurgeJournal) {
+    pub(super) fn record_purge(
+        &self,
+        sites: &Sites,
+        selectors: &[Selector],
+        journal: &PurgeJournal,
+    ) {
         let mut owners = self.owners.lock();
         for selector in selectors {
             let Some(host) = find_host(selector) else { continue };

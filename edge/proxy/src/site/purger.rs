@@ -1,10 +1,12 @@
-//! Applies purges of the control plane: translates their selectors, and applies each purge once.
+//! Receives purges: translates their selectors, and applies each purge once.
 //!
 //! A selector names hosts and URLs as people write them. Only the edge knows which site has a host
 //! and how that site writes its keys, so selectors go through the same code as the keys of
 //! requests. A selector without an exact translation purges more, never less.
 //!
 //! # Invariants
+//! - Every purge enters through [`Purger::receive_purge`], before or after a swap of the sites and
+//!   never during one.
 //! - A repeated purge is ignored as long as its id is remembered (`purge.max_operations`). After
 //!   that it is applied again, which only costs fetches.
 //! - An id alone does not make a repetition: a reused idempotency key gives the same id.
@@ -13,9 +15,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use arc_swap::ArcSwap;
 use http::{HeaderMap, Uri};
 use meridian_config::loopback::is_address;
 use meridian_config::signed_path::strip_token;
+use meridian_control_wire::frame::SnapItem;
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector as WireSelector;
@@ -25,10 +29,11 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::epochs::Epochs;
+use meridian_edge_cache::purge::journal::PurgeJournal;
 use meridian_edge_cache::purge::selector::{PurgeStrength, Resource, Selector, fold_prefix};
 use meridian_edge_cache::store::key;
 use meridian_edge_upstream::s3::object_path::fold_path;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tracing::warn;
 
@@ -41,10 +46,25 @@ use crate::site::signatures::without_signature;
 use crate::site::try_suffixes::{list_purged_paths, shorten_prefix};
 use crate::site::{Site, Sites, evaluate, try_files};
 
+/// A purge, by the way it has reached this edge.
+#[derive(Debug, Clone, Copy)]
+pub enum IncomingPurge<'p> {
+    /// From the log of the control plane, which may repeat it.
+    Logged(&'p Operation),
+    /// Ahead of the site changes before it in the log. It follows them again as `Logged`.
+    Early(&'p Operation),
+    /// From a snapshot, in place of the purges that the log no longer has.
+    Snapshot(&'p SnapItem),
+    /// For an edge without a control plane.
+    Local(&'p PurgeSpec),
+}
+
 /// The purge state of this edge.
 pub struct Purger {
     epochs: Arc<Epochs>,
     cursors: Arc<Cursors>,
+    /// Held during a purge, and during a swap of the sites.
+    turn: Mutex<()>,
     recent: Mutex<RecentOperations>,
     max_operations: usize,
     pub counters: PurgeCounters,
@@ -156,6 +176,7 @@ impl Purger {
         Self {
             epochs,
             cursors,
+            turn: Mutex::default(),
             recent,
             max_operations,
             counters,
@@ -165,13 +186,63 @@ impl Purger {
         }
     }
 
+    /// Applies `purge` to the running sites, and returns an epoch that covers it.
+    pub fn receive_purge(
+        &self,
+        sites: &ArcSwap<Sites>,
+        journal: &PurgeJournal,
+        purge: IncomingPurge<'_>,
+    ) -> u64 {
+        let _turn = self.turn.lock();
+        let sites = sites.load();
+        let selectors = match purge {
+            // Its hosts are recorded the second time, when their sites are final.
+            IncomingPurge::Early(_) => &[][..],
+            IncomingPurge::Logged(Operation { selectors, .. })
+            | IncomingPurge::Snapshot(SnapItem { selectors, .. })
+            | IncomingPurge::Local(PurgeSpec { selectors, .. }) => selectors.as_slice(),
+        };
+        // First, so that the journal never has a purge without its hosts.
+        self.hosts.record_purge(&sites, selectors, journal);
+        match purge {
+            IncomingPurge::Early(operation) => self.apply_early(&sites, operation),
+            IncomingPurge::Logged(operation) => self.apply(&sites, operation),
+            IncomingPurge::Snapshot(item) => {
+                self.purge(&sites, item.site.as_deref(), selectors, item.soft)
+            }
+            IncomingPurge::Local(spec) => {
+                self.counters.applied.fetch_add(1, Ordering::Relaxed);
+                self.purge(&sites, spec.site.as_deref(), selectors, spec.soft)
+            }
+        }
+    }
+
+    /// Makes purges wait for a swap of the sites. Otherwise one could reach the former site of its
+    /// host after the swap has checked what the next site has missed.
+    pub fn pause_purges(&self) -> MutexGuard<'_, ()> {
+        self.turn.lock()
+    }
+
+    fn apply_early(&self, sites: &Sites, operation: &Operation) -> u64 {
+        // A host without a site may be about to get one: purging the default site would be wrong.
+        let mut selectors = operation.selectors.clone();
+        selectors.retain(|selector| {
+            matches!(selector, WireSelector::Url(_))
+                || find_host(selector).is_none_or(|host| sites.by_host(&host).is_some())
+        });
+        if selectors.is_empty() {
+            return self.epochs.current();
+        }
+        self.purge(sites, operation.site.as_deref(), &selectors, operation.soft)
+    }
+
     /// Applies `operation`, unless it was applied before.
-    pub fn apply(&self, sites: &Sites, operation: &Operation) {
+    fn apply(&self, sites: &Sites, operation: &Operation) -> u64 {
         let mut recent = self.recent.lock();
         if recent.ids.get(operation.id.as_str()).is_some_and(|last| last.is_repeated_by(operation))
         {
             self.counters.repeated.fetch_add(1, Ordering::Relaxed);
-            return;
+            return self.epochs.current();
         }
         let Operation { selectors, soft, site, .. } = operation;
         let epoch = self.purge(sites, site.as_deref(), selectors, *soft);
@@ -187,6 +258,7 @@ impl Purger {
         {
             recent.ids.remove(&oldest);
         }
+        epoch
     }
 
     /// Call it when the log may be another one, which can give a known id to a new purge.
@@ -194,15 +266,9 @@ impl Purger {
         self.recent.lock().ids.clear();
     }
 
-    /// Applies a purge that only this edge receives, and returns its epoch.
-    pub fn apply_local(&self, sites: &Sites, spec: &PurgeSpec) -> u64 {
-        self.counters.applied.fetch_add(1, Ordering::Relaxed);
-        self.purge(sites, spec.site.as_deref(), &spec.selectors, spec.soft)
-    }
-
     /// Applies the selectors, with tags limited to `site`, and returns the epoch. The edge need not
     /// have that site: it may be about to get it, or have its responses on disk.
-    pub fn purge(
+    fn purge(
         &self,
         sites: &Sites,
         site: Option<&str>,

@@ -17,10 +17,8 @@ use meridian_config::units::CODE_PREFIX;
 use meridian_control_node::sys;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::{Bye, Frame};
-use meridian_control_wire::operation::Operation;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
-use meridian_control_wire::selector::Selector;
-use meridian_control_wire::site_purge::find_host;
+use meridian_edge_proxy::site::purger::IncomingPurge;
 use tracing::error;
 
 use crate::control_plane::function_updates::preload_code;
@@ -63,7 +61,12 @@ impl ChangeStream {
                 batch.ready_delay = ReadyDelay::begin(&self.edge);
             }
             if let Frame::Op { operation, .. } = &frame {
-                self.purge_early(operation);
+                let edge = &self.edge;
+                edge.purger.receive_purge(
+                    &edge.sites,
+                    &edge.journal,
+                    IncomingPurge::Early(operation),
+                );
             }
             let is_last = match &frame {
                 Frame::Config { .. } | Frame::Op { .. } => false,
@@ -119,21 +122,6 @@ impl ChangeStream {
             if let Err(error) = applied.await {
                 error!(%error, site, "cannot apply a site after loading its function");
             }
-        }
-    }
-
-    /// Applies `operation` to the current sites immediately, ahead of the batched site changes.
-    fn purge_early(&self, operation: &Operation) {
-        let sites = self.edge.sites.load();
-        // A host without a site may be about to get one: purging the default site would be wrong.
-        let has_site = |selector: &&Selector| {
-            matches!(selector, Selector::Url(_))
-                || find_host(selector).is_none_or(|host| sites.by_host(&host).is_some())
-        };
-        let selectors: Vec<Selector> =
-            operation.selectors.iter().filter(has_site).cloned().collect();
-        if !selectors.is_empty() {
-            self.edge.purger.purge(&sites, operation.site.as_deref(), &selectors, operation.soft);
         }
     }
 
