@@ -434,7 +434,12 @@ impl SiteRegistry {
                 };
                 outdated.entry(old.name.clone()).or_default().merge(found);
             }
-            let moved = edge.purger.hosts.list_outdated_sites(&sites);
+            let mut moved = edge.purger.hosts.list_outdated_sites(&sites);
+            for new in list_replaced_sites(&sites, &live) {
+                if edge.purger.hosts.may_get_unrecorded_host(&new.config, &live) {
+                    moved.insert(new.name.clone());
+                }
+            }
             for name in moved.into_iter().filter(|name| live.by_name(name).is_some()) {
                 outdated.entry(name).or_default().merge(Outdated::for_moved_host());
             }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::site::Sites;
 
-/// Beyond this, only hosts that a site lists are added.
+/// Beyond this, only hosts that a site lists are added, and any other may have been purged.
 const MAX_HOSTS: usize = 10_000;
 const MAX_HOST_LENGTH: usize = 253;
 /// The rank of a host that a site lists by name.
@@ -73,8 +73,13 @@ impl PurgedHosts {
     }
 
     /// The names of the sites that have `host` in such a version.
-    pub(super) fn list_pending_sites(&self, host: &str) -> Vec<String> {
+    pub(super) fn list_pending_sites(&self, sites: &Sites, host: &str) -> Vec<String> {
         let pending = self.pending.lock();
+        // A version that claims the host of another site must not get the purges of that one. But
+        // if that site is behind too, it may have given up the host.
+        if sites.by_host(host).is_some_and(|site| !pending.contains_key(&site.name)) {
+            return Vec::new();
+        }
         let found = pending.iter().filter(|(_, hosts)| hosts.iter().any(|own| own.matches(host)));
         found.map(|(site, _)| site.clone()).collect()
     }
@@ -90,7 +95,16 @@ impl PurgedHosts {
 
     /// Whether `site`, which is not among `sites` yet, has missed a purge of one of its hosts.
     pub fn is_outdated(&self, site: &SiteConfig, sites: &Sites) -> bool {
-        self.owners.lock().iter().any(|(host, owner)| has_missed(site, host, owner, sites))
+        self.may_get_unrecorded_host(site, sites)
+            || self.owners.lock().iter().any(|(host, owner)| has_missed(site, host, owner, sites))
+    }
+
+    /// Whether `site` has a host that it lacks in `sites`, and whose purges may have found no room.
+    pub fn may_get_unrecorded_host(&self, site: &SiteConfig, sites: &Sites) -> bool {
+        self.owners.lock().len() >= MAX_HOSTS
+            && site.hosts.iter().any(|host| {
+                sites.by_host(host.as_str()).is_none_or(|old| old.name != site.name.as_str())
+            })
     }
 
     /// Call it after purging the outdated sites.

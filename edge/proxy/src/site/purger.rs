@@ -333,10 +333,8 @@ impl Purger {
 
     /// What `selector` means at the edges that run a version of a site that this one does not.
     fn select_pending(&self, sites: &Sites, selector: &WireSelector) -> Vec<KeySelector> {
-        // A version that claims the host of another site must not get the purges of that one.
-        let unlisted = find_host(selector).filter(|host| sites.by_host(host).is_none());
-        let Some(host) = unlisted else { return Vec::new() };
-        let names = self.hosts.list_pending_sites(&host);
+        let Some(host) = find_host(selector) else { return Vec::new() };
+        let names = self.hosts.list_pending_sites(sites, &host);
         let translate = |name: &String| translate_with(sites, selector, |_| sites.by_name(name));
         names.iter().filter_map(|name| translate(name).ok().flatten()).collect()
     }

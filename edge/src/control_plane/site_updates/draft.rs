@@ -200,7 +200,7 @@ impl Draft<'_> {
         }
         let message = error.map(SiteUpdateError::to_string);
         self.edge.counters.problems.set(SITE_REJECTED, name, message);
-        let pending = value.filter(|_| result.is_err()).map(read_hosts);
+        let pending = result.is_err().then(|| value.map(read_hosts).unwrap_or_default());
         self.edge.purger.hosts.set_pending(name, pending);
         let rejected = match result {
             Err(SiteUpdateError::Function(reason)) => {

@@ -225,6 +225,31 @@ fn a_site_gets_the_purges_of_a_host_in_its_rejected_version() {
 }
 
 #[test]
+fn a_site_gets_the_purges_of_a_host_whose_move_is_rejected() {
+    let stream = start_with_site();
+    let b = json!({"hosts": ["b", "a"], "origins": ["o"]});
+    stream.hear([put(2, "b", "b"), put_hosts(3, &["other"], "unknown"), set(4, "b", Some(b))]);
+    assert_eq!(stream.find_owner("a").as_deref(), Some("a"));
+    assert_eq!(stream.find_purge(Selector::Site("b")), 0);
+    stream.hear([purge(5, &json!({"host": "a"}))]);
+    for site in ["a", "b"] {
+        assert!(stream.find_purge(Selector::Site(site)) > 0, "{site}");
+    }
+}
+
+#[test]
+fn a_full_table_of_purged_hosts_loses_no_purge() {
+    let stream = start_with_site();
+    stream.hear((2..10_003).map(|n| purge(n, &json!({"host": format!("h{n}")}))));
+    for (n, hosts, want) in [(10_003, json!(["a"]), false), (10_004, json!(["a", "h10002"]), true)]
+    {
+        let site = json!({"hosts": hosts, "origins": ["o"], "stale_max": "2d"});
+        stream.hear([set(n, "a", Some(site))]);
+        assert_eq!(stream.find_purge(Selector::Site("a")) > 0, want, "{hosts}");
+    }
+}
+
+#[test]
 fn a_later_change_does_not_redirect_a_purge() {
     let stream = start_with_site();
     let frames = [put(2, "b", "b"), purge(3, &json!({"host": "A:80"})), put(4, "a", "moved")];
