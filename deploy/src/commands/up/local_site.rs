@@ -1,5 +1,10 @@
 //! What `up` changes in a site to run it on this machine. `site put` repeats that, because edges
 //! would otherwise take the same file for another site, and drop its cache. `site get` reverses it.
+//!
+//! The changes that `site put` repeats:
+//! - It replaces the site's *source*, a web server or a directory, by the node `origin-1`.
+//! - It lets this machine purge, unless the file has `purge_allow`.
+//! - It makes the site the default one, unless the file has `default`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,54 +26,86 @@ use crate::commands::up::web_server::WebServer;
 /// The name that `up` gives to the origin of its site.
 const ORIGIN: &str = "origin-1";
 
+/// What is behind `origin-1`.
+enum Source {
+    /// The URL of the user's web server.
+    Server(String),
+    /// The path that an origin node serves.
+    Directory(String),
+}
+
 /// The site file that `up` watches, as it was given.
 pub(crate) fn find_watched_file(cluster: &Cluster) -> Option<&str> {
     cluster.content.as_deref()?.strip_prefix("site file ")
 }
 
-/// The URL or directory behind `origin-1`, if `name` is the site of the `up` in `dir`. The sample, a
-/// trace and a bucket with its key have none.
-pub(crate) fn find_source(name: &str, cluster: &Cluster, dir: &Path) -> Option<String> {
-    let edge: Edge = load(&locate_node_file(dir, &cluster.edges.first()?.name)).ok()?;
-    let has_site = edge.site.iter().any(|site| site.name.as_str() == name);
-    let origin = cluster.origins.first().filter(|_| has_site)?;
-    if origin.admin.is_none() {
-        return edge.origin.iter().all(|origin| origin.s3.is_none()).then(|| origin.url.clone());
+/// `site` as the `up` in `dir` runs it. `explicit_keys` are those that its file sets. `None`: it is
+/// adapted already, or `up` has no site with this name and main origin.
+pub(crate) fn adapt_to_up(
+    site: &Site,
+    explicit_keys: &BTreeSet<String>,
+    cluster: &Cluster,
+    dir: &Path,
+) -> Option<Site> {
+    let is_adapted = site.find_main_origin().is_some_and(|main| main.as_str() == ORIGIN);
+    if is_adapted || cluster.origins.is_empty() {
+        return None;
     }
-    let config: Origin = load(&locate_node_file(dir, &origin.name)).ok()?;
-    config.content.folder?.to_str().map(str::to_owned)
-}
+    let edge = read_edge_file(cluster, dir)?;
+    let site_of_up = edge.site.iter().find(|other| other.name == site.name)?;
+    let needs_purge_allow = !explicit_keys.contains("purge_allow");
 
-/// Replaces `origin-1` in a stored site by `source`, if it is the first origin.
-pub(crate) fn restore_source(site: &mut Value, source: &str) {
-    let is_first = |path: &&str| site.pointer(path).is_some_and(|origin| origin == ORIGIN);
-    if ["/origin", "/origins/0", "/fallback_origin"].iter().any(is_first) {
-        replace_origin(site, source);
-    }
-}
-
-fn replace_origin(value: &mut Value, source: &str) {
-    const KEYS: [&str; 5] = ["origin", "origins", "backup_origins", "fallback_origin", "rule"];
-    match value {
-        Value::String(name) if name == ORIGIN => source.clone_into(name),
-        Value::Array(list) => list.iter_mut().for_each(|one| replace_origin(one, source)),
-        Value::Object(table) => {
-            let entries = table.iter_mut().filter(|(key, _)| KEYS.contains(&key.as_str()));
-            entries.for_each(|(_, one)| replace_origin(one, source));
+    let mut site = site.clone();
+    match read_source(&edge, cluster, dir) {
+        Some(Source::Server(url)) => {
+            let server = WebServer::parse(&url).ok()?;
+            if needs_purge_allow {
+                site.purge_allow = list_purge_networks(Some(&server));
+            }
+            use_link(&mut site, &server);
         }
-        _ => {}
+        Some(Source::Directory(path)) => {
+            if needs_purge_allow {
+                site.purge_allow = list_purge_networks(None);
+            }
+            let directory = Path::new(&path);
+            // The directory identifies the site, so there are no main origins to compare.
+            if site.list_directories().any(|own| own == directory) {
+                rename_origins(&mut site, |origin| origin.as_directory() == Some(directory));
+                return Some(site);
+            }
+        }
+        None => {}
+    }
+
+    // With another main origin, it is a different site under the same name.
+    if site.find_main_origin()? != site_of_up.find_main_origin()? {
+        return None;
+    }
+    if !explicit_keys.contains("default") && keeps_hosts(&site, site_of_up) {
+        site.default = true;
+    }
+    Some(site)
+}
+
+/// Whether `before` has hosts, and `site` still has them all.
+fn keeps_hosts(site: &Site, before: &Site) -> bool {
+    !before.hosts.is_empty() && before.hosts.iter().all(|host| site.hosts.contains(host))
+}
+
+/// If `server` is the main origin, calls it `origin-1`, so that `meridian net` can cut and delay it.
+pub(super) fn use_link(site: &mut Site, server: &WebServer) {
+    let Some(main) = site.find_main_origin().cloned() else { return };
+    let Ok(main_server) = WebServer::parse(main.as_str()) else { return };
+    if main_server.to_string() == server.to_string() {
+        rename_origins(site, |origin| *origin == main);
     }
 }
 
-/// Replaces the URL of `origin-1` by that name, so that `meridian net` can cut and delay it.
-pub(super) fn use_link(site: &mut Site, server: &WebServer) {
-    let first = site.find_main_origin().cloned();
-    let is_server = |url: &str| {
-        WebServer::parse(url).is_ok_and(|parsed| parsed.to_string() == server.to_string())
-    };
-    let Some(first) = first.filter(|first| is_server(first.as_str())) else { return };
+/// Writes `origin-1` wherever the site or one of its rules names the source.
+fn rename_origins(site: &mut Site, is_source: impl Fn(&OriginRef) -> bool) {
     site.visit_origins(&KeyPath::root(""), |_, origin| {
-        if *origin == first {
+        if is_source(origin) {
             *origin = OriginRef::Name(node_name(ORIGIN));
         }
     });
@@ -77,49 +114,75 @@ pub(super) fn use_link(site: &mut Site, server: &WebServer) {
 /// The networks that may purge without a token: loopback and the application's address, for its
 /// purge plugin.
 pub(super) fn list_purge_networks(server: Option<&WebServer>) -> NetworkSet {
-    let server = server.and_then(|server| server.address.as_str().parse::<SocketAddr>().ok());
-    let server = server.map(|server| server.ip()).filter(|address| !address.is_loopback());
-    let networks = ["127.0.0.0/8".to_owned(), "::1".to_owned()]
-        .into_iter()
-        .chain(server.map(|address| address.to_string()));
-    networks.filter_map(|network| network.parse().ok()).collect::<Vec<_>>().into()
+    let mut networks = vec!["127.0.0.0/8".to_owned(), "::1".to_owned()];
+    if let Some(server) = server
+        && let Ok(address) = server.address.as_str().parse::<SocketAddr>()
+        && !address.ip().is_loopback()
+    {
+        networks.push(address.ip().to_string());
+    }
+    networks.iter().filter_map(|network| network.parse().ok()).collect::<Vec<_>>().into()
 }
 
-/// `site` as the `up` in `dir` runs it. `None`: `up` has no site with this name and main origin.
-pub(crate) fn adapt_to_up(
-    site: &Site,
-    explicit_keys: &BTreeSet<String>,
-    cluster: &Cluster,
-    dir: &Path,
-) -> Option<Site> {
-    let edge: Edge = load(&locate_node_file(dir, &cluster.edges.first()?.name)).ok()?;
-    let local = edge.site.iter().find(|local| local.name == site.name)?;
-    let origin = cluster.origins.first()?;
-    if site.find_main_origin().is_some_and(|main| main.as_str() == ORIGIN) {
-        return None; // it is adapted already
-    }
-    let mut site = site.clone();
-    let source = find_source(site.name.as_str(), cluster, dir);
-    if let Some(source) = source {
-        if !explicit_keys.contains("purge_allow") {
-            site.purge_allow = list_purge_networks(WebServer::parse(&source).ok().as_ref());
-        }
-        if origin.admin.is_none() {
-            use_link(&mut site, &WebServer::parse(&source).ok()?);
-        } else if site.list_directories().any(|path| path == Path::new(&source)) {
-            site.visit_origins(&KeyPath::root(""), |_, origin| {
-                if origin.as_directory() == Some(Path::new(&source)) {
-                    *origin = OriginRef::Name(node_name(ORIGIN));
-                }
-            });
-            return Some(site);
-        }
-    }
-    if site.find_main_origin()? != local.find_main_origin()? {
+/// The URL or directory behind `origin-1`, if `name` is the site of the `up` in `dir`.
+pub(crate) fn find_source(name: &str, cluster: &Cluster, dir: &Path) -> Option<String> {
+    let edge = read_edge_file(cluster, dir)?;
+    if !edge.site.iter().any(|site| site.name.as_str() == name) {
         return None;
     }
-    let keeps_hosts =
-        !local.hosts.is_empty() && local.hosts.iter().all(|host| site.hosts.contains(host));
-    site.default |= keeps_hosts && !explicit_keys.contains("default");
-    Some(site)
+    match read_source(&edge, cluster, dir)? {
+        Source::Server(text) | Source::Directory(text) => Some(text),
+    }
+}
+
+/// `up` writes the same site into the file of every edge, so the first one will do.
+fn read_edge_file(cluster: &Cluster, dir: &Path) -> Option<Edge> {
+    let edge = cluster.edges.first()?;
+    load(&locate_node_file(dir, &edge.name)).ok()
+}
+
+/// `None` for what no URL or path can express: the sample, a trace, or a bucket with its key.
+fn read_source(edge: &Edge, cluster: &Cluster, dir: &Path) -> Option<Source> {
+    let origin = cluster.origins.first()?;
+    // Only an origin that `up` has started has an admin API.
+    if origin.admin.is_some() {
+        let config: Origin = load(&locate_node_file(dir, &origin.name)).ok()?;
+        let directory = config.content.folder?;
+        return Some(Source::Directory(directory.to_str()?.to_owned()));
+    }
+    let is_bucket = edge.origin.iter().any(|origin| origin.s3.is_some());
+    if is_bucket {
+        return None;
+    }
+    Some(Source::Server(origin.url.clone()))
+}
+
+/// Replaces `origin-1` in a stored site by `source`, if it is the first origin.
+pub(crate) fn restore_source(site: &mut Value, source: &str) {
+    let first_origins =
+        ["/origin", "/origins/0", "/fallback_origin"].map(|path| site.pointer(path));
+    if first_origins.into_iter().flatten().any(|origin| origin == ORIGIN) {
+        replace_origin(site, source);
+    }
+}
+
+fn replace_origin(value: &mut Value, source: &str) {
+    // Under any other key, `origin-1` is just text.
+    const KEYS: [&str; 5] = ["origin", "origins", "backup_origins", "fallback_origin", "rule"];
+    match value {
+        Value::String(name) if name == ORIGIN => source.clone_into(name),
+        Value::Array(list) => {
+            for item in list {
+                replace_origin(item, source);
+            }
+        }
+        Value::Object(table) => {
+            for (key, item) in table {
+                if KEYS.contains(&key.as_str()) {
+                    replace_origin(item, source);
+                }
+            }
+        }
+        _ => {}
+    }
 }
