@@ -5,6 +5,7 @@
 
 mod handover;
 mod linearizability;
+mod moving_hosts;
 mod purge_race;
 mod restart;
 mod search;
