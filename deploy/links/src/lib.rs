@@ -23,7 +23,8 @@
 //! # Deviations
 //! - The kernel completes TCP handshakes without delay. A delayed link compensates for this: the
 //!   first byte is sent one round trip later.
-//! - Nodes that are down refuse connections; through a link these are reset instead.
+//! - Nodes that are down refuse connections; through a link these are reset instead. A link to an
+//!   origin resets only the first, and then refuses too, until just after the origin is back.
 //! - A dropped packet has the same effect as in TCP: its data, and all data after it, waits for a
 //!   retransmission. Each read is treated as one packet, and handshakes lose none.
 //!

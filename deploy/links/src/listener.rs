@@ -1,4 +1,5 @@
-//! The listener of one link: open, or blocked so that connection attempts hang.
+//! The listener of one link: open, blocked so that connection attempts hang, or closed while its
+//! origin refuses connections.
 //!
 //! A cut link must not answer SYN packets. A listener with a full accept queue does not answer
 //! them, so its backlog is reduced to the minimum and filled with the proxy's own connections.
@@ -10,6 +11,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -38,10 +40,16 @@ const MAX_FILLERS: usize = 8;
 /// Pause after a failed accept, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// A connection to a listener with a full queue would wait for ever.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Min pause between connections to an origin that refuses them.
+const PROBE_PAUSE: Duration = Duration::from_millis(10);
+
 /// Accepts and relays the connections of `link` until the future is dropped.
-pub(crate) async fn serve(link: Arc<Link>, listener: TcpListener, pool: Arc<MemoryBudget>) {
+pub(crate) async fn serve(link: Arc<Link>, mut listener: TcpListener, pool: Arc<MemoryBudget>) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let mut connections = JoinSet::new();
+    let mut connections = JoinSet::<Option<TcpStream>>::new();
     let mut states = link.subscribe();
     loop {
         let state = *states.borrow_and_update();
@@ -71,20 +79,71 @@ pub(crate) async fn serve(link: Arc<Link>, listener: TcpListener, pool: Arc<Memo
         tokio::select! { // cancel safe
             biased;
             changed = states.changed() => if changed.is_err() { return },
-            Some(_ended) = connections.join_next(), if !connections.is_empty() => {}
+            Some(ended) = connections.join_next(), if !connections.is_empty() => {
+                if let Ok(Some(refused)) = ended
+                    && link.to.role == "origin"
+                    && let Ok(Ok(_held)) = timeout(HOLD_TIMEOUT, hold_port(&listener)).await
+                {
+                    drop(listener); // first, so that a retry is refused
+                    drop(refused);
+                    let mut returned = pin!(wait_for_target(&link));
+                    loop {
+                        tokio::select! { // cancel safe
+                            () = &mut returned => break,
+                            _ = states.changed() => break,
+                            Some(_ended) = connections.join_next() => {}
+                        }
+                    }
+                    listener = listen_again(link.listen).await;
+                }
+            }
             (accepted, permit) = accepted => match (accepted, permit) {
                 (Ok((stream, _)), Ok(permit)) => {
                     let number = link.accepted.fetch_add(1, Ordering::Relaxed);
                     let relayed = relay(Arc::clone(&link), stream, state, number, Arc::clone(&pool));
                     connections.spawn(async move {
-                        relayed.await;
-                        drop(permit);
+                        let _permit = permit;
+                        relayed.await
                     });
                 }
                 (Ok(_), Err(_closed)) => return, // never happens: the semaphore is never closed
                 (Err(_refused), _) => sleep_until(Instant::now() + ACCEPT_PAUSE).await,
             },
         }
+    }
+}
+
+/// Both ends of a connection to `listener`. They keep the system from giving its port away.
+async fn hold_port(listener: &TcpListener) -> io::Result<[TcpStream; 2]> {
+    let client = TcpStream::connect(listener.local_addr()?).await?;
+    loop {
+        let (server, peer) = listener.accept().await?;
+        abort(&server);
+        if peer == client.local_addr()? {
+            return Ok([client, server]);
+        }
+    }
+}
+
+/// Returns when the target no longer refuses connections. A distant one is tried less often.
+async fn wait_for_target(link: &Link) {
+    loop {
+        let started_at = Instant::now();
+        let result = TcpStream::connect(link.dial.as_str()).await;
+        if !result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+            return;
+        }
+        sleep_until(Instant::now() + PROBE_PAUSE.max(started_at.elapsed())).await;
+    }
+}
+
+async fn listen_again(address: SocketAddr) -> TcpListener {
+    loop {
+        if let Ok(listener) = TcpListener::bind(address).await {
+            drop(SockRef::from(&listener).listen(BACKLOG)); // or else the default backlog stays
+            return listener;
+        }
+        sleep_until(Instant::now() + ACCEPT_PAUSE).await;
     }
 }
 

@@ -49,26 +49,30 @@ impl MemoryBudget {
 struct Aborted;
 
 /// Relays the accepted connection `client` until it ends; `state` is the link's state when it was
-/// accepted.
+/// accepted. Returns `client` if the target has refused it: dropping it then sends the reset.
 pub(crate) async fn relay(
     link: Arc<Link>,
     mut client: TcpStream,
     state: LinkState,
     number: u64,
     budget: Arc<MemoryBudget>,
-) {
+) -> Option<TcpStream> {
+    let mut is_refused = false;
     link.open.fetch_add(1, Ordering::Relaxed);
     let mut states = link.subscribe();
     let outcome = {
         let mut resets = link.subscribe();
         let mut aborted = pin!(resets.wait_for(|now| now.resets != state.resets));
-        let server = tokio::select! { // cancelling gives up the connection attempt
+        let server: io::Result<_> = tokio::select! { // cancelling gives up the connection attempt
             biased;
-            _ = &mut aborted => Err(Aborted),
+            _ = &mut aborted => Err(io::ErrorKind::ConnectionAborted.into()),
             server = dial(&link, &mut states) => server,
         };
         match server {
-            Err(aborted) => Err(aborted),
+            Err(error) => {
+                is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
+                Err(Aborted)
+            }
             Ok(mut server) => {
                 let result = tokio::select! { // undelivered data is lost with the connection
                     biased;
@@ -87,10 +91,11 @@ pub(crate) async fn relay(
         abort(&client);
     }
     link.open.fetch_sub(1, Ordering::Relaxed);
+    is_refused.then_some(client)
 }
 
 /// Connects to the target after one round-trip delay, which simulates the TCP handshake.
-async fn dial(link: &Link, states: &mut watch::Receiver<LinkState>) -> Result<TcpStream, Aborted> {
+async fn dial(link: &Link, states: &mut watch::Receiver<LinkState>) -> io::Result<TcpStream> {
     let started_at = Instant::now();
     loop {
         let round_trip = states.borrow_and_update().round_trip();
@@ -98,14 +103,11 @@ async fn dial(link: &Link, states: &mut watch::Receiver<LinkState>) -> Result<Tc
             break;
         }
         tokio::select! { // cancel safe
-            changed = states.changed() => changed.map_err(|_link_is_gone| Aborted)?,
+            changed = states.changed() => changed.map_err(io::Error::other)?,
             () = sleep_until(started_at + round_trip) => break,
         }
     }
-    match timeout(CONNECT_TIMEOUT, TcpStream::connect(link.dial.as_str())).await {
-        Ok(Ok(server)) => Ok(server),
-        Ok(Err(_)) | Err(_) => Err(Aborted),
-    }
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(link.dial.as_str())).await?
 }
 
 /// Relays both directions until both have ended.

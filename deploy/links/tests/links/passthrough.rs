@@ -60,7 +60,7 @@ async fn resets_are_passed_on() {
 }
 
 #[tokio::test]
-async fn absent_nodes_cause_resets_until_they_return() {
+async fn an_absent_origin_refuses_connections_until_it_returns() {
     let rig = Rig::new().await;
     let address = rig.server.local_addr().unwrap();
     let Rig { net, link, server, .. } = rig;
@@ -71,8 +71,18 @@ async fn absent_nodes_cause_resets_until_they_return() {
         Err(error) => error,
     };
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+    assert_eq!(TcpStream::connect(link).await.unwrap_err().kind(), ErrorKind::ConnectionRefused);
     let server = tokio::net::TcpListener::bind(address).await.unwrap();
-    let mut client = TcpStream::connect(link).await.unwrap();
+    let _probe = tokio::time::timeout(PATIENCE, server.accept()).await.unwrap();
+    let mut connected = None;
+    eventually("the link listens again", || {
+        connected = std::net::TcpStream::connect(link).ok();
+        connected.is_some()
+    })
+    .await;
+    let client = connected.unwrap();
+    client.set_nonblocking(true).unwrap();
+    let mut client = TcpStream::from_std(client).unwrap();
     client.write_all(b"x").await.unwrap();
     let (mut accepted, _) = tokio::time::timeout(PATIENCE, server.accept()).await.unwrap().unwrap();
     assert_eq!(read(&mut accepted, 1).await, b"x");
