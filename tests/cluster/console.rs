@@ -448,3 +448,22 @@ async fn problems_are_those_of_status_with_their_effect() {
     assert_eq!(series["missing"][0]["edge"], "iad-1");
     drop(frozen);
 }
+
+#[tokio::test]
+async fn a_stopped_origin_is_named_after_two_requests() {
+    for flags in [&["--direct"][..], &[]] {
+        let origin = ScriptedOrigin::start().await;
+        let cluster = Cluster::start(&[&[origin.url().as_str()], flags].concat()).await;
+        let title = format!("Origin {} refuses connections", origin.address());
+        drop(origin);
+        // A link learns of it from the first connection.
+        cluster.edge("fra").get("/first").await;
+        let reply = cluster.edge("fra").get("/page").await;
+        assert!(reply.header("proxy-status").unwrap().contains("connection_refused"), "{reply:?}");
+        assert_eq!(Console::of(&cluster).find_problem(&title).await["affected"]["kind"], "origin");
+        let warning = eventually("up warns", WAIT_TIMEOUT, async || {
+            Some(cluster.up().stderr().split_once("started to fail")?.1.to_owned())
+        });
+        assert!(warning.await.lines().next().unwrap().contains("refused"));
+    }
+}

@@ -97,6 +97,8 @@ pub struct Upstream {
     pub(crate) clock: SharedClock,
     /// Whether the last exchange failed, so that only changes are logged.
     failing: AtomicBool,
+    /// Whether a connection has broken since the last success.
+    was_terminated: AtomicBool,
 }
 
 /// The role of an edge that the control plane has announced.
@@ -401,6 +403,7 @@ impl Upstream {
             counters: existing.map(|existing| Arc::clone(&existing.counters)).unwrap_or_default(),
             clock: Arc::clone(clock),
             failing: AtomicBool::new(false),
+            was_terminated: AtomicBool::new(false),
         })
     }
 
@@ -459,13 +462,21 @@ impl Upstream {
     /// Records a failed exchange.
     pub fn record_failure(&self, error: &FetchError) {
         self.counters.count_error(error);
-        if !error.is_client_error() && !self.failing.swap(true, Ordering::Relaxed) {
+        // An origin that stops breaks a connection first. The next error names the cause.
+        if matches!(error, FetchError::ConnectionTerminated { .. })
+            && !self.was_terminated.swap(true, Ordering::Relaxed)
+        {
+            info!(origin = self.name, %error, "an origin connection broke");
+        } else if !error.is_client_error() && !self.failing.swap(true, Ordering::Relaxed) {
             warn!(target: "event", origin = self.name, %error, "origin requests started to fail");
         }
     }
 
     /// Records a successful exchange.
     pub(crate) fn record_success(&self) {
+        if self.was_terminated.load(Ordering::Relaxed) {
+            self.was_terminated.store(false, Ordering::Relaxed);
+        }
         if self.failing.load(Ordering::Relaxed) && self.failing.swap(false, Ordering::Relaxed) {
             info!(target: "event", origin = self.name, "origin requests succeed again");
         }

@@ -220,7 +220,7 @@ fn check_upstreams(
             let message = format_args!("this {role} fails, and its circuit breaker is open");
             problems.add("breaker_open", name, message);
         }
-        if !guard.is_up(now) {
+        if !guard.is_up(now) || upstream.restart.is_down() {
             let code = if upstream.is_shield { "shield_unhealthy" } else { "origin_unhealthy" };
             problems.add(code, name, format_args!("health checks or requests to this {role} fail"));
         }
