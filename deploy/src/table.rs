@@ -33,6 +33,11 @@ impl Table {
     pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().collect());
     }
+
+    /// The table after an empty line, or nothing if it has no rows.
+    pub(crate) fn format_section(&self) -> String {
+        if self.rows.is_empty() { String::new() } else { format!("\n{self}") }
+    }
 }
 
 impl fmt::Display for Table {

@@ -42,7 +42,7 @@ use crate::commands::status::problems::{Problem, collect_problems, format_proble
 use crate::commands::status::replicas::Replica;
 use crate::commands::status::watch::watch_cluster;
 use crate::error::{CommandError, error_chain};
-use crate::numbers::{format_percent, format_size};
+use crate::numbers::{format_count, format_percent, format_size};
 use crate::output::{Format, write_result};
 use crate::service_manager::local_url;
 use crate::table::Table;
@@ -195,7 +195,7 @@ async fn collect_cluster(
     let registry = view.edges.as_ref().map(|edges| edges.edges.as_slice());
     let mut problems = collect_problems(&nodes, registry);
     problems.append(&mut view.problems);
-    let notes = list_notes(&nodes, &view, is_remote);
+    let notes = list_notes(&nodes, &view);
     let edges = registry.unwrap_or_default();
     let nodes = nodes.into_iter().map(|node| with_control_state(node, edges)).collect();
     let serves = match &target.cluster {
@@ -260,7 +260,7 @@ async fn add_discovered(
     Ok(nodes)
 }
 
-fn list_notes(nodes: &[NodeStatus], view: &ControlView, is_remote: bool) -> Vec<String> {
+fn list_notes(nodes: &[NodeStatus], view: &ControlView) -> Vec<String> {
     let mut notes = view.notes.clone();
     notes.extend(view.edges.iter().flat_map(|edges| &edges.refused).map(|edge| {
         format!(
@@ -279,11 +279,12 @@ fn list_notes(nodes: &[NodeStatus], view: &ControlView, is_remote: bool) -> Vec<
     }
     notes.extend(nodes.iter().filter_map(|node| node.note.clone()));
     notes.dedup();
-    if is_remote && nodes.iter().any(|node| node.role == "edge" && node.probe == Probe::Failed) {
-        let note =
-            "the problems of edges that are unreachable from here come from their heartbeats";
-        notes.push(note.to_owned());
-    }
+    // These nodes have no problem that would show the error.
+    let hidden = nodes.iter().filter(|node| node.is_discovered && node.probe == Probe::Failed);
+    let hidden = hidden.filter(|node| node.role != "front");
+    notes.extend(
+        hidden.map(|node| format!("only replicas report on {}: {}", node.name, node.health)),
+    );
     notes
 }
 
@@ -358,16 +359,34 @@ fn format_status(status: &Status, all: bool) -> String {
     let expiries =
         expiries.filter_map(|node| Some((node.name.as_str(), node.certificate_expires?)));
     format!(
-        "{serves}{}{}{replicas}{}{}{}{}{}{notes}{}",
+        "{}{}\n\n{serves}{}{}{replicas}{}{}{}{}{}{notes}",
+        format_headline(status),
+        format_problems(&status.problems),
         node_table(&status.nodes, all),
-        format_https(&status.nodes),
+        format_https(&status.nodes, all),
         format_memory(&status.nodes, all),
         format_breakers(&status.nodes, all),
         certificates::format_acme(acme_certificates(&status.nodes), all),
         certificates::format_node_expiry(expiries, sys::wall(), all),
         format_regions(&status.regions, all),
-        format_problems(&status.problems)
     )
+}
+
+/// The answer, and the next step if there are problems.
+fn format_headline(status: &Status) -> String {
+    let checked = status.nodes.iter().filter(|node| node.probe != Probe::None);
+    let ready = checked.clone().filter(|node| node.probe == Probe::Ready).count();
+    let nodes = format!("{ready} of {} ready", format_count(checked.count() as u64, "node"));
+    let Some(first) = status.problems.first() else { return format!("No problems, {nodes}.") };
+    let Some(down) = status.problems.iter().find(|it| it.problem.code == "node_down") else {
+        return format!(
+            "{} reports a problem.\nFor what to do: meridian help problems",
+            first.node
+        );
+    };
+    let name = &down.node;
+    let log = if status.front.is_some() { &format!(": meridian logs {name}") } else { "." };
+    format!("{name} is down, {nodes}.\nTo see why, read its log{log}")
 }
 
 /// The certificates, as reported by the first replica that has the encryption key.
@@ -425,11 +444,12 @@ fn node_table(nodes: &[NodeStatus], all: bool) -> Table {
     table
 }
 
-/// The addresses for HTTPS on one line, if there are any.
-fn format_https(nodes: &[NodeStatus]) -> String {
+/// The first address for HTTPS, which is that of the front door; with `all`, every one.
+fn format_https(nodes: &[NodeStatus], all: bool) -> String {
     let entry = |node: &NodeStatus| Some(format!("{} {}", node.name, node.https.as_ref()?));
-    let all = nodes.iter().filter_map(entry).collect::<Vec<_>>().join(", ");
-    if all.is_empty() { all } else { format!("\nhttps: {all}\n") }
+    let entries = nodes.iter().filter_map(entry).take(if all { usize::MAX } else { 1 });
+    let line = Vec::from_iter(entries).join(", ");
+    if line.is_empty() { line } else { format!("\nhttps: {line}\n") }
 }
 
 /// Formats the regions that are not active and fully healthy; with `all`, every region.
@@ -443,9 +463,7 @@ fn format_regions(regions: &[RegionView], all: bool) -> String {
     let is_healthy = |region: &RegionView| {
         region.state.as_str() == "active" && region.edges.healthy == region.edges.total
     };
-    let mut rows = 0;
     for region in regions.iter().filter(|region| all || !is_healthy(region)) {
-        rows += 1;
         table.add_row([
             region.region.to_string(),
             region.city.clone(),
@@ -454,7 +472,7 @@ fn format_regions(regions: &[RegionView], all: bool) -> String {
             format!("{} of {}", region.edges.healthy, region.edges.total),
         ]);
     }
-    if rows == 0 { String::new() } else { format!("\n{table}") }
+    table.format_section()
 }
 
 /// Formats the origins of each edge that are down or whose breaker is not closed; with `all`, every
@@ -470,9 +488,7 @@ fn format_breakers(nodes: &[NodeStatus], all: bool) -> String {
         .num_col("attempts per request")
         .num_col("rejected");
     let views = nodes.iter().flat_map(|node| node.origins.iter().map(move |view| (node, view)));
-    let mut rows = 0;
     for (node, view) in views.filter(|(_, view)| all || !is_unrestricted(view)) {
-        rows += 1;
         table.add_row([
             node.name.clone(),
             view.origin.clone(),
@@ -484,7 +500,7 @@ fn format_breakers(nodes: &[NodeStatus], all: bool) -> String {
             view.refused.to_string(),
         ]);
     }
-    if rows == 0 { String::new() } else { format!("\n{table}") }
+    table.format_section()
 }
 
 /// Whether the origin gets requests without restrictions.
@@ -501,9 +517,12 @@ fn format_breaker(view: &OriginView) -> String {
     }
 }
 
-/// The health from the node, and from the control plane if it differs.
+/// The health from the node, and from the control plane if it differs. Reasons are in the
+/// problems and notes.
 fn format_health(node: &NodeStatus) -> String {
     match (node.health.as_str(), node.state) {
+        _ if node.probe == Probe::Failed => "unreachable".to_owned(),
+        _ if node.probe == Probe::NotReady => "not ready".to_owned(),
         ("ready", Some("unhealthy")) => "ready (control: unhealthy)".to_owned(),
         ("unknown", Some(state)) => format!("unknown (control: {state})"),
         (health, _) => health.to_owned(),
@@ -543,11 +562,9 @@ fn format_memory(nodes: &[NodeStatus], all: bool) -> String {
         table = table.num_col(part);
     }
     let budgets = nodes.iter().filter_map(|node| Some((&node.name, node.memory.as_ref()?)));
-    let mut rows = 0;
     for (name, memory) in
         budgets.filter(|(_, budget)| all || budget.pressure != MemoryPressure::Normal)
     {
-        rows += 1;
         let used = format_size(memory.used_bytes);
         let limit = format_size(memory.limit_bytes);
         let parts = memory.parts().map(|(_, bytes)| format_size(bytes));
@@ -555,5 +572,5 @@ fn format_memory(nodes: &[NodeStatus], all: bool) -> String {
             [name.clone(), used, limit, memory.limit_source.clone()].into_iter().chain(parts),
         );
     }
-    if rows == 0 { String::new() } else { format!("\n{table}") }
+    table.format_section()
 }

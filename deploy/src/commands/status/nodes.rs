@@ -1,6 +1,7 @@
 //! Queries one node for `meridian status`.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind::ConnectionRefused;
 use std::time::Duration;
 
 use meridian_control_tls::node_role::NodeRole;
@@ -194,6 +195,9 @@ impl NodeStatus {
             Ok(_) if self.probe == Probe::Ready => "ready".to_owned(),
             Ok((status, detail)) if detail.is_empty() => format!("not ready ({status})"),
             Ok((_, detail)) => format!("not ready: {detail}"),
+            Err(ClientError::Unreachable { url, source }) if source.kind() == ConnectionRefused => {
+                format!("{url} does not accept connections")
+            }
             Err(error) => error_chain(&error),
         };
     }
