@@ -251,9 +251,12 @@ fn explain_variant(
     let header_text =
         |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let ttl = head.ttl(now);
+    let state = edge.store.purge_state(key, stored);
+    let is_purged = matches!(state, PurgeState::Purged);
+    let last_resort = find_last_resort_time(site, matched, stored, now);
     let ends_in = |limit: CompactDuration| {
         let limit = limit.get().min(site.policy.stale_max);
-        if head.no_cache || stored.is_withdrawn() {
+        if is_purged || head.no_cache || stored.is_withdrawn() {
             0
         } else {
             head.time_left(limit, now).as_secs()
@@ -296,7 +299,7 @@ fn explain_variant(
         stale_if_disconnected_ends_in_seconds: ends_in(
             stale_if_error.max(head.stale_if_disconnected).max(raised(FallbackCause::Disconnected)),
         ),
-        last_resort_ends_in_seconds: find_last_resort_time(site, matched, stored, now).as_secs(),
+        last_resort_ends_in_seconds: if is_purged { 0 } else { last_resort.as_secs() },
         stale_while_revalidate_seconds: head.stale_while_revalidate.get().as_secs(),
         stale_if_error_seconds: stale_if_error.get().as_secs(),
         arrived_unix_seconds: secs_since(UNIX_EPOCH),
@@ -305,7 +308,7 @@ fn explain_variant(
         cache_control: header_text("cache-control"),
         tags: valid_tags(&surrogate).map(Cow::into_owned).collect(),
         refused_tags: list_rejected_tags(&surrogate),
-        standing: state_name(edge.store.purge_state(key, stored)).to_owned(),
+        standing: state_name(state).to_owned(),
         withdrawn: stored.is_withdrawn(),
         stamp: stored.mark().stamp(),
         selectors: list_matching_selectors(edge, &resource(key), stored),
