@@ -505,7 +505,7 @@ pub(crate) struct ExplainArgs {
     #[arg(long, value_parser = parse_region)]
     pub(crate) region: Option<Region>,
     /// A request header, such as `Accept-Language: de`; repeatable
-    #[arg(long = "header", value_name = "HEADER")]
+    #[arg(long = "header", value_name = "HEADER", value_parser = outage::parse_header)]
     pub(crate) headers: Vec<String>,
     #[command(flatten)]
     pub(crate) single: SingleEdgeArgs,

@@ -13,6 +13,7 @@ mod outage_states;
 mod presets;
 mod round_trip;
 mod secrets;
+mod short_reports;
 mod static_files;
 mod test_command;
 mod traffic;

@@ -109,7 +109,7 @@ pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::R
         urls: url.map(|url| UrlList { urls: vec![url], requests: 1 }),
         site: parameters.remove("site"),
         after_seconds: after.unwrap_or_default().as_secs(),
-        seed_command: ["meridian", "seed"].map(str::to_owned).into(),
+        can_seed: true,
         registry: nodes.topology().edges.values().cloned().collect(),
         ..Options::default()
     };

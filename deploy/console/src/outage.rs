@@ -1,6 +1,6 @@
 //! What all edges would serve if the origins failed now, for the console and `meridian outage`.
 //!
-//! - `survey` queries the edges, owners and shields · [`report`] adds up the verdicts · `advice`
+//! - `survey` queries the edges, owners and shields · [`report`] adds up the verdicts · [`advice`]
 //!   describes the failures and their fixes · `steering` assigns URLs to the edges of a region
 //! - [`tiers`] combines the verdicts of the edges that one request passes
 //!
@@ -10,7 +10,7 @@
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
 
-mod advice;
+pub mod advice;
 pub mod report;
 mod steering;
 mod survey;
@@ -72,9 +72,10 @@ pub struct Options {
     pub headers: Vec<String>,
     /// The length of the outage in seconds. A URL survives if it is still served at the end.
     pub after_seconds: u64,
-    /// The command line that seeds these edges, as separate arguments and without URLs. Empty if
-    /// there is none.
-    pub seed_command: Vec<String>,
+    /// The options with which a command reaches these edges, quoted and each after a space.
+    pub flags: String,
+    /// Whether a control plane can seed them.
+    pub can_seed: bool,
     /// The sitemap that `urls` are from.
     pub sitemap: Option<String>,
     /// Whether to fill [`Report::urls`].
@@ -142,6 +143,9 @@ pub struct Report {
     pub failures: Vec<Failure>,
     /// Pages that survive without a style or script. Each edge checks its 200 heaviest pages.
     pub incomplete_pages: Vec<IncompletePage>,
+    /// The command that seeds their missing files, or else gets advice on one.
+    #[serde(skip)]
+    pub asset_command: Option<String>,
     /// Each URL in each region, or at each edge whose top list has it.
     /// Only `meridian outage --json` and the console's parameter `url` fill it.
     pub urls: Vec<UrlRow>,
@@ -189,7 +193,7 @@ pub struct Failure {
     pub reason: String,
     /// Whether these requests may also be served.
     pub is_unknown: bool,
-    /// The reason and its fix in words.
+    /// The reason in one sentence, then its fix.
     pub summary: String,
     /// Their share of the requests of all regions.
     pub share: f64,

@@ -30,9 +30,10 @@ use crate::poller::{ClusterSnapshot, EdgeProbe};
 use crate::problems::onsets::{Key, Onset, Onsets};
 use crate::problems::wording::{
     About, EDGE_LOST, FRONT_LOST, NO_CHANGES, ORIGIN_LOST, REPLICA_LOST, Wording, describe_failure,
-    find_wording, format_share,
+    find_wording,
 };
 use crate::series::{EdgeResponse, SeriesSource};
+use crate::traffic::{compute_share, format_share};
 use crate::view::{ClusterView, NodeState};
 
 /// How long a check is reused while the polls show no change.
@@ -429,9 +430,9 @@ impl ClusterProblem {
         let failed = sum.count(&[ResponseKind::Error]);
         let figures = format!(
             "{} of requests in the last {} s were served from the cache, {} failed.",
-            format_share(cached, requests),
+            format_share(compute_share(cached, requests)),
             seconds.max(1),
-            format_share(failed, requests)
+            format_share(compute_share(failed, requests))
         );
         let total = responses.len();
         let figures = match count {

@@ -99,7 +99,8 @@ pub struct CauseRow {
     pub remedy: Option<Remedy>,
     /// TOML for the end of the site file. Several rows may have the same.
     pub advice: Option<String>,
-    /// The evidence for the advice, why there is none, or what else may help.
+    /// The evidence for the advice, why there is none, or what else may help. Indented lines are
+    /// settings that the user must decide on.
     pub hint: Option<String>,
 }
 
@@ -152,16 +153,22 @@ pub(crate) fn advise_on_parameters(
         Advice::Withheld(reason) => {
             (None, format!("No advice: {reason}. meridian traffic misses examines that further."))
         }
-        Advice::Change { toml, hint, .. } => (
-            toml,
-            format!("{hint} The change empties the cache, so make it first. Then check again."),
-        ),
+        Advice::Change { toml, hint, .. } => (toml, format!("{hint} Make this change first.")),
     }
 }
 
 /// `part` as a fraction of `total`; 0 if `total` is 0.
 pub fn compute_share(part: u64, total: u64) -> f64 {
     if total == 0 { 0.0 } else { part as f64 / total as f64 }
+}
+
+/// `share` in whole percent. Neither 0 nor 100 is the result of rounding.
+pub fn format_share(share: f64) -> String {
+    match share * 100.0 {
+        percent if percent > 0.0 && percent < 1.0 => "< 1 %".to_owned(),
+        percent if percent > 99.0 && percent < 100.0 => "> 99 %".to_owned(),
+        percent => format!("{percent:.0} %"),
+    }
 }
 
 fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
@@ -175,11 +182,8 @@ fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
         let (remedy, advice, hint) = match found {
             Advice::None => (None, None, wording::find_note(detail).map(str::to_owned)),
             Advice::Withheld(reason) => {
-                let hint = match wording::find_note(detail) {
-                    Some(note) => format!("No rule is advised: {reason}. {note}"),
-                    None => format!("No advice: {reason}."),
-                };
-                (None, None, Some(hint))
+                let note = wording::find_note(detail).unwrap_or_default();
+                (None, None, Some(format!("No rule is advised: {reason}. {note}").trim().into()))
             }
             Advice::Change { remedy, toml, hint } => (Some(remedy), toml, Some(hint)),
         };

@@ -13,7 +13,7 @@ import { buildQuery, describeUnreachable, getCluster } from "./traffic-common.js
  */
 
 const TIMES = [["", "Now"], ["1h", "After 1 h"], ["1d", "After 1 d"]];
-const MAX_PAGES = 20;
+const MAX_ASSETS = 20;
 
 /** @param {string} url */
 const linkUrl = (url) => h("a", { href: `#edges//${encodeURIComponent(url)}` }, url);
@@ -51,8 +51,8 @@ const drawShares = (title, regions) => [h("h2", {}, title),
 const drawReport = ({ pages: summary, regions, failures, incomplete_pages: pages }) => [
   h("section", {}, summary.checked > 0 && drawShares("Page views answered", summary.regions), drawShares("All requests answered", regions),
     pages.length > 0 && h("h2", {}, `${many(pages.length, "page")} with missing styles or scripts`),
-    pages.slice(0, MAX_PAGES).map(({ url, regions: names, missing }) => [h("p", {}, linkUrl(url), ` in ${names.join(", ")}`),
-      h("ul", {}, Object.entries(missing).map(([asset, reason]) => h("li", {}, linkUrl(asset), ` (${reason})`)))])),
+    Object.entries(Object.assign({}, ...pages.map(({ missing }) => missing))).slice(0, MAX_ASSETS).map(([asset, reason]) =>
+      h("p", {}, linkUrl(asset), ` (${reason}) on ${many(pages.filter(({ missing }) => asset in missing).length, "page")}`))),
   h("section", {}, h("h2", {}, failures.length ? "What fails" : "No checked URL fails"), h("ol", { class: "causes" },
     [...failures].sort((one, other) => other.page_share - one.page_share).map(removeRepeatedAdvice).map(drawFailure))),
 ];

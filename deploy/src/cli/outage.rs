@@ -33,7 +33,7 @@ pub(crate) struct OutageArgs {
     #[arg(long = "url", value_name = "URL", num_args = 1.., group = "list")]
     pub(crate) urls: Vec<String>,
     /// A request header, such as `Accept-Language: de`; repeatable [default: any cached variant]
-    #[arg(long = "header", value_name = "HEADER")]
+    #[arg(long = "header", value_name = "HEADER", value_parser = parse_header)]
     pub(crate) headers: Vec<String>,
     /// Report what fails when the outage has lasted this long [default: at its start]
     #[arg(long, value_name = "TIME")]
@@ -44,6 +44,13 @@ pub(crate) struct OutageArgs {
     /// Like --min, but counts only HTML pages, without their assets
     #[arg(long, value_name = "SHARE", value_parser = parse_percentage)]
     pub(crate) min_pages: Option<f64>,
+    /// Print all advice, reasons and regions, with example URLs
+    #[arg(long)]
+    pub(crate) details: bool,
     #[command(flatten)]
     pub(crate) source: TrafficSource,
+}
+
+pub(super) fn parse_header(text: &str) -> Result<String, &'static str> {
+    if text.contains(':') { Ok(text.to_owned()) } else { Err("must be \"Name: value\"") }
 }

@@ -27,7 +27,13 @@ pub(crate) struct TrafficArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum TrafficCommand {
     /// Show why requests miss the cache, and which settings would help
-    Misses(TrafficSource),
+    Misses {
+        /// Print all advice and causes, with their numbers of requests
+        #[arg(long)]
+        details: bool,
+        #[command(flatten)]
+        source: TrafficSource,
+    },
     /// List the top URLs, clients or user agents
     Top(TopArgs),
     /// Print the requests of all edges as they happen, until Ctrl-C

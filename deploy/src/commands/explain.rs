@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use meridian_config::shared::Scope;
 use meridian_console::outage::tiers::combine_verdicts;
+use meridian_console::traffic::wording::explain_reason;
 use meridian_control_wire::explain::{
     AppliedRules, DiskEntryInfo, ExplainedBreaker, ExplainedFunction, ExplainedPurges, Explanation,
     INHERITED_BYPASS, MatchingRule, RejectedTag, StoredVariant,
@@ -29,10 +30,6 @@ use crate::url_input;
 
 /// Queries the edges and prints their responses.
 pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
-    if let Some(header) = args.headers.iter().find(|header| !header.contains(':')) {
-        let text = format!("--header {header:?}: must be \"Name: value\"");
-        return Err(CommandError::Usage(text));
-    }
     let url = url_input::parse_url(&args.url).map_err(CommandError::Usage)?;
     if url_input::is_prefix(&args.url) {
         print_notice("explain shows one URL: * is not a wildcard here");
@@ -332,40 +329,10 @@ fn format_stale(stored: &StoredVariant) -> Option<String> {
 fn describe_uncached(reason: &str, rules: &[MatchingRule]) -> String {
     let bypassing = rules.iter().filter(|rule| find_bypass(rule) == Some(true));
     let names: Vec<_> = bypassing.map(|rule| rule.name.as_str()).collect();
-    let description = match reason {
-        "rule" if !names.is_empty() => {
-            return format!("the rule {} has bypass", names.join(" or "));
-        }
-        "no-store" => "it has Cache-Control: no-store",
-        "private" => "it has Cache-Control: private",
-        "request-no-store" => "its request had Cache-Control: no-store",
-        "set-cookie" => "it has Set-Cookie",
-        "method" => "its request was not a GET",
-        "status" => "its status is not cacheable without an explicit TTL",
-        "partial" => "it is partial (206)",
-        "provoked" => "an error that its request caused, which other clients must not get",
-        "max-body" => "larger than cache.max_body",
-        "no-room" => "no memory for it at the time (cache.in_flight, memory.limit)",
-        "rule" => "a rule with bypass matched its request",
-        "no-lifetime" => "it has no TTL: send Cache-Control: max-age, or set default_ttl",
-        "no-validator" => "it must be revalidated, but has no ETag or Last-Modified",
-        "vary-any" => "it has Vary: *",
-        "vary-by-edge" => "it varies by a header that only the edge sets",
-        "server-error" => "a server error, for which a stale response may be served",
-        "incomplete" => "its body was incomplete",
-        "coding" => "other clients may not accept its encoding",
-        "authorization" => {
-            "its request had Authorization, and it lacks Cache-Control: public or a TTL"
-        }
-        "cookie" => {
-            "its request had a cookie that is not in harmless_cookies, and it lacks a stated TTL or, for a session, Cache-Control: public"
-        }
-        "identity-header" => {
-            "its request had a header such as X-Api-Key that is not in key_headers"
-        }
-        other => other,
-    };
-    description.to_owned()
+    if reason == "rule" && !names.is_empty() {
+        return format!("the rule {} has bypass", names.join(" or "));
+    }
+    explain_reason(reason)
 }
 
 /// The value of `bypass` in a rule, from the edge's description of its effects.
@@ -513,6 +480,7 @@ fn format_credentials(credentials: &[String]) -> Option<String> {
 
 fn format_variant(stored: &StoredVariant) -> String {
     let state = match stored.ttl_seconds {
+        _ if stored.standing == "purged" => "purged and never served again".to_owned(),
         ttl if ttl > 0 => format!("fresh for {ttl} s"),
         ttl => format!("stale for {} s", ttl.saturating_neg()),
     };

@@ -8,11 +8,10 @@
 mod text;
 mod urls;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use meridian_console::outage::report::build_report;
-use meridian_console::outage::{EdgeApi, Options, QUERY_TIMEOUT, RegionRow, Report};
+use meridian_console::outage::{EdgeApi, Failure, Options, QUERY_TIMEOUT, RegionRow, Report};
 use meridian_control_wire::outage::{Fix, OutageQuery, OutageVerdicts};
 use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::EdgeTraffic;
@@ -20,18 +19,17 @@ use meridian_control_wire::{EdgeView, Edges};
 use tokio::time::timeout;
 
 use crate::cli::outage::OutageArgs;
-use crate::cli::target::TargetArgs;
 use crate::client::Client;
-use crate::commands::outage::text::{format_report, format_share, must_wait};
+use crate::commands::outage::text::{format_report, list_fixes, must_wait};
 use crate::commands::run::runtime;
 use crate::commands::traffic::edges::{
     Deployment, describe_error, find_deployment, no_response_error, warn_of_edges,
 };
-use crate::commands::traffic::steps::{Goal, SiteEdit, format_steps};
-use crate::commands::traffic::text::{escape_text, write_escaped};
-use crate::discovery::{self, Search};
+use crate::commands::traffic::steps::{Goal, format_flags, format_steps};
+use crate::commands::traffic::text::{MAX_ADVICE, escape_text, write_escaped};
+use crate::discovery::Search;
 use crate::error::CommandError;
-use crate::numbers::format_count;
+use crate::numbers::{format_count, format_percent};
 use crate::output::{Format, print_notice};
 use crate::target::Target;
 
@@ -43,9 +41,6 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the report, and checks `--min` and `--min-pages`.
 pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
-    if let Some(header) = args.headers.iter().find(|header| !header.contains(':')) {
-        return Err(CommandError::Usage(format!("--header {header:?}: must be \"Name: value\"")));
-    }
     let runtime = runtime(THREADS)?;
     let source = &args.source;
     let deployment =
@@ -62,8 +57,11 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
         ));
     }
     let format = Format::from_flag(args.source.target.json);
-    let steps = runtime.block_on(describe_edit(&report, args, deployment.target.as_ref()));
-    let written = write_escaped(&report, format, |report| format_report(report, args) + &steps);
+    let mut fixes = list_fixes(&report);
+    fixes.truncate(if args.details { usize::MAX } else { MAX_ADVICE });
+    let steps = describe_edit(&report, &fixes, args, deployment.target.as_ref());
+    let steps = runtime.block_on(steps).unwrap_or_default();
+    let written = write_escaped(&report, format, |it| format_report(it, &fixes, &steps, args));
     // A closed pipe is treated as success, so it must not hide this check.
     let checks = [
         ("--min-pages", args.min_pages, &report.pages.regions, "pages"),
@@ -82,14 +80,13 @@ async fn fetch_report(args: &OutageArgs, deployment: &Deployment) -> Result<Repo
         Some(target) if deployment.edges.len() > 1 => fetch_registry(target).await,
         _ => Vec::new(),
     };
-    let seed_command =
-        deployment.target.as_ref().map(|target| build_seed_command(&source.target, target));
     let options = Options {
         site: source.site.as_ref().map(ToString::to_string),
         urls: urls::read_urls(args).await?,
         headers: args.headers.clone(),
         after_seconds: args.after.map_or(0, |after| after.get().as_secs()),
-        seed_command: seed_command.unwrap_or_default(),
+        flags: format_flags(deployment.target.as_ref(), source),
+        can_seed: deployment.target.is_some(),
         sitemap: args.sitemap.clone(),
         lists_urls: source.target.json,
         registry,
@@ -98,24 +95,19 @@ async fn fetch_report(args: &OutageArgs, deployment: &Deployment) -> Result<Repo
 }
 
 /// How to get the first advised rule into its site. Users of `up URL` have no site file yet.
-async fn describe_edit(report: &Report, args: &OutageArgs, target: Option<&Target>) -> String {
-    let source = &args.source;
-    let Some(target) = target else { return String::new() };
-    let rules = report
-        .failures
-        .iter()
-        .filter(|it| it.fix.map_or(it.advice.is_some(), |fix| fix != Fix::Seed));
-    let Some(site) = rules.clone().find_map(|it| it.site.as_ref()).filter(|_| !source.target.json)
-    else {
-        return String::new();
-    };
-    let current = rules.filter(|it| it.site.as_ref() == Some(site) && !must_wait(report, it));
-    let blocks: BTreeSet<_> = current.filter_map(|it| it.advice.as_deref()).collect();
-    let edit = &SiteEdit { toml: Vec::from_iter(blocks).join("\n"), has_choices: false };
-    let steps =
-        format_steps(Goal::Outage, site, edit, Some(target), &source.single, &source.target);
-    let Ok(steps) = timeout(CONTROL_TIMEOUT, steps).await else { return String::new() };
-    format!("\n\n{}", steps.trim_end())
+async fn describe_edit(
+    report: &Report,
+    fixes: &[&Failure],
+    args: &OutageArgs,
+    target: Option<&Target>,
+) -> Option<String> {
+    let target = target.filter(|_| !args.source.target.json)?;
+    let rules = fixes.iter().filter(|it| it.fix != Some(Fix::Seed) && !must_wait(report, it));
+    let site = rules.clone().find_map(|it| it.site.as_ref())?;
+    let own = rules.filter(|it| it.site.as_ref() == Some(site));
+    let toml = Vec::from_iter(own.filter_map(|it| it.advice.as_deref())).join("\n");
+    let steps = format_steps(Goal::Outage, site, Some(&toml), Some(target), &args.source);
+    timeout(CONTROL_TIMEOUT, steps).await.ok()
 }
 
 async fn fetch_registry(target: &Target) -> Vec<EdgeView> {
@@ -142,18 +134,6 @@ impl EdgeApi for Client {
     }
 }
 
-fn build_seed_command(args: &TargetArgs, target: &Target) -> Vec<String> {
-    // A cluster that this command has found elsewhere must be named for one that changes it.
-    let is_here = args.dir.is_none() && discovery::find_chosen_dir(None).is_some();
-    let dir = target.dir.to_string_lossy();
-    let cluster = match &args.control {
-        Some(url) => vec!["--control", url],
-        None if is_here => Vec::new(),
-        None => vec!["--dir", &dir],
-    };
-    ["meridian", "seed"].into_iter().chain(cluster).map(str::to_owned).collect()
-}
-
 fn check_min(
     report: &Report,
     regions: &[RegionRow],
@@ -168,10 +148,11 @@ fn check_min(
     if regions.iter().all(|row| row.share.is_none()) {
         return Err(format!("cannot check {flag}: there are no {unit}"));
     }
-    // Allow for rounding: as `f64`, 99.9 / 100 is slightly more than 999 / 1000.
-    let is_below = |share: f64| share + f64::EPSILON < min;
-    let below = regions.iter().filter(|row| row.share.is_some_and(is_below));
-    let below: Vec<String> =
-        below.map(|row| format!("{} serves {}", row.region, format_share(row.share))).collect();
+    let below = Vec::from_iter(regions.iter().filter_map(|row| {
+        // Allow for rounding: as `f64`, 99.9 / 100 is slightly more than 999 / 1000.
+        let share = row.share.filter(|share| share + f64::EPSILON < min)?;
+        let rounded_down = (share * 1_000.0 + 1e-9).floor() / 1_000.0;
+        Some(format!("{} serves {}", row.region, format_percent(rounded_down)))
+    }));
     if below.is_empty() { Ok(()) } else { Err(format!("below {flag}: {}", below.join(", "))) }
 }

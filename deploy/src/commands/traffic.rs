@@ -21,7 +21,9 @@ use crate::error::CommandError;
 pub(crate) fn run_traffic(args: &TrafficArgs) -> Result<(), CommandError> {
     runtime(1)?.block_on(async {
         match &args.command {
-            TrafficCommand::Misses(args) => misses::print_misses(args).await,
+            TrafficCommand::Misses { details, source } => {
+                misses::print_misses(source, *details).await
+            }
             TrafficCommand::Top(args) => top::print_top(args).await,
             TrafficCommand::Tail(args) => tail::follow_requests(args).await,
         }

@@ -48,19 +48,22 @@ fn find_between<'t>(text: &'t str, start: &str, end: &str) -> Option<&'t str> {
     Some(text.split_once(start)?.1.split_once(end)?.0)
 }
 
+/// The indented blocks below the lines that contain `heading`.
+pub(super) fn list_blocks(report: &str, heading: &str) -> Vec<String> {
+    let read_block = |rest: &str| {
+        let lines = rest.lines().skip(1).map_while(|line| line.strip_prefix("    "));
+        lines.map(|line| format!("{line}\n")).collect()
+    };
+    report.split(heading).skip(1).map(read_block).collect()
+}
+
 /// Edits a site file as `text` tells its reader to.
 fn edit_file(mut file: String, text: &str) -> String {
-    if let Some(line) = find_between(text, "Put ", " at the top of the site file") {
-        file = format!("{line}\n{file}");
-    }
-    if let Some(key) = find_between(text, "change pages to ", " at the top of the site file") {
-        let names = find_between(text, "login cookie: ", ".\n").unwrap();
-        file = format!("{key} = {:?}\n{file}", Vec::from_iter(names.split(", ")));
-    }
+    file.insert_str(0, &list_blocks(text, "to the top of the site file").concat());
     if let Some(names) = find_between(text, "query settings: add ", " to query.drop") {
         file = file.replace("drop = [", &format!("drop = [{names}, "));
     }
-    file + find_between(text, "to the end of the site file:", "If you have no").unwrap_or_default()
+    file + &list_blocks(text, "to the end of the site file").concat()
 }
 
 /// The report of `traffic misses`, once it has this many requests.
@@ -143,8 +146,8 @@ impl<'c> Site<'c> {
     }
 
     async fn follow_text(&self, text: &str) {
-        if let Some(line) = find_between(text, "make the origin send ", " in place of") {
-            let (name, value) = line.split_once(": ").unwrap();
+        if let Some(line) = list_blocks(text, "make the origin send:").first() {
+            let (name, value) = line.trim().split_once(": ").unwrap();
             self.origin.script_default(ok("page").header(name, value));
             // Only a change of the site restarts the counts.
             let file = fs::read_to_string(&self.file).unwrap();
@@ -163,7 +166,9 @@ impl<'c> Site<'c> {
         let tried = trial.wait().await;
         let put = Process::run(&self.read_command(text, "put")).await;
         assert!(tried.status.success() && put.status.success(), "{text}: {tried:?} {put:?}");
-        if ["extend-query", "harmless-cookies", "default-ttl"].contains(&self.case.remedy) {
+        if ["extend-query", "harmless-cookies", "default-ttl"].contains(&self.case.remedy)
+            || self.case.name == "consent"
+        {
             assert!(text.contains("--dry-run"), "{text}");
         } else {
             let warned = find_between(text, "this advice drops ", ", including");

@@ -9,7 +9,7 @@ use meridian_tests::origin::{Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
-use crate::site::advice::assert_no_warning;
+use crate::site::advice::{assert_no_warning, list_blocks};
 use crate::site::files::SMALL;
 
 const RULES: &str = "
@@ -90,28 +90,19 @@ fn raise_last_resort(cluster: &Cluster, advice: &str) {
     fs::write(&file, site.to_string()).unwrap();
 }
 
-/// The indented blocks below the lines that start with `heading`.
-fn list_blocks(report: &str, heading: &str) -> Vec<String> {
-    let read_block = |rest: &str| {
-        let lines = rest.lines().skip(1).take_while(|line| line.starts_with("    "));
-        lines.collect::<Vec<_>>().join("\n")
-    };
-    report.split(&format!("\n  {heading}")).skip(1).map(read_block).collect()
-}
-
-/// Applies all advice until there is none, and returns the last report.
+/// Applies the advice of the short report until there is none, and returns the detailed one.
 async fn follow_advice(cluster: &Cluster, command: &[&str]) -> String {
     let mut applied = BTreeSet::new();
     loop {
         let report = cluster.run_ok(command).await;
-        let rules = list_blocks(&report, "Add to the end of the site file");
-        let seeds = list_blocks(&report, "Run:");
+        let rules = list_blocks(&report, "To serve more, add");
+        let seeds = list_blocks(&report, "To serve more, run");
         let raises: BTreeSet<_> = report
             .lines()
             .filter_map(|line| Some(line.split_once("raise last_resort to ")?.1.to_owned()))
             .collect();
         if rules.is_empty() && seeds.is_empty() && raises.is_empty() {
-            return report;
+            return cluster.run_ok(&[command, &["--details"]].concat()).await;
         }
         for advice in rules.iter().chain(&seeds).chain(&raises) {
             assert!(applied.insert(advice.clone()), "this had no effect:\n{advice}\n\n{report}");
@@ -142,9 +133,9 @@ async fn is_served(cluster: &Cluster, path: &str) -> bool {
 async fn the_advice_saves_every_page_before_an_outage() {
     let (origin, cluster) = start_site().await;
     let site = cluster.file().site;
-    let report = cluster.run_ok(&["outage", "--min", "75%"]).await;
+    let report = cluster.run_ok(&["outage", "--min", "75%", "--details"]).await;
     assert!(report.starts_with("If the origin fails now: 0 of 11 pages still served."), "{report}");
-    assert!(report.contains(&format!("    {site}/no-lifetime\n")), "{report}");
+    assert!(report.contains("    /no-lifetime\n"), "{report}");
     let ended = cluster.run(&["outage", "--min-pages", "1%"]).await;
     assert!(
         ended.status.code() == Some(1) && ended.stderr.contains("fra serves 0.0 %"),
@@ -175,7 +166,9 @@ async fn in_an_outage_only_what_works_without_the_origin_is_advised() {
     }
     let report = follow_advice(&cluster, &["outage"]).await;
     assert!(report.starts_with("The origin is down: 6 of 11 pages still served."), "{report}");
-    for heading in ["If it is back, request", "Once the origin is back", "For the next outage"] {
+    for heading in
+        ["is back, request", "Once the origin is back, run", "Once the origin is back, add"]
+    {
         assert!(report.contains(heading), "{report}");
     }
     for (path, _, is_saved) in PAGES {
@@ -229,7 +222,7 @@ async fn the_advice_saves_redirects_variants_and_many_pages() {
     }
     let report = cluster.run_ok(&["outage", "--url", "/moved"]).await;
     assert!(
-        report.contains("redirect-target: 100.0 %") && report.contains(" /target?a=1\n"),
+        report.contains("redirect-target: 100 %") && report.contains("(/target?a=1)\n"),
         "{report}"
     );
     for target in ["/app/", "/target?a=1"] {
@@ -271,9 +264,12 @@ async fn the_advice_saves_visits_with_a_new_click_id() {
     append_to_site(&cluster, &format!("default = true\norigin = '{}'", origin.url())).await;
     assert!(is_served(&cluster, "/page?fbclid=1").await);
     let report = cluster.run_ok(&["outage", "--url", "/page?fbclid=2"]).await;
-    assert!(report.contains("drop = [\"fbclid\"]") && !report.contains("Run:"), "{report}");
+    assert!(
+        report.contains("drop = [\"fbclid\"]") && !report.contains("meridian seed"),
+        "{report}"
+    );
     let report = cluster.run_ok(&["outage"]).await;
-    append_to_site(&cluster, &list_blocks(&report, "Add to the end").concat()).await;
+    append_to_site(&cluster, &list_blocks(&report, "To serve more, add").concat()).await;
     assert!(is_served(&cluster, "/page?fbclid=2").await);
     follow_advice(&cluster, &["outage"]).await;
     drop(origin);
@@ -336,12 +332,9 @@ async fn a_seeded_variant_does_not_count_for_browsers() {
         Client::get_with(&url(name), &returning).await;
     }
     let report = follow_advice(&cluster, &["outage"]).await;
-    for want in [
-        ": 0 of 3 pages",
-        "negotiation: 66.7 %",
-        "language: 33.3 %",
-        "languages = [\"en\", \"de\"]",
-    ] {
+    for want in
+        [": 0 of 3 pages", "negotiation: 67 %", "language: 33 %", "languages = [\"en\", \"de\"]"]
+    {
         assert!(report.contains(want), "{report}");
     }
     let report = cluster.run_ok(&["outage", "--url", &url("accept")]).await;
@@ -370,7 +363,7 @@ async fn a_seeded_variant_does_not_count_for_browsers() {
         );
     }
     let report = cluster.run_ok(&["outage"]).await;
-    assert!(report.contains("negotiation: 43.8 %"), "7 of 16 fail: {report}");
+    assert!(report.contains("negotiation: 44 %"), "7 of 16 fail: {report}");
     assert!(!report.contains("languages"), "{report}");
 }
 
@@ -395,8 +388,8 @@ async fn the_report_gives_the_range_for_new_and_returning_visitors() {
     };
     let mut returning = Vec::new();
     assert_eq!(count_served(&mut returning).await, 4);
-    let report = cluster.run_ok(&["outage", "--min-pages", "25%"]).await;
-    assert!(report.contains("up to 50.0 % of page views more"), "{report}");
+    let report = cluster.run_ok(&["outage", "--min-pages", "25%", "--details"]).await;
+    assert!(report.contains("up to 50 % of page views more"), "{report}");
     drop(origin);
     assert_eq!((count_served(&mut returning).await, count_served(&mut Vec::new()).await), (1, 3));
 }
@@ -431,7 +424,7 @@ async fn the_report_names_the_post_that_removes_a_copy() {
     let url = format!("{}/form", cluster.file().site);
     Client::get(&url).await;
     Client::request(http::Method::POST, &url, &[], bytes::Bytes::new()).await;
-    let report = cluster.run_ok(&["outage"]).await;
+    let report = cluster.run_ok(&["outage", "--details"]).await;
     assert!(report.contains("A successful POST removes the copy"), "{report}");
     drop(origin);
     assert!(!is_served(&cluster, "/form").await);
@@ -480,7 +473,7 @@ async fn requests_that_share_a_failure_do_not_count_as_served() {
         Client::get_with(&format!("{}/page", cluster.file().site), &[("accept", accept)]).await;
     }
     let report = cluster.run_ok(&["outage"]).await;
-    assert!(report.contains("negotiation: 75.0 %"), "{report}");
+    assert!(report.contains("negotiation: 75 %"), "{report}");
 }
 
 #[tokio::test]
@@ -575,13 +568,13 @@ async fn a_failing_redirect_costs_the_views_of_its_page() {
     };
     assert_eq!(count_served().await, 4);
     let report = cluster.run_ok(&["outage", "--min-pages", "25%"]).await;
-    for want in [": 1 of 2 pages", "redirect: 75.0 % of page views"] {
+    for want in [": 1 of 2 pages", "redirect: 75 % of page views"] {
         assert!(report.contains(want), "{report}");
     }
     drop(origin);
     for _ in 0..2 {
         assert_eq!(count_served().await, 1);
         let report = cluster.run_ok(&["outage"]).await;
-        assert!(report.contains(": 75.0 % of page views"), "{report}");
+        assert!(report.contains(": 75 % of page views"), "{report}");
     }
 }

@@ -40,7 +40,9 @@ async fn the_old_version_of_a_style_counts_as_the_new_one() {
     let cluster = start_cluster(&origin).await;
     request_all(&cluster, &["/a.css?v=1"; 5]).await;
     cluster.run_ok(&["purge", "--prefix", "/a", "--wait", "effective"]).await;
-    assert!(cluster.run_ok(&["outage"]).await.contains("no longer in use, up to 100.0 %"));
+    assert!(
+        cluster.run_ok(&["outage", "--details"]).await.contains("no longer in use, up to 100 %")
+    );
     let visits = ["/a.css?v=2"; 5];
     request_all(&cluster, &visits).await;
     let report = read_report(&cluster, &[]).await;

@@ -69,7 +69,7 @@ async fn reports_traffic_and_missing_assets_without_origin_requests() {
     let shares = ["now", "after_1h", "after_1d"].map(|time| report["regions"][0][time].clone());
     assert_eq!(shares, [0.75, 0.75, 0.0], "{report:#}");
     assert_eq!(report["failures"][0]["reason"], "private");
-    let missing = json!({format!("{}/app.js", edge.url()): "not-cached"});
+    let missing = json!({"/app.js": "not-cached"});
     assert_eq!(report["incomplete_pages"][0]["missing"], missing, "{report:#}");
 
     let ended = run(target, "outage --after 1h --min 75%").await;
@@ -144,7 +144,7 @@ async fn the_default_report_agrees_with_a_real_outage() {
     let failures = report["failures"].as_array().unwrap();
     let reasons = Vec::from_iter(failures.iter().map(|row| row["reason"].as_str().unwrap()));
     assert_eq!(reasons, ["bypass", "method", "private", "variant"]);
-    assert_eq!(failures[2]["examples"], json!([format!("{}/index.php?title&action", edge.url())]));
+    assert_eq!(failures[2]["examples"], json!(["/index.php?title&action"]));
     assert!(!report.to_string().contains("secret"), "{report:#}");
 }
 
@@ -158,7 +158,7 @@ async fn queries_that_never_repeat_are_unknown() {
     let report = wait_for_report(target, "outage", |report| report["coverage"] == 1.0).await;
     assert_eq!((&report["share"], &report["unknown"]), (&json!(0.04), &json!(0.96)), "{report:#}");
     let text = run(target, "outage").await.stdout;
-    assert!(text.contains("Unknown, and not") && !text.contains("Would fail"), "{text}");
+    assert!(text.contains(" are unknown (") && !text.contains(" fail ("), "{text}");
 }
 
 #[tokio::test]
@@ -232,7 +232,7 @@ async fn urls_from_clients_stay_text() {
     // HTTP forbids ESC and < in a path, but not CSI, bidi overrides or quotes.
     request_paths(edge.url(), &["/a\u{9b}2J\u{202e}", "/%3Cb%3E\"]"]).await;
     wait_for_report(target, "outage", |report| report["checked_urls"] == 2).await;
-    for line in ["outage", "outage --json", "outage --url /<b>\u{1b}[2J\u{9b}"] {
+    for line in ["outage --details", "outage --json", "outage --url /<b>\u{1b}[2J\u{9b}"] {
         let text = run(target, line).await.stdout;
         assert!(
             text.contains("2J") && !text.contains(['\u{1b}', '\u{9b}', '\u{202e}']),

@@ -107,7 +107,7 @@ async fn advice_gives_the_hit_ratio_that_the_trial_predicts() {
     let advice = cause["advice"].as_str().unwrap_or_default();
     assert_eq!(advice, "[query]\ndrop = [\"click\"]", "{cause:#}");
     let text = shop.run(&["traffic", "misses"]).await.stdout;
-    assert!(text.contains(advice) && !text.contains("secret"), "{text}");
+    assert!(text.replace("\n    ", "\n").contains(advice) && !text.contains("secret"), "{text}");
 
     let file = shop.write_file(advice);
     let mut trial = shop.start_trial(&file).await;
@@ -332,15 +332,15 @@ async fn pages_without_caching_headers_get_the_settings_by_name() {
     let set_ttl = |edge: &mut Edge| edge.site[0].default_ttl = Some("5m".parse().unwrap());
     let edge = EdgeProcess::start(&origin, set_ttl).await;
     send_visitors(&edge, "PHPSESSID=secret; _ga").await;
-    wait_for_misses(&edge, "No advice: the cookie PHPSESSID may be a session").await;
+    wait_for_misses(&edge, "No rule is advised: the cookie PHPSESSID may be a session").await;
     send_visitors(&edge, "theme=secret; _ga").await;
-    let text = wait_for_misses(&edge, "login cookie: theme.").await;
+    let text = wait_for_misses(&edge, "harmless_cookies = [\"theme\"]").await;
     assert!(!text.contains("_ga") && !text.contains("secret"), "{text}");
 
     origin.script_default(ok("page").header("vary", "Accept-Language, Cookie"));
     send_visitors(&edge, "theme").await;
-    let text = wait_for_misses(&edge, "No advice: with Vary: Cookie").await;
-    assert!(!text.contains("harmless_cookies"), "{text}");
+    let text = wait_for_misses(&edge, "cookies.remove = [\"theme\"]").await;
+    assert!(!text.contains("harmless_cookies ="), "{text}");
 }
 
 #[tokio::test]

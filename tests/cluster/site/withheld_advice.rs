@@ -33,7 +33,7 @@ async fn advice_that_would_fail_in_an_outage_is_withheld() {
         origin.script(&path, ok("page").header("cache-control", "max-age=3600"));
         cluster.edge("fra").get(&path).await;
     }
-    let report = cluster.run_ok(&["outage"]).await;
+    let report = cluster.run_ok(&["outage", "--details"]).await;
     assert!(report.contains("new-queries") && report.contains("Checked 5 URLs"), "{report}");
 
     for _ in 0..60 {
@@ -198,7 +198,7 @@ async fn a_redirect_to_a_login_form_gets_no_rule_and_no_seed() {
     for (url, want) in [
         ("/edit", "--url '/login?next=/edit'"),
         ("/old", "redirect-target"),
-        ("/account", "private: 100.0 %"),
+        ("/account", "private: 100 %"),
         ("/login?next=/edit", "CSRF"),
     ] {
         let report = cluster.run_ok(&["outage", "--url", url]).await;

@@ -11,8 +11,8 @@ use meridian_control_wire::outage::{
 };
 use meridian_control_wire::traffic::PARAMETER;
 
-use crate::outage::Options;
 use crate::outage::steering::find_path;
+use crate::outage::{IncompletePage, Options};
 use crate::traffic::advice::{
     ANONYMOUS_ONLY, READS_ONLY, WITHOUT_CREDENTIALS, is_literal, is_valid, quote_text,
 };
@@ -81,19 +81,11 @@ impl RuleNeeds {
     }
 }
 
-pub(super) fn summarize_failure(
-    reason: &str,
-    fix: Option<Fix>,
-    needs_origin: bool,
-    is_in_outage: bool,
-) -> String {
+pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
     let cause = match reason {
         "not-cached" => "The URL is not cached",
         "evicted" => "The response was evicted to make room",
-        "purged" => {
-            "The response was purged. A POST that redirects here, such as a login, does that too, \
-             and leaves no copy until the next GET without cookies"
-        }
+        "purged" => "The response was purged, or a POST went or redirected to its URL",
         "withdrawn" => "The origin has denied the page, or does not have it",
         "expired" => "The cached response is too old",
         "expires" => "The cached response is served at first, but expires too soon",
@@ -156,46 +148,16 @@ pub(super) fn summarize_failure(
         "invalid-url" => "The URL is invalid",
         other => &format!("The response was not cached: {}", explain_reason(other)),
     };
-    format!("{cause}.{}", describe_fix(reason, fix, needs_origin, is_in_outage))
-}
-
-fn describe_fix(reason: &str, fix: Option<Fix>, needs_origin: bool, is_in_outage: bool) -> String {
     let remedy = match fix {
-        Some(Fix::LastResort) if ["variant", UNRECORDED].contains(&reason) => {
-            " With last_resort, clients with cookies get the anonymous page in an outage."
-        }
-        Some(Fix::CacheRedirect) => {
-            " Cache it only if all anonymous clients get the same redirect."
-        }
-        Some(Fix::LastResort) => {
-            " If it is the same for all clients, last_resort keeps a copy for outages."
-        }
-        Some(Fix::Seed) if is_in_outage => "",
-        Some(Fix::Seed) if reason == "cookie" => {
-            " It is unknown whether a copy is possible. To find out, request it without cookies, or seed it."
-        }
-        Some(Fix::Seed) => " Seed it, or request it once without cookies and Accept-Encoding.",
+        Some(Fix::LastResort) => " Use last_resort only for pages that all clients may get.",
+        Some(Fix::CacheRedirect) => " Cache a redirect only if all anonymous clients get it.",
         Some(Fix::StripCookie) => {
             " Strip the cookie only if the page is public and works without it."
         }
+        Some(Fix::Seed) => " Seed what fails, or request it without cookies and Accept-Encoding.",
         None => "",
     };
-    let timing = match fix {
-        Some(_) if !needs_origin => " The rule applies at once, even while the origin is down.",
-        Some(_) if is_in_outage => {
-            " No rule or seed helps until the origin is back. Check again after this step: another may follow."
-        }
-        None => "",
-        // The edge may have seen only the responses to clients with cookies.
-        Some(Fix::Seed) => {
-            " Do that after any rule of this report. Then check again: that response may need a rule, or allow no copy."
-        }
-        Some(_) => {
-            " The rule applies from the next fetch without cookies, which visitors may never make. \
-             Then check again: the next report has the step for that."
-        }
-    };
-    format!("{remedy}{timing}")
+    format!("{cause}.{remedy}")
 }
 
 /// Whether dropping a parameter may fix the requests with this reason.
@@ -283,20 +245,29 @@ fn format_condition(key: &str, values: &BTreeSet<String>) -> String {
     format!("when.{key} = [{}]\n", quoted.join(", "))
 }
 
+/// The next step for the styles and scripts that `pages` lack.
+pub(super) fn advise_on_assets(pages: &[IncompletePage], options: &Options) -> Option<String> {
+    let missing: BTreeMap<_, _> = pages.iter().flat_map(|page| &page.missing).collect();
+    let is_seedable = |reason: &str| ["not-cached", "evicted", "purged"].contains(&reason);
+    let uncached = missing.iter().filter(|(_, reason)| is_seedable(reason));
+    format_seed(&Vec::from_iter(uncached.map(|(url, _)| url.as_str())), options)
+        .or_else(|| Some(format_check(missing.keys().next()?, options)))
+}
+
 fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
     // `seed` treats a URL without a host as a path of the default site.
     let needs_host = options.site.as_deref().is_some_and(|site| site != "default");
     let is_seedable = |url: &&str| is_literal(url) && !(needs_host && url.starts_with('/'));
     let named: Vec<&str> = urls.iter().copied().filter(is_seedable).take(MAX_SEEDED).collect();
-    if named.is_empty() || options.seed_command.is_empty() {
+    if named.is_empty() || !options.can_seed {
         return None;
     }
     let (arguments, omitted) = match (&options.sitemap, urls.len() - named.len()) {
         (Some(sitemap), 1..) => (vec!["--sitemap", sitemap], 0),
         (_, omitted) => (named, omitted),
     };
-    let words = options.seed_command.iter().map(String::as_str).chain(arguments);
-    let command = words.map(quote_word).collect::<Vec<_>>().join(" ");
+    let words = Vec::from_iter(arguments.into_iter().map(quote_word)).join(" ");
+    let command = format!("meridian seed{} {words}", options.flags);
     Some(match omitted {
         0 => command,
         _ => format!("{command}\n# and {omitted} more, which meridian outage --json lists"),
@@ -305,15 +276,15 @@ fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
 
 /// The command that reports on `url` itself, at the same cluster.
 pub(super) fn format_check(url: &str, options: &Options) -> String {
-    let flags = options.seed_command.iter().skip(2);
-    let arguments = options.site.iter().chain(flags).map(String::as_str);
-    let words = ["meridian", "outage"].into_iter().chain(arguments).chain(["--url", url]);
-    words.map(quote_word).collect::<Vec<_>>().join(" ")
+    let Options { site, flags, after_seconds, .. } = options;
+    let site = site.as_ref().map(|site| format!(" {}", quote_word(site))).unwrap_or_default();
+    let after = if *after_seconds > 0 { &format!(" --after {after_seconds}s") } else { "" };
+    format!("meridian outage{site}{flags}{after} --url {}", quote_word(url))
 }
 
 /// Quotes `word` for a shell. Backslashes stay outside the quotes, where fish treats them like
 /// other shells.
-fn quote_word(word: &str) -> String {
+pub fn quote_word(word: &str) -> String {
     if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+:@%".contains(&byte)) {
         return word.to_owned();
     }

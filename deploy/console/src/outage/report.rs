@@ -9,8 +9,8 @@ use meridian_control_wire::outage::{
 };
 
 use crate::outage::advice::{
-    PURGE_AND_SEED, RuleNeeds, build_advice, format_check, is_due_to_query, list_tracking_inputs,
-    summarize_failure,
+    PURGE_AND_SEED, RuleNeeds, advise_on_assets, build_advice, format_check, is_due_to_query,
+    list_tracking_inputs, summarize_failure,
 };
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
 use crate::outage::views::{PageViews, may_be_view};
@@ -89,9 +89,10 @@ impl<'v> Totals<'v> {
         after: u64,
     ) -> UrlRow {
         let parts = split_requests(url, verdict);
+        let page = name_url(&url.url, verdict);
         let mut is_page = false;
         for part in &parts {
-            let mut name = format!("{}{}", url.url, part.query);
+            let mut name = format!("{page}{}", part.query);
             self.checked_urls.insert(name.clone());
             self.requests.entry(&edge.region).or_default().add_part(part, after);
             let views = self.views.count_views(&edge.region, verdict, part);
@@ -115,7 +116,7 @@ impl<'v> Totals<'v> {
             if let Some(target) =
                 verdict.location.as_ref().filter(|_| part.reason == REDIRECT_TARGET)
             {
-                name.clone_from(target);
+                name_url(target, verdict).clone_into(&mut name);
             }
             self.needs.entry(cause.site).or_default().add_url(&name, &part.fix_detail, after);
             let group = self.groups.entry(cause).or_default();
@@ -139,7 +140,7 @@ impl<'v> Totals<'v> {
             reason: main.map(|part| find_reason(part, after)).unwrap_or_default().to_owned(),
         };
         if row.is_page {
-            *self.pages.entry(&url.url).or_insert(true) &= row.survives;
+            *self.pages.entry(page).or_insert(true) &= row.survives;
         }
         row
     }
@@ -156,6 +157,13 @@ impl<'v> Totals<'v> {
                 .collect(),
         }
     }
+}
+
+/// A local CDN has its site at the port of each node, and a path stands for all of them.
+fn name_url<'u>(url: &'u str, verdict: &Verdict) -> &'u str {
+    let is_default = verdict.site.as_deref() == Some("default");
+    let local = url.strip_prefix("http://127.0.0.1:").filter(|_| is_default);
+    local.and_then(|rest| rest.get(rest.find('/')?..)).unwrap_or(url)
 }
 
 fn count_checked(regions: &BTreeMap<&str, Counts>) -> u64 {
@@ -200,6 +208,8 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
     failures.sort_by(|one, other| other.share.total_cmp(&one.share));
     let verdicts = findings.edges.iter().flat_map(|edge| &edge.verdicts);
     let drained = options.registry.iter().filter(|edge| edge.intent == Intent::Drained);
+    let mut incomplete_pages = list_incomplete_pages(&findings.edges, after);
+    incomplete_pages.retain(|page| totals.pages.get(page.url.as_str()) != Some(&false));
     Report {
         site: options.site.clone(),
         after_seconds: after,
@@ -216,10 +226,9 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
         unknown: compute_share(unknown, checked),
         regions: regions.iter().map(|(name, counts)| build_region(name, counts)).collect(),
         failures,
-        incomplete_pages: list_incomplete_pages(&findings.edges, after)
-            .into_iter()
-            .filter(|page| totals.pages.get(page.url.as_str()) != Some(&false))
-            .collect(),
+        asset_command: advise_on_assets(&incomplete_pages, options)
+            .filter(|_| totals.sites_in_outage.is_empty()),
+        incomplete_pages,
         urls,
     }
 }
@@ -301,7 +310,10 @@ fn build_failure(
     let share = compute_share(group.urls.values().sum(), count_checked(&totals.requests));
     let is_in_outage = cause.site.is_some_and(|site| totals.sites_in_outage.contains(site));
     let urls = rank_urls([&group.urls].into_iter());
-    let mut summary = summarize_failure(&cause.reason, cause.fix, cause.needs_origin, is_in_outage);
+    let mut summary = summarize_failure(&cause.reason, cause.fix);
+    if cause.needs_origin {
+        summary += if is_in_outage { " That needs the origin." } else { " Then check again." };
+    }
     if cause.needs_purge && !is_in_outage {
         summary += PURGE_AND_SEED;
     }
@@ -362,13 +374,14 @@ fn list_incomplete_pages(edges: &[EdgeFindings], seconds: u64) -> Vec<Incomplete
             failing.map(|asset| (&asset.url, explain_asset(asset, seconds))).collect();
         for page in &edge.pages {
             for (asset, reason) in page.assets.iter().filter_map(|url| reasons.get_key_value(url)) {
-                let row = pages.entry(&page.url).or_insert_with(|| IncompletePage {
-                    url: page.url.clone(),
+                let url = name_url(&page.url, page);
+                let row = pages.entry(url).or_insert_with(|| IncompletePage {
+                    url: url.to_owned(),
                     regions: BTreeSet::new(),
                     missing: BTreeMap::new(),
                 });
                 row.regions.insert(edge.region.clone());
-                row.missing.insert((*asset).clone(), (*reason).to_owned());
+                row.missing.insert(name_url(asset, page).to_owned(), (*reason).to_owned());
             }
         }
     }

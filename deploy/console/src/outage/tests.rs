@@ -233,15 +233,18 @@ fn widens_only_last_resort_rules() {
 
 #[test]
 fn seed_commands_quote_urls_and_stay_on_the_site() {
-    let mut options = Options { seed_command: vec!["seed".to_owned()], ..Options::default() };
+    let mut options = Options { can_seed: true, ..Options::default() };
     let urls = ["/a", r"/$(b)'\;", "/c*", "/\u{1b}"];
     let needs = RuleNeeds::default();
     let command = build_advice(Fix::Seed, &urls, &needs, &options).unwrap();
-    assert_eq!(command.split_once("\n# and 2 more").unwrap().0, r"seed /a '/$(b)'\'''\\';'");
+    assert_eq!(
+        command.split_once("\n# and 2 more").unwrap().0,
+        r"meridian seed /a '/$(b)'\'''\\';'"
+    );
     options.sitemap = Some("my map".to_owned());
     assert_eq!(
         build_advice(Fix::Seed, &urls, &needs, &options).unwrap(),
-        "seed --sitemap 'my map'"
+        "meridian seed --sitemap 'my map'"
     );
     options.site = Some("shop".to_owned());
     assert_eq!(build_advice(Fix::Seed, &urls, &needs, &options), None);

@@ -356,13 +356,3 @@ pub(super) fn describe_failure(origin: Option<&OriginStatus>) -> &'static str {
         _ => "is failing",
     }
 }
-
-/// `part` of `total` in whole percent. Neither 0 nor 100 is the result of rounding.
-pub(super) fn format_share(part: u64, total: u64) -> String {
-    let percent = part as f64 * 100.0 / total.max(1) as f64;
-    match part {
-        1.. if percent < 1.0 => "< 1 %".to_owned(),
-        _ if part < total && percent > 99.0 => "> 99 %".to_owned(),
-        _ => format!("{percent:.0} %"),
-    }
-}

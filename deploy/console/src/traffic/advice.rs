@@ -72,9 +72,9 @@ const VARY_COOKIE: &str = "vary-cookie";
 /// Max cookies in a hint.
 const MAX_COOKIES: usize = 10;
 
-const ORIGIN_TTL: &str = "For pages that are the same for all clients, make the origin send \
-                          Cache-Control: max-age=60 in place of its caching headers, and neither \
-                          Set-Cookie nor Vary: Cookie. Earlier misses stay in this report.";
+const ORIGIN_TTL: &str = "For pages that are the same for all clients, make the origin send:
+    Cache-Control: max-age=60
+Remove its other caching headers, Set-Cookie and Vary: Cookie. Earlier misses stay in this report.";
 
 /// Max entries that `cookies.remove` accepts.
 const MAX_REMOVED: usize = 64;
@@ -207,7 +207,7 @@ impl<'t> Advisor<'t> {
                 self.advise_on_inputs(inputs)
             }
             (Cause::NotStored, "analytics-cookies") => self.advise_on_analytics(),
-            (Cause::NotStored, "cookie" | VARY_COOKIE) => self.advise_on_cookies(row),
+            (Cause::NotStored, "cookie" | VARY_COOKIE) => self.advise_on_cookies(),
             (Cause::NotStored | Cause::Expired, "no-lifetime") => self.advise_default_ttl(),
             (Cause::Expired, UNCHANGED) => self.advise_on_expiry(row),
             (
@@ -235,47 +235,42 @@ impl<'t> Advisor<'t> {
         Advice::Change { remedy: Remedy::RemoveAnalytics, toml: Some(rule), hint: hint.to_owned() }
     }
 
-    /// No cookie gets a rule: any may be a session.
-    fn advise_on_cookies(&self, row: &Detail) -> Advice {
+    /// Any cookie may be a session, so the lines are in the hint, for the user to decide on.
+    fn advise_on_cookies(&self) -> Advice {
         let mut ranked = Vec::from_iter(&self.traffic.cookies);
-        ranked.retain(|(name, _)| !is_tracking_cookie(name));
         ranked.sort_by_key(|(_, requests)| Reverse(**requests));
-        // Requests that waited for another's fetch have the detail `cookie` whatever its `Vary`.
-        let varies = self.count_misses(VARY_COOKIE, &row.prefix) > 0;
-        let session = ranked.iter().map(|(name, _)| *name).find(|name| is_session_cookie(name));
-        ranked.retain(|(name, _)| !varies && !is_session_cookie(name));
-        if ranked.is_empty() {
-            if varies {
-                return Advice::Withheld(
-                    "with Vary: Cookie, visitors with different cookies cannot share a response"
-                        .into(),
-                );
-            }
-            return session.map_or(Advice::None, |name| {
+        let names = ranked.iter().map(|(name, _)| name.as_str());
+        let (sessions, others): (Vec<_>, Vec<_>) = names
+            .filter(|name| !is_tracking_cookie(name))
+            .partition(|name| is_session_cookie(name));
+        if others.is_empty() {
+            return sessions.first().map_or(Advice::None, |name| {
                 Advice::Withheld(format!("the cookie {name} may be a session or CSRF token"))
             });
         }
-        let names: Vec<_> =
-            ranked.iter().take(MAX_COOKIES).map(|(name, _)| name.as_str()).collect();
+        let names = Vec::from_iter(others.into_iter().take(MAX_COOKIES).map(quote_text)).join(", ");
+        // With `Vary: Cookie`, even a harmless cookie gives each visitor a variant.
+        let (remedy, place, lines) = if self.count_misses(VARY_COOKIE, ROOT) > 0 {
+            let rule = format!("[[rule]]\n{READS_ONLY}cookies.remove = [{names}]");
+            (Remedy::RemoveCookies, "end", rule.replace('\n', "\n    "))
+        } else {
+            (Remedy::HarmlessCookies, "top", format!("harmless_cookies = [{names}]"))
+        };
         let hint = format!(
-            "Of these cookies, add those that do not change pages to harmless_cookies at the top of \
-             the site file, but never a session or login cookie: {}.",
-            names.join(", ")
+            "If pages ignore these cookies, add to the {place} of the site file:\n    {lines}\n\
+             Never list a session or login cookie, or one that changes pages."
         );
-        Advice::Change { remedy: Remedy::HarmlessCookies, toml: None, hint }
+        Advice::Change { remedy, toml: None, hint }
     }
 
     fn advise_default_ttl(&self) -> Advice {
         let presets = Preset::ALL.map(Preset::name).join(", ");
-        let mut hint = format!(
-            "Put default_ttl = \"5m\" at the top of the site file, or better preset = \"NAME\" if \
-             there is one for your application: {presets}. Try it first: all anonymous clients will \
-             share a page, even if the origin translates it without Vary: Accept-Language."
+        let hint = format!(
+            "Add to the top of the site file:\n    default_ttl = \"5m\"\n\
+             Anonymous clients then share each page, even one that is translated without Vary. \
+             Prefer preset = \"NAME\" for {presets}."
         );
         let has_streams = self.count_misses("event-stream", ROOT) > 0;
-        if has_streams {
-            hint.push_str(" The rule keeps event streams out of the cache.");
-        }
         let toml = has_streams.then(|| format!("[[rule]]\n{BYPASS_STREAMS}"));
         Advice::Change { remedy: Remedy::DefaultTtl, toml, hint }
     }
@@ -375,7 +370,7 @@ impl<'t> Advisor<'t> {
             };
             blocks.push(self.format_query_advice(query));
             // Two tables are invalid, and of two rules only the last applies.
-            hint.push_str(" If another report also advises a drop list, merge the two into one.");
+            hint.push_str(" With another drop list, merge the two.");
             if *query != Query::default() {
                 hint.push_str(" The advice includes the current query setting.");
             }

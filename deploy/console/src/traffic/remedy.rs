@@ -15,7 +15,7 @@ pub enum Remedy {
     DropParameters,
     /// The same, in one of several `query` settings.
     ExtendQuery,
-    /// Remove cookies that did not change responses.
+    /// Remove cookies that did not change responses, or that the user knows to be unused.
     RemoveCookies,
     /// Remove headers that did not change responses.
     RemoveHeaders,
@@ -42,11 +42,6 @@ pub enum Remedy {
 }
 
 impl Remedy {
-    /// Whether the user decides on a part of the edit, which the TOML therefore lacks.
-    pub const fn leaves_choice(self) -> bool {
-        matches!(self, Self::ExtendQuery | Self::HarmlessCookies | Self::DefaultTtl)
-    }
-
     pub const fn edits_site(self) -> bool {
         !matches!(self, Self::OriginTtl | Self::RaiseCapacity | Self::RaiseMaxBody)
     }

@@ -86,7 +86,8 @@ pub(super) fn describe_input(input: &str) -> String {
     }
 }
 
-pub(crate) fn explain_reason(reason: &str) -> String {
+/// Why a response was not cached, for the `detail` of `Cache-Status`.
+pub fn explain_reason(reason: &str) -> String {
     if reason.starts_with(SET_COOKIE) {
         return format!("it sets {}", describe_inputs(reason));
     }
@@ -99,22 +100,23 @@ pub(crate) fn explain_reason(reason: &str) -> String {
         "request-no-store" => "the request had Cache-Control: no-store",
         "private" => "it has Cache-Control: private",
         "authorization" => "the request had an Authorization header",
-        "cookie" => "the request had a cookie that may make it personal",
+        "cookie" => "the request had a cookie that is not in harmless_cookies",
         "credentials" => "it has no TTL, and the request had a cookie",
-        "vary-cookie" => "the request had a cookie, and the response has Vary: Cookie",
-        "identity-header" => {
-            "the request had a header, such as X-Api-Key, that may make it personal"
-        }
+        "vary-cookie" => "it has Vary: Cookie, and the request had a cookie",
+        "identity-header" => "the request had a header, such as X-Api-Key, outside key_headers",
         "analytics-cookies" => "the origin forbids that if the request has analytics cookies",
         "event-stream" => "it is an event stream",
         "site-changed" => "its request began under an earlier version of the site",
         "provoked" => "it is an error that may be specific to this request",
         "set-cookie" => "it sets a cookie",
         "vary-any" => "it has Vary: *",
-        "no-lifetime" => "it has no TTL",
+        "no-lifetime" => "it has no TTL from max-age or default_ttl",
         "no-validator" => "it must be revalidated but has no ETag or Last-Modified",
-        "max-body" => "its body is too large",
-        "no-room" => "there was no memory for it",
+        "max-body" => "it is larger than cache.max_body",
+        "no-room" => "there was no memory for it (cache.in_flight, memory.limit)",
+        "vary-by-edge" => "it varies by a header that only the edge sets",
+        "server-error" => "it is a server error",
+        "coding" => "other clients may not accept its encoding",
         "incomplete" => "its body was cut off",
         other => other,
     };
@@ -141,8 +143,8 @@ pub(super) fn find_note(row: &Detail) -> Option<&'static str> {
         (Cause::Variant, inputs)
             if inputs.split(' ').any(|one| one == "header:accept-language") =>
         {
-            "For one variant per language, list all languages of the site at the top of its file, \
-             the default first, unless it has them already: languages = [\"en\", \"de\"]."
+            "For one variant per language, list yours at the top of the site file, the default \
+             first:\n    languages = [\"en\", \"de\"]"
         }
         (Cause::Failed, SERVED_STALE) => "meridian status lists the origins that fail.",
         (Cause::Failed, _) => "meridian traffic top --by errors lists the URLs.",

@@ -1,14 +1,14 @@
 //! `meridian traffic misses`: the causes of misses, and the advice for them.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use meridian_config::timestamp;
 use meridian_config::units::SiteName;
 use meridian_console::traffic::remedy::Remedy;
 use meridian_console::traffic::wording::{COMPRESSION_REMEDY, summarize_cause};
-use meridian_console::traffic::{CauseRow, Report, compute_share};
+use meridian_console::traffic::{CauseRow, Report, compute_share, format_share};
 use meridian_control_wire::traffic::{Cause, Detail, UnstablePage};
 use tokio::time::timeout;
 
@@ -16,22 +16,22 @@ use crate::cli::traffic::TrafficSource;
 use crate::commands::traffic::edges::{
     Deployment, Edge, fetch_report, find_deployment, run_calls, warn_of_edges,
 };
-use crate::commands::traffic::steps::{Goal, SiteEdit, format_steps};
-use crate::commands::traffic::text::{escape_text, format_unstable, write_escaped};
+use crate::commands::traffic::steps::{Goal, format_steps};
+use crate::commands::traffic::text::{MAX_ADVICE, ReportText, format_unstable, write_escaped};
 use crate::commands::up::outage::confirm_outage;
 use crate::discovery::Search;
 use crate::error::CommandError;
-use crate::numbers::{format_count, format_percent};
+use crate::numbers::format_count;
 use crate::output::Format;
 use crate::target::Target;
 
-/// Max sites, and max details and hints of one cause, in the text output.
-const MAX_ROWS: usize = 6;
+/// Max sites, parameters, cookies or headers in one sentence.
+const MAX_NAMES: usize = 6;
 
 /// Max time for finding out whether an origin is failing.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandError> {
+pub(super) async fn print_misses(args: &TrafficSource, details: bool) -> Result<(), CommandError> {
     let Deployment { edges, target } =
         find_deployment(&args.single, &args.target, Search::Machine).await?;
     let mut report = fetch_report(&edges, args.site.as_ref().map(SiteName::as_str), 0).await?;
@@ -42,46 +42,36 @@ pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandErro
         report = fetch_report(&edges, Some(&site), 0).await?;
     }
     warn_of_edges(&report.unreachable);
+    let mut advice = group_advice(&report.causes);
+    advice.truncate(if details { usize::MAX } else { MAX_ADVICE });
+    let mut text = ReportText::new(details);
+    add_headline(&mut text, &report);
+    let rows = advice.iter().map(|(row, _)| *row);
+    let edits = Vec::from_iter(rows.filter(|row| row.remedy.is_some_and(Remedy::edits_site)));
     let mut steps = String::new();
-    let edits_site = report.causes.iter().filter_map(|row| row.remedy).any(Remedy::edits_site);
-    if let Some(site) = report.site.as_ref().filter(|_| edits_site && !args.target.json) {
-        steps = match describe_outage(&report, target.as_ref()).await {
-            Some(warning) => warning,
-            None => {
-                let mut remedies = report.causes.iter().filter_map(|row| row.remedy);
-                let edit = &SiteEdit {
-                    toml: list_advice(&report.causes).join("\n"),
-                    has_choices: remedies.any(Remedy::leaves_choice),
-                };
-                format_steps(
-                    Goal::HitRatio,
-                    site,
-                    edit,
-                    target.as_ref(),
-                    &args.single,
-                    &args.target,
-                )
-                .await
-            }
-        };
-        steps.insert(0, '\n');
+    if let Some(site) = report.site.as_ref().filter(|_| !edits.is_empty() && !args.target.json) {
+        // Most advice changes cache keys, which drops what is cached.
+        if is_origin_failing(&report, target.as_ref()).await {
+            text.add_prose(
+                "DO NOT APPLY THIS YET: an origin is failing, and such changes can empty the \
+                 cache. For what helps now, run meridian outage.",
+            );
+        } else {
+            let tables = list_distinct(edits.iter().copied().flat_map(list_tables)).join("\n");
+            let toml = edits.iter().copied().all(is_complete).then_some(&*tables);
+            steps = format_steps(Goal::HitRatio, site, toml, target.as_ref(), args).await;
+        }
     }
-    write_escaped(&report, Format::from_flag(args.target.json), |report| {
-        format_report(report) + &steps
-    })
+    add_advice(&mut text, &report, &advice);
+    text.end_paragraph();
+    text.add_verbatim(&steps);
+    add_causes(&mut text, &report, details);
+    write_escaped(&report, Format::from_flag(args.target.json), |_| text.finish())
 }
 
-/// Takes the place of the steps: most advice changes cache keys, which drops what is cached.
-async fn describe_outage(report: &Report, target: Option<&Target>) -> Option<String> {
-    let origin = match target {
-        Some(target) => timeout(OUTAGE_TIMEOUT, confirm_outage(target)).await.ok()?.ok()??.origin,
-        None => report.is_origin_down.then(|| "the origin".to_owned())?,
-    };
-    Some(format!(
-        "DO NOT APPLY THIS YET: {} is failing, and such changes can empty the cache.\n\
-         For what helps now: meridian outage\n",
-        escape_text(&origin)
-    ))
+async fn is_origin_failing(report: &Report, target: Option<&Target>) -> bool {
+    let Some(target) = target else { return report.is_origin_down };
+    matches!(timeout(OUTAGE_TIMEOUT, confirm_outage(target)).await, Ok(Ok(Some(_))))
 }
 
 /// Makes the edges check whether the pages that differed do so for identical requests, too. Where
@@ -102,114 +92,118 @@ fn list_busy_sites(report: &Report) -> Vec<String> {
     sites.into_iter().map(|(name, _)| name.clone()).collect()
 }
 
-fn format_report(report: &Report) -> String {
-    let subject = report.site.as_deref().map_or("all sites".to_owned(), escape_text);
+fn add_headline(text: &mut ReportText, report: &Report) {
+    let subject = report.site.as_ref().map_or("all sites".into(), |site| format!("site {site}"));
     let since = timestamp::format_seconds(Duration::from_secs(report.since));
     if report.requests == 0 {
-        return format!("{subject}: no requests since {since}");
+        return text.add_prose(&format!("No requests ({subject}, since {since})."));
     }
-    let mut text = format!(
-        "{subject}: hit ratio {} of {} at {} since {since}\n",
-        format_percent(report.hit_ratio),
-        format_count(report.requests, "request"),
-        format_count(report.edges as u64, "edge"),
-    );
+    let share = format_share(report.hit_ratio);
+    let requests = format_count(report.requests, "request");
+    text.add_prose(&format!("{share} of {requests} were cache hits ({subject}, since {since})."));
+    if report.site.is_none() {
+        let sites = Vec::from_iter(list_busy_sites(report).into_iter().take(MAX_NAMES));
+        text.add_prose(&format!("For advice, name a site: {}", sites.join(", ")));
+    } else if report.causes.iter().all(|row| row.remedy.is_none()) {
+        text.add_prose("No change is advised.");
+    }
+}
+
+/// One row for each piece of advice, with all requests that it is for. The largest comes first.
+fn group_advice(causes: &[CauseRow]) -> Vec<(&CauseRow, u64)> {
+    let identify = |row: &CauseRow| row.advice.as_ref().or(row.hint.as_ref()).cloned();
+    let mut groups = Vec::<(&CauseRow, u64)>::new();
+    for row in causes.iter().filter(|row| row.remedy.is_some()) {
+        match groups.iter_mut().find(|(first, _)| identify(first) == identify(row)) {
+            Some((_, requests)) => *requests += row.requests,
+            None => groups.push((row, row.requests)),
+        }
+    }
+    groups.sort_by_key(|(_, requests)| Reverse(*requests));
+    groups
+}
+
+/// Whether the TOML is the whole change. Otherwise the hint says what to do.
+fn is_complete(row: &CauseRow) -> bool {
+    row.advice.is_some() && row.remedy != Some(Remedy::DefaultTtl)
+}
+
+fn list_tables(row: &CauseRow) -> impl Iterator<Item = &str> {
+    row.advice.iter().flat_map(|advice| advice.split("\n\n"))
+}
+
+fn add_advice(text: &mut ReportText, report: &Report, advice: &[(&CauseRow, u64)]) {
+    let mut printed = BTreeSet::new();
+    for (row, requests) in advice {
+        let share = format_share(compute_share(*requests, report.requests).max(0.01));
+        let mut gain = format!("Up to {share} more could be hits. ");
+        let hint = row.hint.as_deref().unwrap_or_default();
+        if !is_complete(row) {
+            add_hint(text, &std::mem::take(&mut gain), hint);
+        }
+        // A site must not have the same table twice.
+        let tables = Vec::from_iter(list_tables(row).filter(|table| printed.insert(*table)));
+        if !tables.is_empty() {
+            text.add_prose(&format!("{gain}Add to the end of the site file:"));
+            text.add_code(&tables.join("\n"));
+        }
+        if is_complete(row) {
+            add_hint(text, "  ", hint);
+        }
+    }
+}
+
+fn add_hint(text: &mut ReportText, mut prefix: &str, hint: &str) {
+    for line in hint.lines() {
+        match line.strip_prefix("    ") {
+            Some(code) => text.add_code(code),
+            None => text.add_prose(&format!("{prefix}{line}")),
+        }
+        prefix = "  ";
+    }
+}
+
+fn add_causes(text: &mut ReportText, report: &Report, details: bool) {
+    // Requests have their inputs in many combinations, so those rows are merged.
+    let mut groups = BTreeMap::<_, Vec<&CauseRow>>::new();
+    for row in &report.causes {
+        let is_merged = !details && matches!(row.cause, Cause::Query | Cause::Variant);
+        groups.entry((row.cause, (!is_merged).then_some(&row.summary))).or_default().push(row);
+    }
+    let local = "local: The edge responded itself: redirects, access rules and functions.";
+    let mut causes = vec![(report.local, local.to_owned(), None)];
+    for ((cause, summary), rows) in groups {
+        let inputs = list_distinct(rows.iter().flat_map(|row| row.detail.split_whitespace()));
+        let detail = inputs.get(..MAX_NAMES).unwrap_or(&inputs).join(" ");
+        let merged = summarize_cause(&Detail { cause, detail, requests: 0, prefix: String::new() });
+        let summary = format!("{}: {}", cause.name(), summary.unwrap_or(&merged));
+        let hint = rows.iter().find_map(|row| row.hint.as_ref().filter(|_| row.remedy.is_none()));
+        causes.push((rows.iter().map(|row| row.requests).sum(), summary, hint));
+    }
+    causes.retain(|(requests, ..)| *requests > 0);
+    causes.sort_by_key(|(requests, ..)| Reverse(*requests));
+    text.end_paragraph();
+    for (requests, summary, hint) in text.limit_rows(causes) {
+        let share = format_share(compute_share(requests, report.requests));
+        let count = if details { &format!(" ({requests})") } else { "" };
+        text.add_prose(&format!("{share}{count} {summary}"));
+        add_hint(text, "  ", hint.map_or("", String::as_str));
+    }
     if report.errors > 0 {
-        let errors = format_count(report.errors, "response");
-        text += &format!("{errors} with a 5xx status: see `meridian traffic top --by errors`\n");
-    }
-    if report.hits < report.requests {
-        text += &format_causes(report);
+        text.add_prose(&format!("{} had a 5xx status.", format_count(report.errors, "response")));
     }
     if let Some(UnstablePage { path, difference, .. }) = report.unstable.first() {
-        text += &format!("\n{}\n", format_unstable(path, difference));
+        text.add_verbatim(&format_unstable(path, difference));
     }
     if report.uncompressed > 0 {
-        let responses = format_count(report.uncompressed, "large text response");
-        text += &format!("\nThe origin sent {responses} uncompressed.\n{COMPRESSION_REMEDY}\n");
+        let count = format_count(report.uncompressed, "large text response");
+        text.add_verbatim(&format!("The origin sent {count} uncompressed.\n{COMPRESSION_REMEDY}"));
     }
-    text + &format_advice(report)
-}
-
-/// One paragraph for each cause, the largest first.
-fn format_causes(report: &Report) -> String {
-    let format_title = |name: &str, requests: u64| {
-        let share = format_percent(compute_share(requests, report.requests));
-        format!("\n{share}  {name}: {}\n", format_count(requests, "request"))
-    };
-    let mut paragraphs = Vec::new();
-    for cause in Cause::ALL {
-        let rows: Vec<&CauseRow> = report.causes.iter().filter(|row| row.cause == cause).collect();
-        let requests = rows.iter().map(|row| row.requests).sum();
-        let lines = match cause {
-            Cause::Query | Cause::Variant => describe_inputs(cause, &rows),
-            _ => describe_details(&rows),
-        };
-        let text: String = lines.iter().map(|line| format!("  {}\n", escape_text(line))).collect();
-        paragraphs.push((requests, format_title(cause.name(), requests) + &text));
-    }
-    let local = "  The edge responded itself: redirects, access rules and functions.\n";
-    paragraphs.push((report.local, format_title("local", report.local) + local));
-    paragraphs.retain(|(requests, _)| *requests > 0);
-    paragraphs.sort_by_key(|(requests, _)| Reverse(*requests));
-    paragraphs.into_iter().map(|(_, text)| text).collect()
-}
-
-/// One sentence for all inputs, since requests have them in many combinations, and then the hints.
-fn describe_inputs(cause: Cause, rows: &[&CauseRow]) -> Vec<String> {
-    let inputs = rows.iter().flat_map(|row| row.detail.split_whitespace());
-    let detail = list_distinct(inputs).join(" ");
-    let summary = summarize_cause(&Detail { cause, detail, requests: 0, prefix: String::new() });
-    let hints = list_distinct(rows.iter().filter_map(|row| row.hint.as_deref()));
-    [summary].into_iter().chain(hints.into_iter().map(|hint| format!("  {hint}"))).collect()
 }
 
 fn list_distinct<'t>(texts: impl Iterator<Item = &'t str>) -> Vec<&'t str> {
     let mut seen = BTreeSet::new();
-    texts.filter(|text| seen.insert(*text)).take(MAX_ROWS).collect()
-}
-
-fn describe_details(rows: &[&CauseRow]) -> Vec<String> {
-    let mut lines = Vec::new();
-    for (index, row) in rows.iter().enumerate() {
-        // The hint of advice may have a condition for it.
-        if index >= MAX_ROWS && row.remedy.is_none() {
-            continue;
-        }
-        let count = if rows.len() > 1 { format!("{}: ", row.requests) } else { String::new() };
-        lines.push(format!("{count}{}", row.summary));
-        let hint = row.hint.as_ref().map(|hint| format!("  {hint}"));
-        let new_hint = hint.filter(|hint| !lines.contains(hint));
-        lines.extend(new_hint);
-    }
-    lines.extend((rows.len() > MAX_ROWS).then(|| "--json lists the smaller reasons.".to_owned()));
-    lines
-}
-
-fn format_advice(report: &Report) -> String {
-    if report.site.is_none() {
-        let sites: Vec<String> = list_busy_sites(report).into_iter().take(MAX_ROWS).collect();
-        return format!("\nFor advice, name a site: {}\n", escape_text(&sites.join(", ")));
-    }
-    let blocks = list_advice(&report.causes);
-    if blocks.is_empty() {
-        return String::new();
-    }
-    let blocks = blocks.join("\n\n");
-    let lines: Vec<String> = blocks.lines().map(escape_text).collect();
-    format!("\nAdd this to the end of the site file:\n\n{}\n", lines.join("\n"))
-}
-
-/// The distinct TOML tables of the advice; several rows may suggest the same one.
-fn list_advice(causes: &[CauseRow]) -> Vec<&str> {
-    let mut blocks = Vec::new();
-    let all = causes.iter().filter_map(|row| row.advice.as_deref());
-    for block in all.flat_map(|advice| advice.split("\n\n")) {
-        if !blocks.contains(&block) {
-            blocks.push(block);
-        }
-    }
-    blocks
+    texts.filter(|text| seen.insert(*text)).collect()
 }
 
 #[cfg(test)]
@@ -218,6 +212,14 @@ mod tests {
     use meridian_control_wire::traffic::{Cause, Detail, EdgeTraffic, Evidence, Totals};
 
     use super::*;
+
+    fn format_report(report: &Report) -> String {
+        let mut text = ReportText::new(false);
+        add_headline(&mut text, report);
+        add_advice(&mut text, report, &group_advice(&report.causes));
+        add_causes(&mut text, report, false);
+        text.finish()
+    }
 
     #[test]
     fn prints_each_cause_once() {
@@ -232,8 +234,7 @@ mod tests {
         let totals = Totals { requests: 100, hits: 30, causes, ..Totals::default() };
         let traffic = EdgeTraffic { totals, details: details.into(), ..EdgeTraffic::default() };
         let text = format_report(&merge(vec![("fra-1".to_owned(), Ok(traffic))], Some("shop")));
-        for line in ["variant", "70.0 %", "cookie _ga and the cookie _gid", "analytics", "[[rule]]"]
-        {
+        for line in ["variant", "70 %", "cookie _ga and the cookie _gid", "analytics", "[[rule]]"] {
             assert_eq!(text.matches(line).count(), 1, "{line}: {text}");
         }
     }
@@ -257,8 +258,8 @@ mod tests {
             ..EdgeTraffic::default()
         };
         let text = format_report(&merge(vec![("fra-1".to_owned(), Ok(traffic))], Some("shop")));
-        assert!(text.starts_with("shop: hit ratio 40.0 % of 100 requests at 1 edge"), "{text}");
-        assert_eq!(text.matches("[query]\ndrop = [\"a\", \"b\"]\n").count(), 1, "{text}");
+        assert!(text.starts_with("40 % of 100 requests"), "{text}");
+        assert_eq!(text.matches("[query]\n    drop = [\"a\", \"b\"]\n").count(), 1, "{text}");
         assert!(!text.contains(['\u{1b}', '\u{202e}']) && text.contains(r"\u001b[2J"), "{text:?}");
     }
 }

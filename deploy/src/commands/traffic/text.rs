@@ -6,6 +6,70 @@ use serde::Serialize;
 use crate::error::CommandError;
 use crate::output::{Format, escape_except, write_text};
 
+const WIDTH: usize = 100;
+
+/// Max rows of each list, and max pieces of advice, without `--details`.
+const MAX_ROWS: usize = 3;
+pub(crate) const MAX_ADVICE: usize = 2;
+
+/// A report that fits a screen, unless it has all details. All its text is escaped.
+pub(crate) struct ReportText {
+    text: String,
+    has_details: bool,
+    omitted: usize,
+}
+
+impl ReportText {
+    pub(crate) fn new(has_details: bool) -> Self {
+        Self { text: String::new(), has_details, omitted: 0 }
+    }
+
+    /// Wraps between sentences where it can, so that commands in them stay whole.
+    pub(crate) fn add_prose(&mut self, prose: &str) {
+        let mut line = String::new();
+        for sentence in escape_text(prose).split_inclusive(". ") {
+            let separator = if sentence.trim().len() + 2 > WIDTH { " " } else { ". " };
+            for piece in sentence.split_inclusive(separator) {
+                if line.len() + piece.trim_end().len() > WIDTH && !line.trim().is_empty() {
+                    self.add_verbatim(line.trim_end());
+                    "  ".clone_into(&mut line);
+                }
+                line += piece;
+            }
+        }
+        self.add_verbatim(line.trim_end());
+    }
+
+    pub(crate) fn add_code(&mut self, code: &str) {
+        code.lines().for_each(|line| self.add_verbatim(&format!("    {line}")));
+    }
+
+    pub(crate) fn add_verbatim(&mut self, lines: &str) {
+        self.text.extend(lines.lines().map(|line| escape_text(line.trim_end()) + "\n"));
+    }
+
+    pub(crate) fn end_paragraph(&mut self) {
+        if !self.text.ends_with("\n\n") {
+            self.text.push('\n');
+        }
+    }
+
+    pub(crate) fn limit_rows<T>(&mut self, mut rows: Vec<T>) -> Vec<T> {
+        if !self.has_details {
+            self.omitted += rows.len().saturating_sub(MAX_ROWS);
+            rows.truncate(MAX_ROWS);
+        }
+        rows
+    }
+
+    pub(crate) fn finish(mut self) -> String {
+        if self.omitted > 0 {
+            self.add_prose(&format!("--details lists {} more.", self.omitted));
+        }
+        self.text.trim_end().to_owned()
+    }
+}
+
 /// `text` on one line, with unsafe characters written as in JSON: `\u001b`.
 pub(crate) fn escape_text(text: &str) -> String {
     escape_except(text, &[])

@@ -182,10 +182,12 @@ pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReaso
     let detail = if is_stream { EVENT_STREAM.0 } else { reason.0 };
     *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, detail));
     let is_analytics = detail == ANALYTICS_COOKIES.0;
-    if is_analytics || detail == NotStorable::Cookie.token() && !client.is_from_peer() {
+    let is_due_to_cookie = [NotStorable::Cookie.token(), VARY_COOKIE.0].contains(&detail);
+    if is_analytics || is_due_to_cookie && !client.is_from_peer() {
         let cookies = list_cookies(&client.headers);
         let names = cookies.filter_map(|cookie| cookie.value.and(filter_name(cookie.name)));
-        let blamed = names.filter(|name| is_analytics || !site.config.is_harmless_cookie(name));
+        let blames_all = detail != NotStorable::Cookie.token();
+        let blamed = names.filter(|name| blames_all || !site.config.is_harmless_cookie(name));
         let mut blamed: Vec<_> = blamed.take(MAX_REQUEST_COOKIES).collect();
         // Advice on the other cookies would not help a request with a session.
         if blamed.iter().any(|name| is_session_cookie(name)) {

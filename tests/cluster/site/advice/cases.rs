@@ -46,6 +46,11 @@ pub(super) const CASES: &[Case] = &[
         site: "[[rule]]\nkey_cookies = ['theme']",
         ..case("key-cookie", "remove-cookies", &["/page cookie: theme=#"])
     },
+    Case {
+        site: "default_ttl = '1h'",
+        uncached: &["/plain-vary cookie: consent=1; sessionid=1"],
+        ..case("consent", "remove-cookies", &["/plain-vary cookie: consent=#"])
+    },
     case("header", "remove-headers", &["/vary x-device: #"]),
     Case {
         site: "[[rule]]\nkey_headers = ['X-Device']",
@@ -131,6 +136,7 @@ pub(super) fn answer(seen: &ReceivedRequest) -> Script {
             ok(format!("<a href='/login?next={}'>", seen.path)).header("cache-control", FRESH)
         }
         "/plain" => ok("page"),
+        "/plain-vary" => ok("page").header("vary", "Cookie"),
         "/etag" => tagged,
         "/old" => tagged.header("cache-control", "max-age=60").header("age", "61"),
         "/strict" => tagged.header("cache-control", "s-maxage=60").header("age", "61"),
