@@ -82,6 +82,7 @@ async fn seeds_shields_load_and_purges_of_up_mean_the_visitors_page() {
     let paths = cluster.home().join("paths");
     fs::write(&paths, "/page\n").unwrap();
     cluster.run_ok(&["load", "--paths", paths.to_str().unwrap(), "--requests", "20"]).await;
+    cluster.run_ok(&["load", "--trace", paths.to_str().unwrap()]).await;
     Client::get(&page).await;
     assert_eq!(origin.count("/page"), 1);
 

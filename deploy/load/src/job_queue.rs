@@ -169,6 +169,7 @@ mod tests {
             mix: RequestMix::default(),
             requests: None,
             duration: None,
+            default_host: None,
             compares_policies: true,
             warm_up: 0,
             pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },

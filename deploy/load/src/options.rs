@@ -30,8 +30,10 @@ pub struct Options {
     /// The assumed cache of each edge, for the prediction. Default: as reported by their admin
     /// listeners.
     pub caches: Option<CacheSettings>,
-    /// The `Host` of all requests. Default: the address of the edge.
+    /// The `Host` of all requests.
     pub host: Option<String>,
+    /// The `Host` of requests that have none in the trace. Default: the address of the edge.
+    pub default_host: Option<String>,
     /// The requested objects.
     pub workload: Workload,
     /// Special requests in a generated workload.

@@ -448,6 +448,7 @@ mod tests {
             mix: RequestMix::default(),
             requests: NonZeroU64::new(1_000),
             duration: None,
+            default_host: None,
             compares_policies: true,
             warm_up: 0,
             pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },

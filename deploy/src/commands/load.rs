@@ -196,7 +196,6 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         let target = Target::find(&args.target)?;
         // With `preserve_host`, the address of each edge would have its own responses.
         let site = target.cluster.as_ref().and_then(|cluster| cluster.site.as_deref());
-        let site = site.filter(|_| args.trace.is_none()); // a trace may have its own hosts
         site_host = site.and_then(|url| url.strip_prefix("http://")).map(str::to_owned);
         let origins = target.cluster.iter().flat_map(|cluster| &cluster.origins);
         let origins = origins.filter_map(|origin| origin.admin.as_deref());
@@ -217,7 +216,8 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         origins,
         is_third_party,
         caches: cache_model(external),
-        host: external.host.clone().or(host).or(site_host),
+        host: external.host.clone().or(host),
+        default_host: site_host,
         mix: build_mix(&args.mix),
         requests: args.requests,
         duration: args.duration.map(HumanDuration::get),

@@ -40,6 +40,7 @@ pub(crate) fn options(regions: Vec<RegionTarget>, workload: Workload) -> Options
         mix: RequestMix::default(),
         requests: None,
         duration: None,
+        default_host: None,
         compares_policies: true,
         warm_up: 0,
         pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },
