@@ -4,7 +4,8 @@
 //! - After following all symbolic links, a served file is inside the directory, and no component of
 //!   its path is hidden. Private keys and PHP code are not served. Users with write access to the
 //!   directory are trusted not to race this check.
-//! - An `ETag` names one version of a file: a response is cut off if its file changes.
+//! - An `ETag` names one version of a file: a response is cut off if its file is rewritten.
+//!   A file that grows is served up to its length at the request.
 //! - No request waits until a large file has been read.
 
 mod hashes;
@@ -41,7 +42,8 @@ use crate::target::{RelativePath, Target};
 const INDEX: &str = "index.html";
 /// Sent for missing files, if the directory has it.
 const NOT_FOUND_PAGE: &str = "404.html";
-/// Max attempts to hash a file that keeps changing.
+/// Max attempts to read a file that keeps changing. Only the last accepts one that is growing, so
+/// that a quick copy can finish first.
 const MAX_ATTEMPTS: u32 = 5;
 /// `EMFILE` and `ENFILE`: no file descriptors left in the process or system.
 const OUT_OF_DESCRIPTORS: [i32; 2] = [24, 23];
@@ -84,11 +86,8 @@ impl Directory {
         }
     }
 
-    /// Like [`Self::find_file`], but rejects invalid paths, and uses the directory's 404 page.
+    /// Like [`Self::find_file`], but uses the directory's 404 page.
     pub(crate) async fn find(&self, target: &Target) -> Lookup {
-        if let Err(error) = target.check() {
-            return Lookup::Failed(Problem::new(Code::BadRequest, error.to_string()));
-        }
         match self.find_file(target).await {
             Lookup::Missing(_) => match self.open_path(Path::new(NOT_FOUND_PAGE)).await {
                 Lookup::Found(page) => Lookup::Missing(Some(page)),
@@ -122,7 +121,7 @@ impl Directory {
 
     /// Any directory is a [`Lookup::Redirect`].
     async fn open_path(&self, path: &Path) -> Lookup {
-        for _ in 0..MAX_ATTEMPTS {
+        for attempt in 1..=MAX_ATTEMPTS {
             let file = match self.locate(path).await {
                 Ok(PathTarget::File(file)) => Arc::new(file),
                 Ok(PathTarget::Directory) => return Lookup::Redirect,
@@ -130,7 +129,7 @@ impl Directory {
                 Ok(PathTarget::Missing) => return Lookup::Missing(None),
                 Err(error) => return Lookup::Failed(to_problem(&error)),
             };
-            match self.read_file(path, file).await {
+            match self.read_file(path, file, attempt == MAX_ATTEMPTS).await {
                 Ok(found) => return found,
                 Err(ReadError::Changed) => {}
                 Err(ReadError::Io(error)) => return Lookup::Failed(to_problem(&error)),
@@ -157,7 +156,15 @@ impl Directory {
         found
     }
 
-    async fn read_file(&self, path: &Path, file: Arc<OpenFile>) -> Result<Lookup, ReadError> {
+    async fn read_file(
+        &self,
+        path: &Path,
+        file: Arc<OpenFile>,
+        is_growing: bool,
+    ) -> Result<Lookup, ReadError> {
+        if is_growing {
+            file.allow_appends().await?;
+        }
         // A file that has just changed could change again with the same timestamp, so wait before
         // reading it.
         if let Some(delay) = file.version.settle_delay(SystemTime::now()) {
@@ -171,6 +178,8 @@ impl Directory {
         let last_modified = file.version.modified();
         let source = if length <= START_SIZE {
             Source::Memory(file.read_start(length).await?)
+        } else if !is_growing && file.allow_appends().await? {
+            return Err(ReadError::Changed);
         } else {
             Source::File(file)
         };
@@ -179,6 +188,7 @@ impl Directory {
             content_type: info.content_type,
             ttl: None,
             is_live: info.is_live,
+            is_growing,
             length,
             source,
         }))

@@ -2,18 +2,20 @@
 //!
 //! # Invariants
 //! - A read fails if the content may have changed since the file was opened.
+//! - Metadata cannot tell an append from a rewrite. A longer file counts as appended to only if both
+//!   ends of its earlier content are still there.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
 
 use crate::platform;
-use crate::version::FileVersion;
+use crate::version::{FileVersion, SETTLED_AFTER};
 
 /// No request waits for the hash of a larger file.
 pub(crate) const MAX_HASHED: u64 = 4 << 20;
@@ -22,6 +24,8 @@ pub(crate) const MAX_QUICK_HASH: u64 = 256 << 10;
 /// Bytes that are read before the response: all of a small file, or enough to find the charset of
 /// one above [`MAX_HASHED`].
 pub(crate) const START_SIZE: u64 = 16 << 10;
+/// Bytes that are compared at each end of a file that has grown.
+const END_SIZE: u64 = 1 << 10;
 
 #[derive(Debug)]
 pub(crate) struct OpenFile {
@@ -30,6 +34,8 @@ pub(crate) struct OpenFile {
     pub(crate) version: FileVersion,
     /// See [`platform::is_local`].
     pub(crate) is_local: bool,
+    /// The bytes at both ends of `version`. Until they are known, an append fails reads too.
+    ends: OnceLock<Vec<u8>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -41,12 +47,32 @@ pub(crate) enum ReadError {
 }
 
 impl OpenFile {
+    pub(crate) fn new(path: PathBuf, file: File, version: FileVersion, is_local: bool) -> Self {
+        Self { path, file, version, is_local, ends: OnceLock::new() }
+    }
+
     /// Blocks.
     pub(crate) fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::open(&path)?;
         let version = FileVersion::from_metadata(&file.metadata()?);
         let is_local = platform::is_local(&file);
-        Ok(Self { path, file, version, is_local })
+        Ok(Self::new(path, file, version, is_local))
+    }
+
+    /// Lets reads succeed while the file grows. Returns whether it has already changed.
+    pub(crate) async fn allow_appends(self: &Arc<Self>) -> Result<bool, ReadError> {
+        let (last, size) = self.locate_end();
+        if let Some((start, end)) = self.read_cached(0, size).zip(self.read_cached(last, size)) {
+            self.ends.get_or_init(|| [start, end].concat());
+            return Ok(false);
+        }
+        let file = Arc::clone(self);
+        let has_changed = spawn_blocking(move || {
+            let ends = file.read_ends()?;
+            file.ends.get_or_init(|| ends);
+            Ok(!file.has_same_content()?)
+        });
+        has_changed.await.map_err(io::Error::other)?
     }
 
     /// How many bytes determine the headers.
@@ -76,13 +102,39 @@ impl OpenFile {
     }
 
     pub(crate) fn read_blocking(&self, offset: u64, length: u64) -> Result<Bytes, ReadError> {
+        let bytes = self.read_unchecked(offset, length)?;
+        if self.has_same_content()? || self.has_only_grown()? {
+            return Ok(bytes.into());
+        }
+        Err(ReadError::Changed)
+    }
+
+    fn read_unchecked(&self, offset: u64, length: u64) -> Result<Vec<u8>, ReadError> {
         let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         match self.file.read_exact_at(&mut bytes, offset) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Err(ReadError::Changed),
             Err(error) => Err(error.into()),
-            Ok(()) if self.has_same_content()? => Ok(bytes.into()),
-            Ok(()) => Err(ReadError::Changed),
+            Ok(()) => Ok(bytes),
         }
+    }
+
+    /// The offset and the size of the last bytes that are compared.
+    fn locate_end(&self) -> (u64, u64) {
+        let size = END_SIZE.min(self.version.length());
+        (self.version.length() - size, size)
+    }
+
+    fn read_ends(&self) -> Result<Vec<u8>, ReadError> {
+        let (last, size) = self.locate_end();
+        Ok([self.read_unchecked(0, size)?, self.read_unchecked(last, size)?].concat())
+    }
+
+    fn has_only_grown(&self) -> Result<bool, ReadError> {
+        let Some(ends) = self.ends.get() else { return Ok(false) };
+        if self.file.metadata()?.len() == self.version.length() {
+            std::thread::sleep(SETTLED_AFTER); // a write sets the time before the length
+        }
+        Ok(self.file.metadata()?.len() > self.version.length() && self.read_ends()? == *ends)
     }
 
     fn has_same_content(&self) -> io::Result<bool> {

@@ -261,6 +261,7 @@ impl Releases {
                 content_type,
                 ttl: None,
                 is_live: false,
+                is_growing: false,
                 length: file.version.length(),
                 source: Source::File(Arc::new(file)),
             }),

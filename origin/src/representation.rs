@@ -28,6 +28,8 @@ pub(crate) struct Representation {
     pub(crate) ttl: Option<u32>,
     /// The playlist of a live stream.
     pub(crate) is_live: bool,
+    /// A file that is being written. It may be half of an upload, so no cache may keep it.
+    pub(crate) is_growing: bool,
     pub(crate) length: u64,
     pub(crate) source: Source,
 }

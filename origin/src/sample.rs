@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use meridian_config::hex;
-use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_semantics::validate::{EntityTag, Validators};
 use sha2::{Digest, Sha256};
 
@@ -48,9 +47,6 @@ impl Sample {
     }
 
     pub(crate) fn find(&self, target: &Target) -> Lookup {
-        if let Err(error) = target.check() {
-            return Lookup::Failed(Problem::new(Code::BadRequest, error.to_string()));
-        }
         let path = if target.path == "/" { "/index.html" } else { &*target.path };
         match self.files.get(path) {
             Some(file) => Lookup::Found(file.clone()),
@@ -68,6 +64,7 @@ fn to_representation(path: &str, content: &'static [u8]) -> Representation {
         content_type: content_type(path, &CharsetDetector::from_bytes(content)),
         ttl: None,
         is_live: false,
+        is_growing: false,
         length: u64::try_from(content.len()).unwrap_or(u64::MAX),
         source: Source::Memory(Bytes::from_static(content)),
     }

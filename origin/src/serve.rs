@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use http::header::{HeaderMap, HeaderValue, LOCATION, SERVER};
+use http::header::{CACHE_CONTROL, HeaderMap, HeaderValue, LOCATION, SERVER};
 use http::{Method, Request, Response, StatusCode};
 use meridian_control_client::traces::span::Span;
 use meridian_control_client::traces::tracer;
@@ -221,8 +221,11 @@ impl OriginState {
         if *method != Method::GET && *method != Method::HEAD {
             return Problem::not_allowed(method, "GET, HEAD").to_response();
         }
+        let settings = self.settings.get();
+        // Only a 404 lets an edge go on to the next candidate of `try_files`, or to the application.
         if let Err(error) = target.check() {
-            return Problem::new(Code::BadRequest, error.to_string()).to_response();
+            let problem = Problem::new(Code::NotFound, error.to_string());
+            return error_response(&settings.caching, target, &problem);
         }
         let content_request = ContentRequest {
             method,
@@ -234,7 +237,6 @@ impl OriginState {
             Some(releases) => releases.find(target).await,
             None => None,
         };
-        let settings = self.settings.get();
         match release {
             Some(release) => release_response(&settings.caching, &content_request, target, release),
             None => lookup_response(
@@ -278,6 +280,9 @@ pub(crate) fn lookup_response(
             caching.apply(&target.path, representation.ttl, &mut headers);
             if representation.is_live {
                 caching.apply_live(&target.path, &mut headers);
+            }
+            if representation.is_growing {
+                headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
             }
             build_response(content_request, representation, headers)
         }

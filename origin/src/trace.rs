@@ -155,6 +155,7 @@ impl Trace {
             content_type: HeaderValue::from_static("application/octet-stream"),
             ttl,
             is_live: false,
+            is_growing: false,
             length: size,
             source: Source::Generated(Generator::new(key)),
         })

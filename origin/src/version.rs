@@ -8,7 +8,7 @@ use meridian_edge_semantics::time::HttpDate;
 
 /// Minimum age of a change before its time is reliable: file systems use the kernel's tick (up to
 /// 10 ms), so two changes within one tick look alike.
-const SETTLED_AFTER: Duration = Duration::from_millis(20);
+pub(crate) const SETTLED_AFTER: Duration = Duration::from_millis(20);
 
 /// 2 January 2000. Reproducible builds give every version of a file the same earlier date: 1970
 /// (Nix, ko), 1980 (ZIP, buildpacks), 1985 (npm) or the day before (Bazel).

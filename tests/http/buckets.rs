@@ -349,3 +349,12 @@ async fn up_serves_and_seeds_a_bucket_and_site_put_encrypts_a_key() {
     let has_moved = async || (Client::get(&page).await.text() == "films/a+b").then_some(());
     eventually("the edge serves the other bucket", WAIT_TIMEOUT, has_moved).await;
 }
+
+#[tokio::test]
+async fn a_path_that_no_object_can_have_goes_to_the_next_candidate() {
+    let s3 = MockS3::start().await;
+    let edge = start_edge(&s3, "try_files = ['$path', '/app.html']", |_| {}).await;
+    for path in ["/a%5Cb", "/a%0Ab", "/caf%E9"] {
+        assert_eq!(edge.get(path).await.text(), "media/public/app.html", "{path}");
+    }
+}

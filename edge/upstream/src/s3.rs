@@ -122,7 +122,7 @@ impl Bucket {
         if *method != Method::GET && *method != Method::HEAD {
             return Err(StatusCode::METHOD_NOT_ALLOWED);
         }
-        let path = decode_path(split_query(target).0).ok_or(StatusCode::BAD_REQUEST)?;
+        let path = decode_path(split_query(target).0).ok_or(StatusCode::NOT_FOUND)?;
         let mut name =
             self.directory.clone() + path.strip_prefix('/').ok_or(StatusCode::BAD_REQUEST)?;
         if path.ends_with('/') {

@@ -33,7 +33,7 @@ pub(super) fn locate_cached(root: &Path, relative: &Path) -> Option<PathTarget> 
         return metadata.is_dir().then_some(PathTarget::Directory);
     }
     let version = FileVersion::from_metadata(&metadata);
-    Some(PathTarget::File(OpenFile { path: root.join(relative), file, version, is_local: true }))
+    Some(PathTarget::File(OpenFile::new(root.join(relative), file, version, true)))
 }
 
 /// Opens the file at `relative` in `root`. Blocks.
@@ -45,7 +45,9 @@ pub(super) fn locate(root: &Path, relative: &Path) -> io::Result<PathTarget> {
         if Errno::from_io_error(&error) == Some(Errno::LOOP) {
             return Ok(PathTarget::Refused("symbolic links form a loop"));
         }
-        if !is_not_found(&error) {
+        // Some file systems allow only UTF-8 in names, or no `:`.
+        let is_bad_name = matches!(Errno::from_io_error(&error), Some(Errno::ILSEQ | Errno::INVAL));
+        if !is_bad_name && !is_not_found(&error) {
             return Err(error);
         }
         if root.join(relative).is_symlink() {

@@ -4,7 +4,6 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::sync::Arc;
 
-use meridian_control_node::problem::Code;
 use tempfile::TempDir;
 
 use super::{Directory, PathTarget, locate};
@@ -84,13 +83,13 @@ async fn no_path_leaves_the_folder() {
         ("/loop", "missing"),
         ("/dangling", "missing"),
         ("//outside/secret", "missing"),
-        ("/../outside/secret", "bad"),
-        ("/%2e%2e/outside/secret", "bad"),
-        ("/..%2foutside/secret", "bad"),
-        ("/..%5coutside/secret", "bad"),
+        ("/../outside/secret", "missing"),
+        ("/%2e%2e/outside/secret", "missing"),
+        ("/..%2foutside/secret", "missing"),
+        ("/..%5coutside/secret", "missing"),
         ("/%252e%252e/outside/secret", "missing"),
-        ("/a.css%00.html", "bad"),
-        ("/%2fetc/passwd", "bad"),
+        ("/a.css%00.html", "missing"),
+        ("/%2fetc/passwd", "missing"),
     ];
     // The second round finds the paths in the kernel's cache.
     for (uri, want) in rows.into_iter().chain(rows) {
@@ -99,7 +98,6 @@ async fn no_path_leaves_the_folder() {
             Lookup::Redirect => "elsewhere",
             Lookup::Missing(None) => "missing",
             Lookup::Missing(Some(_)) => "missing with a page",
-            Lookup::Failed(problem) if problem.code == Code::BadRequest => "bad",
             Lookup::Failed(_) => "nothing",
         };
         assert_eq!(got, want, "{uri}");

@@ -53,6 +53,26 @@ async fn rewriting_a_file_cuts_its_response() {
     breaks_off(|path| fs::write(path, vec![8; LARGE]).unwrap()).await;
 }
 
+#[tokio::test]
+async fn a_longer_version_is_no_append() {
+    breaks_off(|path| {
+        let file = File::options().write(true).open(path).unwrap();
+        file.write_all_at(&[8, 8], LARGE as u64 - 1).unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn appending_to_a_file_leaves_its_response_whole() {
+    let origin = Running::folder(&[("a", &vec![7; LARGE])]).await;
+    let mut client = origin.client().await;
+    client.ask("GET", "/a", &["Connection: close"]).await;
+    client.head().await;
+    let file = File::options().write(true).open(origin.path("a")).unwrap();
+    file.write_all_at(b"more", LARGE as u64).unwrap();
+    assert!(client.rest().await.0 == vec![7; LARGE]);
+}
+
 /// Changes the last byte, but not the size or the modification time.
 fn rewrite_with_old_date(path: &Path) {
     let file = File::options().write(true).open(path).unwrap();

@@ -105,7 +105,7 @@ async fn malicious_paths_are_refused_without_side_effects() {
         ["/../a", "/%2e%2e/a", "/..%2fa", "/..%5ca", "/a%00", "/%", "/%zz", "http://test/../a"]
     {
         let answer = client.get(target).await;
-        assert_eq!((answer.status, answer.code()), (400, "bad_request".to_owned()), "{target}");
+        assert_eq!((answer.status, answer.code()), (404, "not_found".to_owned()), "{target}");
         assert_eq!(client.get("/a").await.text(), "a", "after {target}");
     }
     assert_eq!(client.get("http://test/a").await.text(), "a"); // RFC 9112 §3.2.2
@@ -152,7 +152,7 @@ async fn serves_the_sample_site() {
     let part = origin.exchange("GET", "/app.js", &["Range: bytes=0-11"]).await;
     assert_eq!((part.status, part.text()), (206, "\"use strict\""));
     assert_eq!(origin.get("/nothing").await.status, 404);
-    assert_eq!(origin.get("/../x").await.status, 400);
+    assert_eq!(origin.get("/../x").await.status, 404);
 }
 
 #[tokio::test]

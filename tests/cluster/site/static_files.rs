@@ -1,8 +1,11 @@
 //! A directory as the origin, and `fallback_origin`.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
@@ -12,6 +15,7 @@ use meridian_tests::control::Control;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -71,6 +75,39 @@ async fn the_application_gets_all_that_is_no_public_file() {
         let url = format!("{}{path}", edge.url());
         let reply = Client::request(method, &url, &[], Bytes::from(vec![1; size])).await;
         assert_eq!((reply.text(), app.requests(path)[0].body.len()), ("app", size));
+    }
+}
+
+#[tokio::test]
+async fn a_growing_file_is_served_up_to_its_length_and_not_cached() {
+    let home = create_files(&[]);
+    let app = start_app().await;
+    let edge = start_edge(home.path(), &app, "[[rule]]\nttl = '1d'\nbrowser_ttl = '1d'").await;
+    // Read at once, hashed first, and too large to be hashed.
+    for size in [1, 100_000, 5 << 20] {
+        let path = home.path().join(size.to_string());
+        fs::write(&path, vec![b'.'; size]).unwrap();
+        let mut file = fs::File::options().append(true).open(&path).unwrap();
+        let (stop, stopped) = sync_channel::<()>(0);
+        let writer = std::thread::spawn(move || {
+            while stopped.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout) {
+                file.write_all(b"line\n").unwrap();
+            }
+        });
+        // If the writer stalls, the file is an ordinary one.
+        let target = eventually("a response while the file grows", WAIT_TIMEOUT, async || {
+            let length = path.metadata().unwrap().len();
+            let target = format!("/{size}?{length}");
+            let reply = edge.get(&target).await;
+            assert_eq!(reply.status, 200);
+            assert!(reply.body.len() as u64 >= length);
+            assert!(fs::read(&path).unwrap().starts_with(&reply.body));
+            reply.header("cache-control").unwrap().contains("no-store").then_some(target)
+        })
+        .await;
+        drop(stop);
+        writer.join().unwrap();
+        assert!(edge.get(&target).await.body == fs::read(&path).unwrap());
     }
 }
 

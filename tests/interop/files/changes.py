@@ -66,7 +66,7 @@ def check_changes_during_downloads(stage):
         ("move", lambda path: path.rename(path.with_name("moved")), "whole", "whole"),
         ("chmod", lambda path: path.chmod(0o755), "whole", "whole"),
         ("truncate", lambda path: os.truncate(path, 9), "cut", "cut"),
-        ("append", lambda path: os.truncate(path, LARGE + 1), "whole", "cut"),
+        ("append", lambda path: os.truncate(path, LARGE + 1), "whole", "whole"),
         ("rewrite", lambda path: write_sparse(path, LARGE, b"2"), "mixed", "cut"),
     ]
     for name, change, theirs, ours in rows:
