@@ -20,8 +20,8 @@ pub(crate) fn parse_line(line: &str) -> ParsedLine {
 /// The parts of a line, if it has this format.
 pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
     // A name before the entry may have brackets, as in `nginx[7]:`, but no space before them.
-    let (prefix, rest) =
-        line.strip_prefix('[').map(|rest| ("", rest)).or_else(|| line.split_once(" ["))?;
+    let time_first = line.strip_prefix('[').filter(|rest| rest.starts_with(char::is_numeric));
+    let (prefix, rest) = time_first.map(|rest| ("", rest)).or_else(|| line.split_once(" ["))?;
     let (time, rest) = rest.split_once(']')?;
     let (request, rest) = rest.split_once('"')?.1.split_once("\" ")?;
     let mut after = rest.split_ascii_whitespace();

@@ -127,7 +127,12 @@ pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> 
         table.probe_times(&lines);
         return Ok((Format::Table(Box::new(table)), index as u64 + 1));
     }
-    detect_headerless(&lines)
+    let headerless = detect_headerless(&lines);
+    // The first request may follow many other events.
+    if headerless.is_err() && lines.iter().any(|line| json::strip_prefix(line).starts_with("{\"")) {
+        return Ok((Format::Json(ColumnNames::default()), 0));
+    }
+    headerless
 }
 
 /// An error message if the file is compressed. (Gzip is supported, and is decompressed before
@@ -149,8 +154,12 @@ fn compression_error(head: &str) -> Option<String> {
 }
 
 fn is_json(line: &str) -> bool {
-    let line = json::strip_prefix(line);
-    line.starts_with('{') || line.starts_with("[{") || line == "["
+    let line = line.trim();
+    if line.starts_with('{') || line.starts_with("[{") || line == "[" {
+        return true;
+    }
+    // Behind a prefix, it may be the message of another service.
+    matches!(json::parse_line(line, &mut ColumnNames::default()), ParsedLine::Row(_))
 }
 
 /// Parses `line` as a header. If it has one of the `required` columns, returns the table and the

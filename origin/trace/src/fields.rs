@@ -65,6 +65,9 @@ impl Field {
 /// A field, and the rank of its name among the names for that field: the lowest rank wins.
 pub(crate) type Column = (Field, u8);
 
+/// Cloudflare's cache status, whose `stale` differs from ours.
+const CLOUDFLARE_OUTCOME: Column = (Field::Outcome, 1);
+
 /// Max column names that are kept for the report, and their max length.
 const MAX_NAMES: usize = 200;
 const MAX_NAME_LEN: usize = 64;
@@ -123,10 +126,11 @@ pub(crate) fn log_column(name: &str) -> Option<Column> {
         "servername" | "domain" | "domainname" | "authority" => (Field::Host, 3),
         "contentrange" | "senthttpcontentrange" | "sccontentrange" => (Field::Range, 0),
         "range" | "httprange" | "csrange" | "scrangestart" => (Field::Range, 1),
-        "outcome" | "meridianoutcome" | "upstreamcachestatus" | "cachecachestatus" => {
-            (Field::Outcome, 0)
+        "outcome" | "meridianoutcome" | "upstreamcachestatus" => (Field::Outcome, 0),
+        "cachecachestatus" | "cfcachestatus" => CLOUDFLARE_OUTCOME,
+        "cache" | "cachestatus" | "xedgeresulttype" | "responsestate" | "fastlyinfostate" => {
+            (Field::Outcome, 2)
         }
-        "cache" | "cachestatus" | "xedgeresulttype" | "responsestate" => (Field::Outcome, 1),
         "fastlyisedge" => (Field::IsEdge, 0),
         "args" | "querystring" | "csuriquery" => (Field::Query, 0),
         "query" | "urlquery" => (Field::Query, 1),
@@ -145,9 +149,11 @@ pub(crate) fn log_column(name: &str) -> Option<Column> {
         "remoteaddr" | "remoteip" | "cip" | "peer" | "clienthost" => (Field::Client, 1),
         "clientip" | "client" | "clientaddress" => (Field::Client, 0),
         "msec" | "timeiso8601" | "ts" => (Field::Time, 0),
-        "time" | "timelocal" | "timestamp" => (Field::Time, 1),
-        "edgestarttimestamp" | "datetime" => (Field::Time, 2),
+        "time" | "timestamp" => (Field::Time, 1),
+        "timelocal" => (Field::Time, 2),
+        "edgestarttimestamp" | "datetime" | "timestart" => (Field::Time, 3),
         "date" => (Field::Date, 0),
+        "datelocal" => (Field::Date, 1),
         _ => return None,
     })
 }
@@ -165,9 +171,34 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn get(&self, field: Field) -> Option<&str> {
+    fn find(&self, field: Field) -> Option<(Column, &str)> {
         let named = self.0.iter().filter(|((known, _), _)| *known == field);
-        named.min_by_key(|((_, rank), _)| *rank).map(|(_, value)| value.trim())
+        named.min_by_key(|((_, rank), _)| *rank).map(|(column, value)| (*column, value.trim()))
+    }
+
+    fn get(&self, field: Field) -> Option<&str> {
+        self.find(field).map(|(_, value)| value)
+    }
+
+    fn get_outcome(&self) -> Option<&str> {
+        let (column, value) = self.find(Field::Outcome)?;
+        let is_served = column == CLOUDFLARE_OUTCOME && value.eq_ignore_ascii_case("stale");
+        Some(if is_served { "hit-stale" } else { value })
+    }
+
+    /// The method and the target. A column `request` may have both, or either.
+    fn get_request(&self) -> Option<(Option<&str>, &str)> {
+        let method = self.get(Field::Method);
+        let target = self.get(Field::Target);
+        let Some(request) = self.get(Field::RequestLine) else { return Some((method, target?)) };
+        let (first, rest) = split_request_line(request);
+        if first.starts_with('/') || first.contains("://") {
+            return Some((method, request));
+        }
+        match target {
+            Some(target) if rest.is_empty() => Some((method.or(Some(first)), target)),
+            _ => Some((Some(first), rest)),
+        }
     }
 
     /// Some logs call the client `host`, as the Common Log Format does.
@@ -196,6 +227,7 @@ impl<'a> Fields<'a> {
             host: find_host(key, self.get_host()),
             part: None,
             is_write: false,
+            lacks_host_column: false,
             lacks_method: false,
             lacks_status: false,
             path: key_to_path(key)?,
@@ -233,14 +265,7 @@ impl<'a> Fields<'a> {
         if self.get(Field::IsEdge).is_some_and(|value| value.eq_ignore_ascii_case("false")) {
             return ParsedLine::NoPath; // not a client's request: a shield's entry repeats one
         }
-        let (method, target) = match (self.get(Field::RequestLine), self.get(Field::Target)) {
-            (Some(line), _) if !line.starts_with('/') => {
-                let (method, target) = split_request_line(line);
-                (Some(method), target)
-            }
-            (Some(target), _) | (None, Some(target)) => (self.get(Field::Method), target),
-            (None, None) => return ParsedLine::NoPath,
-        };
+        let Some((method, target)) = self.get_request() else { return ParsedLine::NoPath };
         let query = self.get(Field::Query);
         let status = self.get(Field::Status);
         let region = self.get(Field::Region);
@@ -249,7 +274,7 @@ impl<'a> Fields<'a> {
         let time = self.time();
         let host = self.get_host();
         let range = self.get(Field::Range);
-        let outcome = self.get(Field::Outcome);
+        let outcome = self.get_outcome();
         LogEntry { outcome, method, host, range, target, query, status, sent, region, client, time }
             .classify()
     }

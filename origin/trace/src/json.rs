@@ -9,10 +9,11 @@ use crate::log_entry::ParsedLine;
 /// Max nesting depth. Deeper objects are ignored.
 const MAX_DEPTH: usize = 3;
 
-/// Removes a prefix of syslog, such as `cache-fra1 shop[7]: `, which Fastly writes by default.
+/// Removes what another program has put before an object, as syslog, Compose and kubectl do.
 pub(crate) fn strip_prefix(line: &str) -> &str {
-    let start = line.find(['{', '"']).and_then(|start| line.split_at_checked(start));
-    start.filter(|(prefix, _)| prefix.ends_with("]: ")).map_or(line, |(_, object)| object).trim()
+    // After a quote or a tab, an object is a value in another format.
+    let rest = line.find(['{', '"', '\t']).and_then(|start| line.get(start..));
+    rest.filter(|rest| rest.starts_with('{')).unwrap_or(line).trim()
 }
 
 /// Parses a line. Also accepts an array with one object per line.

@@ -6,7 +6,7 @@
 //! - `detect` finds the format from the first lines
 //! - `table`, `clf`, `w3c`, `json`, `edge_log`, `local_log`, `alb`, `haproxy`: one format each
 //! - `fields` the names of columns and keys, and their values; `log_entry` which log entries are
-//!   used
+//!   used; `hosts` logs with both paths and URLs
 //! - [`part`] ranges, and the sizes of objects; [`summary`] what was read, and what was assumed
 //! - [`path`] paths and hosts; `time` timestamps; `values` numbers and regions; [`outcome`] hits and misses
 //!
@@ -22,6 +22,7 @@ mod edge_log;
 pub mod error;
 mod fields;
 mod haproxy;
+mod hosts;
 mod json;
 mod local_log;
 mod log_entry;

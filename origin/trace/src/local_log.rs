@@ -10,7 +10,9 @@ pub(crate) const COLUMNS: &str = "time client request status outcome bytes durat
 /// The parts of a line, if it has this format.
 pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
     let (before, rest) = line.split_once(" \"")?;
-    let (time, client) = before.split_once(' ').filter(|(_, client)| !client.contains(' '))?;
+    let mut before = before.rsplit(' ');
+    let client = before.next()?;
+    let time = before.next()?;
     let (request, after) = rest.split_once("\" ")?;
     let words: Vec<&str> = after.split_ascii_whitespace().collect();
     let [status, outcome, sent, _] = *words else { return None };

@@ -104,6 +104,8 @@ impl LogEntry<'_> {
             host: find_host(self.target, self.host),
             part,
             is_write,
+            // Without methods it is a list of URLs, whose author has chosen the hosts.
+            lacks_host_column: self.host.is_none() && self.method.is_some(),
             lacks_method: self.method.is_none(),
             lacks_status: status.is_none(),
             path,

@@ -33,11 +33,11 @@ impl Outcome {
         let end = ["-cluster", "-wait"].into_iter().filter_map(|suffix| text.find(suffix)).min();
         Some(match text.get(..end.unwrap_or(text.len()))? {
             "hit" | "originshieldhit" => Self::Hit,
-            "hit-stale" | "collapsed" | "updating" => Self::Shared,
+            "hit-stale" | "collapsed" | "updating" | "stream_hit" => Self::Shared,
             "stale" | "expired" | "revalidated" | "refreshhit" => Self::Expired,
             "vary-miss" => Self::Variant,
             "request" | "bypass" | "dynamic" | "pass" | "hitpass" => Self::Bypass,
-            "miss" | "uri-miss" | "partial" => Self::Miss,
+            "miss" | "uri-miss" | "partial" | "ignored" | "deferred" => Self::Miss,
             _ => return None,
         })
     }

@@ -14,6 +14,7 @@ use meridian_config::text::{Input, decode_utf8};
 
 use crate::detect::{Format, detect_format};
 use crate::error::TraceError;
+use crate::hosts::UrlHosts;
 use crate::log_entry::ParsedLine;
 use crate::part::Downloads;
 use crate::row::Row;
@@ -69,6 +70,7 @@ pub struct Reader {
     file: PathBuf,
     summary: Summary,
     downloads: Downloads,
+    hosts: UrlHosts,
     /// How many of the ignored lines have no path.
     without_path: u64,
     skipped: SkippedLines,
@@ -106,6 +108,7 @@ impl Reader {
             text.rsplit_once('\n').filter(|_| is_truncated).map_or(&*text, |(lines, _)| lines);
         let (format, header_lines) = detect_format(lines)
             .map_err(|(line, rule)| TraceError::Row { file: file.into(), line, rule })?;
+        let hosts = UrlHosts::detect(lines);
         // Put the probed bytes back in front, because standard input cannot be rewound.
         let chained: Input<'static> = Box::new(Cursor::new(head.clone()).chain(input));
         let mut lines = Lines::new(chained, &head);
@@ -121,6 +124,7 @@ impl Reader {
             file: file.into(),
             summary: Summary::default(),
             downloads: Downloads::default(),
+            hosts,
             without_path: 0,
             skipped,
             first_error,
@@ -156,6 +160,7 @@ impl Reader {
             };
             match parsed {
                 ParsedLine::Row(mut row) => {
+                    self.hosts.unify_host(&mut row);
                     if let Some(part) = row.part.as_mut().filter(|part| part.is_guessed) {
                         self.downloads
                             .place_part((&row.client, &row.host, row.path.as_str()), part);

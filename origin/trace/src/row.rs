@@ -19,6 +19,8 @@ pub struct Row {
     pub part: Option<Part>,
     /// A successful POST, PUT, PATCH or DELETE, which invalidates its URL.
     pub is_write: bool,
+    /// A logged request that has a host only if its target is a URL.
+    pub(crate) lacks_host_column: bool,
     /// GET is only assumed.
     pub(crate) lacks_method: bool,
     /// 200 is only assumed.

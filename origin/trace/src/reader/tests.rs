@@ -362,8 +362,11 @@ fn logs_of_all_servers_read_alike() {
             _ => None,
         };
         let outcome = (server == "cloudfront").then_some(crate::outcome::Outcome::Hit);
-        let want: Vec<Row> =
-            want.iter().map(|row| Row { host: host.clone(), outcome, ..row.clone() }).collect();
+        let lacks_host_column = !["caddy", "cloudfront", "fastly"].contains(&server);
+        let want: Vec<Row> = want
+            .iter()
+            .map(|row| Row { host: host.clone(), outcome, lacks_host_column, ..row.clone() })
+            .collect();
         let cut = log.get(1..).unwrap();
         let forms = [log.to_owned(), log.replace('\n', "\r\n"), format!("\u{feff}{log}\n\n")];
         for text in forms {
@@ -375,6 +378,67 @@ fn logs_of_all_servers_read_alike() {
             assert_eq!(brief(&rows(cut)), ["/b?c=d 10.0.0.2 -"], "{server}, begun within a line");
         }
     }
+}
+
+#[test]
+fn prefixes_of_other_programs_change_nothing() {
+    let local = "2000-10-10T20:55:36.0Z 10.0.0.1 \"GET /a\" 200 hit 9 0.1";
+    let prefixes = [
+        "caddy  | ",
+        "web-1  | 2000-10-10T20:55:36.0Z ",
+        "\u{1b}[36mweb-1  |\u{1b}[0m ",
+        "[pod/web-1/caddy] ",
+        "2000-10-10T20:55:36.0Z stdout F ",
+        "Oct 10 20:55:36 web nginx: ",
+    ];
+    for log in [CLF, NGINX, CADDY, TRAEFIK, ALB, HAPROXY, FASTLY, local] {
+        for prefix in prefixes {
+            let lines = [r#"{"msg":"started"}"#].into_iter().chain(log.lines());
+            let text = lines.map(|line| [prefix, line, "\n"].concat()).collect::<String>();
+            assert_eq!(all(text.clone()).map(|(found, _)| found), Ok(rows(log)), "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_page_has_one_url_however_it_was_requested() {
+    let format_line = |target: &str| {
+        format!("::1 - - [10/Oct/2000:13:55:36 +0000] \"GET {target} HTTP/1.1\" 200 9\n")
+    };
+    let [path, url, other] = ["/a", "https://shop/a", "https://blog/a"].map(format_line);
+    // The longer logs change after the lines that are probed.
+    let logs = [
+        (format!("{url}{path}{other}"), "/a"),
+        (path.repeat(2_000) + &url, "/a"),
+        (url.repeat(2_000) + &path, "http://shop/a"),
+        (format!("{url}{other}"), "http://shop/a http://blog/a"),
+        ("url\n/a\nhttps://shop/a\n".to_owned(), "/a http://shop/a"),
+    ];
+    for (log, want) in logs {
+        let mut urls: Vec<_> = rows(log).iter().map(|row| row.format_url().into_owned()).collect();
+        urls.dedup();
+        assert_eq!(urls.join(" "), want);
+    }
+}
+
+#[test]
+fn a_column_request_may_have_the_method_or_the_url() {
+    let logs = [
+        "request,url\nGET,/a\nHEAD,/b",
+        "request,method\nhttps://shop/a,GET\nhttps://shop/b,HEAD",
+        "request,method,url\n7f3a,GET,/a\n7f3b,HEAD,/b",
+    ];
+    for log in logs {
+        assert_eq!(brief(&rows(log)), ["/a - -"], "{log}");
+    }
+}
+
+#[test]
+fn local_dates_go_with_local_times() {
+    assert_eq!(rows(IIS.replace("date time", "date-local time-local")), rows(IIS));
+    let both = "#Fields: date-local time-local date time cs-uri-stem\n\
+        2000-10-11 05:55:36 2000-10-10 20:55:36 /a";
+    assert_eq!(rows(both)[0].time, Ok(971_211_336.0));
 }
 
 #[test]
