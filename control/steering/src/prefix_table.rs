@@ -121,7 +121,7 @@ impl Columns {
             return columns;
         }
         // The place is in the column after the network, or in the first one.
-        let next = if network + 1 < first.cells.len() { network + 1 } else { 0 };
+        let next = if network + 1 < first.width() { network + 1 } else { 0 };
         Self {
             network,
             latitude: Some(next),
@@ -216,6 +216,7 @@ mod tests {
         }
         let by_country = parse_table("cidr,country\n::/0,jp\n").unwrap();
         assert_eq!(by_country, [Prefix { net: "::/0".to_owned(), from: "jp".to_owned() }]);
+        assert_eq!(parse_table("jp,::/0,\n").unwrap(), by_country);
         assert!(parse_table("# nothing yet\n").unwrap().is_empty());
     }
 

@@ -1,5 +1,5 @@
 //! GeoIP lookup in a user-supplied table with rows like `192.0.2.0/24,DE` or
-//! `192.0.2.0,192.0.2.255,DE`.
+//! `192.0.2.0,192.0.2.255,DE`, or with other columns first: `DE,192.0.2.0/24`.
 //!
 //! # Invariants
 //! - Networks may be nested: the smallest one that contains an address wins.
@@ -10,9 +10,9 @@ use std::net::IpAddr;
 
 use meridian_config::countries::country_location;
 use meridian_config::network::Network;
-use meridian_config::rows::{Row, parse_table};
+use meridian_config::rows::{Row, Rows, parse_table};
 
-/// How many columns after the network are searched for misplaced countries.
+/// How many columns are searched for countries.
 const MAX_COLUMNS: usize = 8;
 
 /// The code of a country, in upper case.
@@ -66,17 +66,16 @@ impl GeoIpTable {
     /// another column.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut rows = parse_table(text);
-        rows.take_head(begins_with_address)?;
+        rows.take_head(|row| find_network(row).is_some())?;
+        let columns = Columns::detect(rows.clone())?;
         let mut ranges = Vec::new();
         let mut per_column = [0_usize; MAX_COLUMNS];
         for row in rows {
             let row = row?;
             let (range, column) =
-                parse_row(&row).map_err(|why| format!("line {}: {why}", row.line))?;
+                parse_row(&row, columns).map_err(|why| format!("line {}: {why}", row.line))?;
             ranges.push(range);
-            for (count, code) in per_column.iter_mut().zip(row.cells.iter().skip(column)) {
-                *count += usize::from(code.len() == 2 && Country::from_code(code).is_some());
-            }
+            count_countries(&row, column, &mut per_column);
         }
         if ranges.is_empty() {
             return Err("has no network".to_owned());
@@ -134,6 +133,42 @@ impl GeoIpTable {
     }
 }
 
+#[derive(Clone, Copy)]
+struct Columns {
+    network: usize,
+    /// `None`: right after the network.
+    country: Option<usize>,
+}
+
+impl Columns {
+    /// Unless the network comes first, the country is in the column that has the most codes.
+    fn detect(rows: Rows<'_>) -> Result<Self, String> {
+        let first = rows.clone().next().transpose()?;
+        let network = first.as_ref().and_then(find_network).unwrap_or(0);
+        if network == 0 {
+            return Ok(Self { network, country: None });
+        }
+        let mut counts = [0; MAX_COLUMNS];
+        for row in rows {
+            count_countries(&row?, 0, &mut counts);
+        }
+        let max = counts.iter().max();
+        let mut best = (0..MAX_COLUMNS).filter(|column| counts.get(*column) == max);
+        let country = best.next();
+        if best.next().is_some() {
+            return Err("must have one column of country codes, such as DE,192.0.2.0/24".to_owned());
+        }
+        Ok(Self { network, country })
+    }
+}
+
+/// Counts the country codes of `row` for each column, from `first` on.
+fn count_countries(row: &Row, first: usize, counts: &mut [usize; MAX_COLUMNS]) {
+    for (count, code) in counts.iter_mut().zip(row.cells.iter().skip(first)) {
+        *count += usize::from(code.len() == 2 && Country::from_code(code).is_some());
+    }
+}
+
 /// Parses the address range in the first cells of a row. Also returns the number of cells used.
 fn parse_range<'c>(mut cells: impl Iterator<Item = &'c str>) -> Option<(u128, u128, usize)> {
     let first = cells.next()?;
@@ -148,25 +183,33 @@ fn parse_range<'c>(mut cells: impl Iterator<Item = &'c str>) -> Option<(u128, u1
     Some((address_bits(start), address_bits(end), 1))
 }
 
-/// Whether `row` is meant as a range, even as an invalid one, and not as a title or heading.
-fn begins_with_address(row: &Row) -> bool {
+/// The column of the range in `row`, even of an invalid one. `None` for a title or heading.
+fn find_network(row: &Row) -> Option<usize> {
+    let is_address = |cell: &String| {
+        let address = cell.split('/').next().unwrap_or_default();
+        let is_dotted = address.split('.').filter(|part| part.parse::<u32>().is_ok()).count() == 4;
+        is_dotted || address.parse::<IpAddr>().is_ok()
+    };
     let first = row.cell(0).trim_start_matches(|c: char| !c.is_alphanumeric() && c != ':');
-    first.starts_with(|c: char| c.is_ascii_digit())
-        || first.matches(':').count() > 1 && !first.contains(' ')
+    let is_first = first.starts_with(|c: char| c.is_ascii_digit())
+        || first.matches(':').count() > 1 && !first.contains(' ');
+    row.cells.iter().position(is_address).or(is_first.then_some(0))
 }
 
 /// Parses the range in a row, and returns it with the column of its country.
-fn parse_row(row: &Row) -> Result<(IpRange, usize), String> {
+fn parse_row(row: &Row, columns: Columns) -> Result<(IpRange, usize), String> {
     let expected = "must be a network and a country, such as 192.0.2.0/24,DE";
-    let (first, last, cells) = parse_range(row.cells.iter().map(String::as_str)).ok_or(expected)?;
+    let cells = row.cells.iter().skip(columns.network).map(String::as_str);
+    let (first, last, width) = parse_range(cells).ok_or(expected)?;
+    let column = columns.country.unwrap_or(width);
     if last < first {
         return Err("the last address must not be before the first one".to_owned());
     }
     // Tables use a code such as ZZ for networks without a country.
-    let code = row.cell(cells);
+    let code = row.cell(column);
     let is_code = code.len() == 2 && code.bytes().all(|letter| letter.is_ascii_alphabetic());
     if is_code || code.is_empty() || code == "-" {
-        Ok(((first, last, Country::from_code(code)), cells))
+        Ok(((first, last, Country::from_code(code)), column))
     } else {
         Err(format!(
             "{:?} is not a country code, such as DE",
@@ -209,9 +252,28 @@ mod tests {
     }
 
     #[test]
+    fn other_columns_may_come_before_the_network() {
+        let tables = [
+            "DE,10.0.0.0/8\nUS,11.0.0.0/8",
+            "Countries\ncountry;network\nDE;10.0.0.0/8;\nUS;11.0.0.0/8;",
+            "DE,Germany,10.0.0.0,10.0.0.9\nUS,USA,11.0.0.0,11.0.0.9",
+            "EU,DE,10.0.0.0/8\nNA,US,11.0.0.0/8",
+            "1,10.0.0.0/8,DE\n2,11.0.0.0/8,US",
+        ];
+        for text in tables {
+            let table = GeoIpTable::parse(text).unwrap();
+            let countries = ["10.0.0.1", "11.0.0.1"].map(|address| found(&table, address).unwrap());
+            assert_eq!(countries, ["DE", "US"], "{text}");
+        }
+    }
+
+    #[test]
     fn errors_name_the_line() {
         let rows = [
             ("", "has no network"),
+            ("NA,US,11.0.0.0/8", "must have one column of country codes"),
+            ("Germany,10.0.0.0/8", "must have one column of country codes"),
+            ("DE,300.0.0.0/8\nFR,11.0.0.0/8", "line 1: must be a network and a country"),
             ("10.0.0.0/8,\n11.0.0.0/8", "must have the country right after the network"),
             ("10.0.0.0/8,,DE", "must have the country right after the network"),
             ("10.0.0.0/8,EU,DE\n11.0.0.0/8,NA,US", "must have the country right after the network"),
