@@ -108,7 +108,8 @@ impl Sheet {
         Ok(())
     }
 
-    /// Rejects a row in which a separator without quotes may have cut a URL.
+    /// Rejects a row in which a separator without quotes may have cut a URL, or that has a value
+    /// beyond the heading: it may change what the row means, as the flags of Bulk Redirects do.
     fn check_width(&mut self, row: &Row) -> Result<(), String> {
         let Some(heading) = self.heading.as_ref().filter(|_| self.columns.is_named) else {
             let rule = "has more than three columns: name them in a heading such as from,to,status";
@@ -124,11 +125,18 @@ impl Sheet {
         let has_query = row.cell(last).contains('?');
         let is_note = next.starts_with('#') || next.contains(' ') && !has_query;
         let may_be_cut = !next.is_empty() && !is_note && self.columns.status != Some(last + 1);
-        let mut extra = row.cells.iter().skip(heading.width());
-        let has_lost_status = self.columns.status.is_none() && extra.any(|cell| is_status(cell));
-        if row.width() > heading.width() && may_be_cut || has_lost_status {
+        let is_dropped = |(index, cell): (usize, &String)| {
+            let is_remark = cell.starts_with('#') || cell.contains(' ');
+            !cell.is_empty() && !is_remark && !self.columns.is_used(index)
+        };
+        let drops_value = row.cells.iter().enumerate().skip(heading.width()).any(is_dropped);
+        if row.width() > heading.width() && may_be_cut || drops_value {
+            let remedy = match cloudflare::Flags::from_row(row) {
+                Some(_) => "remove that line to read them as Cloudflare's Bulk Redirects",
+                None => QUOTE_HINT,
+            };
             return Err(format!(
-                "has {} columns, but line {} names {}: name them all, or {QUOTE_HINT}",
+                "has {} columns, but line {} names {}: name them all, or {remedy}",
                 row.width(),
                 heading.line,
                 heading.width()
