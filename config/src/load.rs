@@ -24,6 +24,15 @@ use crate::role::Role;
 use crate::sources::Sources;
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, Violations};
 
+/// Whether to open the files and directories that sites refer to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SiteFiles {
+    /// Their content replaces their paths.
+    Read,
+    /// Their paths stay, so the result can be checked, but must not be run.
+    Skip,
+}
+
 /// Reads the file at `path` as the role `T`. Relative paths in it are resolved against its
 /// directory.
 pub fn load<T: Role>(path: &Path) -> Result<T, Violations> {
@@ -39,7 +48,8 @@ pub fn parse<T: Role>(text: &str, path: &Path) -> Result<T, Violations> {
 pub(crate) fn parse_role<T: Role>(text: &str, path: &Path) -> Result<T, Violations> {
     let file = path.display().to_string();
     let document = parse_document(&file, text)?;
-    let (role, _) = load_role(&file, path, &document).map_err(|errors| to_error(&file, errors))?;
+    let (role, _) = load_role(&file, path, &document, SiteFiles::Read)
+        .map_err(|errors| to_error(&file, errors))?;
     Ok(role)
 }
 
@@ -87,7 +97,7 @@ pub fn load_site(path: &Path) -> Result<SiteFile, Violations> {
 
 /// Like [`load_site`], for `text` instead of the file at `path`, which need not exist.
 pub fn parse_site(text: &str, path: &Path) -> Result<SiteFile, Violations> {
-    decode_site(text, path).map(|(file, _)| file)
+    decode_site(text, path, SiteFiles::Read).map(|(file, _)| file)
 }
 
 /// Like [`parse_site`], but also returns the site's warnings, with the keys and lines of `text`.
@@ -95,7 +105,16 @@ pub fn parse_site_with_warnings(
     text: &str,
     path: &Path,
 ) -> Result<(Site, Vec<Violation>), Violations> {
-    let (SiteFile { site, explicit_keys }, document) = decode_site(text, path)?;
+    check_site_text(text, path, SiteFiles::Read)
+}
+
+/// Like [`parse_site_with_warnings`], but may skip the `files` of the site.
+pub fn check_site_text(
+    text: &str,
+    path: &Path,
+    files: SiteFiles,
+) -> Result<(Site, Vec<Violation>), Violations> {
+    let (SiteFile { site, explicit_keys }, document) = decode_site(text, path, files)?;
     let file = path.display().to_string();
     let root = KeyPath::root(&file);
     let mut warnings = site.warnings(&root);
@@ -121,13 +140,17 @@ pub fn parse_site_with_warnings(
     Ok((site, warnings))
 }
 
-fn decode_site<'t>(text: &'t str, path: &Path) -> Result<(SiteFile, Document<'t>), Violations> {
+fn decode_site<'t>(
+    text: &'t str,
+    path: &Path,
+    files: SiteFiles,
+) -> Result<(SiteFile, Document<'t>), Violations> {
     let file = path.display().to_string();
     let mut document = parse_document(&file, text)?.rooted_at(SITE);
     let explicit_keys = document.root().keys().map(|key| key.get_ref().to_string()).collect();
     document.add_site_defaults(false);
-    let (site, _) =
-        decode_role::<Site>(&file, path, &document).map_err(|errors| to_error(&file, errors))?;
+    let (site, _) = decode_role::<Site>(&file, path, &document, files)
+        .map_err(|errors| to_error(&file, errors))?;
     Ok((SiteFile { site, explicit_keys }, document))
 }
 
@@ -164,26 +187,33 @@ pub fn load_any(path: &Path) -> Result<AnyRole, Violations> {
 
 /// Like [`load_any`], but also returns which file each part comes from, so that the caller's own
 /// checks can report the right file.
-pub fn load_any_with_sources(path: &Path) -> Result<(AnyRole, Sources), Violations> {
-    detect_role(&read_text(path)?, path)
+pub fn load_any_with_sources(
+    path: &Path,
+    files: SiteFiles,
+) -> Result<(AnyRole, Sources), Violations> {
+    detect_role(&read_text(path)?, path, files)
 }
 
 /// Like [`load_any`], for `text` instead of the file at `path`, which need not exist.
 pub fn parse_any(text: &str, path: &Path) -> Result<AnyRole, Violations> {
-    detect_role(text, path).map(|(role, _)| role)
+    detect_role(text, path, SiteFiles::Read).map(|(role, _)| role)
 }
 
-fn detect_role(text: &str, path: &Path) -> Result<(AnyRole, Sources), Violations> {
+fn detect_role(
+    text: &str,
+    path: &Path,
+    files: SiteFiles,
+) -> Result<(AnyRole, Sources), Violations> {
     let file = path.display().to_string();
     let document = parse_document(&file, text)?;
     let results = [
-        load_role(&file, path, &document)
+        load_role(&file, path, &document, files)
             .map(|(role, sources)| (AnyRole::Edge(Box::new(role)), sources)),
-        load_role(&file, path, &document)
+        load_role(&file, path, &document, files)
             .map(|(role, sources)| (AnyRole::Origin(Box::new(role)), sources)),
-        load_role(&file, path, &document)
+        load_role(&file, path, &document, files)
             .map(|(role, sources)| (AnyRole::Control(Box::new(role)), sources)),
-        load_role(&file, path, &document)
+        load_role(&file, path, &document, files)
             .map(|(role, sources)| (AnyRole::Front(Box::new(role)), sources)),
     ];
     let mut best: Option<Vec<Violation>> = None;
@@ -214,9 +244,10 @@ fn load_role<T: Role>(
     file: &str,
     path: &Path,
     document: &Document<'_>,
+    files: SiteFiles,
 ) -> Result<(T, Sources), Vec<Violation>> {
     if T::INCLUDABLE.is_empty() || !document.root().contains_key(INCLUDE) {
-        return decode_role(file, path, document);
+        return decode_role(file, path, document, files);
     }
     let included = read_included(path, document)?;
     let mut merged = document.clone();
@@ -229,7 +260,7 @@ fn load_role<T: Role>(
         errors.extend(violations.into_iter().map(Violation::mark_included));
     }
     // If an included file is invalid, the checks would report every reference to its entries.
-    if errors.is_empty() { decode_role(file, path, &merged) } else { Err(errors) }
+    if errors.is_empty() { decode_role(file, path, &merged, files) } else { Err(errors) }
 }
 
 /// Decodes and checks a merged document. Violations are sorted by file and line.
@@ -237,6 +268,7 @@ fn decode_role<T: Role>(
     file: &str,
     path: &Path,
     document: &Document<'_>,
+    files: SiteFiles,
 ) -> Result<(T, Sources), Vec<Violation>> {
     let mut decoded = decode::<T>(file, document, MAX_VIOLATIONS);
     let mut violations = Vec::new();
@@ -256,7 +288,12 @@ fn decode_role<T: Role>(
                 role.resolve_element(array, index, dir);
             }
             role.resolve(path.parent().unwrap_or(Path::new("")));
-            role.read_files(&KeyPath::root(file), &mut errors);
+            if files == SiteFiles::Read {
+                role.read_files(&KeyPath::root(file), &mut errors);
+            }
+            if errors.is_empty() {
+                role.expand_presets(&KeyPath::root(file), &mut errors);
+            }
             if errors.is_empty() {
                 return Ok((role, sources.clone()));
             }

@@ -36,6 +36,9 @@ pub trait Role: DeserializeOwned + Serialize {
     /// Replaces paths of files that belong to the configuration by their content. Called after [`Self::resolve`].
     fn read_files(&mut self, _at: &KeyPath<'_>, _errors: &mut Vec<Violation>) {}
 
+    /// Expands the presets of sites. Called last.
+    fn expand_presets(&mut self, _at: &KeyPath<'_>, _errors: &mut Vec<Violation>) {}
+
     /// Keys below [`Self::RELOADABLE`] that need a restart with this configuration.
     fn restart_keys(&self) -> Vec<String> {
         Vec::new()

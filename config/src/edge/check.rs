@@ -153,6 +153,12 @@ impl Role for Edge {
         }
     }
 
+    fn expand_presets(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        for (index, site) in self.site.iter_mut().enumerate() {
+            site.expand_preset(&at.key("site").index(index), errors);
+        }
+    }
+
     fn resolve_element(&mut self, array: &str, index: usize, dir: &Path) {
         match array {
             "site" => {

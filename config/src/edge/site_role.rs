@@ -98,9 +98,10 @@ impl Role for Site {
                 None => {}
             }
         }
-        if errors.is_empty() {
-            self.expand_preset(at, errors);
-        }
+    }
+
+    fn expand_presets(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        self.expand_preset(at, errors);
     }
 }
 

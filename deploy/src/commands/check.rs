@@ -11,7 +11,7 @@ use meridian_config::edge::Site;
 use meridian_config::edge::functions::Functions;
 use meridian_config::file::read_text;
 use meridian_config::load::{
-    AnyRole, is_site, load_any, load_any_with_sources, parse_site_with_warnings,
+    AnyRole, SiteFiles, check_site_text, is_site, load_any, load_any_with_sources,
 };
 use meridian_config::sources::Sources;
 use meridian_config::tls::CertificateFiles;
@@ -77,7 +77,8 @@ pub(crate) fn run_check(args: &CheckArgs) -> Result<(), CommandError> {
     if args.ready {
         return args.files.iter().try_for_each(|file| check_ready(file));
     }
-    let checked = check_files(&args.files, !args.skip_files);
+    let referenced = if args.skip_files { SiteFiles::Skip } else { SiteFiles::Read };
+    let checked = check_files(&args.files, referenced);
     write_result(&checked, Format::from_flag(args.json), format_report)?;
     let files = checked.files.iter().filter(|file| file.role.is_none()).count();
     if checked.ok {
@@ -103,8 +104,8 @@ fn check_ready(file: &Path) -> Result<(), CommandError> {
     Err(CommandError::Failed(format!("{} is not ready: {status}: {detail}", file.display())))
 }
 
-/// With `read_referenced`, also reads the files that the configurations refer to.
-fn check_files(paths: &[PathBuf], read_referenced: bool) -> CheckReport {
+/// `referenced` applies to all files that the configurations refer to.
+fn check_files(paths: &[PathBuf], referenced: SiteFiles) -> CheckReport {
     let mut files = Vec::new();
     let mut violations = Vec::new();
     let mut warnings = Vec::new();
@@ -112,21 +113,23 @@ fn check_files(paths: &[PathBuf], read_referenced: bool) -> CheckReport {
     for path in paths {
         let mut file = CheckedFile { file: path.clone(), ..CheckedFile::default() };
         let checked = if is_site(path) {
-            check_site_file(path, read_referenced).map(|(site, found)| {
+            check_site_file(path, referenced).map(|(site, found)| {
                 file.role = Some("site");
                 file.name = Some(site.name.to_string());
                 file.tables = describe_tables(&site);
-                file.secrets = describe_site_secrets(&site);
+                if referenced == SiteFiles::Read {
+                    file.secrets = describe_site_secrets(&site);
+                }
                 found
             })
         } else {
-            check_node_file(path, read_referenced).map(|(node, found)| {
+            check_node_file(path, referenced).map(|(node, found)| {
                 file.role = Some(node.role());
                 file.name = Some(name_node(&node));
                 if let AnyRole::Edge(edge) = &node {
                     file.tables = edge.site.iter().flat_map(describe_tables).collect();
                 }
-                if read_referenced {
+                if referenced == SiteFiles::Read {
                     file.secrets = describe_node_secrets(&node);
                 }
                 valid.push((path.display().to_string(), node));
@@ -159,11 +162,11 @@ fn describe_tables(site: &Site) -> Vec<String> {
 /// Returns the site in the file at `path`, and its warnings.
 fn check_site_file(
     path: &Path,
-    read_referenced: bool,
+    referenced: SiteFiles,
 ) -> Result<(Site, Vec<Violation>), Violations> {
-    let (site, warnings) = parse_site_with_warnings(&read_text(path)?, path)?;
+    let (site, warnings) = check_site_text(&read_text(path)?, path, referenced)?;
     let file = path.display().to_string();
-    let functions = read_referenced.then(Functions::default);
+    let functions = (referenced == SiteFiles::Read).then(Functions::default);
     Violations::check_empty(check_site(&site, functions.as_ref(), &KeyPath::root(&file)))?;
     Ok((site, warnings))
 }
@@ -171,17 +174,17 @@ fn check_site_file(
 /// Returns the node in the file at `path`, and its warnings.
 fn check_node_file(
     path: &Path,
-    read_referenced: bool,
+    referenced: SiteFiles,
 ) -> Result<(AnyRole, Vec<Violation>), Violations> {
-    let (role, sources) = load_any_with_sources(path)?;
+    let (role, sources) = load_any_with_sources(path, referenced)?;
     let file = path.display().to_string();
-    if read_referenced {
+    if referenced == SiteFiles::Read {
         check_certificates(path, &role, &sources)?;
         check_start(&file, &role)?;
     }
     if let AnyRole::Edge(edge) = &role {
         let at = KeyPath::root(&file).key("site");
-        let functions = read_referenced.then_some(&edge.functions);
+        let functions = (referenced == SiteFiles::Read).then_some(&edge.functions);
         let sites = edge.site.iter().enumerate();
         let found = sites.flat_map(|(index, site)| check_site(site, functions, &at.index(index)));
         Violations::check_empty(found.map(|violation| sources.relocate(violation)).collect())?;
@@ -296,7 +299,7 @@ mod tests {
     use meridian_control_node::sys;
     use meridian_control_tls::authority::{Authority, Scope};
 
-    use super::{check_files, format_report};
+    use super::{SiteFiles, check_files, format_report};
 
     const ORIGIN: &str = "name = \"origin-1\"\nregion = \"fra\"\nlisten = \"127.0.0.1:8083\"\n\
                           admin = \"127.0.0.1:8084\"\n[content]\nsample = true\n";
@@ -313,14 +316,14 @@ mod tests {
         let twice = file("twice.toml", ORIGIN);
         let bad = file("bad.toml", &ORIGIN.replace("8083", "99999").replace("region", "regoin"));
 
-        let alone = check_files(std::slice::from_ref(&good), true);
+        let alone = check_files(std::slice::from_ref(&good), SiteFiles::Read);
         assert!(
             alone.ok && format_report(&alone).ends_with("good.toml: ok (origin origin-1)"),
             "{}",
             format_report(&alone)
         );
 
-        let all = check_files(&[good, twice, bad], true);
+        let all = check_files(&[good, twice, bad], SiteFiles::Read);
         assert!(!all.ok);
         let rules: Vec<&str> = all.violations.iter().map(|found| found.text.as_str()).collect();
         assert!(rules.iter().any(|rule| rule.contains("regoin")), "{rules:?}");
@@ -348,7 +351,7 @@ mod tests {
             fs::write(&key, identity.key).unwrap();
             fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
         }
-        let checked = check_files(&[edge], true);
+        let checked = check_files(&[edge], SiteFiles::Read);
         let found: Vec<&str> = checked.violations.iter().map(|one| one.rule.as_str()).collect();
         assert!(found[0].contains("cannot read") && found[0].contains("missing.pem"), "{found:?}");
         assert!(found[1].contains("old.pem: the certificate expired on"), "{found:?}");
@@ -370,8 +373,10 @@ mod tests {
         fs::create_dir(dir.path().join("sites")).unwrap();
         fs::write(&edge, main).unwrap();
         fs::write(&included, site).unwrap();
-        for (reads_named, key) in [(false, "site[0].origins[1]"), (true, "certificate[0]")] {
-            let found = format_report(&check_files(std::slice::from_ref(&edge), reads_named));
+        for (referenced, key) in
+            [(SiteFiles::Skip, "site[0].origins[1]"), (SiteFiles::Read, "certificate[0]")]
+        {
+            let found = format_report(&check_files(std::slice::from_ref(&edge), referenced));
             assert!(found.contains(&format!("{}: {key}", included.display())), "{found}");
         }
     }
@@ -384,7 +389,7 @@ mod tests {
         let site = dir.path().join("site.toml");
         fs::write(&site, "origin = 'http://o'\nrule = [{ redirects_file = 'r.csv' }]").unwrap();
         fs::write(dir.path().join("r.csv"), table).unwrap();
-        let report = format_report(&check_files(&[site], true));
+        let report = format_report(&check_files(&[site], SiteFiles::Read));
         let summary = report.lines().last().unwrap();
         assert!(summary.contains("3 redirects") && page.contains(summary), "{report}");
     }
@@ -403,7 +408,7 @@ mod tests {
         for (name, content) in files {
             fs::write(dir.path().join(name), content).unwrap();
         }
-        let report = format_report(&check_files(&[site], true));
+        let report = format_report(&check_files(&[site], SiteFiles::Read));
         let endings = [
             "s3: an access key ID of 2 characters, a secret of 6, no session token",
             "client_certificates: 2 certificates",
@@ -416,7 +421,7 @@ mod tests {
 
     #[test]
     fn a_missing_file_is_a_violation() {
-        let checked = check_files(&["/no/such/file.toml".into()], true);
+        let checked = check_files(&["/no/such/file.toml".into()], SiteFiles::Read);
         assert!(
             format_report(&checked).contains("/no/such/file.toml: cannot be read"),
             "{}",
