@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use crate::environment::expand_variables;
-use crate::text::{TextError, read_text_file};
+use crate::parse_limits::check_parse_limits;
+use crate::text::read_text_file;
 use crate::units::ByteSize;
 use crate::violation::{KeyPath, Violations};
 
@@ -14,13 +15,9 @@ pub(crate) const MAX_SIZE: ByteSize = ByteSize::mib(32);
 /// Reads the text of a file.
 pub fn read_text(path: &Path) -> Result<String, Violations> {
     let file = path.display().to_string();
-    let text = read_text_file(path, MAX_SIZE.get()).map_err(|error| {
-        let rule = match error {
-            TextError::TooLong { .. } => format!("must be at most {MAX_SIZE}"),
-            error => error.to_string(),
-        };
-        Violations::from(KeyPath::root(&file).error(rule))
-    })?;
+    let invalid = |rule: String| Violations::from(KeyPath::root(&file).error(rule));
+    let text = read_text_file(path, MAX_SIZE.get()).map_err(|error| invalid(error.to_string()))?;
+    check_parse_limits(&text).map_err(invalid)?;
     expand_variables(&file, &text, |name| std::env::var(name).ok())
 }
 
@@ -35,8 +32,5 @@ pub(crate) fn read_limited_file(path: &Path, limit: ByteSize) -> Result<String, 
     if path.exists() && !path.is_file() {
         return Err(format!("{} is not a regular file", path.display()));
     }
-    read_text_file(path, limit.get()).map_err(|error| match error {
-        TextError::TooLong { .. } => format!("{}: must be at most {limit}", path.display()),
-        error => format!("{}: {error}", path.display()),
-    })
+    read_text_file(path, limit.get()).map_err(|error| format!("{}: {error}", path.display()))
 }

@@ -2,7 +2,7 @@
 //!
 //! - [`load`]: reads a file as a checked role; [`violation`]: errors
 //! - [`mod@file`]: the text of a file; [`include`](mod@include): the files that it includes; [`sources`]: which file
-//!   a part comes from; [`diff`]: compares two files
+//!   a part comes from; [`diff`]: compares two files; [`parse_limits`]: what is too large to parse
 //! - [`cluster_check`]: rules for the files of several nodes
 //! - [`reload`]: what a changed file changes in a running node
 //! - [`old_names`]: the old names of keys; [`renamed`]: converts between old and new
@@ -41,6 +41,7 @@ pub mod file;
 pub mod include;
 pub mod load;
 pub mod old_names;
+pub mod parse_limits;
 pub mod reload;
 pub mod renamed;
 pub mod sources;

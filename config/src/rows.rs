@@ -154,6 +154,9 @@ fn find_closing_quote(text: &str) -> Option<usize> {
     }
 }
 
+/// Max rows above the data. A file of another kind would otherwise be collected as titles.
+const MAX_HEAD_ROWS: usize = 1_000;
+
 /// An iterator over the rows of a text. It ends after an error.
 #[derive(Debug, Clone)]
 pub struct Rows<'t> {
@@ -182,7 +185,9 @@ impl Rows<'_> {
     pub fn take_head(&mut self, is_data: impl Fn(&Row) -> bool) -> Result<Vec<Row>, RowError> {
         let mut head = Vec::new();
         let mut ahead = self.clone();
-        while let Some(row) = ahead.next().transpose()?.filter(|row| !is_data(row)) {
+        while head.len() < MAX_HEAD_ROWS
+            && let Some(row) = ahead.next().transpose()?.filter(|row| !is_data(row))
+        {
             head.push(row);
             self.clone_from(&ahead);
         }

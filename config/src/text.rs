@@ -27,11 +27,16 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 
+use crate::units::ByteSize;
+
 /// The content of a file, in UTF-8.
 pub type Input<'a> = Box<dyn BufRead + Send + 'a>;
 
 /// The size of the read buffer.
 const BUFFER_SIZE: usize = 1 << 16;
+
+/// Max size of a byte order mark.
+const MAX_MARK_SIZE: u64 = 3;
 
 /// Max length of an XML declaration.
 const MAX_DECLARATION: usize = 256;
@@ -49,8 +54,14 @@ pub enum TextError {
     #[error("cannot be read: {0}")]
     Read(io::Error),
     /// The file exceeds the size limit.
-    #[error("must be at most {limit} bytes long")]
+    #[error("must be at most {}", ByteSize::bytes(*.limit))]
     TooLong {
+        /// The limit, in bytes.
+        limit: u64,
+    },
+    /// Memory has run out before the limit, as for a stream of unknown size.
+    #[error("is too large for the memory of this process; the limit is {}", ByteSize::bytes(*.limit))]
+    NoMemory {
         /// The limit, in bytes.
         limit: u64,
     },
@@ -83,7 +94,30 @@ pub enum TextError {
 /// # Errors
 /// If it is unreadable, too long or not text. The message does not include the file name.
 pub fn read_text_file(file: &Path, limit: u64) -> Result<String, TextError> {
-    read_all_text(File::open(file).map_err(TextError::Read)?, limit)
+    let file = File::open(file).map_err(TextError::Read)?;
+    let size = file.metadata().map_err(TextError::Read)?.len();
+    decode_text(file, size, limit)
+}
+
+/// Reads up to `limit` bytes. If `min_size`, such as the size of the file, is larger, reads nothing.
+/// Blocks.
+///
+/// # Errors
+/// If `input` is unreadable or too long.
+pub fn read_bytes(input: Input<'_>, min_size: u64, limit: u64) -> Result<Vec<u8>, TextError> {
+    if min_size > limit {
+        return Err(TextError::TooLong { limit });
+    }
+    // A buffer that grows would take up to twice the size.
+    let mut bytes = Vec::new();
+    let capacity = ByteSize::bytes(min_size + MAX_MARK_SIZE).to_usize();
+    bytes.try_reserve_exact(capacity).map_err(|_full| TextError::NoMemory { limit })?;
+    match input.take(limit.saturating_add(1)).read_to_end(&mut bytes) {
+        Err(error) if error.kind() == ErrorKind::OutOfMemory => Err(TextError::NoMemory { limit }),
+        Err(error) => Err(TextError::Read(error)),
+        Ok(size) if size as u64 > limit => Err(TextError::TooLong { limit }),
+        Ok(_) => Ok(bytes),
+    }
 }
 
 /// Reads all text from `reader`, up to `limit` bytes. Blocks.
@@ -91,12 +125,18 @@ pub fn read_text_file(file: &Path, limit: u64) -> Result<String, TextError> {
 /// # Errors
 /// If it is unreadable, too long or not text.
 pub fn read_all_text<'a>(reader: impl Read + Send + 'a, limit: u64) -> Result<String, TextError> {
+    decode_text(reader, 0, limit)
+}
+
+/// `size` is that of the file, or 0 if it is unknown.
+fn decode_text<'a>(
+    reader: impl Read + Send + 'a,
+    size: u64,
+    limit: u64,
+) -> Result<String, TextError> {
     let (input, encoding) = decode_stream(reader).map_err(TextError::Read)?;
-    let mut bytes = Vec::new();
-    input.take(limit.saturating_add(1)).read_to_end(&mut bytes).map_err(TextError::Read)?;
-    if u64::try_from(bytes.len()).is_ok_and(|length| length > limit) {
-        return Err(TextError::TooLong { limit });
-    }
+    let size = size.saturating_sub(MAX_MARK_SIZE);
+    let bytes = read_bytes(input, if encoding == UTF_8 { size } else { size / 2 }, limit)?;
     if ARCHIVES.iter().any(|start| bytes.starts_with(start)) {
         return Err(TextError::Archive);
     }
@@ -366,7 +406,7 @@ mod tests {
                 b"PK\x03\x04\x14",
                 "is a spreadsheet or an archive: export it as text or CSV, in UTF-8",
             ),
-            (&[b'a'; 33], "must be at most 32 bytes long"),
+            (&[b'a'; 33], "must be at most 32B"),
         ];
         for (bytes, want) in rows {
             assert_eq!(read_all_text(bytes, 32).unwrap_err().to_string(), want);

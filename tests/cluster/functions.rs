@@ -233,7 +233,7 @@ async fn large_code_is_deployed_in_parts_and_removed_with_them() {
             let file = save(home.path(), "a.js", &make_large(text, 100_000, size));
             run(cluster, &["deploy", "default", file.to_str().unwrap(), "--timeout", "1m"]).await
         };
-        assert!(deploy(&cluster, "", (5 << 20) + 1).await.stderr.contains("at most 5242880 bytes"));
+        assert!(deploy(&cluster, "", (5 << 20) + 1).await.stderr.contains("at most 5MiB"));
         for (text, size) in [("one", 5 << 20), ("two", 200_000)] {
             let ended = deploy(&cluster, text, size).await;
             assert_eq!(fra.get("/").await.text(), text, "{ended:?}");

@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::BufRead;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use maxminddb::PathElement::Key;
 use maxminddb::{LookupResult, PathElement, Reader, WithinOptions, path};
 use meridian_config::countries::country_location;
 use meridian_config::shared::Location;
-use meridian_config::text::decompress;
+use meridian_config::text::{Input, decompress, read_bytes};
 use meridian_control_node::error::NodeError;
 
 /// Max file size; the largest commercial databases are a quarter of this.
@@ -35,15 +35,14 @@ const COUNTRY_PATHS: [&[PathElement<'_>]; 4] = [
     &[Key("country")],
 ];
 
+fn open_database_file(file: &Path) -> Result<Input<'static>, String> {
+    File::open(file).and_then(decompress).map_err(|error| error.to_string())
+}
+
 fn read_database_file(file: &Path) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::new();
-    File::open(file)
-        .and_then(decompress)
-        .and_then(|input| input.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes))
-        .map_err(|error: io::Error| error.to_string())?;
-    if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_FILE_SIZE) {
-        return Err(format!("must have at most {MAX_FILE_SIZE} bytes"));
-    }
+    let size = file.metadata().map_err(|error| error.to_string())?.len();
+    let bytes = read_bytes(open_database_file(file)?, size, MAX_FILE_SIZE)
+        .map_err(|error| error.to_string())?;
     let (offset, magic) = TAR_MAGIC;
     if bytes.get(offset..).is_some_and(|rest| rest.starts_with(magic)) {
         return Err("is an archive: unpack it, and name the .mmdb file in it".to_owned());
@@ -74,6 +73,10 @@ impl GeoDatabase {
     /// # Errors
     /// If it is unreadable or damaged, or has no countries.
     pub fn read_countries(file: &Path) -> Result<Option<Self>, String> {
+        // A database starts with small binary numbers. Text has its own, lower size limit.
+        if open_database_file(file)?.fill_buf().is_ok_and(|start| !start.contains(&0)) {
+            return Ok(None);
+        }
         let bytes = read_database_file(file)?;
         let mut end = bytes.windows(METADATA_MARKER.len()).rev().take(MAX_METADATA_SIZE);
         if !end.any(|window| window == METADATA_MARKER) {

@@ -11,6 +11,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use http::StatusCode;
+use meridian_config::parse_limits::check_parse_limits;
 use meridian_config::text::{read_all_text, read_text_file, typography_hint};
 use meridian_config::violation::describe_toml_error;
 use meridian_control_tls::redacted_sites::{is_redacted, restore};
@@ -298,6 +299,7 @@ fn read_value(value: &str, input: impl Read + Send) -> Result<Value, CommandErro
     if value == "-" {
         let text = read_all_text(input, MAX_FILE_SIZE);
         let text = text.map_err(|error| invalid("standard input", error.to_string()))?;
+        check_parse_limits(&text).map_err(|rule| invalid("standard input", rule))?;
         return json("standard input", &text);
     }
     let Some(file) = value.strip_prefix('@') else {
@@ -309,6 +311,7 @@ fn read_value(value: &str, input: impl Read + Send) -> Result<Value, CommandErro
     };
     let text = read_text_file(Path::new(file), MAX_FILE_SIZE)
         .map_err(|error| invalid(file, error.to_string()))?;
+    check_parse_limits(&text).map_err(|rule| invalid(file, rule))?;
     if Path::new(file).extension().is_some_and(|end| end.eq_ignore_ascii_case("toml")) {
         return toml::from_str(&text)
             .map_err(|error| invalid(file, describe_toml_error(&text, &error)));

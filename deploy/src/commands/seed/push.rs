@@ -5,16 +5,18 @@
 //!   had at the start.
 //! - It succeeds only if every edge has every file, verified by hash.
 
+use std::fs::File;
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use std::{fs, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use indicatif::ProgressBar;
+use meridian_config::text::{TextError, read_bytes};
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::edge_admin::StoreView;
 use meridian_control_wire::seed::{SeedFailure, SeedProgress, Timestamp};
@@ -64,6 +66,8 @@ struct PushTarget {
     edge: EdgeAddress,
     admin: Client,
     cursor: Option<HeaderValue>,
+    /// The size of its cache in memory, which no file can exceed.
+    capacity: u64,
 }
 
 /// Files by path, and the index of the next one to upload.
@@ -86,7 +90,12 @@ pub(super) async fn push_dir(
         let admin = target.edge_operator(&edge)?;
         let store: StoreView = with_retries(async || admin.get("/v1/store").await).await?;
         let cursor = store.cursor.and_then(|cursor| HeaderValue::from_str(cursor.as_str()).ok());
-        receivers.push(PushTarget { edge, admin: admin.with_timeout(UPLOAD_TIMEOUT), cursor });
+        receivers.push(PushTarget {
+            edge,
+            admin: admin.with_timeout(UPLOAD_TIMEOUT),
+            cursor,
+            capacity: store.capacity,
+        });
     }
     // Read the files after the purge cursors, so that no purge in between is missed.
     let files = SiteDir::read(dir)?.files.into_iter().map(|(path, (file, _))| (path, file));
@@ -163,17 +172,25 @@ fn url_for(path: &str) -> &str {
     path.strip_suffix("index.html").filter(|dir| dir.ends_with('/')).unwrap_or(path)
 }
 
+fn read_file(path: &Path, limit: u64) -> Result<Vec<u8>, TextError> {
+    let file = File::open(path).map_err(TextError::Read)?;
+    let size = file.metadata().map_err(TextError::Read)?.len();
+    read_bytes(Box::new(BufReader::new(file)), size, limit)
+}
+
 async fn upload_file(
     to: &PushTarget,
     path: &str,
     file: &Path,
     options: PushOptions,
 ) -> Result<u64, CommandError> {
-    let unreadable =
-        |error| CommandError::Failed(format!("cannot read {}: {error}", file.display()));
     let read = file.to_owned();
-    let read = spawn_blocking(move || fs::read(read)).await;
-    let body = read.map_err(io::Error::other).flatten().map_err(unreadable)?;
+    let capacity = to.capacity;
+    let read = spawn_blocking(move || read_file(&read, capacity)).await;
+    let body = read.map_err(|error| TextError::Read(error.into())).flatten().map_err(|error| {
+        let key = if matches!(error, TextError::Read(_)) { "" } else { " (cache.capacity)" };
+        CommandError::Failed(format!("{} {error}{key}", file.display()))
+    })?;
     let content_type = content_type(path, &CharsetDetector::from_bytes(&body));
     let size = body.len() as u64;
     let body = bytes::Bytes::from(body);

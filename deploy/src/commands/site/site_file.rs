@@ -12,6 +12,7 @@ use meridian_config::edge::site_file::SiteFile;
 use meridian_config::edge::site_json::{format_site_file, site_from_json, without_defaults};
 use meridian_config::file::read_text;
 use meridian_config::load::parse_site;
+use meridian_config::parse_limits::check_parse_limits;
 use meridian_config::text::read_text_file;
 use meridian_config::units::SiteName;
 use meridian_config::violation::KeyPath;
@@ -103,7 +104,10 @@ pub(super) fn read_site(name: &SiteName, path: &Path) -> Result<LoadedSite, Comm
     let invalid = |rule: String| CommandError::Usage(format!("{file}: {rule}"));
     let is_json_file = path.extension().is_some_and(|end| end.eq_ignore_ascii_case("json"));
     let text = if is_json_file {
-        read_text_file(path, MAX_FILE_SIZE).map_err(|error| invalid(error.to_string()))?
+        let text =
+            read_text_file(path, MAX_FILE_SIZE).map_err(|error| invalid(error.to_string()))?;
+        check_parse_limits(&text).map_err(invalid)?;
+        text
     } else {
         read_text(path)?
     };
