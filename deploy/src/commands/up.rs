@@ -437,6 +437,9 @@ impl Supervisor {
             let advisor = Advisor::new(server, topology.options, site, topology.dir.path());
             tasks.spawn(advisor.print_advice());
         }
+        for warning in build_hint::list_unapplied_files(topology.options) {
+            report::print_event("up", &warning);
+        }
         if let Some(hint) = build_hint::suggest_try_files(topology.options) {
             hint.lines().for_each(|line| report::print_event("up", line));
         }

@@ -37,6 +37,9 @@ async fn the_spa_preset_serves_an_app_from_its_directory() {
             let reply = edge.get(path).await;
             assert_eq!((reply.status.as_u16(), reply.text()), (200, APP), "{path}");
         }
+        for path in ["/users/a%2Fb", "/users/a%5Cb", "/users/a%0Ab", "/sale/100%"] {
+            assert_eq!(edge.get(path).await.text(), APP, "no file can have the path {path}");
+        }
         assert_eq!(edge.get("/en").await.text(), "/en.html");
         for path in ["/assets/old", "/main.js", "/a.PNG", "/api", "/api/me", "/.well-known/a"] {
             assert_eq!(edge.get(path).await.status, 404, "{path}");
@@ -59,14 +62,20 @@ async fn the_spa_preset_serves_an_app_from_its_directory() {
 }
 
 #[tokio::test]
-async fn up_suggests_try_files() {
+async fn up_suggests_try_files_and_names_the_files_of_netlify() {
     for (index, want) in
         [(APP, "--preset spa"), ("home", "try_files = [\"$path\", \"$path.html\"]")]
     {
         let (_home, dist) = create_build(index);
+        for name in ["_redirects", "_headers"] {
+            fs::write(format!("{dist}/{name}"), "").unwrap();
+        }
         let cluster = Cluster::start(&[&dist]).await;
         let has_hint = async || cluster.up().stderr().contains(want).then_some(());
         eventually(want, WAIT_TIMEOUT, has_hint).await;
+        for name in ["dist/_redirects", "dist/_headers"] {
+            assert_eq!(cluster.up().stderr().matches(name).count(), 1, "{name}");
+        }
     }
 }
 

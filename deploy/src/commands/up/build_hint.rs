@@ -1,4 +1,5 @@
-//! Recognises a build directory whose pages need `try_files`, and suggests the setting.
+//! Recognises a build directory whose pages need `try_files`, or that was made for another host,
+//! and suggests the setting.
 
 use std::fs::File;
 use std::io::Read;
@@ -12,6 +13,29 @@ pub(super) const APP_PATTERNS: &[&str] =
 
 /// How much of `index.html` is searched.
 const MAX_PAGE_SIZE: u64 = 256 << 10;
+
+/// The files that configure Netlify and Cloudflare Pages, and what replaces each.
+const NETLIFY_FILES: [(&str, &str); 2] = [
+    ("_redirects", "redirects_file or rules: see `meridian help redirects`"),
+    ("_headers", "rules with response_set: see `meridian help headers`"),
+];
+
+/// A warning for each such file in the site's directories. Blocks.
+pub(super) fn list_unapplied_files(options: &Options) -> Vec<String> {
+    let origins = options.site_file.iter().flat_map(|file| file.loaded.site.list_direct_origins());
+    let mut roots: Vec<&Path> = origins.filter_map(|origin| origin.as_directory()).collect();
+    if let SiteSource::Dir(root) = &options.site {
+        roots.push(root);
+    }
+    let warnings = NETLIFY_FILES.into_iter().filter_map(|(name, remedy)| {
+        let file = roots.iter().map(|root| root.join(name)).find(|file| file.is_file())?;
+        Some(format!(
+            "warning: {} is served as a file, and not applied. Use {remedy}",
+            file.display()
+        ))
+    });
+    warnings.collect()
+}
 
 /// `None` also if the site already handles missing files. Blocks.
 pub(super) fn suggest_try_files(options: &Options) -> Option<String> {
