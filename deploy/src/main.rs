@@ -80,7 +80,13 @@ fn parse_with_help() -> Result<Cli, CommandError> {
     if let Some(suggestion) = cli::help::suggest_command(&arguments) {
         return Err(CommandError::Usage(suggestion));
     }
-    let matches = command.get_matches_from(arguments);
+    let matches = command.try_get_matches_from(arguments).unwrap_or_else(|error| {
+        if !error.use_stderr() {
+            error.exit();
+        }
+        print_notice(error.to_string().trim_end()); // it quotes arguments
+        std::process::exit(error.exit_code())
+    });
     Ok(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
 }
 

@@ -1,7 +1,11 @@
 //! Output: results go to standard output, everything else to standard error.
+//!
+//! # Invariants
+//! - Any text may quote a file, a client or a server, so all of it passes [`escape_except`] on its way
+//!   to a terminal. JSON keeps its value.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
 use serde::Serialize;
@@ -42,6 +46,22 @@ pub(crate) fn write_result<T: Serialize>(
 
 /// Prints `text`, with a newline at its end.
 pub(crate) fn write_text(text: &str) -> Result<(), CommandError> {
+    write_unescaped(&escape_lines(text))
+}
+
+/// Like [`write_text`], for the content of a file: only a terminal gets it escaped.
+pub(crate) fn write_content(text: &str) -> Result<(), CommandError> {
+    if io::stdout().is_terminal() { write_text(text) } else { write_unescaped(text) }
+}
+
+/// Like [`write_text`], but clears a terminal first.
+pub(crate) fn write_screen(text: &str) -> Result<(), CommandError> {
+    let clear = if io::stdout().is_terminal() { "\x1b[H\x1b[J" } else { "" };
+    write_unescaped(&format!("{clear}{}", escape_lines(text)))
+}
+
+/// Only for the program's own text, such as the manual with its styles.
+pub(crate) fn write_unescaped(text: &str) -> Result<(), CommandError> {
     let mut out = io::stdout().lock();
     let end = if text.ends_with('\n') { "" } else { "\n" };
     write!(out, "{text}{end}").and_then(|()| out.flush()).map_err(CommandError::Output)
@@ -55,9 +75,7 @@ pub(crate) fn write_file(file: &Path, page: &str) -> Result<(), CommandError> {
 
 /// Prints a message to standard error. Ignores errors: there is no other place to report them.
 pub(crate) fn print_notice(text: &str) {
-    // Messages quote files and servers.
-    let text = escape_except(&text.replace("\r\n", "\n"), &['\n', '\t']);
-    writeln!(io::stderr().lock(), "{text}").ok();
+    writeln!(io::stderr().lock(), "{}", escape_lines(text)).ok();
 }
 
 /// Warns that a debug build is not representative of Meridian's performance.
@@ -72,6 +90,15 @@ pub(crate) fn is_unsafe(character: char) -> bool {
     character.is_control()
         || matches!(character,
             '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+}
+
+fn escape_lines(text: &str) -> String {
+    escape_except(&text.replace("\r\n", "\n"), &['\n', '\t'])
+}
+
+/// `text` as one line of a log or a table, so that it cannot pose as another.
+pub(crate) fn escape_line(text: &str) -> String {
+    escape_except(&text.replace(['\r', '\n', '\t'], " "), &[])
 }
 
 /// `text` with unsafe characters other than `kept` written as in JSON: `\u001b`.

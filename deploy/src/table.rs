@@ -4,6 +4,8 @@ use std::fmt;
 
 use meridian_load::columns::{Align, align_columns};
 
+use crate::output::escape_line;
+
 /// Rows under a header; columns are two spaces apart.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Table {
@@ -31,7 +33,7 @@ impl Table {
 
     /// Adds a row; missing cells at its end are empty.
     pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().collect());
+        self.rows.push(cells.into_iter().map(|cell| escape_line(&cell)).collect());
     }
 
     /// The table after an empty line, or nothing if it has no rows.

@@ -28,6 +28,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
 use crate::numbers::round_durations;
+use crate::output::escape_line;
 
 /// Target of events that operators should see, whatever the level.
 pub(crate) const EVENT_TARGET: &str = "event";
@@ -133,8 +134,7 @@ where
         if ![ACCESS_TARGET, FUNCTION_TARGET].contains(&meta.target()) {
             line = round_durations(&line);
         }
-        let line = replace_node_ids(&line);
-        let line: String = line.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+        let line = escape_line(&replace_node_ids(&line));
         match (dim, line.split_at_checked(head)) {
             (true, Some((head, rest))) => writeln!(writer, "\u{1b}[2m{head}\u{1b}[0m{rest}"),
             _ => writeln!(writer, "{line}"),

@@ -10,7 +10,7 @@ use crate::cli::LogsArgs;
 use crate::cli::target::DEFAULT_DIR;
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
-use crate::output::{print_notice, write_text};
+use crate::output::{escape_line, print_notice, write_text};
 
 /// The log directory inside a cluster directory.
 const LOG_DIR: &str = "log";
@@ -144,7 +144,7 @@ fn merge_lines(logs: &[(String, String)], max: usize) -> String {
     let width = logs.iter().map(|(node, _)| node.len()).max().unwrap_or_default();
     let last = lines.iter().skip(lines.len().saturating_sub(max));
     last.map(|(_, node, line)| {
-        let line: String = line.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+        let line = escape_line(line);
         format!("{node:<width$}  {line}\n")
     })
     .collect()
@@ -210,7 +210,7 @@ mod tests {
         let want = [
             "front  2026-01-01T00:00:02Z b",
             "fra-1  2026-01-01T00:00:03Z c",
-            "fra-1    more [31m",
+            r"fra-1    more\u001b[31m",
             "front  2026-01-01T00:00:04Z d",
         ];
         assert_eq!(lines, want);

@@ -24,7 +24,7 @@ use crate::commands::manual::page::{MANUAL, Manual, Page, strip_comments};
 use crate::commands::manual::search::{Match, search_manual};
 use crate::commands::manual::terminal::Terminal;
 use crate::error::CommandError;
-use crate::output::{Format, write_result};
+use crate::output::{Format, escape_line, write_result, write_unescaped};
 
 /// With more matching keys than this, only their names are printed.
 const MAX_FULL_KEYS: usize = 6;
@@ -50,9 +50,12 @@ struct Topic {
 
 /// Prints the help for the words on the command line.
 pub(crate) fn print_help(args: &HelpArgs) -> Result<(), CommandError> {
-    let help = look_up(MANUAL, &args.words.join(" "))?;
+    let help = look_up(MANUAL, &escape_line(&args.words.join(" ")))?;
     let terminal = Terminal::detect(MANUAL, list_commands());
-    write_result(&help, Format::from_flag(args.json), |help| render_help(help, &terminal))
+    if args.json {
+        return write_result(&help, Format::Json, |_| String::new());
+    }
+    write_unescaped(&render_help(&help, &terminal))
 }
 
 fn list_commands() -> Vec<String> {

@@ -7,7 +7,7 @@ use meridian_edge_access::basic_auth::hash;
 
 use crate::cli::access::PasswordArgs;
 use crate::error::CommandError;
-use crate::output::{print_notice, write_text};
+use crate::output::{print_notice, write_content};
 
 /// The max password length that edges accept.
 const MAX_PASSWORD_LEN: u64 = 512;
@@ -31,8 +31,8 @@ pub(crate) fn hash_password(args: &PasswordArgs) -> Result<(), CommandError> {
     let hash = hash::hash_password(password.as_bytes())
         .map_err(|error| CommandError::Failed(format!("cannot hash the password: {error}")))?;
     match &args.user {
-        Some(user) => write_text(&format!("{user}:{hash}")),
-        None => write_text(&hash),
+        Some(user) => write_content(&format!("{user}:{hash}")),
+        None => write_content(&hash),
     }
 }
 

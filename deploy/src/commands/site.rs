@@ -41,7 +41,7 @@ use crate::commands::site::preview::Preview;
 use crate::commands::site::site_file::{LoadedSite, export_site, format_key, read_site};
 use crate::error::CommandError;
 use crate::numbers::format_count;
-use crate::output::{Format, print_notice, write_result};
+use crate::output::{Format, print_notice, write_content, write_result};
 use crate::table::Table;
 use crate::target::Target;
 
@@ -215,7 +215,10 @@ async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
     }
     let site = expand_preset(&args.name, site);
     let text = export_site(&args.name, &site, &target)?;
-    write_result(&site, Format::from_flag(args.target.json), |_| text.trim_end().to_owned())
+    if args.target.json {
+        return write_result(&site, Format::Json, |_| String::new());
+    }
+    write_content(text.trim_end())
 }
 
 /// Expands the preset, because `config put` and the API store a site as written.

@@ -43,6 +43,20 @@ async fn up_serves_the_same_site_from_the_output_of_site_get() {
 }
 
 #[tokio::test]
+async fn site_get_keeps_invisible_characters_for_a_file() {
+    let cluster = Cluster::start(&SMALL).await;
+    let file = cluster.home().join("site.toml");
+    let body = "\"a\u{200c}b\""; // as in Persian
+    save(
+        &file,
+        &format!("origin = 'origin-1'\n[[rule]]\nrespond = {{ status = 200, body = '{body}' }}"),
+    );
+    cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
+    let site: toml::Table = cluster.run_ok(&["site", "get", "default"]).await.parse().unwrap();
+    assert_eq!(site["rule"][0]["respond"]["body"].as_str(), Some(body));
+}
+
+#[tokio::test]
 async fn a_site_file_never_gets_the_sample() {
     let folder = tempfile::tempdir().unwrap();
     fs::create_dir(folder.path().join("public")).unwrap();

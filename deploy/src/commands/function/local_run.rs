@@ -28,7 +28,7 @@ use crate::client::Client;
 use crate::commands::function::module::{Module, parse_env};
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};
-use crate::output::{print_notice, write_text};
+use crate::output::{print_notice, write_content, write_text};
 use crate::url_input;
 
 /// The base URL if the argument is only a path.
@@ -222,10 +222,10 @@ async fn print_reply(reply: FunctionResponse, host: &TestHost) -> Result<(), Com
         let end = chunk.iter().rposition(|byte| *byte == b'\n').map(|at| pending.len() + at + 1);
         pending.extend_from_slice(&chunk);
         if let Some(end) = end {
-            write_text(&String::from_utf8_lossy(pending.drain(..end).as_slice()))?;
+            write_content(&String::from_utf8_lossy(pending.drain(..end).as_slice()))?;
         }
     }
-    if pending.is_empty() { Ok(()) } else { write_text(&String::from_utf8_lossy(&pending)) }
+    if pending.is_empty() { Ok(()) } else { write_content(&String::from_utf8_lossy(&pending)) }
 }
 
 impl Host for TestHost {

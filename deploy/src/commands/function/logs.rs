@@ -11,7 +11,7 @@ use crate::cli::function::FunctionLogsArgs;
 use crate::client::{Client, encode_query};
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};
-use crate::output::{Format, print_notice, write_result, write_text};
+use crate::output::{Format, escape_line, print_notice, write_result, write_text};
 use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -103,11 +103,10 @@ async fn fetch_new_lines(sources: &mut [Source], site: &str) -> Vec<EdgeLine> {
     lines
 }
 
-/// Formats one entry as one line, replacing any control characters that the script has logged.
+/// Formats one entry as one line, escaping any control characters that the script has logged.
 fn format_line(line: &EdgeLine) -> String {
     let at = timestamp::format_millis(Duration::from_millis(line.line.at_unix_ms));
-    let message: String =
-        line.line.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    let message = escape_line(&line.line.text);
     format!("{at}  {}  {}  {message}\n", line.edge, line.line.version)
 }
 
@@ -123,6 +122,6 @@ mod tests {
             text: "a\nb\u{1b}[2J".to_owned(),
         };
         let text = format_line(&EdgeLine { edge: "fra-1".to_owned(), line });
-        assert_eq!(text, "1970-01-01T00:00:01.500Z  fra-1  ab  a b [2J\n");
+        assert_eq!(text, "1970-01-01T00:00:01.500Z  fra-1  ab  a b\\u001b[2J\n");
     }
 }

@@ -16,7 +16,7 @@ use crate::commands::config::site::{SITE_PREFIX, check_origins};
 use crate::commands::site::confirm::Confirmation;
 use crate::commands::site::history::explain_error;
 use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
+use crate::output::{Format, escape_line, print_notice, write_result};
 use crate::table::Table;
 use crate::target::Target;
 
@@ -145,7 +145,7 @@ fn format_summary(status: &RolloutStatus) -> String {
         RolloutState::RolledBack => format!("was rolled back in {position}"),
         RolloutState::Aborted => format!("was aborted in {position}"),
     };
-    format!("the rollout of {} {state}: {}", status.site, reason.replace(char::is_control, " "))
+    format!("the rollout of {} {state}: {}", status.site, escape_line(reason))
 }
 
 fn format_shares(counts: RolloutCounts) -> [String; 3] {

@@ -2,7 +2,6 @@
 //! the console.
 
 use std::collections::VecDeque;
-use std::io::{self, IsTerminal};
 
 use meridian_config::timestamp;
 use meridian_console::request_rates::RequestCounts;
@@ -16,7 +15,7 @@ use crate::client::load_cluster_ca;
 use crate::commands::console::running_source;
 use crate::commands::run::runtime;
 use crate::error::CommandError;
-use crate::output::write_text;
+use crate::output::{write_screen, write_text};
 use crate::table::Table;
 
 /// Max edges in the table. If there are more, unhealthy ones come first, then the busiest.
@@ -24,9 +23,6 @@ const MAX_EDGES: usize = 30;
 
 /// Max state changes on the screen.
 const MAX_CHANGES: usize = 8;
-
-/// Moves to the first line of the terminal, and clears the rest.
-const CLEAR: &str = "\x1b[H\x1b[J";
 
 /// A line of `--json`.
 #[derive(Serialize)]
@@ -41,7 +37,6 @@ pub(crate) fn watch_cluster(args: &TargetArgs) -> Result<(), CommandError> {
     let controls = args.control.as_slice();
     let describe = running_source(&args.dir, controls)?;
     let trusted = load_cluster_ca().map_err(CommandError::Usage)?;
-    let clear = if io::stdout().is_terminal() { CLEAR } else { "" };
     runtime(1)?.block_on(async {
         let mut watch = ClusterWatcher::new(describe, trusted);
         let mut changes = VecDeque::new();
@@ -57,7 +52,7 @@ pub(crate) fn watch_cluster(args: &TargetArgs) -> Result<(), CommandError> {
                 changes.push_front(format!("{time}  {} {} {}", change.what, change.of, change.to));
             }
             changes.truncate(MAX_CHANGES);
-            write_text(&format!("{clear}{}", format_screen(&time, &snapshot, &changes)))?;
+            write_screen(&format_screen(&time, &snapshot, &changes))?;
         }
     })
 }

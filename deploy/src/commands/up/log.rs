@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, BufReader};
 
+use crate::output::escape_line;
 use crate::telemetry::{FUNCTION_TARGET, LogLine};
 
 /// A larger log file is renamed to `NAME.log.1`.
@@ -149,8 +150,7 @@ fn is_breaker_step(text: &str) -> bool {
 }
 
 fn truncate_line(line: &str) -> String {
-    let mut shown: String =
-        line.chars().take(MAX_SHOWN_LEN).map(|c| if c.is_control() { ' ' } else { c }).collect();
+    let mut shown = escape_line(&line.chars().take(MAX_SHOWN_LEN).collect::<String>());
     if line.chars().nth(MAX_SHOWN_LEN).is_some() {
         shown.push('…');
     }

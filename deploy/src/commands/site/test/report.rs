@@ -25,7 +25,7 @@ pub(super) struct Failure {
     pub(super) explanation: Option<String>,
 }
 
-/// Replaces control characters, which XML cannot hold and terminals act on.
+/// Replaces control characters, which XML cannot hold.
 fn sanitize(text: &str) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', "\u{fffd}")
 }
@@ -52,7 +52,7 @@ impl Report {
                 })
                 .collect();
         lines.push(format!("{} passed, {} failed", self.tests.len() - self.failed, self.failed));
-        sanitize(&lines.join("\n"))
+        lines.join("\n")
     }
 
     pub(super) fn format_junit(&self) -> String {
