@@ -51,3 +51,4 @@ mod shield_owners;
 mod shutdown;
 mod site;
 mod slowloris;
+mod user_files;

@@ -1,0 +1,170 @@
+//! Files that users give to commands: logs and tables of other programs, and files that are absent,
+//! huge or full of control characters.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use meridian_tests::binary::meridian_binary;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::Process;
+use serde_json::Value;
+use tempfile::{TempDir, tempdir};
+
+const EDGE: &str = "name = 'e'\nregion = 'fra'\nlisten = '127.0.0.1:1'\nadmin = '127.0.0.1:2'\n";
+const SITE: &str = "origin = 'http://127.0.0.1:1'\n";
+
+fn save(home: &TempDir, name: &str, text: &str) -> String {
+    let file = home.path().join(name);
+    fs::write(&file, text).unwrap();
+    file.to_str().unwrap().to_owned()
+}
+
+async fn forecast(log: &str) -> Value {
+    let home = tempdir().unwrap();
+    let ended =
+        Process::run(&["load", "plan", &save(&home, "log", log), "--ttl", "1h", "--json"]).await;
+    assert!(ended.status.success(), "{log}: {ended:?}");
+    serde_json::from_str::<Value>(&ended.stdout).unwrap()["forecast"].take()
+}
+
+#[tokio::test]
+async fn a_plan_counts_a_page_once_in_every_http_version() {
+    let lines = ["/a HTTP/1.1", "https://shop.example/a HTTP/2.0"].map(|request| {
+        format!(
+            "10.0.0.1:5 [10/Oct/2000:20:55:36.000] web~ app/a 0/0/0/1/1 200 9 - - ---- 1/1/0/0/0 \
+             0/0 \"GET {request}\"\n"
+        )
+    });
+    assert_eq!(forecast(&lines.concat()).await["hit_ratio"], 0.5);
+}
+
+#[tokio::test]
+async fn a_plan_reads_the_urls_and_times_of_other_programs() {
+    let lines = [
+        r#"caddy  | {"ts":"DAYT20:00:00Z","request":{"method":"GET","uri":"/a"},"size":9}"#,
+        r#"{"timestamp":"DAYT20:00:00Z","request":"GET","url":"/a","bytes":9}"#,
+        "#Fields: date-local time-local cs-uri-stem sc-bytes\nDAY 20:00:00.000 /a 9",
+    ];
+    for line in lines {
+        // Each day has a miss and a hit.
+        let log = [10, 10, 11, 11].map(|day| line.replace("DAY", &format!("2000-10-{day}")));
+        assert_eq!(forecast(&log.join("\n")).await["hit_ratio"], 0.5, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn stale_is_a_hit_at_cloudflare_and_a_revalidation_at_an_edge() {
+    for (column, want) in [("CacheCacheStatus", 0.75), ("outcome", 0.5)] {
+        let log = format!("ts,url,{column}\n1,/a,miss\n2,/a,stream_hit\n3,/a,hit\n4,/a,stale");
+        assert_eq!(forecast(&log).await["logged_hit_ratio"], want, "{column}");
+    }
+}
+
+#[tokio::test]
+async fn a_geoip_table_may_have_the_country_first() {
+    let home = tempdir().unwrap();
+    let table = save(&home, "geo.csv", "country,network\nDE,192.0.2.0/25\nFR,192.0.2.128/25");
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page"));
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.geoip.file = Some(table.into());
+        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
+        let rule = "name = 'r'\nnetworks.deny_countries = ['DE']";
+        edge.site[0].rule.push(toml::from_str(rule).unwrap());
+    })
+    .await;
+    for (client, want) in [("192.0.2.1", 403), ("192.0.2.129", 200)] {
+        assert_eq!(edge.get_with("/", &[("x-forwarded-for", client)]).await.status, want);
+    }
+}
+
+#[tokio::test]
+async fn a_heading_does_not_hide_the_flags_of_bulk_redirects() {
+    let home = tempdir().unwrap();
+    let site = save(&home, "site.toml", &format!("{SITE}[[rule]]\nredirects_file = 'r.csv'"));
+    let row = "old.example/a,https://shop.example/b,301,FALSE,FALSE,FALSE,FALSE";
+    let rows =
+        [("from,to,status", 78, "line 2 has 7 columns"), ("", 0, "1 without the request's query")];
+    for (heading, code, want) in rows {
+        save(&home, "r.csv", &format!("{heading}\n{row}"));
+        let ended = Process::run(&["check", &site]).await;
+        assert!(ended.status.code() == Some(code) && ended.stdout.contains(want), "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn skip_files_opens_no_file_of_a_site() {
+    let home = tempdir().unwrap();
+    let tls = "tls.listen = '127.0.0.1:3'\ncertificate = [{ chain = 'c', key = 'k' }]";
+    let edge = save(&home, "edge.toml", &format!("{EDGE}{tls}\ninclude = ['site.toml']"));
+    let sites = [
+        &format!("{SITE}preset = 'wordpress'\n[[rule]]\nbasic_auth.htpasswd_file = 'absent'"),
+        &format!("{SITE}[[rule]]\nredirects_file = 'absent'"),
+        &format!("{SITE}client_certificates.roots = 'absent'"),
+        "origin = 's3://media'\ns3.key_file = 'absent'",
+        "origin = 'u'\n[[upstream]]\nname = 'u'\nurl = 's3://media'\ns3.key_file = 'absent'",
+        "origin = 'u'\n[[upstream]]\nname = 'u'\nurl = 'https://localhost'\ntls.roots = 'absent'",
+        "origin = './absent'",
+    ];
+    for text in sites {
+        for file in [&save(&home, "site.toml", text), &edge] {
+            let read = Process::run(&["check", file]).await;
+            assert!(!read.status.success() && read.stdout.contains("absent"), "{text}: {read:?}");
+            let skipped = Process::run(&["check", "--skip-files", file]).await;
+            assert!(skipped.status.success(), "{text}: {skipped:?}");
+            assert_eq!(skipped.stdout.lines().count(), 1, "{text}: {skipped:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn huge_files_name_their_limit_within_a_gibibyte() {
+    let home = tempdir().unwrap();
+    let create_sparse = |name: &str, start: &str| {
+        let path = save(&home, name, start);
+        File::options().write(true).open(&path).unwrap().set_len(3 << 30).unwrap();
+        path
+    };
+    let table = create_sparse("geo.csv", &"192.0.2.0/24,DE\n".repeat(10_000));
+    create_sparse("geo.mmdb", "");
+    let check = |name: &str, text: String| format!("check {}", save(&home, name, &text));
+    let rows = [
+        (check("a", SITE.to_owned() + &"[[rule]]\nttl='1s'\n".repeat(900_000)), "100000 tables"),
+        (check("b", format!("{SITE}hosts=[{}]", "'a',".repeat(4_000_000))), "2000000 keys"),
+        (check("c", format!("{EDGE}geoip.file = 'geo.csv'")), "256MiB"),
+        (check("d", format!("{EDGE}geoip.file = 'geo.mmdb'")), "1GiB"),
+        (format!("restore {table} --control http://127.0.0.1:1"), "1GiB"),
+    ];
+    let program = meridian_binary();
+    for (command, limit) in rows {
+        let script = format!("ulimit -v 1048576; exec \"$0\" {command} 2>&1");
+        let arguments = ["-c", &script, program.to_str().unwrap()];
+        let ended = Process::start_as(Path::new("sh"), home.path(), &arguments, &[]).wait().await;
+        assert!(ended.stdout.contains(&format!("at most {limit}")), "{command}: {ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn no_output_has_characters_that_a_terminal_acts_on() {
+    let home = tempdir().unwrap();
+    let text = "own\u{1b}[2J\u{9b}\u{202e}\r.";
+    let site = save(&home, text, SITE);
+    let log = save(&home, &format!("{text}log"), "/a\n");
+    let commands: [&[&str]; 6] = [
+        &["check", &site],
+        &["check", &site, "--json"],
+        &["load", "plan", &log, "--json"],
+        &["load", "--requests", text],
+        &["restore", text],
+        &[text],
+    ];
+    for command in commands {
+        let ended = Process::run(command).await;
+        let output = ended.stdout + &ended.stderr;
+        let is_safe = !output.contains(['\u{1b}', '\u{9b}', '\u{202e}', '\r']);
+        assert!(is_safe && output.contains("own"), "{command:?}: {output:?}");
+    }
+    let json = Process::run(&["check", &site, "--json"]).await.stdout;
+    assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["files"][0]["file"], site);
+}
