@@ -8,13 +8,13 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, BufRead, BufWriter};
+use std::io::{self, BufWriter};
 use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use meridian_config::text::decode_utf8;
+use meridian_config::text::{TextError, read_text_file};
 use meridian_origin_trace::part::ObjectSize;
 use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::Reader;
@@ -107,11 +107,16 @@ fn write_rows(file: &Path, objects: impl Iterator<Item = Object>) -> Result<(), 
 /// Reads a list of paths: one per line, without sizes. Skips empty lines and those that begin with
 /// `#`.
 pub fn read_paths(file: &Path) -> Result<Vec<ListedObject>, LoadError> {
-    let to_error = |source| LoadError::File { verb: "read", file: file.into(), source };
+    const MAX_SIZE: u64 = 256 << 20;
+    let text = read_text_file(file, MAX_SIZE).map_err(|error| {
+        let source = match error {
+            TextError::Read(source) => source,
+            other => io::Error::other(other),
+        };
+        LoadError::File { verb: "read", file: file.into(), source }
+    })?;
     let mut paths = Vec::new();
-    let text = File::open(file).and_then(decode_utf8).map_err(to_error)?;
     for (number, line) in (1..).zip(text.lines()) {
-        let line = line.map_err(to_error)?;
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;

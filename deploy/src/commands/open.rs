@@ -25,10 +25,10 @@ use crate::cluster::Cluster;
 use crate::commands::console;
 use crate::commands::open::links::{find_site_address, start_rehearsal};
 use crate::commands::run::runtime;
-use crate::commands::traffic::text::{escape_text, write_escaped};
+use crate::commands::traffic::text::escape_text;
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_text};
+use crate::output::{Format, print_notice, write_result, write_text};
 
 const NO_BROWSER: &str = "no browser could be started here: open the address in yours";
 
@@ -66,7 +66,7 @@ pub(crate) fn run_open(args: &OpenArgs) -> Result<(), CommandError> {
 /// no browser.
 fn open_rehearsal(page: &str, args: &OpenArgs) -> Result<(), CommandError> {
     let links = runtime(1)?.block_on(start_rehearsal(page, args))?;
-    write_escaped(&links, Format::from_flag(args.target.json), |links| escape_text(&links.url))?;
+    write_result(&links, Format::from_flag(args.target.json), |links| escape_text(&links.url))?;
     if args.target.json {
         return Ok(());
     }

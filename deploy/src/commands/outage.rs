@@ -26,11 +26,11 @@ use crate::commands::traffic::edges::{
     Deployment, describe_error, find_deployment, no_response_error, warn_of_edges,
 };
 use crate::commands::traffic::steps::{Goal, format_flags, format_steps};
-use crate::commands::traffic::text::{MAX_ADVICE, escape_text, write_escaped};
+use crate::commands::traffic::text::{MAX_ADVICE, escape_text};
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
-use crate::output::{Format, print_notice};
+use crate::output::{Format, print_notice, write_result};
 use crate::target::Target;
 
 /// Runtime threads. Several, because parsing the responses of the edges takes most of the time.
@@ -61,7 +61,7 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
     fixes.truncate(if args.details { usize::MAX } else { MAX_ADVICE });
     let steps = describe_edit(&report, &fixes, args, deployment.target.as_ref());
     let steps = runtime.block_on(steps).unwrap_or_default();
-    let written = write_escaped(&report, format, |it| format_report(it, &fixes, &steps, args));
+    let written = write_result(&report, format, |it| format_report(it, &fixes, &steps, args));
     // A closed pipe is treated as success, so it must not hide this check.
     let checks = [
         ("--min-pages", args.min_pages, &report.pages.regions, "pages"),

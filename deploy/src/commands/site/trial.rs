@@ -27,11 +27,11 @@ use crate::commands::site::site_file::LoadedSite;
 use crate::commands::traffic::edges::{
     Deployment, Edge, describe_error, find_deployment, run_calls, warn_of_edges,
 };
-use crate::commands::traffic::text::{escape_text, format_unstable, write_escaped};
+use crate::commands::traffic::text::{escape_text, format_unstable};
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
-use crate::output::{Format, print_notice};
+use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
 
 /// Pause between two polls.
@@ -126,7 +126,7 @@ pub(super) async fn try_site(args: &SiteTryArgs, loaded: LoadedSite) -> Result<(
     trial.stop().await;
     let outcome = trial.summarize(args.name.as_str());
     warn_of_edges(&outcome.unreachable);
-    write_escaped(&outcome, Format::from_flag(args.target.json), format_outcome)?;
+    write_result(&outcome, Format::from_flag(args.target.json), format_outcome)?;
     if site.rule.iter().any(|rule| rule.set_cookie == Some(SetCookie::Strip)) {
         print_notice(
             "warning: the requests of the trial had the cookies that the site sets now. If the file strips \

@@ -17,12 +17,12 @@ use crate::commands::traffic::edges::{
     Deployment, Edge, fetch_report, find_deployment, run_calls, warn_of_edges,
 };
 use crate::commands::traffic::steps::{Goal, format_steps};
-use crate::commands::traffic::text::{MAX_ADVICE, ReportText, format_unstable, write_escaped};
+use crate::commands::traffic::text::{MAX_ADVICE, ReportText, format_unstable};
 use crate::commands::up::outage::confirm_outage;
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::numbers::format_count;
-use crate::output::Format;
+use crate::output::{Format, write_result};
 use crate::target::Target;
 
 /// Max sites, parameters, cookies or headers in one sentence.
@@ -66,7 +66,7 @@ pub(super) async fn print_misses(args: &TrafficSource, details: bool) -> Result<
     text.end_paragraph();
     text.add_verbatim(&steps);
     add_causes(&mut text, &report, details);
-    write_escaped(&report, Format::from_flag(args.target.json), |_| text.finish())
+    write_result(&report, Format::from_flag(args.target.json), |_| text.finish())
 }
 
 async fn is_origin_failing(report: &Report, target: Option<&Target>) -> bool {

@@ -15,7 +15,7 @@ use crate::client::encode_query;
 use crate::commands::traffic::edges::{
     Edge, describe_error, fetch_report, find_edges, no_response_error, run_calls, warn_of_edges,
 };
-use crate::commands::traffic::text::{escape_json, escape_text};
+use crate::commands::traffic::text::escape_text;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_micros, format_size};
 use crate::output::{print_notice, write_text};
@@ -70,7 +70,7 @@ pub(super) async fn follow_requests(args: &TailArgs) -> Result<(), CommandError>
         warn_of_edges(&poll.problems);
         for line in &poll.lines {
             if args.source.target.json {
-                write_text(&escape_json(&json!(line).to_string()))?;
+                write_text(&json!(line).to_string())?;
             } else {
                 write_text(&format_line(line))?;
             }

@@ -1,10 +1,8 @@
 //! Output of text that clients and origins control, such as URLs and user agents.
 
 use meridian_control_wire::traffic::REPEATED_QUERY;
-use serde::Serialize;
 
-use crate::error::CommandError;
-use crate::output::{Format, escape_except, write_text};
+use crate::output::escape_except;
 
 const WIDTH: usize = 100;
 
@@ -90,27 +88,6 @@ pub(crate) fn format_unstable(url: &str, difference: &str) -> String {
     )
 }
 
-/// Escapes the unsafe characters in `json` without changing its value. `serde_json` only escapes
-/// characters below U+0020.
-pub(super) fn escape_json(json: &str) -> String {
-    json.split('\n').map(escape_text).collect::<Vec<_>>().join("\n")
-}
-
-/// Prints `result` as safe JSON, or as `text`, which must escape the values in it.
-pub(crate) fn write_escaped<T: Serialize>(
-    result: &T,
-    format: Format,
-    text: impl FnOnce(&T) -> String,
-) -> Result<(), CommandError> {
-    match format {
-        Format::Text => write_text(&text(result)),
-        Format::Json => {
-            let json = serde_json::to_string_pretty(result);
-            write_text(&escape_json(&json.map_err(|error| CommandError::Output(error.into()))?))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -122,7 +99,7 @@ mod tests {
         let text = "/<img>é\u{1b}[2J\r\n\u{7f}\u{9b}\u{202e}\u{2066}";
         assert_eq!(escape_text(text), r"/<img>é\u001b[2J\u000d\u000a\u007f\u009b\u202e\u2066");
         let value = json!({ "name": text, "after a backslash": "\\\u{9b}" });
-        let escaped = escape_json(&format!("{value:#}"));
+        let escaped = escape_except(&format!("{value:#}"), &['\n']);
         assert!(!escaped.replace('\n', "").contains(crate::output::is_unsafe), "{escaped:?}");
         assert_eq!(serde_json::from_str::<Value>(&escaped).unwrap(), value);
     }

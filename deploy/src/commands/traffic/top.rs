@@ -6,10 +6,10 @@ use serde_json::json;
 
 use crate::cli::traffic::TopArgs;
 use crate::commands::traffic::edges::{fetch_report, find_edges, warn_of_edges};
-use crate::commands::traffic::text::{escape_text, write_escaped};
+use crate::commands::traffic::text::escape_text;
 use crate::error::CommandError;
 use crate::numbers::{format_micros, format_size};
-use crate::output::Format;
+use crate::output::{Format, write_result};
 use crate::table::Table;
 
 /// Min rows to request from each edge, because a row of the merged list may rank lower at a single
@@ -30,7 +30,7 @@ pub(super) async fn print_top(args: &TopArgs) -> Result<(), CommandError> {
         "site": site, "by": list, "since": report.since, "edges": report.edges,
         "unreachable": report.unreachable, "rows": rows,
     });
-    write_escaped(&result, Format::from_flag(source.target.json), |_| format_rows(list, &rows))
+    write_result(&result, Format::from_flag(source.target.json), |_| format_rows(list, &rows))
 }
 
 fn format_rows(list: TopList, rows: &[TopRow]) -> String {
