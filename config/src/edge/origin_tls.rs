@@ -55,8 +55,9 @@ pub struct OriginTls {
     /// `NAME.key`. Only the edge's user may read the key.
     /// Example: `"to-origin"`
     pub identity: Option<PathBuf>,
-    /// Offers HTTP/2, so that one connection carries many requests. An origin without it selects
-    /// HTTP/1.1.
+    /// Offers HTTP/2 for all requests, not only for gRPC. That saves handshakes with a distant
+    /// origin, but if the origin closes a connection because of one request, others fail too. Set
+    /// it for an origin that speaks only HTTP/2.
     pub http2: bool,
     /// After a POST over HTTP/1.1, each core keeps an unused connection ready for a minute, so that
     /// the next one needs no handshake. Only for servers such as nginx and Node.js: in gunicorn or

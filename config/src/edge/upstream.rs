@@ -200,7 +200,7 @@ impl Upstream {
         self = self.with_endpoint();
         match self.url.as_ref().map(|url| url.transport) {
             Some(Transport::Https) => {
-                self.tls.get_or_insert_with(|| OriginTls { http2: true, ..OriginTls::default() });
+                self.tls.get_or_insert_default();
             }
             Some(Transport::H2c) => self.h2c = true,
             Some(Transport::Http | Transport::Unix | Transport::S3) | None => {}

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use crate::http1::Http1Connection;
 use crate::http2::connection::{Http2Connection, StreamSlot};
 use crate::http2::pool::Http2Pool;
+use crate::request::OriginRequest;
 use crate::resilience::deadline::Deadline;
 use crate::server::Upstream;
 use crate::vanished::find_ack_timeout;
@@ -28,8 +29,18 @@ const BACKLOG_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) enum AlpnOffer {
     /// Only HTTP/1.1.
     Http1,
-    /// HTTP/2 as well, if configured.
+    /// HTTP/2 as well.
     Http2,
+}
+
+/// HTTP/2 ties requests together: an origin may end a connection because of any of them. So a
+/// request gets it only if it needs it, or if the configuration asks for it.
+pub(crate) fn choose_offer(upstream: &Upstream, request: &OriginRequest<'_>) -> AlpnOffer {
+    if (upstream.prefers_http2 || request.is_grpc()) && !request.is_upgrade() {
+        AlpnOffer::Http2
+    } else {
+        AlpnOffer::Http1
+    }
 }
 
 /// A new connection, in the version that the origin chose.

@@ -22,7 +22,9 @@ use meridian_edge_http::http2::client::state::CloseReason;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
-use crate::connect::{AcquiredConnection, acquire_connection, connect_http1, open_unshared};
+use crate::connect::{
+    AcquiredConnection, AlpnOffer, acquire_connection, choose_offer, connect_http1, open_unshared,
+};
 use crate::directory::{FileBody, FileFuture, request_file};
 use crate::http1::{ExchangeError, Http1Connection};
 use crate::http2::head::may_end_connection;
@@ -258,7 +260,10 @@ pub async fn send_request(
     let (reuse, pinned) = choose_reuse(upstream, &mut request, now);
     let is_pooled = matches!(reuse, Reuse::Pool);
     let mut reusable = pinned.map(|conn| (conn, true));
-    if let Some(pool) = upstream.http2.as_ref().filter(|_| is_pooled && !request.is_upgrade()) {
+    if let Some(pool) = &upstream.http2
+        && is_pooled
+        && choose_offer(upstream, &request) == AlpnOffer::Http2
+    {
         let attempt = send_over_http2(upstream, pool, core, may_repeat, &mut request, deadline);
         // Boxed, like the connect below: otherwise they would dominate the size of each fetch's
         // future.

@@ -13,7 +13,7 @@ use meridian_edge_base::message::host::normalize_authority;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-use crate::connect::{AlpnOffer, NewConnection, connect};
+use crate::connect::{NewConnection, choose_offer, connect};
 use crate::exchange::{map_exchange_error, map_http2_error};
 use crate::http2::stream;
 use crate::request::OriginRequest;
@@ -102,7 +102,7 @@ async fn send_check(
             .sign_request(&upstream.authority, upstream.clock.now().wall, &request)
             .map_err(|error| error.to_string())?;
     }
-    let connected = connect(upstream, AlpnOffer::Http2, deadline).await;
+    let connected = connect(upstream, choose_offer(upstream, &request), deadline).await;
     let result = match connected.map_err(|error| error.to_string())? {
         NewConnection::Http1(mut conn) => {
             request.start_sending(&mut conn);

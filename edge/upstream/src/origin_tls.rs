@@ -133,7 +133,8 @@ fn build_connector(
     });
     let certificate = certificate.transpose().map_err(to_error("identity"))?;
     let name = config.name.as_ref().map_or(host, |name| name.as_str());
-    let client_config = for_origins(roots, certificate.as_ref(), config.http2);
+    // Each connection decides whether it offers HTTP/2.
+    let client_config = for_origins(roots, certificate.as_ref(), true);
     let connector = client_config.and_then(|client_config| Connector::new(client_config, name));
     Ok((connector.map_err(to_error("name"))?, certificate))
 }

@@ -59,6 +59,10 @@ impl<'a> OriginRequest<'a> {
         self.headers.get("upgrade").is_some()
     }
 
+    pub(crate) fn is_grpc(&self) -> bool {
+        self.headers.get_all("content-type").any(is_grpc)
+    }
+
     /// Whether the request is idempotent and its body can be replayed.
     pub(crate) fn may_repeat(&self) -> bool {
         let names = self.headers.filter_by_kind(HeaderKinds::REPEAT).map(|(name, _)| name);
@@ -71,7 +75,7 @@ impl<'a> OriginRequest<'a> {
     pub(crate) fn begin_grpc_call(&self) -> bool {
         self.body
             .open_ended_rate()
-            .filter(|_| self.headers.get_all("content-type").any(is_grpc))
+            .filter(|_| self.is_grpc())
             .inspect(|upload| upload.mark_as_stream())
             .is_some()
     }

@@ -87,6 +87,8 @@ pub struct Upstream {
     pub pinned: PinnedConnections,
     /// The HTTP/2 connection pool. Set if the upstream may negotiate HTTP/2, or uses h2c.
     pub(crate) http2: Option<Http2Pool>,
+    /// Whether HTTP/2 is configured. If not, only gRPC uses it.
+    pub(crate) prefers_http2: bool,
     /// Max size of a request body that is buffered for retries.
     pub retry_buffer: u64,
     /// Whether requests that cannot be repeated use idle connections, too.
@@ -396,6 +398,7 @@ impl Upstream {
                 config.idle_timeout.get(),
             ),
             http2: build_http2_pool(config, cores),
+            prefers_http2: config.h2c || config.enabled_tls().is_some_and(|tls| tls.http2),
             retry_buffer: config.retry_buffer.get(),
             always_reuse: config.always_reuse,
             allows_spares: is_shield
@@ -511,6 +514,6 @@ fn watch_edge(
 
 /// The pool for an origin that may use HTTP/2.
 fn build_http2_pool(config: &UpstreamConfig, cores: usize) -> Option<Http2Pool> {
-    let has_http2 = config.h2c || config.enabled_tls().is_some_and(|tls| tls.http2);
+    let has_http2 = config.h2c || config.enabled_tls().is_some();
     has_http2.then(|| Http2Pool::new(cores, config.max_idle.get(), config.idle_timeout.get()))
 }

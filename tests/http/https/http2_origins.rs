@@ -15,12 +15,14 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use meridian_config::edge::Edge;
 use meridian_config::edge::origin_tls::OriginTls;
+use meridian_tests::binary::meridian_binary;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::raw_origin::{RawOrigin, send_and_close};
 use meridian_tests::tls_relay::{CloseMode, TestAuthority, TlsRelay, with_http2};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::{Barrier, Notify};
@@ -109,6 +111,41 @@ async fn an_origin_without_http2_gets_http11() {
         assert_eq!(edge.get("/a").await.text(), "a");
     }
     assert_eq!(relay.handshakes(), [1, 0], "idle connections are used again");
+}
+
+/// `Via` has the version in which the edge received the response.
+#[tokio::test]
+async fn only_grpc_uses_http2_unless_it_is_configured() {
+    let (authority, origin) = (TestAuthority::new(), ScriptedOrigin::start().await);
+    origin.script_default(ok("a"));
+    let server = with_http2(authority.server("127.0.0.1"));
+    let relay = TlsRelay::in_front_of(&origin.address(), server, CloseMode::Clean).await;
+    let roots = authority.origin_tls().roots;
+    let table = |http2| Some(OriginTls { http2, ..authority.origin_tls() });
+    for (tls, usual) in [(None, "1.1"), (table(false), "1.1"), (table(true), "2")] {
+        let mut edge = EdgeProcess::start(&origin, |edge| {
+            edge.peers.clear();
+            edge.origin[0].url = Some(format!("https://{}", relay.address()).parse().unwrap());
+            edge.origin[0].tls.clone_from(&tls);
+        })
+        .await;
+        edge.process().signal(Signal::KILL);
+        edge.process().wait().await;
+        edge.start_again_as(&meridian_binary(), &[("SSL_CERT_FILE", roots.to_str().unwrap())])
+            .await;
+        let url = format!("{}/a", edge.url());
+        for (content_type, want) in [
+            ("text/plain", usual),
+            ("application/grpc", "2"),
+            ("application/grpc-web", usual),
+            ("application/grpc+proto", "2"),
+        ] {
+            let headers = [("content-type", content_type)];
+            let reply = Client::request(Method::POST, &url, &headers, "a".into()).await;
+            let version = reply.header("via").and_then(|via| via.split(' ').next());
+            assert_eq!((reply.text(), version), ("a", Some(want)), "{content_type}, {tls:?}");
+        }
+    }
 }
 
 /// An HTTP/2 server that takes `most` requests at once on a connection, and ends each after `each` of them. It

@@ -44,7 +44,7 @@ impl WebServer {
         let base = BaseAddress::parse(&url).map_err(|rule| format!("the URL of a site {rule}"))?;
         let mut server = Self { address: base.address().parse()?, tls: None, h2c: h2c.is_some() };
         if base.is_https() {
-            server.enable_tls(OriginTls { http2: true, ..OriginTls::default() });
+            server.enable_tls(OriginTls::default());
         }
         Ok(server)
     }

@@ -88,8 +88,6 @@ pub(super) fn read_origin_settings(file: &Path) -> Result<Table, CommandError> {
     // files.
     if let Some(mut tls) = edge.origin.into_iter().find_map(|origin| origin.tls) {
         tls.resolve(&std::env::current_dir().map_err(|error| reject_file(file, error))?);
-        // `up` offers HTTP/2 by default, also if there is a `tls` table.
-        tls.http2 |= table.get("tls").is_some_and(|written| written.get("http2").is_none());
         let tls = Value::try_from(&tls).map_err(|error| reject_file(file, error))?;
         table.insert("tls".to_owned(), tls);
     }

@@ -168,6 +168,7 @@ fn an_https_site_may_have_an_authority_of_its_own() {
     assert_eq!(tls(&["https://a"]).roots_file(), None);
     assert_eq!(tls(&["https://a", "--origin-ca", ca]).roots.to_str(), Some(ca));
     let said = tls(&["https://a", "--origin-settings", settings]);
+    assert!(!said.http2 && !tls(&["https://a"]).http2);
     assert_eq!((said.roots.to_str(), said.name.unwrap().as_str()), (Some(ca), "a.example"));
     for words in [&["http://a", "--origin-ca", ca][..], &["--origin-settings", settings]] {
         assert!(refusal(words).0.contains("need an https:// URL"), "{words:?}");
