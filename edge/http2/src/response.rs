@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version};
 
-use crate::request::{HeaderLimits, is_connection_header, trim_spaces};
+use crate::request::{HeaderLimits, trim_spaces};
 
 #[derive(Debug)]
 pub(crate) struct ResponseBlock {
@@ -40,9 +40,10 @@ impl ResponseBlock {
         }
         self.room.size = self.room.size.checked_sub(name.len() + value.len())?;
         self.room.count = self.room.count.checked_sub(1)?;
-        let is_allowed = !is_connection_header(name) || (name == b"te" && value == b"trailers");
+        // nginx passes on hop-by-hop headers such as Apache's `Upgrade`, and the caller removes them
+        // as over HTTP/1.1. Only a transfer coding would change the meaning of the body.
         // The constructor rejects a colon or an uppercase letter, but not a quote.
-        if !is_allowed || name.contains(&b'"') {
+        if name == b"transfer-encoding" || name.contains(&b'"') {
             return None;
         }
         let name = HeaderName::from_lowercase(name).ok()?;

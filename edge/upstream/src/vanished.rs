@@ -10,6 +10,7 @@ use http_body::Body as _;
 use meridian_edge_base::sys::net::set_ack_timeout;
 
 use crate::http1::Http1Connection;
+use crate::http2::connection::Http2Connection;
 use crate::request::OriginRequest;
 use crate::server::Upstream;
 
@@ -33,9 +34,7 @@ pub(crate) fn guard_connection(
     request: &OriginRequest<'_>,
     may_repeat: bool,
 ) {
-    let head = (request.target.len() + request.headers.as_bytes().len()) as u64;
-    let body = request.body.size_hint().exact().unwrap_or(u64::MAX);
-    let limit = if head.saturating_add(body) > MAX_GUARDED_SIZE || request.is_upgrade() {
+    let limit = if is_large(request) || request.is_upgrade() {
         Duration::ZERO
     } else if may_repeat {
         upstream.limits.connect.max(MIN_TIMEOUT_TO_RESEND)
@@ -43,6 +42,25 @@ pub(crate) fn guard_connection(
         find_ack_timeout(upstream)
     };
     conn.update_ack_timeout(limit, set_ack_timeout);
+}
+
+/// Gives the origin as long to read a large `request` as over HTTP/1.1. Its windows can exceed its
+/// receive buffer, and the timeout would end all requests of the connection.
+pub(crate) fn extend_http2_timeout(
+    upstream: &Upstream,
+    connection: &Http2Connection,
+    request: &OriginRequest<'_>,
+) {
+    if is_large(request) {
+        let limit = upstream.limits.upload.max(MIN_TIMEOUT);
+        connection.client().update_ack_timeout(limit, set_ack_timeout);
+    }
+}
+
+fn is_large(request: &OriginRequest<'_>) -> bool {
+    let head = (request.target.len() + request.headers.as_bytes().len()) as u64;
+    let body = request.body.size_hint().exact().unwrap_or(u64::MAX);
+    head.saturating_add(body) > MAX_GUARDED_SIZE
 }
 
 /// Empties the pools if a connection has ended with that timeout, since each of the others would

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, Response};
@@ -20,11 +21,13 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::raw_origin::{RawOrigin, send_and_close};
+use meridian_tests::size::choose_size;
 use meridian_tests::tls_relay::{CloseMode, TestAuthority, TlsRelay, with_http2};
-use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use meridian_tests::variant::keep_origins_direct;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Barrier, Notify};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
@@ -299,4 +302,71 @@ async fn a_request_that_the_origin_gives_up_ends_no_connection() {
     }
     assert_eq!(origin.requests().len(), 3, "only retries ask again");
     assert_eq!(relay.handshakes(), [1, 0]);
+}
+
+/// Answers the first request of an h2c connection with `headers`. Its windows take any upload, but
+/// it reads nothing while it is `busy`.
+async fn answer_once(listener: TcpListener, busy: Duration, headers: &[[&str; 2]]) -> TcpStream {
+    const SETTINGS: &[u8] = &[0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 4, 0x40, 0, 0, 0];
+    const WINDOW_UPDATE: &[u8] = &[0, 0, 4, 8, 0, 0, 0, 0, 0, 0x40, 0, 0, 0];
+    let (mut stream, _) = listener.accept().await.unwrap();
+    stream.write_all(&[SETTINGS, WINDOW_UPDATE].concat()).await.unwrap();
+    pause(busy).await;
+    stream.read_exact(&mut [0; 24]).await.unwrap(); // the preface
+    let mut head = [0; 9];
+    // Until stream 1 has the flag END_STREAM.
+    while head[8] != 1 || head[4] & 1 == 0 {
+        stream.read_exact(&mut head).await.unwrap();
+        let length = u16::from_be_bytes([head[1], head[2]]);
+        stream.read_exact(&mut vec![0; length.into()]).await.unwrap();
+    }
+    let mut block = vec![0x88]; // `:status: 200`
+    for header in headers {
+        block.push(0);
+        for text in header {
+            block.push(text.len().try_into().unwrap());
+            block.extend(text.bytes());
+        }
+    }
+    let head = [0, 0, block.len().try_into().unwrap(), 1, 5, 0, 0, 0, 1];
+    stream.write_all(&[&head[..], &block].concat()).await.unwrap();
+    stream
+}
+
+async fn start_h2c_edge() -> (EdgeProcess, TcpListener) {
+    keep_origins_direct();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), |edge| {
+        edge.origin[0].h2c = true;
+        edge.origin[0].between_bytes_timeout = Duration::from_secs(10).into();
+    })
+    .await;
+    (edge, listener)
+}
+
+#[tokio::test]
+async fn hop_by_hop_headers_are_removed_as_over_http11() {
+    let (edge, listener) = start_h2c_edge().await;
+    let headers = [
+        ["upgrade", "h2,h2c"],
+        ["connection", "x-hop"],
+        ["x-hop", "1"],
+        ["keep-alive", "timeout=5"],
+        ["proxy-connection", "close"],
+    ];
+    let (_open, reply) =
+        tokio::join!(answer_once(listener, Duration::ZERO, &headers), edge.get("/"));
+    assert_eq!(reply.status, 200);
+    assert_eq!(headers.map(|[name, _]| reply.header(name)), [None; 5]);
+}
+
+/// The timeout for a vanished machine is at least 10 s, which only the full size outlasts.
+#[tokio::test]
+async fn a_busy_origin_keeps_its_connection() {
+    let (edge, listener) = start_h2c_edge().await;
+    let busy = Duration::from_secs(choose_size(0, 15));
+    let url = format!("{}/", edge.url());
+    let posting = Client::request(Method::POST, &url, &[], vec![0; 2 << 20].into());
+    let (_open, reply) = tokio::join!(answer_once(listener, busy, &[]), posting);
+    assert_eq!(reply.status, 200);
 }

@@ -14,6 +14,7 @@ use std::io::{self, ErrorKind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use meridian_control_node::stream::Stream;
 use meridian_control_tls::handshake::HandshakeError;
@@ -21,7 +22,7 @@ use meridian_edge_http2::Session;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 
-use crate::http2::client::state::{CloseReason, State, StreamError};
+use crate::http2::client::state::{CloseReason, SetTimeout, State, StreamError};
 use crate::http2::client::stream::ResponseReader;
 
 /// Max concurrent streams per connection, even if the server allows more.
@@ -70,6 +71,11 @@ impl Client {
     /// handshake.
     pub fn tls_error(&self) -> Option<HandshakeError> {
         self.0.lock().tls_error.clone()
+    }
+
+    /// Has `set` apply a timeout for unacknowledged data before the next write.
+    pub fn update_ack_timeout(&self, limit: Duration, set: SetTimeout) {
+        self.0.lock().ack_timeout = Some((limit, set));
     }
 
     /// Sends the head of a request, pseudo-headers first. `None`: the connection is closed or full.
@@ -151,6 +157,11 @@ impl Driver {
     }
 
     fn poll_write(&mut self, state: &mut State, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some((limit, set)) = state.ack_timeout.take()
+            && let Some(socket) = self.socket.tcp()
+        {
+            set(socket, limit);
+        }
         state.last_written = state.session.last_id();
         let output = state.session.output();
         while !output.is_empty() {

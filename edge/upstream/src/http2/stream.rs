@@ -31,6 +31,7 @@ use crate::http2::upload::{Upload, UploadProgress};
 use crate::request::OriginRequest;
 use crate::resilience::deadline::Deadline;
 use crate::server::Upstream;
+use crate::vanished::extend_http2_timeout;
 
 /// Why there is no response.
 #[derive(Debug)]
@@ -70,6 +71,7 @@ pub(crate) async fn send_http2_request(
 ) -> Result<(Response<()>, ResponseStream), Http2Error> {
     let is_head = request.method == Method::HEAD;
     let is_grpc_call = request.begin_grpc_call();
+    extend_http2_timeout(upstream, slot.connection(), request);
     let scheme = if upstream.tls.is_some() { "https" } else { "http" };
     let (body, mut progress) = start_request(slot.connection(), request, scheme)?;
     let mut response_future = poll_fn(|context| body.poll_head(context));
@@ -194,7 +196,7 @@ fn classify_error(
         StreamError::NeedsHttp1 => Http2Error::NeedsHttp1(None),
         StreamError::Reset(_) | StreamError::Protocol(_) => Http2Error::Reset(error.into()),
         StreamError::Malformed => {
-            let reason = "it broke the rules of HTTP/2, or its head is far too large";
+            let reason = "it sent Transfer-Encoding or broke another rule of HTTP/2, or its head is far too large";
             Http2Error::Exchange(ParseError::Malformed(reason).into())
         }
         StreamError::Cancelled | StreamError::Closed(_) => {

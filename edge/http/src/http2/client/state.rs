@@ -4,9 +4,11 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use http::{HeaderMap, Response};
+use meridian_control_node::sys::TcpStream;
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_edge_http2::window::DEFAULT_WINDOW;
 use meridian_edge_http2::{BodyInfo, Code, Event, HeaderLimits, ProtocolError, Session};
@@ -24,6 +26,8 @@ const MAX_FIRST_WINDOW: u32 = 2 << 20;
 /// Node.js resets new streams while 10 MB of responses are queued for their connection, and counts
 /// cancelled ones for ever.
 const MAX_BACKLOG: u64 = 8 << 20;
+
+pub type SetTimeout = fn(&TcpStream, Duration);
 
 /// Why the server wants no more requests on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +116,8 @@ pub(super) struct State {
     /// The backlog of cancelled responses.
     abandoned: u64,
     pub(super) tls_error: Option<HandshakeError>,
+    /// A timeout that the task has yet to set on its socket.
+    pub(super) ack_timeout: Option<(Duration, SetTimeout)>,
 }
 
 impl State {
@@ -128,6 +134,7 @@ impl State {
             close_reason: None,
             abandoned: 0,
             tls_error: None,
+            ack_timeout: None,
         }
     }
 
