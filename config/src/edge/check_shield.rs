@@ -57,6 +57,10 @@ impl Shield {
                 let rule = "has h2c, which is for origins: edges use HTTP/1.1 between each other";
                 errors.push(entry.invalid(name, rule).with(&at.key("origin")));
             }
+            if edge.origin.iter().any(|origin| origin.name == *name && origin.buffer_uploads) {
+                let rule = "has buffer_uploads, which is for origins: set it there on every edge";
+                errors.push(entry.invalid(name, rule).with(&at.key("origin")));
+            }
             if edge.origin.iter().any(|origin| origin.name == *name && origin.url.is_some()) {
                 let rule = "has url, which is for origins: the address of an edge is in [peers]";
                 errors.push(entry.invalid(name, rule).with(&at.key("origin")));

@@ -132,6 +132,11 @@ pub struct Upstream {
     /// Range: 0B to 16MiB.
     #[serde(default = "default_retry_buffer")]
     pub retry_buffer: ByteSize,
+    /// Waits for the end of a request body without a length, up to `retry_buffer`, and forwards it
+    /// with `Content-Length`. Use it for an origin that rejects chunked uploads. gRPC, Connect
+    /// streams, event streams and requests with trailers never wait.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub buffer_uploads: bool,
     /// How long a request may wait for a slot. After that, or if the queue is full, the client gets
     /// a stale response or a 503.
     /// Range: 10ms to 1h.

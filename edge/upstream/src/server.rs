@@ -91,6 +91,7 @@ pub struct Upstream {
     pub(crate) prefers_http2: bool,
     /// Max size of a request body that is buffered for retries.
     pub retry_buffer: u64,
+    pub buffer_uploads: bool,
     /// Whether requests that cannot be repeated use idle connections, too.
     pub(crate) always_reuse: bool,
     /// Whether a connection without a request is known to cost the server no thread.
@@ -400,6 +401,7 @@ impl Upstream {
             http2: build_http2_pool(config, cores),
             prefers_http2: config.h2c || config.enabled_tls().is_some_and(|tls| tls.http2),
             retry_buffer: config.retry_buffer.get(),
+            buffer_uploads: config.buffer_uploads,
             always_reuse: config.always_reuse,
             allows_spares: is_shield
                 || config.enabled_tls().is_some_and(|tls| tls.spare_connection),

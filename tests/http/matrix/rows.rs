@@ -345,7 +345,11 @@ fn list_unsized_bodies() -> Vec<Row> {
     let larger = form("POST /$ID/x").streamed(make_body(RETRY_BUFFER + 1));
     let by_function = buffer("PUT /f/$ID/x", 9).client_gets(ok().header("x-function", "1"));
     let too_large = form("POST /small/$ID/x").streamed(make_body(1_025));
+    let put = |folder| Message::new(&format!("PUT /{folder}/$ID/x"));
+    let configured = Exchange::forward(put("route").streamed("file").late(), ok())
+        .origin_gets(put("routed").sized("file"));
     vec![
+        Row::new("no length, with buffer_uploads", [configured]),
         Row::new("no length, no body", [without_body]),
         Row::new("no length, within the buffer", sizes),
         Row::new("no length, beyond the buffer", [Exchange::forward(larger, ok())]),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use meridian_config::edge::Edge;
 use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::{ByteSize, HumanDuration, Ratio};
@@ -345,4 +346,41 @@ async fn uploads_continue_while_the_client_does_not_read() {
     let mut answer = Vec::new();
     client.read_to_end(&mut answer).await.unwrap();
     assert!(answer.len() > length && answer.ends_with(b"yyy"));
+}
+
+#[tokio::test]
+async fn buffer_uploads_gives_a_slow_upload_a_length_within_the_limits() {
+    // The key, `retry_buffer` and `body_memory` in MiB, and the length that the origin gets.
+    let rows = [
+        (true, 16, 64, Some("2000000")),
+        (false, 16, 64, None),
+        (true, 1, 64, None),
+        (true, 16, 1, None),
+    ];
+    join_all(rows.map(async |(buffer_uploads, buffer, memory, want)| {
+        let origin = origin().await;
+        let edge = edge(&origin, |edge| {
+            edge.origin[0].buffer_uploads = buffer_uploads;
+            edge.origin[0].retry_buffer = ByteSize::mib(buffer);
+            edge.accept.body_memory = ByteSize::mib(memory);
+        })
+        .await;
+        let mut client = TcpStream::connect(edge.address()).await.unwrap();
+        let head =
+            "PUT /write HTTP/1.1\r\nHost: h\r\nConnection: close\r\nTransfer-Encoding: chunked";
+        let body = "x".repeat(2_000_000);
+        let start = format!("{head}\r\n\r\n{:x}\r\n{body}\r\n", body.len());
+        client.write_all(start.as_bytes()).await.unwrap();
+        if want.is_some() {
+            pause(Duration::from_secs(1)).await; // the client is slow
+        } else {
+            reaches(&edge, "edge_upstream_in_flight", 1.0).await;
+        }
+        client.write_all(b"0\r\n\r\n").await.unwrap();
+        assert!(answer(client, 0).await.ends_with("written"));
+        let seen = &origin.requests("/write")[0];
+        assert_eq!((seen.header("content-length"), seen.body.len()), (want, body.len()));
+        reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
+    }))
+    .await;
 }

@@ -172,6 +172,7 @@ pub(crate) fn full_upstream() -> Upstream {
         max_header_size: ByteSize::kib(10),
         max_headers: NonZeroU16::new(11).unwrap(),
         retry_buffer: ByteSize::kib(9),
+        buffer_uploads: true,
         queue_timeout: HumanDuration::secs(9),
         client_reserve: Ratio::new(0.5),
         upload_share: Ratio::new(0.75),

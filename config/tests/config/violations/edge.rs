@@ -308,6 +308,11 @@ fn checks_deadlines_of_origins() {
             ("origin[0].first_byte_timeout = '9ms'", "must be at least 10ms"),
             ("origin[0].between_bytes_timeout = '9ms'", "must be at least 10ms"),
             ("origin[0].h2c = true", ""),
+            ("origin[0].buffer_uploads = true", ""),
+            (
+                "origin[0].retry_buffer = '0B' & origin[0].buffer_uploads = true",
+                "origin[0].buffer_uploads = true: needs a retry_buffer above 0B",
+            ),
             ("origin[0].event_stream_timeout = '9ms'", "must be at least 10ms"),
             ("origin[0].event_stream_timeout = '1d'", ""),
             ("origin[0].event_stream_timeout = '86401s'", "must be at most 1d"),

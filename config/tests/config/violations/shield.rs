@@ -25,6 +25,10 @@ fn shields_are_other_edges_with_addresses() {
         (row("['iad-1']") + " & origin[1].tls = {}", "shield.nodes[0] = 'iad-1': has [origin.tls]"),
         (row("['iad-1']") + " & origin[1].h2c = true", "shield.nodes[0] = 'iad-1': has h2c"),
         (
+            row("['iad-1']") + " & origin[1].buffer_uploads = true",
+            "shield.nodes[0] = 'iad-1': has buffer_uploads",
+        ),
+        (
             "shield = { secret_file = '' }".to_owned(),
             "shield.secret_file = '': must be a non-empty path",
         ),

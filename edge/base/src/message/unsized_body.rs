@@ -28,7 +28,7 @@ const SHORT_WAIT: Duration = Duration::from_millis(200);
 const WAIT_STEPS: u32 = 10;
 
 /// How long to wait for the end of the body. `None`: it is forwarded at once.
-pub fn choose_wait(headers: &HeaderMap) -> Option<Duration> {
+pub fn choose_wait(headers: &HeaderMap, buffer_uploads: bool) -> Option<Duration> {
     let value = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     let media_type = value.split(|byte| *byte == b';').next().unwrap_or_default();
     let media_type = &*media_type.trim_ascii().to_ascii_lowercase();
@@ -39,7 +39,9 @@ pub fn choose_wait(headers: &HeaderMap) -> Option<Duration> {
     if is_stream || headers.contains_key(header::TRAILER) {
         return None;
     }
-    if matches!(media_type, b"application/x-www-form-urlencoded" | b"multipart/form-data") {
+    if buffer_uploads
+        || matches!(media_type, b"application/x-www-form-urlencoded" | b"multipart/form-data")
+    {
         return Some(Duration::MAX); // `accept.min_rate` limits it, as for a body with a length
     }
     let endings = ["/json", "+json", "/xml", "+xml"];
@@ -158,7 +160,8 @@ mod tests {
             (header::CONTENT_TYPE, "multipart/form-data; boundary=a", Some(Duration::MAX)),
         ] {
             let headers = HeaderMap::from_iter([(name, HeaderValue::from_static(value))]);
-            assert_eq!(choose_wait(&headers), want, "{value}");
+            assert_eq!(choose_wait(&headers, false), want, "{value}");
+            assert_eq!(choose_wait(&headers, true), want.and(Some(Duration::MAX)), "{value}");
         }
     }
 }

@@ -173,10 +173,12 @@ async fn buffer_body(
     if body.open_ended_rate().is_none() {
         return body.buffer(max, memory).await;
     }
+    let buffer_uploads =
+        site.list_reachable_origins(client.matched).any(|origin| origin.buffer_uploads);
     // The client's edge has waited already.
     if max > 0
         && client.child.is_none()
-        && let Some(wait) = choose_wait(&client.headers)
+        && let Some(wait) = choose_wait(&client.headers, buffer_uploads)
     {
         let outcome = Box::pin(buffer_unsized(&mut body, max, wait, memory)).await?;
         if outcome == Buffering::OutOfMemory {

@@ -496,6 +496,7 @@ fn hash_upstream(upstream: &Upstream, is_of_site: bool) -> u64 {
         max_header_size: _,
         max_headers: _,
         retry_buffer: _,
+        buffer_uploads: _,
         queue_timeout: _,
         client_reserve: _,
         upload_share: _,
