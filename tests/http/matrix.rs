@@ -12,6 +12,7 @@ mod buckets;
 mod client;
 mod compare;
 mod crowds;
+mod cut_bodies;
 mod directories;
 mod exchange;
 mod generated;

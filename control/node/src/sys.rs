@@ -425,15 +425,15 @@ pub fn read_receive_buffer_size(_: &TcpStream) -> io::Result<usize> {
     Ok(0)
 }
 
-/// Makes `stream` close with RST instead of FIN.
+/// Sets whether `stream` closes with RST instead of FIN.
 #[cfg(not(feature = "simulation"))]
-pub fn reset_when_closed(stream: &TcpStream) -> io::Result<()> {
-    stream.set_zero_linger()
+pub fn set_reset_on_close(stream: &TcpStream, resets: bool) -> io::Result<()> {
+    socket2::SockRef::from(stream).set_linger(resets.then_some(Duration::ZERO))
 }
 
 /// The simulated network does not distinguish RST from FIN.
 #[cfg(feature = "simulation")]
-pub fn reset_when_closed(_: &TcpStream) -> io::Result<()> {
+pub fn set_reset_on_close(_: &TcpStream, _resets: bool) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

@@ -525,7 +525,11 @@ pub(crate) fn from_upstream(
 ) -> Response<Body> {
     let mut response = response.map(Body::upstream);
     // Not for a child edge, which may cache the response and compresses for its own client.
-    if site.config.compression.uncacheable && client.child.is_none() && !client.is_signed() {
+    if site.config.compression.uncacheable
+        && client.child.is_none()
+        && !client.is_signed()
+        && !gzip::must_keep_length(client, &response)
+    {
         gzip::compress_uncached(core, site, &client.method, &client.headers, &mut response);
     }
     add_cache_status(response.headers_mut(), status);

@@ -83,7 +83,7 @@ async fn pages_of_a_user_stay_uncompressed() {
     }
 }
 
-/// HTTP/1.0 has no chunks, so only gzip shows where the body ends.
+/// HTTP/1.0 has no chunks, so the socket carries only the gzip stream.
 #[tokio::test]
 async fn a_stream_holds_nothing_back_and_shows_a_cut() {
     keep_clients_on_http();

@@ -34,14 +34,14 @@ const MAX_LOOPS: usize = 3;
 #[derive(Debug)]
 pub(super) struct Forwarder {
     name: String,
-    /// This node's `Via` entries for HTTP/1.1, 2 and 3.
-    via: [HeaderValue; 3],
+    /// This node's `Via` entries for HTTP/1.0, 1.1, 2 and 3.
+    via: [HeaderValue; 4],
     https_port: HeaderValue,
 }
 
 impl Forwarder {
     pub(super) fn new(name: &str, https_port: u16) -> Self {
-        let via = ["1.1", "2", "3"].map(|version| {
+        let via = ["1.0", "1.1", "2", "3"].map(|version| {
             HeaderValue::try_from(format!("{version} {name}")).expect("a node name is visible text")
         });
         Self { name: name.to_owned(), via, https_port: https_port.into() }
@@ -95,11 +95,12 @@ impl Forwarder {
             }
         }
         append_to_list(headers, X_FORWARDED_FOR, from);
-        let [http1, http2, http3] = &self.via;
+        let [http10, http11, http2, http3] = &self.via;
         let via = match head.version {
+            Version::HTTP_10 => http10,
             Version::HTTP_2 => http2,
             Version::HTTP_3 => http3,
-            _ => http1,
+            _ => http11,
         };
         append_to_list(headers, header::VIA, via);
         if let Some(protocol) = protocol {

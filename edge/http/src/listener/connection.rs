@@ -24,6 +24,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
+use crate::close_delimited::CloseDelimited;
 use crate::http1_framing::BodyFraming;
 use crate::interim::Http1Interims;
 use crate::listener::idle::{CLOSE_TIMEOUT, Entry, FIRST_REQUEST_GRACE, IdleConnections};
@@ -71,6 +72,7 @@ pub struct Connection {
     /// Tells the task to poll the connection again, because there is data to flush.
     pub(super) repoll: Notify,
     pub(super) interims: Http1Interims,
+    pub(super) close_delimited: CloseDelimited,
     is_reset: AtomicBool,
     closes_when_flushed: AtomicBool,
     tunnel: Mutex<Option<Tunnel>>,
@@ -145,6 +147,7 @@ impl Connection {
             drain,
             repoll: Notify::new(),
             interims: Http1Interims::default(),
+            close_delimited: CloseDelimited::default(),
             is_reset: AtomicBool::new(false),
             closes_when_flushed: AtomicBool::new(false),
             tunnel: Mutex::new(None),

@@ -144,7 +144,8 @@ impl<S: HttpService> ConnectionServer<S> {
         }
         let service = service_fn(|request: Request<Incoming>| {
             connection.set_body_framing(BodyFraming::from_body(request.body()));
-            let has_interims = S::IS_PUBLIC && request.version() == Version::HTTP_11;
+            let version = request.version();
+            let has_interims = S::IS_PUBLIC && version == Version::HTTP_11;
             let interims = has_interims.then(|| connection.interims.open());
             let request = request.map(ClientBody::from_http1);
             let watch = request.body().watch();
@@ -157,6 +158,7 @@ impl<S: HttpService> ConnectionServer<S> {
             let connection = Arc::clone(connection);
             async move {
                 let mut response = connection.interims.await_response(future).await;
+                connection.close_delimited.begin_response(version, response.body());
                 let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
                 if shared.stop.is_cancelled() && !is_upgrade {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

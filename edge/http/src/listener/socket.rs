@@ -148,9 +148,12 @@ impl Transport for Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
+        let Some(stream) = self.stream.tcp() else { return };
+        if !matches!(self.stream, Stream::Plain(_)) {
+            self.connection.close_delimited.alert_if_incomplete(stream);
+        }
         if self.connection.is_reset()
-            && let Some(stream) = self.stream.tcp()
-            && let Err(error) = sys::reset_when_closed(stream)
+            && let Err(error) = sys::set_reset_on_close(stream, true)
         {
             tracing::debug!(%error, "could not set RST; closing with FIN");
         }
@@ -185,6 +188,7 @@ impl AsyncWrite for Socket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_interims(context))?;
+        self.connection.close_delimited.update_socket(self.stream.tcp());
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.record_write(&written);
         written
@@ -196,6 +200,7 @@ impl AsyncWrite for Socket {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_interims(context))?;
+        self.connection.close_delimited.update_socket(self.stream.tcp());
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
         self.record_write(&written);
         written
@@ -219,6 +224,7 @@ impl AsyncWrite for Socket {
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.lingering.is_none() {
             ready!(Pin::new(&mut self.stream).poll_shutdown(context))?;
+            self.connection.close_delimited.finish_response(self.stream.tcp());
             if !self.connection.has_unread() {
                 return Poll::Ready(Ok(()));
             }

@@ -23,6 +23,7 @@ use meridian_edge_base::message::min_rate::{ClientWaitGuard, ConnectionRate, Str
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::latch::Latch;
 use meridian_edge_base::sys::net::CAN_PARK_IDLE;
+use meridian_edge_http::close_delimited::CloseDelimited;
 use meridian_edge_http::http1_framing::BodyFraming;
 use meridian_edge_http::http2_frames::IoProgress;
 use meridian_edge_http::interim::Http1Interims;
@@ -105,6 +106,7 @@ pub struct Connection {
     node: OnceLock<Box<Handshake>>,
     /// Interim responses to send before the current response.
     pub(crate) interims: Http1Interims,
+    pub(crate) close_delimited: CloseDelimited,
     pub(crate) logins: ConnectionLogins,
     /// The tunnel that starts after the last response.
     tunnel: Mutex<Option<Tunnel>>,
@@ -146,6 +148,7 @@ impl Connection {
             client_chain: OnceLock::new(),
             node: OnceLock::new(),
             interims: Http1Interims::default(),
+            close_delimited: CloseDelimited::default(),
             logins: ConnectionLogins::default(),
             tunnel: Mutex::default(),
             permits: Mutex::default(),

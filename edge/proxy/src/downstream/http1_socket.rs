@@ -523,6 +523,7 @@ impl<S: Socket, A: FastPathHandler> AsyncWrite for Http1Socket<S, A> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_direct(context))?;
+        self.connection.close_delimited.update_socket(self.socket.tcp());
         if let (true, [_, rest @ ..]) = (self.sent_first_byte, bytes) {
             let written = match rest {
                 [] => Poll::Ready(Ok(0)),
@@ -549,6 +550,7 @@ impl<S: Socket, A: FastPathHandler> AsyncWrite for Http1Socket<S, A> {
             return self.poll_write(context, first.map_or(&[], |first| &**first));
         }
         ready!(self.poll_direct(context))?;
+        self.connection.close_delimited.update_socket(self.socket.tcp());
         let written = Pin::new(&mut self.socket).poll_write_vectored(context, slices);
         self.response_started = true;
         self.record_write(&written);
@@ -579,6 +581,7 @@ impl<S: Socket, A: FastPathHandler> AsyncWrite for Http1Socket<S, A> {
         if self.linger.is_none() {
             ready!(self.poll_direct(context))?;
             ready!(Pin::new(&mut self.socket).poll_shutdown(context))?;
+            self.connection.close_delimited.finish_response(self.socket.tcp());
             if !self.has_unread(context) {
                 return Poll::Ready(Ok(()));
             }

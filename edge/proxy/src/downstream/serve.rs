@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use http::{HeaderValue, Request, Response, header};
+use http::{HeaderValue, Request, Response, Version, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::Service;
@@ -297,6 +297,7 @@ impl<H: Handler> Service<Request<Incoming>> for ConnectionService<H> {
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         self.connection.set_body_framing(BodyFraming::from_body(request.body()));
+        let version = request.version();
         let packs_trailers = wants_packed(request.headers());
         let request = request.map(ClientBody::from_http1);
         let watch = request.body().watch();
@@ -305,7 +306,12 @@ impl<H: Handler> Service<Request<Incoming>> for ConnectionService<H> {
             None => Either::Left(future),
             Some(watch) => Either::Right(Box::pin(watch.announce_close(future))),
         };
-        InfallibleFuture { future, connection: Arc::clone(&self.connection), packs_trailers }
+        InfallibleFuture {
+            future,
+            connection: Arc::clone(&self.connection),
+            version,
+            packs_trailers,
+        }
     }
 }
 
@@ -320,6 +326,7 @@ impl<H: Handler> FastPathHandler for ConnectionService<H> {
 pub(crate) struct InfallibleFuture<F> {
     future: F,
     connection: Arc<Connection>,
+    version: Version,
     /// The client is a node that wants all trailers.
     packs_trailers: bool,
 }
@@ -335,6 +342,7 @@ impl<F: Future<Output = Response<Body>> + Unpin> Future for InfallibleFuture<F> 
         }
         let (mut head, body) = response.into_parts();
         let body = PackedTrailersBody::new(body, &mut head.headers, self.packs_trailers);
+        self.connection.close_delimited.begin_response(self.version, &body);
         Poll::Ready(Ok(Response::from_parts(head, body)))
     }
 }

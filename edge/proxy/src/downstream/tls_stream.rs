@@ -202,6 +202,12 @@ impl RawSocket {
     }
 }
 
+impl Drop for RawSocket {
+    fn drop(&mut self) {
+        self.connection.close_delimited.alert_if_incomplete(&self.stream);
+    }
+}
+
 impl AsyncRead for RawSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,

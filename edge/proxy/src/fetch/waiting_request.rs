@@ -211,7 +211,10 @@ impl Waiter<'_> {
                 respond::from_arriving(client.recipient(), &request, arriving, reader, age, &status)
             }
         };
-        if arriving.has_encodings && self.may_gzip(arriving.head.ttl(now)) {
+        if arriving.has_encodings
+            && self.may_gzip(arriving.head.ttl(now))
+            && !gzip::must_keep_length(client, &response)
+        {
             gzip::compress_cacheable(&self.context.core, &self.context.site, &mut response);
         }
         if let Some(child) = &client.child {

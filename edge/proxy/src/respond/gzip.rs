@@ -1,16 +1,28 @@
 //! Gzips a response while it is sent: a cacheable one that has no compressed copy yet, one from a
 //! function, or any other with `compression.uncacheable`.
 
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version, header};
 use http_body::Body as _;
 use meridian_edge_semantics::coding::{AcceptEncoding, Coding};
 use meridian_edge_semantics::derived::{derive_encoded_tag, forbids_transformation};
 use meridian_edge_semantics::validate::{EntityTag, Validators};
 
 use crate::downstream::body::Body;
+use crate::downstream::client_request::ClientRequest;
 use crate::downstream::gzip_stream::GzipStream;
 use crate::site::Site;
 use crate::state::Core;
+
+/// Whether a response that is still arriving must keep its length, and so stay uncompressed.
+/// Otherwise only the end of the connection would show an HTTP/1.0 client a cut, and a TCP proxy may
+/// hide that. A front door reports its client's version in `Via`.
+pub(crate) fn must_keep_length(client: &ClientRequest, response: &Response<Body>) -> bool {
+    let via = client.headers.get_all(header::VIA).iter().next_back();
+    let last_hop = via.and_then(|line| line.as_bytes().rsplit(|byte| *byte == b',').next());
+    let is_http10 = client.version == Version::HTTP_10
+        || last_hop.is_some_and(|hop| hop.trim_ascii().starts_with(b"1.0 "));
+    is_http10 && response.body().size_hint().exact().is_some()
+}
 
 /// Gzips a response for which [`crate::respond::negotiate`] has selected a stream.
 pub(crate) fn compress_cacheable(core: &Core, site: &Site, response: &mut Response<Body>) {
