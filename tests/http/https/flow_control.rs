@@ -58,6 +58,10 @@ async fn serve_stream(
     if request.uri().path() == "/unread" {
         return pending().await;
     }
+    if request.uri().path() == "/answered" {
+        let _stream = respond.send_response(Response::new(()), true).ok()?;
+        return pending().await;
+    }
     while let Some(data) = request.body_mut().data().await {
         request.body_mut().flow_control().release_capacity(data.ok()?.len()).ok()?;
     }
@@ -178,9 +182,13 @@ async fn the_window_of_an_upload_grows_next_to_a_stalled_one() {
 }
 
 /// Returns a connection whose upload the origin does not read.
-async fn stall_http3_upload(setup: &Setup, length: usize) -> (Http3, impl Sized + use<>) {
+async fn stall_http3_upload(
+    setup: &Setup,
+    path: &str,
+    length: usize,
+) -> (Http3, impl Sized + use<>) {
     let mut client = Http3::connect(setup.edge.https(), "localhost").await.unwrap();
-    let request = Request::post("/unread").body(()).unwrap();
+    let request = Request::post(path).body(()).unwrap();
     let mut upload = client.requests.send_head(request).await.unwrap();
     timeout(scaled(WAIT_TIMEOUT), upload.send_data(vec![7; length].into())).await.unwrap().unwrap();
     (client, upload)
@@ -189,15 +197,47 @@ async fn stall_http3_upload(setup: &Setup, length: usize) -> (Http3, impl Sized 
 #[tokio::test]
 async fn a_stalled_http3_upload_blocks_no_other_request() {
     let setup = Setup::start(Duration::ZERO, ByteSize::mib(2_048)).await;
-    let (mut client, _upload) = stall_http3_upload(&setup, 6 * MIB).await;
-    let request = Request::post("/").body(vec![7; 2 * MIB].into()).unwrap();
-    assert_eq!(client.send(request).await.unwrap().status, 200);
+    for path in ["/unread", "/answered"] {
+        // The window of its stream, and the eighth that it gains when the origin's buffer fills.
+        let length = 6 * MIB + 6 * MIB / 8 - 1_000;
+        let (mut client, _upload) = stall_http3_upload(&setup, path, length).await;
+        let request = Request::post("/").body(vec![7; 2 * MIB].into()).unwrap();
+        assert_eq!(client.send(request).await.unwrap().status, 200);
+        assert_eq!(client.send(get("/")).await.unwrap().status, 200);
+        assert_eq!(setup.edge.metric("edge_fetch_errors_total").await, 0.0, "it has not timed out");
+    }
+}
+
+/// Each case exceeds the first window of a connection: many small uploads, or one that the edge has
+/// begun to read.
+#[tokio::test]
+async fn http3_uploads_that_wait_for_a_connection_get_room() {
+    for (count, length, has_length) in [(6_u8, MIB / 2, true), (1, 3 * MIB, false)] {
+        let setup = Setup::start(Duration::from_secs(3_600), ByteSize::mib(2_048)).await;
+        let mut client = Http3::connect(setup.edge.https(), "localhost").await.unwrap();
+        let mut uploads = Vec::new();
+        for _ in 0..count {
+            let mut request = Request::post("/").body(()).unwrap();
+            if has_length {
+                request.headers_mut().insert("content-length", length.into());
+            }
+            uploads.push(client.requests.send_head(request).await.unwrap());
+        }
+        let all_wait = async || {
+            (setup.edge.metric("edge_upstream_in_flight").await == f64::from(count)).then_some(())
+        };
+        eventually("the uploads wait for the origin", WAIT_TIMEOUT, all_wait).await;
+        for upload in &mut uploads {
+            upload.send_data(vec![7; length].into()).await.unwrap();
+        }
+        assert!(all_wait().await.is_some());
+    }
 }
 
 #[tokio::test]
 async fn without_memory_a_stalled_http3_upload_sends_other_requests_to_a_new_connection() {
     let setup = Setup::start(Duration::ZERO, ByteSize::mib(64)).await;
-    let (mut client, _upload) = stall_http3_upload(&setup, 3 * MIB / 2).await;
+    let (mut client, _upload) = stall_http3_upload(&setup, "/unread", 3 * MIB / 2).await;
     eventually("the client gets a GOAWAY", WAIT_TIMEOUT, async || {
         client.send(get("/")).await.err()
     })

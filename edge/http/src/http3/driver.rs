@@ -153,6 +153,7 @@ impl<H: Handler> ConnectionDriver<H> {
         if self.bad_heads.fetch_add(1, Ordering::Relaxed) >= max_bad_heads {
             self.connection.start_drain();
         }
+        let mut upload = Weak::new();
         let serving = async {
             let limit = self.limits.head_timeout;
             let interims = Arc::default();
@@ -162,7 +163,8 @@ impl<H: Handler> ConnectionDriver<H> {
                 self.handler.record_timeout(TimeoutKind::Head);
                 return false;
             };
-            let Some((request, upload, mut stream)) = opened else { return false };
+            let Some((request, window, mut stream)) = opened else { return false };
+            upload = window;
             self.bad_heads.fetch_sub(1, Ordering::Relaxed);
             let responding = async {
                 let future = self.handler.call(request, &self.connection, self.peer, &interims);
@@ -170,9 +172,7 @@ impl<H: Handler> ConnectionDriver<H> {
                 send_response(stream, response).await
             };
             let watching = async {
-                if !watch_upload(upload).await {
-                    self.connection.start_drain();
-                }
+                self.guard_window(&upload).await;
                 pending().await
             };
             tokio::select! {
@@ -181,15 +181,22 @@ impl<H: Handler> ConnectionDriver<H> {
                 never = watching => never,
             }
         };
-        tokio::select! {
+        let is_sent = tokio::select! {
             biased;
-            is_sent = serving => {
-                if is_sent {
-                    delivered.await;
-                }
-                is_sent
-            }
+            is_sent = serving => is_sent,
             () = &mut delivered => false,
+        };
+        if is_sent {
+            delivered.await;
+            self.guard_window(&upload).await; // an upload can outlast its response
+        }
+        is_sent
+    }
+
+    /// Keeps `upload` from blocking other requests, or sends them to a new connection.
+    async fn guard_window(&self, upload: &Weak<UploadWindow>) {
+        if !watch_upload(upload).await {
+            self.connection.start_drain();
         }
     }
 }

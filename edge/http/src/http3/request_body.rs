@@ -33,8 +33,7 @@ pub(super) async fn build_request<C: Connection>(
     // The end of the stream usually arrives with the headers. If not, `client_body::detect_body` waits for it.
     let has_ended = poll_fn(|context| Poll::Ready(reader.poll_peek(context) == Poll::Ready(true)));
     let body = if !has_ended.await {
-        reader.window = windows.track_upload(left);
-        upload = reader.window.as_ref().map(Arc::downgrade).unwrap_or_default();
+        upload = Arc::downgrade(reader.window.insert(windows.track_upload(left)));
         ClientBody::from_stream(reader, head.headers(), interims)
     } else if left.is_some_and(|left| left > 0) {
         return Err(RequestError::Malformed);
@@ -77,11 +76,8 @@ impl<C: Connection> RequestBody<C> {
             if let Some(window) = &self.window {
                 let bytes =
                     if let Poll::Ready(Ok(Some(data))) = &polled { data.remaining() } else { 0 };
-                window.record_read(Read {
-                    bytes,
-                    is_caught_up: polled.is_pending(),
-                    left: self.left,
-                });
+                let read = Read { bytes, is_caught_up: polled.is_pending(), left: self.left };
+                window.record_read(read, context.waker());
             }
             match ready!(polled) {
                 Ok(Some(mut data)) => {

@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Weak};
+use std::task::Waker;
 use std::time::Duration;
 
 use meridian_control_node::sys;
@@ -59,7 +60,9 @@ impl Windows {
         if let Some(read) = read {
             window.record_read(read, self.quic.rtt(), sys::now());
         }
-        let needed = self.stalled.load(Relaxed).saturating_add(STREAM_WINDOW);
+        let usable = self.stalled.load(Relaxed).saturating_add(STREAM_WINDOW);
+        // quinn withholds credit until it amounts to an eighth of the window.
+        let needed = usable.saturating_add(usable / 7);
         window.grow(needed, Share::All);
         if window.size() != before {
             self.quic.set_receive_window(window.size().into());
@@ -67,18 +70,13 @@ impl Windows {
         window.size() >= needed
     }
 
-    /// `None`: a body of this length is too short to matter.
-    pub(super) fn track_upload(self: &Arc<Self>, length: Option<u64>) -> Option<Arc<UploadWindow>> {
-        let max_unread = length.map_or(MAX_UNREAD, clamp_to_u32).min(MAX_UNREAD);
-        (max_unread > STREAM_WINDOW).then(|| {
-            Arc::new(UploadWindow {
-                windows: Arc::clone(self),
-                max_unread,
-                unreported: AtomicU32::new(0),
-                is_waiting: AtomicBool::new(false),
-                has_waited: AtomicBool::new(false),
-                has_stalled: AtomicBool::new(false),
-            })
+    pub(super) fn track_upload(self: &Arc<Self>, length: Option<u64>) -> Arc<UploadWindow> {
+        Arc::new(UploadWindow {
+            windows: Arc::clone(self),
+            max_unread: length.map_or(MAX_UNREAD, clamp_to_u32).min(MAX_UNREAD),
+            unreported: AtomicU32::new(0),
+            reader: Mutex::default(),
+            has_stalled: AtomicBool::new(false),
         })
     }
 }
@@ -89,16 +87,16 @@ pub(super) struct UploadWindow {
     max_unread: u32,
     /// Bytes that were read since the window was adjusted. A read is only one packet.
     unreported: AtomicU32,
-    /// Whether the reader waits for the client, and whether it has since the last check.
-    is_waiting: AtomicBool,
-    has_waited: AtomicBool,
+    /// Set if the reader has waited for the client since the last check.
+    reader: Mutex<Option<Waker>>,
     has_stalled: AtomicBool,
 }
 
 impl UploadWindow {
-    pub(super) fn record_read(&self, read: Read) {
-        self.is_waiting.store(read.is_caught_up, Relaxed);
-        self.has_waited.fetch_or(read.is_caught_up, Relaxed);
+    pub(super) fn record_read(&self, read: Read, reader: &Waker) {
+        if read.is_caught_up {
+            *self.reader.lock() = Some(reader.clone());
+        }
         let unreported = self.unreported.fetch_add(clamp_to_u32(read.bytes), Relaxed);
         if unreported >= if read.is_caught_up { 16 << 10 } else { 128 << 10 } {
             let bytes = self.unreported.swap(0, Relaxed) as usize;
@@ -116,12 +114,13 @@ impl Drop for UploadWindow {
 }
 
 /// Makes room for `upload` once it stalls. Returns `false` if the budget has none.
-pub(super) async fn watch_upload(upload: Weak<UploadWindow>) -> bool {
+pub(super) async fn watch_upload(upload: &Weak<UploadWindow>) -> bool {
     while upload.strong_count() > 0 {
         sleep(STALL_TIME).await;
         let Some(upload) = upload.upgrade() else { break };
-        let is_read = upload.has_waited.swap(false, Relaxed) || upload.is_waiting.load(Relaxed);
-        if is_read {
+        let reader = upload.reader.lock().take();
+        if let Some(reader) = reader {
+            reader.wake(); // it may have stopped waiting; if not, it reads again
             continue;
         }
         if !upload.has_stalled.swap(true, Relaxed) {
