@@ -36,7 +36,8 @@ pub(crate) enum AlpnOffer {
 /// HTTP/2 ties requests together: an origin may end a connection because of any of them. So a
 /// request gets it only if it needs it, or if the configuration asks for it.
 pub(crate) fn choose_offer(upstream: &Upstream, request: &OriginRequest<'_>) -> AlpnOffer {
-    if (upstream.prefers_http2 || request.is_grpc()) && !request.is_upgrade() {
+    let is_needed = request.is_grpc() || upstream.http1_support.is_missing();
+    if (upstream.prefers_http2 || is_needed) && !request.is_upgrade() {
         AlpnOffer::Http2
     } else {
         AlpnOffer::Http1
@@ -234,6 +235,7 @@ pub(crate) async fn open_stream(
         AlpnOffer::Http1 => tls.connect_http1(BufferedSocket::from(stream)).await,
         AlpnOffer::Http2 => tls.connect(BufferedSocket::from(stream)).await,
     };
+    upstream.http1_support.record_handshake(&tls_stream);
     let tls_error = |source: HandshakeError| FetchError::TlsHandshake { upstream: name(), source };
     tls_stream.map(Stream::from).map_err(tls_error)
 }

@@ -307,9 +307,9 @@ pub async fn send_request(
         }
         let spare = SpareBody::keep(&mut request.body, request.body_memory, MAX_RECORDED_HTTP1);
         add_deadline(upstream, &mut request, now, deadline);
-        let source = match send_over_http1(upstream, &mut conn, &mut request, interims, now, timer)
-            .await
-        {
+        let sent = send_over_http1(upstream, &mut conn, &mut request, interims, now, timer).await;
+        upstream.http1_support.record_exchange(&sent);
+        let source = match sent {
             // Some servers announce the end of an idle connection with a 408 (RFC 9110 §15.5.9).
             Ok(response)
                 if response.status() == StatusCode::REQUEST_TIMEOUT

@@ -106,9 +106,9 @@ async fn send_check(
     let result = match connected.map_err(|error| error.to_string())? {
         NewConnection::Http1(mut conn) => {
             request.start_sending(&mut conn);
-            conn.read_head(&|_, _| {})
-                .await
-                .map_err(|exchange_error| map_exchange_error(upstream, exchange_error))
+            let sent = conn.read_head(&|_, _| {}).await;
+            upstream.http1_support.record_exchange(&sent);
+            sent.map_err(|exchange_error| map_exchange_error(upstream, exchange_error))
         }
         NewConnection::Http2(connection) => {
             let now = upstream.clock.mono();

@@ -8,6 +8,7 @@
 //! - [`spare`] connections that are opened in advance · [`vanished`] those to a machine that is gone
 //! - [`spare_body`] a body for resending · [`restart_probe`] notices the return of an origin
 //! - [`http1`] HTTP/1.1 · [`http2`] HTTP/2 · [`s3`] private buckets · [`directory`] local files
+//! - [`http1_support`] origins that speak only HTTP/2
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
 //! - [`request_headers`] the headers of a request, as text
 //! - [`idempotency`] which requests are idempotent · [`subrequest`] the edge's own requests
@@ -28,6 +29,7 @@ pub mod health_check;
 pub mod hop_request;
 pub mod hop_response;
 mod http1;
+mod http1_support;
 mod http2;
 pub mod idempotency;
 pub mod networks;

@@ -27,6 +27,7 @@ use tracing::{info, warn};
 
 use crate::bypasses::Bypasses;
 use crate::directory::{FileServer, open_directory};
+use crate::http1_support::Http1Support;
 use crate::http2::pool::Http2Pool;
 use crate::networks::AllowedNetworks;
 use crate::origin_tls::OriginTls;
@@ -87,8 +88,9 @@ pub struct Upstream {
     pub pinned: PinnedConnections,
     /// The HTTP/2 connection pool. Set if the upstream may negotiate HTTP/2, or uses h2c.
     pub(crate) http2: Option<Http2Pool>,
-    /// Whether HTTP/2 is configured. If not, only gRPC uses it.
+    /// Whether HTTP/2 is configured for all requests.
     pub(crate) prefers_http2: bool,
+    pub(crate) http1_support: Http1Support,
     /// Max size of a request body that is buffered for retries.
     pub retry_buffer: u64,
     pub buffer_uploads: bool,
@@ -400,6 +402,7 @@ impl Upstream {
             ),
             http2: build_http2_pool(config, cores),
             prefers_http2: config.h2c || config.enabled_tls().is_some_and(|tls| tls.http2),
+            http1_support: Http1Support::default(),
             retry_buffer: config.retry_buffer.get(),
             buffer_uploads: config.buffer_uploads,
             always_reuse: config.always_reuse,

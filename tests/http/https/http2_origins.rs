@@ -30,7 +30,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Barrier, Notify};
 use tokio::task::JoinSet;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
 const NAME: &str = "shop.example";
 
@@ -147,6 +148,42 @@ async fn only_grpc_uses_http2_unless_it_is_configured() {
             let reply = Client::request(Method::POST, &url, &headers, "a".into()).await;
             let version = reply.header("via").and_then(|via| via.split(' ').next());
             assert_eq!((reply.text(), version), ("a", Some(want)), "{content_type}, {tls:?}");
+        }
+    }
+}
+
+/// Like gRPC servers, it refuses an offer of HTTP/1.1 with an alert, or closes after the handshake.
+async fn serve_only_http2(listener: TcpListener, authority: &TestAuthority, sends_alert: bool) {
+    while let Ok((stream, _)) = listener.accept().await {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await.unwrap();
+        let has_http2 = start.client_hello().alpn().unwrap().any(|name| name == b"h2");
+        let mut config = authority.server(NAME);
+        config.alpn_protocols =
+            if has_http2 || sends_alert { vec![b"h2".to_vec()] } else { Vec::new() };
+        let stream = start.into_stream(Arc::new(config)).await;
+        if has_http2 {
+            let service =
+                service_fn(|_| async { Ok::<_, Infallible>(Response::new(String::new())) });
+            let builder = http2::Builder::new(TokioExecutor::new());
+            drop(builder.serve_connection(TokioIo::new(stream.unwrap()), service).await);
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_origin_without_http11_gets_http2() {
+    for sends_alert in [false, true] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let authority = TestAuthority::new();
+        let edge = EdgeProcess::in_front_of("127.0.0.1:1", |edge| {
+            offer(listener.local_addr().unwrap().to_string(), &authority)(edge);
+            edge.origin[0].tls = Some(authority.origin_tls());
+            edge.origin[0].retry.enabled = Some(true);
+        })
+        .await;
+        tokio::select! {
+            () = serve_only_http2(listener, &authority, sends_alert) => panic!("the origin ended"),
+            reply = edge.get("/") => assert_eq!(reply.status, 200, "{sends_alert}"),
         }
     }
 }
