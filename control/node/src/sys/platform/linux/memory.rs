@@ -41,13 +41,19 @@ impl Cgroups {
         const NAMES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
         let files = self.0.iter().flat_map(|dir| NAMES.map(|name| dir.join(name)));
         let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
+        // With cgroup v1, this has the limits of ancestors that a container cannot see.
+        let limits = limits.chain(self.read_stat("hierarchical_memory_limit"));
         limits.filter(|limit| *limit < 1 << 60).min() // cgroup v1 writes "unlimited" as a huge number
     }
 
     /// Bytes in socket buffers, which cgroup v2 charges to the cgroup.
     pub fn socket_memory(&self) -> Option<u64> {
+        self.read_stat("sock")
+    }
+
+    fn read_stat(&self, name: &str) -> Option<u64> {
         let stat = fs::read_to_string(self.0.first()?.join("memory.stat")).ok()?;
-        stat.lines().find_map(|line| line.strip_prefix("sock ")?.parse().ok())
+        stat.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 }
 
@@ -118,6 +124,17 @@ mod tests {
         let v1 = |limit| cgroups(docker, &[("memory/memory.limit_in_bytes", limit)]).0;
         assert_eq!((v1("300\n"), v1("9223372036854771712\n")), (Some(300), None));
         assert_eq!(cgroups("", &[]), (None, None));
+    }
+
+    #[test]
+    fn finds_the_limit_of_a_hidden_ancestor() {
+        let unlimited = "9223372036854771712";
+        for (limit, want) in [("536870912", Some(512 << 20)), (unlimited, None)] {
+            let stat = format!("rss 5\nhierarchical_memory_limit {limit}\n");
+            let files =
+                [("memory/memory.limit_in_bytes", unlimited), ("memory/memory.stat", &stat)];
+            assert_eq!(cgroups("9:memory:/ecs/task/1f\n0::/\n", &files).0, want);
+        }
     }
 
     #[test]
