@@ -9,25 +9,24 @@ use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Max polls without progress, so that a dead client does not take the whole drain timeout.
-const MAX_IDLE_POLLS: u32 = 100;
-
 /// Up to this size, only the messages that close an idle connection are left.
 const MAX_CLOSING_BYTES: u64 = 128;
 
-/// Waits for the clients of `ports`, at most until `deadline`.
+/// Waits for the clients of `ports`, at most until `deadline`. A pause is no sign of a dead client:
+/// a slow one acknowledges nothing until it has read much of its receive buffer.
 pub(super) async fn wait_for_delivery(ports: &[u16], deadline: Instant) {
     let first = platform::list_closing_queues(ports);
-    let bytes = count_response_bytes(&first, &first);
+    let mut bytes = count_response_bytes(&first, &first);
     if bytes == 0 {
         return;
     }
     tracing::info!(bytes, "waiting for clients to receive the last responses");
-    let bytes = poll_while_shrinking(bytes, async || {
-        sleep(deadline.checked_duration_since(Instant::now())?.min(POLL_INTERVAL)).await;
-        Some(count_response_bytes(&first, &platform::list_closing_queues(ports)))
-    })
-    .await;
+    while bytes > 0
+        && let Some(time_left) = deadline.checked_duration_since(Instant::now())
+    {
+        sleep(time_left.min(POLL_INTERVAL)).await;
+        bytes = count_response_bytes(&first, &platform::list_closing_queues(ports));
+    }
     if bytes > 0 {
         tracing::warn!(bytes, "exiting before clients have received the last responses");
     }
@@ -38,17 +37,6 @@ pub(super) async fn wait_for_delivery(ports: &[u16], deadline: Instant) {
 fn count_response_bytes(first: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> u64 {
     let busy = first.iter().filter(|(_, bytes)| **bytes > MAX_CLOSING_BYTES);
     busy.filter_map(|(socket, _)| now.get(socket)).sum()
-}
-
-/// Returns the bytes that are left. `poll` returns `None` when the time is over.
-async fn poll_while_shrinking(mut bytes: u64, mut poll: impl AsyncFnMut() -> Option<u64>) -> u64 {
-    let mut idle_polls = 0;
-    while bytes > 0 && idle_polls < MAX_IDLE_POLLS {
-        let Some(left) = poll().await else { break };
-        idle_polls = if left < bytes { 0 } else { idle_polls + 1 };
-        bytes = left;
-    }
-    bytes
 }
 
 #[cfg(test)]
@@ -62,11 +50,26 @@ mod tests {
         assert_eq!(count_response_bytes(&list(50_000), &BTreeMap::new()), 0);
     }
 
-    #[tokio::test]
-    async fn waits_for_slow_clients_but_not_for_stalled_ones() {
-        for (polls_per_byte, max_polls, want) in [(90, 999, 0), (110, 999, 3), (90, 100, 2)] {
-            let mut polls = (1..max_polls).map(|poll| 3 - poll / polls_per_byte);
-            assert_eq!(poll_while_shrinking(3, async || polls.next()).await, want);
-        }
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    #[tokio::test(start_paused = true)]
+    async fn waits_for_a_client_that_pauses_but_not_past_the_deadline() {
+        use std::io::{self, Write as _};
+        use std::net::{TcpListener, TcpStream};
+
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        server.set_nonblocking(true).unwrap();
+        while server.write(&[0; 4_096]).is_ok() {}
+        drop(server);
+
+        let ports = [address.port()];
+        wait_for_delivery(&ports, Instant::now()).await;
+        let deadline = Instant::now() + Duration::from_secs(600);
+        let mut waiting = Box::pin(wait_for_delivery(&ports, deadline));
+        assert!(tokio::time::timeout(Duration::from_secs(20), &mut waiting).await.is_err());
+        io::copy(&mut client, &mut io::sink()).unwrap();
+        waiting.await;
     }
 }
