@@ -155,8 +155,8 @@ impl EdgeCollector {
         limit.encode_counters("edge_requests", metric, rows)?;
         let metric = encoder.encode_descriptor(
             "edge_server_errors",
-            "Responses with a status of 500 or more, from the origin or the edge itself. \
-             edge_fetch_errors_total has the reason",
+            "Responses with a status of 500 or more, from the origin or the edge itself, but not \
+             from a rule's `respond`. edge_fetch_errors_total has the reason",
             None,
             MetricType::Counter,
         )?;

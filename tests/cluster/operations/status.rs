@@ -155,6 +155,18 @@ async fn server_errors_are_reported_until_the_site_recovers() {
 }
 
 #[tokio::test]
+async fn a_maintenance_rule_is_no_server_error() {
+    let origin = ScriptedOrigin::start().await;
+    let rule = toml::from_str("respond = { status = 503, body = 'Back at noon' }").unwrap();
+    let edge = EdgeProcess::start(&origin, |edge| edge.site[0].rule.push(rule)).await;
+    assert_eq!(check(&[edge.admin()]).await, [""; 0]);
+    for _ in 0..20 {
+        assert_eq!(edge.get("/").await.status, 503);
+    }
+    assert_eq!(check(&[edge.admin()]).await, [""; 0]);
+}
+
+#[tokio::test]
 async fn an_edge_reports_its_files_and_breakers_until_they_are_fixed() {
     let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
     let (script, code) = (home.path().join("a.js"), "export default { fetch: (r) => fetch(r) }");

@@ -82,7 +82,8 @@ impl SiteCounters {
         if let Some(counter) = self.outcomes.get(outcome.index()) {
             counter.fetch_add(1, Ordering::Relaxed);
         }
-        if is_server_error {
+        // A rule sends its status on purpose, for example during maintenance.
+        if is_server_error && outcome != Outcome::Responded {
             self.server_errors.fetch_add(1, Ordering::Relaxed);
         }
     }
