@@ -116,7 +116,7 @@ fn build_origin_status(edge: &Edge, upstream: &Upstream) -> OriginStatus {
         name: upstream.name.clone(),
         address: upstream.address.clone(),
         shield: upstream.is_shield,
-        up: guard.is_up(now),
+        up: guard.is_up(now) && !guard.is_unresponsive(now),
         breaker: BreakerStatus {
             state: breaker.phase.as_str().to_owned(),
             set: breaker.forced.as_str().to_owned(),

@@ -7,7 +7,7 @@
 //! - [`retry`], [`budget`], [`backoff`] retries · [`load_balancing`] the order of origins
 //! - [`deadline`], [`slow_call`], [`latency`], [`silence`], [`body_rate`] response timeouts
 //! - [`health`], [`window`] evaluate recent calls and checks · [`last_failure`] for operators
-//! - [`restart`] an origin that refuses connections for a while
+//! - [`restart`] an origin that refuses connections for a while · [`hang`] one that answers nothing
 
 mod backoff;
 pub(crate) mod body_rate;
@@ -26,6 +26,7 @@ pub mod deadline;
 pub(crate) mod failure_scope;
 mod gradient;
 pub mod guard;
+mod hang;
 pub(crate) mod health;
 pub mod last_failure;
 mod latency;

@@ -6,6 +6,7 @@ mod encodings;
 mod entry_states;
 mod error_pages;
 mod fallback;
+mod hang;
 mod last_resort;
 mod notices;
 mod rehearsal;

@@ -45,6 +45,10 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    /// The origin answers no request.
+    pub(crate) const HUNG: Self =
+        Self { cause: FallbackCause::Disconnected, status: None, detail: Some("slow-upstream") };
+
     pub(crate) const fn slow(reason: &'static str) -> Self {
         Self { cause: FallbackCause::Slow, status: None, detail: Some(reason) }
     }

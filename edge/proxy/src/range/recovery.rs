@@ -2,10 +2,10 @@
 //! a cache key ends here: a shared fetch, a range, a file in slices, and a request for one client.
 //!
 //! # Invariants
-//! - [`recover`] alone serves a cached response in place of a failure, and [`wait_or_recover`] has
-//!   the only timer for a slow one.
+//! - [`recover`] alone serves a cached response in place of a failure. [`wait_or_recover`] has the
+//!   only timer for a slow response, and [`wait_unless_hung`] the one for an origin that hangs.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,6 +35,8 @@ const INCOMPLETE: Failure = Failure::slow("http_response_incomplete");
 /// origin that sends its head immediately and then stalls is slow, too. A distant origin sends this
 /// much together with the head (RFC 6928: initially ten segments).
 const MIN_FIRST_BYTES: u64 = 8 << 10;
+
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits for a shared fetch. `inline`: the fetch, if its leader polls it. `None`: the result cannot
 /// serve this request.
@@ -109,7 +111,8 @@ async fn wait_for_result(
             None => {}
         }
     }
-    let result = with_deadline(waiter.context, flight.wait_for_result()).await;
+    let waiting = pin!(with_deadline(waiter.context, flight.wait_for_result()));
+    let result = wait_unless_hung(waiter, flight.started_at(), waiting).await?;
     Ok(result.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error))))
 }
 
@@ -125,8 +128,46 @@ async fn wait_for_first_bytes(flight: &Flight) -> Option<FetchResult> {
     }
 }
 
+/// Whether a cached response may end the wait of this request. Most misses have none, and need no timer.
+pub(crate) fn may_end_wait(waiter: &Waiter<'_>) -> bool {
+    let context = waiter.context;
+    context.site.resilience.serve_stale_after.is_some()
+        && (waiter.forward.stale.is_some()
+            || context.site.rules.has_last_resort(context.client.matched))
+}
+
+/// Awaits `waiting`, for a request that was sent at `since`. If an origin hangs meanwhile, the `Err` is
+/// the cached response that would replace its timeout.
+pub(crate) async fn wait_unless_hung<T>(
+    waiter: &Waiter<'_>,
+    since: Instant,
+    mut waiting: Pin<&mut impl Future<Output = T>>,
+) -> Result<T, Response<Body>> {
+    if !may_end_wait(waiter) {
+        return Ok(waiting.await);
+    }
+    while !is_hung(waiter, since) {
+        if let Ok(done) = timeout(HANG_POLL_INTERVAL, waiting.as_mut()).await {
+            return Ok(done);
+        }
+    }
+    match Box::pin(recover(waiter, Failure::HUNG, true)).await {
+        Some(cached) => Err(cached),
+        None => Ok(waiting.await),
+    }
+}
+
+/// Each request first waits as for a stale response, so an origin that has recovered can answer it.
+fn is_hung(waiter: &Waiter<'_>, since: Instant) -> bool {
+    let context = waiter.context;
+    let now = context.core.mono();
+    let origins = context.site.origins_for(context.client.matched);
+    context.site.resilience.serve_stale_after.is_some_and(|wait| now >= since + wait)
+        && origins.iter().any(|origin| origin.guard.is_unresponsive(now))
+}
+
 /// Whether a cached response would replace a slow one now.
-pub(crate) fn has_slow_fallback(waiter: &Waiter<'_>) -> bool {
+fn has_slow_fallback(waiter: &Waiter<'_>) -> bool {
     waiter.context.site.resilience.serve_stale_after.is_some()
         && find_complete_fallback(waiter, FallbackCause::Slow).is_some()
 }

@@ -21,7 +21,7 @@ use crate::downstream::body::Body;
 use crate::fetch::diagnosis::record_not_stored;
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
-use crate::range::recovery::{has_slow_fallback, wait_for_response};
+use crate::range::recovery::{may_end_wait, wait_for_response};
 use crate::request::pass::forward_request;
 use crate::request::unchanged_request::choose_uncached_purpose;
 use crate::respond::control_lag_policy::ControlLagPolicy;
@@ -204,9 +204,9 @@ impl SharedFetch for FullFetch<'_> {
         let task = Fetch { context, key, forward, leader };
         let core = &self.context.core;
         let fetch = pin_in_place(|| fetch::run(task));
-        // A client with a stale fallback also waits for the first bytes of the body, so its fetch
-        // cannot run inline.
-        if self.may_inline && !has_slow_fallback(&self.waiter(true)) {
+        // A client with a fallback also waits for timers and the first bytes of the body, so its
+        // fetch cannot run inline.
+        if self.may_inline && !may_end_wait(&self.waiter(true)) {
             *self.inline.get_mut() = Some(InlineFetch::new(fetch, &core.tasks));
         } else {
             drop(core.tasks.spawn(fetch));

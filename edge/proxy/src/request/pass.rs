@@ -18,7 +18,7 @@ use crate::fetch::send_options::SendOptions;
 use crate::fetch::sibling::needs_search;
 use crate::fetch::task::remember_passed_error;
 use crate::fetch::waiting_request::{Failure, Waiter};
-use crate::range::recovery::{recover, wait_or_recover};
+use crate::range::recovery::{recover, wait_or_recover, wait_unless_hung};
 use crate::request::side_effects::{self, SendSnapshot};
 use crate::request::unchanged_request::{must_pass_unchanged, record_shareability};
 use crate::respond::control_lag_policy::FailClosed;
@@ -125,7 +125,7 @@ async fn send_or_serve_stale(
     }
     let reply = match reply {
         Some(reply) => reply,
-        None => sending.await,
+        None => wait_unless_hung(waiter, context.client.received_at, sending).await?,
     };
     let failure = match &reply {
         Ok(received) => {

@@ -1,7 +1,7 @@
 //! The current problems of this edge, for `GET /v1/status` and for heartbeats.
 //!
 //! Nearly every problem is derived from the current state, so it clears with its cause. To add one,
-//! call `problems.add` from [`list`], and document its code in the manual (`operate/problems.md`).
+//! call `problems.add` from [`list`], and document its code in the manual (`reference/problem-codes.md`).
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -223,6 +223,10 @@ fn check_upstreams(
         if !guard.is_up(now) || upstream.restart.is_down() {
             let code = if upstream.is_shield { "shield_unhealthy" } else { "origin_unhealthy" };
             problems.add(code, name, format_args!("health checks or requests to this {role} fail"));
+        } else if guard.is_unresponsive(now) {
+            let message = "this origin hangs: several requests in a row got no response within \
+                           breaker.slow_call";
+            problems.add("origin_unhealthy", name, message);
         }
         if let Some(error) = upstream.tls.as_ref().and_then(|tls| tls.last_error()) {
             problems.add("file_rejected", name, format_args!("[origin.tls]: {error}"));

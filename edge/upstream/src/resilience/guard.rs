@@ -28,6 +28,7 @@ use crate::resilience::budget::{self, RetryBudget};
 use crate::resilience::bulkhead_limits::find_max_requests;
 use crate::resilience::failure_scope::CallKey;
 use crate::resilience::gradient::GradientLimiter;
+use crate::resilience::hang::HangDetector;
 use crate::resilience::health::{self, HealthSignal, HealthTracker};
 use crate::resilience::last_failure::{self, LastFailure};
 use crate::resilience::latency::{AdaptiveTimeout, LatencyHistogram};
@@ -46,6 +47,8 @@ pub struct UpstreamGuard {
     budget: Mutex<RetryBudget>,
     latency: Mutex<LatencyHistogram>,
     health: Mutex<HealthTracker>,
+    /// Hang detection for an origin.
+    hang: Mutex<HangDetector>,
     /// Hang detection. Set only for a shield.
     pub liveness: Option<Liveness>,
     gradient: Option<Mutex<GradientLimiter>>,
@@ -180,6 +183,7 @@ impl UpstreamGuard {
                 ejection: health.ejection.get(),
                 is_checked: health.path.is_some(),
             })),
+            hang: Mutex::default(),
             liveness,
             gradient: config.adaptive_limit.then(|| Mutex::new(GradientLimiter::new(max))),
             counters: previous.map(|previous| Arc::clone(&previous.counters)).unwrap_or_default(),
@@ -322,6 +326,11 @@ impl UpstreamGuard {
         self.liveness.as_ref().is_some_and(Liveness::is_hung)
     }
 
+    /// Whether this origin has left several requests in a row without a response.
+    pub fn is_unresponsive(&self, now: Instant) -> bool {
+        self.hang.lock().is_hanging(now)
+    }
+
     pub fn slow_call_threshold(&self) -> Duration {
         self.slow_call
     }
@@ -393,6 +402,12 @@ impl UpstreamCall {
 
     /// Reports that the call is already too slow.
     pub(crate) fn report_slow(&mut self, now: Instant) {
+        let guard = &self.guard;
+        let limit = guard.slow_call;
+        if !self.ended && guard.hang.lock().record_wait(self.key.path, limit, now) {
+            let error = FetchError::HttpResponseTimeout { upstream: guard.name.clone(), limit };
+            guard.counters.last_failure.record(error.token(), error.to_string(), now);
+        }
         self.report(CallResult::Slow, now);
     }
 
@@ -407,6 +422,7 @@ impl UpstreamCall {
         if self.ended {
             return None;
         }
+        self.guard.hang.lock().record_response(now);
         if let Some(elapsed) = elapsed {
             self.guard.latency.lock().record(elapsed, now);
         }
