@@ -4,9 +4,11 @@
 //! - [`pages`] the site, and what a client may get for each page
 //! - [`nodes`] the processes · [`player`] takes the steps, with a client running
 //! - [`sequences`] fixed cases · [`variant`] a handover that ignores purges
+//! - [`copies`] a handover destroys none, and those that stay bring no page back
 //! - [`report`] `meridian outage` after such steps
 
 mod case;
+mod copies;
 mod nodes;
 mod pages;
 mod player;

@@ -59,8 +59,7 @@ impl Replica {
     /// Kills it, and starts a new control plane at its address. As after `init --restore`, edges
     /// reach that only once it has the backup.
     pub async fn replace_from_backup(&mut self, file: &str) {
-        self.process.signal(Signal::KILL);
-        self.process.wait().await;
+        self.kill().await;
         let mut successor = Self::start().await;
         successor.run(&["restore", file]).await;
         successor.process.signal(Signal::TERM);
@@ -68,6 +67,17 @@ impl Replica {
         let data = self.home.path().join("data");
         std::fs::remove_dir_all(&data).unwrap();
         std::fs::rename(successor.home.path().join("data"), data).unwrap();
+        self.start_again().await;
+    }
+
+    /// Kills it, and keeps its address and data.
+    pub async fn kill(&mut self) {
+        self.process.signal(Signal::KILL);
+        self.process.wait().await;
+    }
+
+    /// Starts it after [`Self::kill`], and waits until it is ready.
+    pub async fn start_again(&mut self) {
         self.process = start_process(self.home.path(), self.address()).await;
     }
 

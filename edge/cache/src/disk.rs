@@ -68,6 +68,7 @@ use crate::purge::relay::Relay;
 use crate::store::CacheObject;
 use crate::store::key::CacheKey;
 use crate::store::lower_tier::LowerTier as _;
+use crate::store::tombstones::Announcer;
 
 /// Bytes of a large body that are verified before use. That covers most bodies completely.
 const MAX_PRECHECK: u64 = 8 << 20;
@@ -515,6 +516,7 @@ impl Disk {
         let StoredRecord { stamp, meta, bodies, segment, .. } = entry;
         let epochs = &self.epochs;
         let timestamp = self.timestamp();
+        let is_before_restart = epochs.is_before_restart(stamp);
         let stamp = epochs.map_disk_stamp(stamp);
         let decoder = record::RecordDecoder { key, epochs, stamp, site, timestamp };
         let mut variants = record::decode(&meta, bodies, &decoder).await.unwrap_or_default();
@@ -522,6 +524,13 @@ impl Disk {
         variants.retain(|stored| {
             epochs.update_mark(stored.mark(), || key.resource()) != PurgeState::Purged
         });
+        // A running edge applies a sibling's notice at once, but a stopped one could not.
+        if is_before_restart {
+            let tombstones = &self.tombstone_files.tombstones;
+            variants.retain(|stored| {
+                !tombstones.has_notice_from(Announcer::Sibling, key.as_str(), stored.head())
+            });
+        }
         if variants.is_empty() {
             self.invalidate(key.as_str());
             return None;

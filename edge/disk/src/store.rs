@@ -246,12 +246,16 @@ impl DiskStore {
 
     /// Whether the disk is not full yet, and at least half of the hourly write budget is left.
     pub fn has_spare_capacity(&self) -> bool {
-        let capacity = self.segments.capacity.load(Ordering::Relaxed);
         let spent = self.segments.counters.spent.load(Ordering::Relaxed);
+        self.has_room(0) && spent <= self.write_rate.saturating_mul(HOUR / 2)
+    }
+
+    /// Whether the disk is not full after `size` more bytes.
+    pub fn has_room(&self, size: u64) -> bool {
+        let capacity = self.segments.capacity.load(Ordering::Relaxed);
         // A full disk evicts one segment (at most 1/64 of the capacity) at a time, so a margin of
         // 1/32 tells it from one that is still filling.
-        self.segments.total_bytes().load(Ordering::Relaxed) < capacity - capacity / 32
-            && spent <= self.write_rate.saturating_mul(HOUR / 2)
+        self.segments.total_bytes().load(Ordering::Relaxed) + size < capacity - capacity / 32
     }
 
     /// Whether records are accepted now, unless the queue is full.

@@ -1,4 +1,4 @@
-//! Moves cached responses to their new owners when an edge joins, is drained or stops.
+//! Copies cached responses to their new owners when an edge joins, is drained or stops.
 //!
 //! The edge that has the responses leads, because only it knows when it is done:
 //!
@@ -9,7 +9,8 @@
 //! 4. It reports that it has finished. Until then, a miss at the new owner asks it first.
 //!
 //! # Invariants
-//! - A response is dropped only after its new owner has confirmed it.
+//! - A handover destroys no copy: the sender keeps its own, and the receiver takes only what fits.
+//! - The copies that stay get the notices of withdrawals and invalidations, also after a restart.
 
 pub mod export;
 mod offers;
@@ -38,6 +39,8 @@ const MAX_IDLE_ATTEMPTS: u32 = 8;
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a stopping edge waits for the current owners.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a starting edge waits for the notices of its siblings.
+const NOTICES_TIMEOUT: Duration = Duration::from_secs(2);
 const STALLED: &str = "handover_stalled";
 
 /// Runs the handovers of this edge and its exchange of tombstones on `core`, until `stop`.
@@ -54,6 +57,16 @@ pub fn spawn_worker(core: &Arc<Core>, stop: CancellationToken) {
         };
         tokio::join!(with_siblings, tombstones::poll_shields(&core));
     })));
+}
+
+/// Waits until the siblings have reported which responses on this edge's disk were withdrawn or
+/// invalidated while it was stopped.
+pub async fn wait_for_notices(edge: &Edge) {
+    let has_siblings = !edge.peers.load().siblings.siblings.is_empty();
+    if has_siblings && edge.handover.is_enabled() && edge.journal.has_history() {
+        drop(timeout(NOTICES_TIMEOUT, edge.handover.has_notices.cancelled()).await);
+    }
+    edge.handover.has_notices.cancel();
 }
 
 /// Gives up this edge's URLs, and waits until their responses have moved or the timeout ends.

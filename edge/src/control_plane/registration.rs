@@ -27,6 +27,7 @@ use meridian_control_node::sys::{self};
 use meridian_control_wire::operation::Pong;
 use meridian_control_wire::{DiskHistory, Ping, Registration, RegistrationResponse};
 use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::handover::wait_for_notices;
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
@@ -311,6 +312,10 @@ impl Registrar {
         // The identity starts the change stream, which makes the edge ready. So the first clients
         // already use its peers and shields.
         let fetched = state.peers.fetch_list(&self.edge, connection, &identity).await;
+        // It also makes the disk usable. A predecessor has passed its notices on.
+        if !handover::has_predecessor() {
+            wait_for_notices(&self.edge).await;
+        }
         self.identity.send_replace(Some(Arc::clone(&identity)));
         info!(replica = replica.name, "registered with the control plane");
         fetched.map(|()| identity)

@@ -29,6 +29,8 @@ pub(super) struct Setup {
     /// The shields are members of the edges' region cache.
     pub(super) has_local_shields: bool,
     pub(super) has_disks: bool,
+    /// The memory caches are small, and other responses fill them before the outage.
+    pub(super) has_full_memory: bool,
     /// The site starts in the edges' files, as under Helm, and not in the control plane.
     pub(super) has_site_in_file: bool,
 }
@@ -110,6 +112,8 @@ impl Case {
             shields: if number & 2 == 0 { 0 } else { rng.random_range(1..=2) },
             has_local_shields: number.is_multiple_of(3),
             has_disks: number & 1 == 1,
+            // Without a disk, the requests of the client would evict pages.
+            has_full_memory: number & 1 == 1 && rng.random(),
             has_site_in_file: rng.random(),
         };
         let mut edges = Tier::new(Id::Edge, setup.edges);
@@ -117,6 +121,10 @@ impl Case {
         let mut steps = Vec::new();
         while steps.len() < STEPS {
             let is_answering = !steps.contains(&Step::StopOrigin);
+            if rng.random_bool(0.15) {
+                steps.extend(draw_pair(&mut rng, &mut edges, is_answering));
+                continue;
+            }
             let step = if rng.random_bool(0.5) {
                 draw_other_step(&mut rng, &edges, is_answering)
             } else if setup.shields > 0 && rng.random() {
@@ -128,6 +136,22 @@ impl Case {
         }
         Self { setup, steps }
     }
+}
+
+/// An edge leaves and returns, and may miss another step meanwhile.
+fn draw_pair(rng: &mut StdRng, edges: &mut Tier, is_answering: bool) -> Vec<Step> {
+    if edges.members.len() < 2 {
+        return Vec::new();
+    }
+    let id = edges.members.remove(rng.random_range(0..edges.members.len()));
+    let missed = draw_other_step(rng, edges, is_answering);
+    edges.members.push(id);
+    let [leave, back] = if rng.random_bool(0.7) {
+        [Step::Stop(id), Step::Start(id)]
+    } else {
+        [Step::Drain(id), Step::Undrain(id)]
+    };
+    [leave].into_iter().chain(missed).chain([back]).collect()
 }
 
 fn draw_other_step(rng: &mut StdRng, edges: &Tier, is_answering: bool) -> Option<Step> {

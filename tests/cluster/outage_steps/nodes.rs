@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use meridian_tests::client::{Client, metric};
-use meridian_tests::origin::ScriptedOrigin;
+use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::ports::{bound_address, reserve_port};
 use meridian_tests::process::{Process, Signal, is_meridian_process, send_signal, wait_for_exits};
 use meridian_tests::replica::{Replica, wait_for_members};
@@ -29,7 +29,8 @@ pub(super) struct Nodes {
     /// The origin of a second site, which has no outage.
     pub(super) downloads: ScriptedOrigin,
     origin_address: String,
-    setup: Setup,
+    /// Applies to the edges that start from now on.
+    pub(super) setup: Setup,
     home: TempDir,
 }
 
@@ -72,7 +73,7 @@ impl Nodes {
 
     pub(super) async fn start_edge(&mut self, id: Id) {
         let mut edge = self.edges.remove(&id).unwrap_or_else(|| self.prepare_edge(id));
-        edge.start().await;
+        edge.start("/readyz").await;
         self.edges.insert(id, edge);
     }
 
@@ -104,6 +105,9 @@ impl Nodes {
         }
         if self.setup.has_disks {
             config += "[disk]\nfolder = 'disk'\ncapacity = '1GiB'\nkeep_free = '1MiB'\n";
+        }
+        if self.setup.has_full_memory {
+            config += "[cache]\ncapacity = '1MiB'\nmax_body = '256KiB'\n";
         }
         let home = tempfile::tempdir().unwrap();
         fs::write(home.path().join("secret"), "a-secret-of-all-the-nodes").unwrap();
@@ -151,6 +155,26 @@ impl Nodes {
         }
     }
 
+    pub(super) async fn wait_for_handovers(&self) {
+        for (id, edge) in self.list_running() {
+            eventually(format!("the handovers to {id:?} end"), WAIT_TIMEOUT, async || {
+                (metric(&edge.admin, "edge_handovers_running").await == 0.0).then_some(())
+            })
+            .await;
+        }
+    }
+
+    /// Fills the small memory cache of each edge with responses that do not move.
+    pub(super) async fn fill_memory(&self) {
+        self.downloads.script_default(ok(vec![0; 50_000]).header("cache-control", "max-age=3600"));
+        for (_, edge) in self.list_running() {
+            for number in 0..22 {
+                Client::get_with(&format!("{}/{number}", edge.url), &[("host", DOWNLOAD_HOST)])
+                    .await;
+            }
+        }
+    }
+
     pub(super) async fn restore_replica(&mut self) {
         let file = self.home.path().join("backup.json");
         let backup = file.to_str().unwrap();
@@ -186,12 +210,13 @@ fn format_site(rules: &str) -> String {
 }
 
 impl Edge {
-    async fn start(&mut self) {
+    /// Returns when the admin route `probe` succeeds.
+    pub(super) async fn start(&mut self, probe: &str) {
         let file = self.home.path().join("edge.toml");
         let arguments = ["edge", "--config", file.to_str().unwrap()];
         let process = self.process.insert(Process::start(self.home.path(), &arguments));
         self.pid = Some(process.pid());
-        let ready = format!("{}/readyz", self.admin);
+        let ready = format!("{}{probe}", self.admin);
         eventually("the edge is ready", WAIT_TIMEOUT, async || {
             assert!(process.is_running(), "the edge has ended");
             Client::try_get(&ready).await.ok().filter(|reply| reply.status == 200)

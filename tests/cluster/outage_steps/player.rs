@@ -88,6 +88,9 @@ impl Player {
             self.nodes.start_edge(id).await;
         }
         self.nodes.wait_for_membership().await;
+        if setup.has_full_memory {
+            self.nodes.fill_memory().await;
+        }
         self.visit_edge(Id::Edge(1), |_| true).await;
         let is_hot = |page: &&Page| page.is_busy() && page.kind == Kind::Fresh;
         for page in self.pages.all.iter().filter(is_hot) {

@@ -1,7 +1,5 @@
 //! `meridian outage` agrees with what clients get after edges have joined and died.
 
-use meridian_tests::client::metric;
-use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 
 use crate::outage_steps::case::{Id, Setup, Step};
@@ -11,12 +9,7 @@ use crate::outage_steps::player::Player;
 /// Returns the number of pages that are lost.
 async fn compare_report(player: &Player) -> usize {
     let edges = &player.nodes.edges;
-    for edge in edges.values() {
-        eventually("the handovers end", WAIT_TIMEOUT, async || {
-            (metric(&edge.admin, "edge_handovers_running").await == 0.0).then_some(())
-        })
-        .await;
-    }
+    player.nodes.wait_for_handovers().await;
     let pages: Vec<_> = player.pages.all.iter().filter(|page| page.theme == "light").collect();
     let urls: Vec<_> = pages.iter().map(|page| format!("http://{HOST}{}", page.path)).collect();
     let mut words = vec!["outage", "--json", "--header", "X-Theme: light", "--url"];

@@ -22,6 +22,7 @@ const ONE_EDGE: Setup = Setup {
     shields: 0,
     has_local_shields: false,
     has_disks: false,
+    has_full_memory: false,
     has_site_in_file: false,
 };
 const WITH_DISK: Setup = Setup { has_disks: true, ..ONE_EDGE };

@@ -287,10 +287,11 @@ async fn a_deleted_page_does_not_return_when_its_owner_dies() {
     Control::for_cluster(&region.cluster)
         .purge_everywhere(&json!({"prefix": "/", "soft": true}))
         .await;
-    post(third, deleted).await;
     let url = format!("{}/v1/explain?url={}{deleted}", holder.admin(), holder.url);
+    assert_eq!(Client::get(&url).await.json()["outage"]["survives"], true);
+    post(third, deleted).await;
     eventually("the notice has arrived", WAIT_TIMEOUT, async || {
-        (Client::get(&url).await.json()["outage"]["reason"] == "withdrawn").then_some(())
+        (Client::get(&url).await.json()["outage"]["survives"] == false).then_some(())
     })
     .await;
 

@@ -53,6 +53,13 @@ impl Disk {
         queued + self.content.load().as_ref().map_or(0, |content| content.queued_bytes())
     }
 
+    /// Whether `size` more bytes fit without an eviction. `None`: the disk accepts no writes.
+    pub fn has_room(&self, size: u64) -> Option<bool> {
+        let content = self.content.load();
+        let content = content.as_ref().filter(|content| content.is_writable())?;
+        Some(content.has_room(self.queued_bytes() + size))
+    }
+
     /// Whether a large response would fit into the write queue.
     pub fn has_short_queue(&self) -> bool {
         self.queued_bytes() < HIGH_WATERMARK

@@ -113,6 +113,18 @@ impl Store {
         self.slots.free_capacity() < SMALL_WEIGHT.into()
     }
 
+    /// Whether `weight` more bytes fit without an eviction, with a margin for concurrent inserts.
+    pub fn has_room(&self, weight: u64) -> bool {
+        self.slots.free_capacity() >= weight + self.slots.capacity() / 32
+    }
+
+    /// Counts a response that stays at a sibling as evicted, so that its withdrawal is announced.
+    pub fn record_no_room(&self, key: &str) {
+        if !self.contains(key) {
+            self.history.record(key.as_bytes(), RemovalCause::Evicted);
+        }
+    }
+
     /// A lower bound for the stamps in the lower tier; `None`: it is empty.
     pub fn oldest_persisted_stamp(&self) -> Option<u64> {
         self.lower_tier.as_ref().and_then(|tier| tier.oldest_stamp())

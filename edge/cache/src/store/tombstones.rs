@@ -112,19 +112,27 @@ pub fn is_notice(name: &str) -> bool {
 #[derive(Debug, Clone, Copy)]
 pub enum Announcer {
     Shield,
-    /// Its notices apply only to hot copies.
+    /// Its notices apply only to hot copies, and to what was on disk before a restart.
     Sibling,
 }
 
 impl Announcer {
-    /// The name of its notice of the tombstone `name`.
-    pub fn name_notice(self, name: &CacheKey) -> CacheKey {
-        let mark = match self {
+    const fn mark(self) -> &'static str {
+        match self {
             Self::Shield => " ~shield:",
             Self::Sibling => " ~sibling:",
-        };
+        }
+    }
+
+    /// Whether `name` is that of one of its notices.
+    pub fn has_named(self, name: &str) -> bool {
+        name.trim_start_matches(|letter| letter != ' ').starts_with(self.mark())
+    }
+
+    /// The name of its notice of the tombstone `name`.
+    pub fn name_notice(self, name: &CacheKey) -> CacheKey {
         let redacted = redact_name(name.as_str());
-        redacted.as_ref().unwrap_or(name).as_str().replacen(' ', mark, 1).as_str().into()
+        redacted.as_ref().unwrap_or(name).as_str().replacen(' ', self.mark(), 1).as_str().into()
     }
 }
 
@@ -226,15 +234,22 @@ impl Tombstones {
 
     /// Whether another edge has announced that the original of a copy is withdrawn or invalidated.
     pub fn has_notice(&self, key: &str, head: &StoredHead<impl HeaderFormat>) -> bool {
+        self.has_notice_from(Announcer::Shield, key, head)
+            || head.is_hot_copy && self.has_notice_from(Announcer::Sibling, key, head)
+    }
+
+    pub(crate) fn has_notice_from(
+        &self,
+        announcer: Announcer,
+        key: &str,
+        head: &StoredHead<impl HeaderFormat>,
+    ) -> bool {
         if !self.has_notices.load(Ordering::Relaxed) {
             return false;
         }
         let names = list_response_names(key, &unpack_head(head));
-        let is_covered = |announcer: Announcer| {
-            let find = |name| self.get(announcer.name_notice(name).as_str());
-            names.iter().filter_map(find).any(|notice| notice.covers(head))
-        };
-        is_covered(Announcer::Shield) || head.is_hot_copy && is_covered(Announcer::Sibling)
+        let find = |name| self.get(announcer.name_notice(name).as_str());
+        names.iter().filter_map(find).any(|notice| notice.covers(head))
     }
 
     /// When `key` was last withdrawn, or its URL invalidated.

@@ -4,7 +4,7 @@ use http::HeaderMap;
 use http::header::COOKIE;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::decide::{Decision, Forward, Lookup};
+use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::fallback::FallbackCause;
 
 use crate::fetch::sibling::is_absent;
@@ -27,7 +27,7 @@ pub(crate) fn find_fallback(
     }
     // A sibling may have supplied one since the lookup, or another encoding may fit.
     if failure != FallbackCause::Slow
-        && is_absent(forward)
+        && is_absent_or_stale(forward)
         && let Some(moved) = look_up(context, key, client.matched, &client.headers, failure)
         && let Some(own) = check_fallback(context, &moved, failure)
     {
@@ -44,6 +44,20 @@ pub(crate) fn find_fallback(
     }
     let cookieless = context.find_cookieless_key()?;
     find_anonymous_copy(context, &cookieless.key, cookieless.matched)
+}
+
+/// Whether only the disk or a sibling can have the client's variant in a state that replaces a failure.
+pub(crate) fn lacks_fallback(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+) -> bool {
+    is_absent_or_stale(forward)
+        && find_own_variant(context, key, forward, FallbackCause::Disconnected).is_none()
+}
+
+fn is_absent_or_stale(forward: &Forward<CacheObject>) -> bool {
+    is_absent(forward) || forward.reason == Fwd::Stale
 }
 
 fn find_anonymous_copy(

@@ -63,11 +63,11 @@ pub(crate) fn needs_search(reply: &Result<UpstreamResponse, FetchError>) -> bool
     }
 }
 
-/// Brings into memory what may replace a failure: from the disk and siblings if `key` is absent,
-/// and the anonymous copy if it has another key.
-pub(crate) async fn load_fallbacks(context: &RequestContext, key: &CacheKey, is_absent: bool) {
+/// Brings into memory what may replace a failure: from the disk and siblings if `key` has nothing
+/// usable, and the anonymous copy if it has another key.
+pub(crate) async fn load_fallbacks(context: &RequestContext, key: &CacheKey, is_missing: bool) {
     let RequestContext { core, site, client, .. } = context;
-    if is_absent {
+    if is_missing {
         read_after_failure(core, site, key, client.received_at).await;
         search(core, site, key, true).await;
     }
@@ -166,7 +166,14 @@ async fn ask_in_order(
     let peers = edge.peers.load_full();
     let mut has_waited = false;
     for sibling in peers.siblings.list_sources(key.as_str(), has_failed, core.mono()) {
-        let import = Import { core, site, sibling, accepts_hot_copy: has_failed, has_conflict };
+        let import = Import {
+            core,
+            site,
+            sibling,
+            accepts_hot_copy: has_failed,
+            may_evict: true,
+            has_conflict,
+        };
         match timeout(protocol.probe_timeout, import.fetch_variants(key)).await {
             Ok(MoveResult::Moved) if !may_lack_variants(edge, key) => return true,
             Ok(_) => {}

@@ -20,10 +20,10 @@ use crate::collapse::flight::FetchResult;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::diagnosis::record_removal;
 use crate::fetch::failure_ttl::{limit_for_error, limit_for_response};
-use crate::fetch::fallback::has_stale_fallback;
+use crate::fetch::fallback::{has_stale_fallback, lacks_fallback};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
-use crate::fetch::sibling::{is_absent, load_fallbacks, needs_search};
+use crate::fetch::sibling::{load_fallbacks, needs_search};
 use crate::fetch::source_rank::has_other_source;
 use crate::state::request_context::RequestContext;
 
@@ -88,8 +88,9 @@ impl Fetch {
         }
         // Before the verdict, so that a 5xx is not cached over a sibling's copy.
         if needs_search(&reply) {
+            let is_missing = lacks_fallback(&self.context, &self.key, &self.forward);
             // Boxed, so that the future of every fetch stays small.
-            Box::pin(load_fallbacks(&self.context, &self.key, is_absent(&self.forward))).await;
+            Box::pin(load_fallbacks(&self.context, &self.key, is_missing)).await;
         }
         match reply {
             Ok(reply) => {

@@ -1,7 +1,5 @@
 //! Answers a sibling's fetch from this edge's cache. It counts as no use, and starts no other fetch.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use http::{HeaderValue, Response, header};
 use meridian_edge_cache::purge::tags::merge_tags;
 use meridian_edge_cache::store::CacheObject;
@@ -54,11 +52,10 @@ pub(crate) async fn export_copy(
     if key.resource().site != site.name {
         return None;
     }
-    let is_retired = edge.handover.is_retired.load(Relaxed);
-    let is_hot_copy = |stored: &CacheObject| is_retired || stored.head().is_hot_copy;
     let mut variants = load_variants(edge, site, &key).await;
-    variants
-        .retain(|stored| may_move(stored) && (request.accepts_hot_copy || !is_hot_copy(stored)));
+    variants.retain(|stored| {
+        may_move(stored) && (request.accepts_hot_copy || !stored.head().is_hot_copy)
+    });
     // An edge that has just started may lack the notice.
     variants.retain(|stored| !edge.store.tombstones.has_notice(stored.key(), stored.head()));
 
@@ -75,7 +72,7 @@ pub(crate) async fn export_copy(
     let tags = merge_tags(&file.surrogate(), &stored.surrogate())?;
     let mut head = CopyHead::new(site, file, &tags, stored.body(), edge.clock.now());
     head.has_more = request.variant + 1 < described.len();
-    head.is_hot_copy = is_hot_copy(stored);
+    head.is_hot_copy = stored.head().is_hot_copy;
     head.is_unconfirmed = site.is_unconfirmed(stored);
     let mut response = Response::new(build_body(stored.body()));
     let headers = response.headers_mut();

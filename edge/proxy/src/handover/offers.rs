@@ -11,14 +11,12 @@ use futures_util::future::join_all;
 use meridian_control_node::sys;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{is_subkey, resource};
-use meridian_edge_cache::store::tombstones::list_names;
 use meridian_edge_upstream::siblings::{Role, Sibling, SiblingView};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::fetch::sibling::message::{Message, MoveResult, OfferedKey, Report, call_edge};
 use crate::handover::export::may_move;
-use crate::range::slices;
 use crate::state::{Core, Edge};
 
 const MAX_BATCH: usize = 256;
@@ -54,11 +52,8 @@ impl<'a> Recipient<'a> {
             let reply = call_edge(core, &self.sibling.upstream, &message, OFFER_TIMEOUT).await;
             self.has_failed.store(reply.is_err(), Relaxed);
             let results: Vec<MoveResult> = reply.unwrap_or_default();
-            for (entry, result) in batch.iter().zip(results) {
+            for result in results.into_iter().take(batch.len()) {
                 self.count_result(result);
-                if matches!(result, MoveResult::Moved | MoveResult::Obsolete) {
-                    release_key(&core.edge, &entry.key);
-                }
             }
         }
     }
@@ -151,35 +146,4 @@ fn belongs_elsewhere(edge: &Edge, view: &SiblingView, key: &str) -> bool {
     !is_subkey(key) // slices move with their file
         && view.list_owners(key).any(|owner| owner != edge.name)
         && edge.sites.load().by_name(resource(key).site).is_some_and(|site| site.may_use_edges())
-}
-
-/// Gives up a key that its owner has. A copy here would miss that owner's withdrawals.
-fn release_key(edge: &Edge, key: &str) {
-    let peers = edge.peers.load();
-    // With two owners, the other one may still need it.
-    if peers.siblings.owns(key) || peers.siblings.list_owners(key).count() > 1 {
-        return;
-    }
-    let variants = edge.store.variants(key);
-    for name in list_names(key) {
-        // Ages grow in transit, so an older tombstone could refuse the response at its return.
-        let tombstone = edge.store.tombstones.get(name.as_str());
-        if tombstone.is_some_and(|old| variants.iter().any(|it| it.head().arrived > old.at)) {
-            edge.store.tombstones.remove(name.as_str());
-        }
-    }
-    let is_hot_copy = !variants.is_empty() && variants.iter().all(|it| it.head().is_hot_copy);
-    let is_wanted_here =
-        edge.store.is_pinned(key) || variants.iter().any(CacheObject::is_dictionary) || is_hot_copy;
-    match peers.siblings.role {
-        Role::Leaving => {}
-        Role::Owner if !is_wanted_here => {}
-        // It keeps running, so it learns of withdrawals.
-        Role::Owner | Role::Drained | Role::Unlisted => return,
-    }
-    edge.handover.searches.lock().remove(&(key.into(), true)); // its result leaves the cache
-    edge.store.invalidate(key);
-    for slice in variants.iter().flat_map(slices::list_keys) {
-        edge.store.invalidate(slice.as_str());
-    }
 }

@@ -51,6 +51,7 @@ pub(crate) async fn accept_status(core: &Core, status: Status) -> StatusReply {
         groups: view.list_group_hashes(),
         knows_sender: view.find_sibling(&sender).is_some(),
         tombstones: tombstones::select_for(edge, &view, &sender, &current),
+        notices: if is_new { tombstones::list_announced(edge) } else { Vec::new() },
     }
 }
 
@@ -89,10 +90,14 @@ async fn accept_key(core: &Arc<Core>, sibling: &Sibling, entry: OfferedKey) -> M
         site,
         sibling,
         accepts_hot_copy: is_leaving && !is_cached,
+        may_evict: false,
         has_conflict: &false.into(),
     };
     let fetch = async |key: &CacheKey| {
         let result = import.fetch_variants(key).await;
+        if result == MoveResult::Refused {
+            return result; // the disk may be full
+        }
         edge.store.raise_uses(key.as_str(), entry.uses);
         if entry.is_on_disk {
             edge.store.persist(key.as_str()); // it has earned its place on a disk
@@ -110,11 +115,7 @@ async fn accept_key(core: &Arc<Core>, sibling: &Sibling, entry: OfferedKey) -> M
             result = result.max(fetch(&slice).await);
         }
     }
-    if result == MoveResult::Absent && is_cached && is_leaving {
-        result = MoveResult::Obsolete; // it has only a copy, which must not stay on its disk
-    }
-    // Checked last: this edge's own handover may have passed the key meanwhile. And two edges with
-    // different lists must not both drop it.
+    // Checked last: this edge's own handover may have passed the key meanwhile.
     let peers = edge.peers.load();
     if peers.siblings.role == Role::Leaving || !(is_leaving || peers.siblings.owns(key.as_str())) {
         return MoveResult::Failed;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use meridian_edge_cache::store::tombstones::Announcer;
 use meridian_edge_upstream::siblings::{Role, Sibling, SiblingView};
 use parking_lot::Mutex;
 use tracing::{debug, info, warn};
@@ -52,6 +53,9 @@ impl<'a> Sender<'a> {
         self.update_view();
         let view = Arc::clone(&self.view);
         let replies = join_all(view.siblings.iter().map(|it| self.send_status(it, None))).await;
+        if !replies.is_empty() {
+            core.edge.handover.has_notices.cancel();
+        }
         // An edge with an older list still sends its invalidations here, and not to the new owner.
         let disagrees = |(sibling, reply): &(&Sibling, &Result<StatusReply, _>)| {
             reply
@@ -135,6 +139,7 @@ impl<'a> Sender<'a> {
         let call = self.core.tasks.spawn(async move {
             let mut reply: StatusReply =
                 call_edge(&core, &sibling.upstream, &message, STATUS_TIMEOUT).await?;
+            tombstones::record_notices(&core, Announcer::Sibling, &reply.notices);
             tombstones::apply(&core, std::mem::take(&mut reply.tombstones), true).await;
             if sibling.contact.is_unsupported {
                 let name = sibling.name();

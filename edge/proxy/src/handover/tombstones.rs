@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use meridian_control_node::sys;
+use meridian_edge_cache::purge::selector::Selector;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::tombstones::{
-    Announcer, Tombstone, is_invalidation, is_notice, list_names,
+    Announcer, Tombstone, is_invalidation, is_notice, list_names, name_url,
 };
 use meridian_edge_upstream::owner_key::OwnerKey;
 use meridian_edge_upstream::server::Upstream;
@@ -95,11 +96,7 @@ async fn poll_shield(core: &Core, shield: &Arc<Upstream>, mut state: PollState) 
     let message = Message::Poll { after: state.position };
     match call_edge::<PollReply>(core, shield, &message, TIMEOUT).await {
         Ok(reply) => {
-            let now = core.mono();
-            for sent in &reply.tombstones {
-                let (name, tombstone) = decode(&core.edge, sent, now);
-                core.edge.store.tombstones.record(&Announcer::Shield.name_notice(&name), tombstone);
-            }
+            record_notices(core, Announcer::Shield, &reply.tombstones);
             state.position = Some(reply.position);
         }
         Err(MessageError::Unsupported) => {
@@ -108,6 +105,23 @@ async fn poll_shield(core: &Core, shield: &Arc<Upstream>, mut state: PollState) 
         Err(MessageError::Failed(_)) => {} // requests report a shield that fails
     }
     state
+}
+
+pub(super) fn record_notices(core: &Core, announcer: Announcer, list: &[SentTombstone]) {
+    let now = core.mono();
+    for sent in list {
+        let (name, tombstone) = decode(&core.edge, sent, now);
+        core.edge.store.tombstones.record(&announcer.name_notice(&name), tombstone);
+    }
+}
+
+/// The tombstones that a running sibling has got as notices.
+pub(super) fn list_announced(edge: &Edge) -> Vec<SentTombstone> {
+    let mut list = edge.store.tombstones.list();
+    list.retain(|(name, tombstone)| {
+        is_invalidation(name.as_str()) || tombstone.was_cached && !is_notice(name.as_str())
+    });
+    list.iter().map(|(name, tombstone)| encode(edge, name, *tombstone)).collect()
 }
 
 /// A child that may have missed announcements also gets the tombstones of all cached pages.
@@ -154,7 +168,9 @@ pub(super) async fn send_to_owners(
 /// The tombstones, without those of pages that were fetched again. Times shift in transit, so these
 /// could cover the new response too.
 pub(super) async fn list_current(edge: &Arc<Edge>) -> Vec<(CacheKey, Tombstone)> {
-    let all = edge.store.tombstones.list();
+    let mut all = edge.store.tombstones.list();
+    // For the same reason, a notice must not return to the edge that has announced it.
+    all.retain(|(name, _)| !Announcer::Sibling.has_named(name.as_str()));
     if all.is_empty() {
         return all;
     }
@@ -216,6 +232,14 @@ pub(crate) async fn apply(core: &Core, list: Vec<SentTombstone>, is_for_owner: b
         let recorded =
             if is_for_owner { name.clone() } else { Announcer::Sibling.name_notice(&name) };
         edge.store.tombstones.record(&recorded, tombstone);
+        // The owner has applied the invalidation already, and may have the next response by now.
+        let url = name.resource();
+        if !is_for_owner
+            && name == name_url(&url)
+            && !edge.peers.load().siblings.owns(name.as_str())
+        {
+            edge.epochs.invalidate([Selector::Url(url)]);
+        }
         let site = edge.sites.load().by_name(name.resource().site).cloned();
         let is_covered = match site {
             Some(site) => {

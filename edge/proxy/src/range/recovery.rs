@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::collapse::flight::{FetchResult, Flight, WaiterGuard};
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::downstream::body::Body;
-use crate::fetch::fallback::find_fallback;
+use crate::fetch::fallback::{find_fallback, lacks_fallback};
 use crate::fetch::refresh::refresh_after_fetch;
 use crate::fetch::sibling;
 use crate::fetch::waiting_request::{Failure, Waiter, with_deadline};
@@ -207,7 +207,7 @@ pub(crate) async fn recover(
 ) -> Option<Response<Body>> {
     let Waiter { context, key, forward, .. } = *waiter;
     if may_search {
-        sibling::load_fallbacks(context, key, sibling::is_absent(forward)).await;
+        sibling::load_fallbacks(context, key, lacks_fallback(context, key, forward)).await;
     }
     if failure.cause != FallbackCause::Slow {
         let found = find_fallback(context, key, forward, failure.cause)?;

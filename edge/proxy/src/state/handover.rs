@@ -22,10 +22,12 @@ pub struct HandoverState {
     pub(crate) timeout: Duration,
     /// Tells siblings that this edge has restarted.
     pub(crate) process: u64,
-    /// This edge is drained and has moved its cache, so what it still has are only copies.
+    /// This edge is drained and has handed its cache over.
     pub(crate) is_retired: AtomicBool,
     /// Set to request a ping, which updates the lists of peers. That ping resets it.
     pub needs_peers: watch::Sender<bool>,
+    /// Set once this process has requested the notices that it missed before its start.
+    pub(crate) has_notices: CancellationToken,
     pub(crate) has_left: CancellationToken,
     /// Running and recent searches, by key and by whether upstream had failed.
     pub(crate) searches: Mutex<HashMap<(CacheKey, bool), Search>>,

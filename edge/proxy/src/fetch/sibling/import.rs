@@ -15,7 +15,7 @@ use http::{HeaderMap, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use meridian_edge_cache::purge::disk_validity::DiskUsability;
-use meridian_edge_cache::purge::epochs::PurgeMark;
+use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState};
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::{Rope, StoredBody};
@@ -28,7 +28,8 @@ use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits};
 use meridian_edge_semantics::ranges::ByteRange;
-use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::reusable::may_serve_fresh;
+use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::verdict::{Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::hop_request::{HopKind, HopRequest};
@@ -53,6 +54,8 @@ pub(crate) struct Import<'a> {
     pub(crate) site: &'a Arc<Site>,
     pub(crate) sibling: &'a Sibling,
     pub(crate) accepts_hot_copy: bool,
+    /// Whether a client needs the response, so that it displaces others as any miss does.
+    pub(crate) may_evict: bool,
     /// Set if the sibling has another version of the site, or lacks purges.
     pub(crate) has_conflict: &'a AtomicBool,
 }
@@ -62,13 +65,17 @@ impl Import<'_> {
         let Self { core, site, sibling, .. } = *self;
         let edge = &core.edge;
         // Until it has caught up, this edge does not know which purges to require. Without a
-        // replica, a copy may still replace a failure, like a response from its own disk.
+        // replica it relies on the sibling's, and applies those that it has missed later.
         let is_alone = edge.disk_validity.usability(core.mono()) == DiskUsability::Lagging
             && edge.cursors.required_cursor().is_some();
-        if !(self.has_caught_up() || is_alone && self.accepts_hot_copy)
+        if !(edge.counters.caught_up.load(Relaxed) == 1 || is_alone)
             || edge.peers.backlogs.affects(sibling.name(), key.as_str()) && sibling.is_owner
         {
             return MoveResult::Failed;
+        }
+        if let Err(result) = self.check_room(key, 0) {
+            self.count_result(result);
+            return result;
         }
         read_variants(core, site, RuleSet::NONE, key).await; // the disk may have newer ones
         let max_variants = usize::from(edge.settings().cache.max_variants.get());
@@ -90,8 +97,19 @@ impl Import<'_> {
         overall
     }
 
-    fn has_caught_up(&self) -> bool {
-        self.core.edge.counters.caught_up.load(Relaxed) == 1
+    /// Checks that `size` more bytes evict nothing, unless they may.
+    fn check_room(&self, key: &CacheKey, size: u64) -> Result<(), MoveResult> {
+        if self.may_evict {
+            return Ok(());
+        }
+        let edge = &self.core.edge;
+        // With a disk, memory makes room by writing to it.
+        let disk = edge.disk.as_ref().filter(|_| self.site.may_use_disk());
+        if disk.and_then(|disk| disk.has_room(size)).unwrap_or_else(|| edge.store.has_room(size)) {
+            return Ok(());
+        }
+        edge.store.record_no_room(key.as_str());
+        Err(MoveResult::Refused)
     }
 
     fn count_result(&self, result: MoveResult) {
@@ -146,6 +164,7 @@ impl Import<'_> {
         if site.retired.get().is_some() {
             return Err(MoveResult::Failed); // the stamp may be newer than the purge of its change
         }
+        self.check_room(key, entry.weight().into())?;
         self.commit(&ticket, entry, &request)
     }
 
@@ -154,9 +173,8 @@ impl Import<'_> {
         key: &CacheKey,
         variant: usize,
     ) -> Result<(CopyHead, UpstreamBody), MoveResult> {
-        let Self { core, site, sibling, accepts_hot_copy, has_conflict } = *self;
+        let Self { core, site, sibling, accepts_hot_copy, has_conflict, .. } = *self;
         let protocol = core.edge.shield_protocol.as_ref().ok_or(MoveResult::Refused)?;
-        let has_caught_up = self.has_caught_up();
         let hop = HopRequest {
             fingerprint: Some(site.fingerprint.to_wire(&protocol.secrets.load().digest, true)),
             rollout: site.stage.as_ref().map(|stage| stage.id),
@@ -181,7 +199,6 @@ impl Import<'_> {
         let json = response.headers().get(COPY);
         let copy = json.and_then(|json| serde_json::from_slice(json.as_bytes()).ok());
         let mut copy: CopyHead = copy.ok_or(MoveResult::Refused)?;
-        copy.is_unconfirmed |= !has_caught_up;
         // A sibling that has not noticed a restore yet confirms nothing.
         let cursors = &core.edge.cursors;
         copy.is_unconfirmed |= hop.required_cursor.is_some_and(|it| cursors.is_before_restore(&it));
@@ -275,11 +292,7 @@ impl Import<'_> {
         let store = &self.core.edge.store;
         let now = self.core.now();
         let new = CacheObject::clone(&entry);
-        let is_better = |old: &CacheObject| {
-            let is_as_young =
-                new.head().current_age(now) <= old.head().current_age(now) + AGE_TOLERANCE;
-            should_replace(old.head(), new.head(), is_as_young)
-        };
+        let is_better = |old: &CacheObject| self.should_replace(old, &new, now);
         // Also a variant with another `Vary`, which the commit would remove.
         if let Lookup::Found(old) =
             store.select(new.key(), &store.variants(new.key()), request, now)
@@ -298,16 +311,44 @@ impl Import<'_> {
         });
         result
     }
+
+    /// Whether a sibling's response `new` replaces `old`.
+    fn should_replace(&self, old: &CacheObject, new: &CacheObject, now: Now) -> bool {
+        if old.head().status.is_server_error() {
+            return true;
+        }
+        if new.head().is_hot_copy {
+            return false;
+        }
+        // Times shift in transit, so they cannot decide between two copies of one response.
+        let old_age = old.head().current_age(now);
+        let new_age = new.head().current_age(now);
+        if new_age.abs_diff(old_age) <= AGE_TOLERANCE && !old.head().is_superseded {
+            let order = self.rank_copy(new, now).cmp(&self.rank_copy(old, now));
+            if order.is_ne() {
+                return order.is_gt();
+            }
+        }
+        // A hot copy arrives later than its original, so only their ages can be compared.
+        if old.head().is_hot_copy {
+            return new_age <= old_age + AGE_TOLERANCE;
+        }
+        new.head().arrived > old.head().arrived
+    }
+
+    fn rank_copy(&self, stored: &CacheObject, now: Now) -> CopyRank {
+        let purge_state = self.core.edge.store.purge_state(stored.key(), stored);
+        if purge_state != PurgeState::Current || !may_serve_fresh(stored.head(), now) {
+            return CopyRank::Expired;
+        }
+        if self.site.is_unconfirmed(stored) { CopyRank::Unconfirmed } else { CopyRank::Fresh }
+    }
 }
 
-/// Whether a sibling's response `new` replaces `old`. A hot copy arrives later than its original,
-/// so only their ages can be compared.
-fn should_replace<F>(old: &StoredHead<F>, new: &StoredHead<F>, is_as_young: bool) -> bool {
-    if old.status.is_server_error() {
-        return true;
-    }
-    if new.is_hot_copy {
-        return false;
-    }
-    if old.is_hot_copy { is_as_young } else { new.arrived > old.arrived }
+/// From the least useful copy of a response to the most useful one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum CopyRank {
+    Expired,
+    Unconfirmed,
+    Fresh,
 }

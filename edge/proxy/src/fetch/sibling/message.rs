@@ -70,6 +70,9 @@ pub(crate) struct StatusReply {
     pub(crate) knows_sender: bool,
     /// For a sender that has just started, perhaps with old responses on its disk.
     pub(crate) tombstones: Vec<SentTombstone>,
+    /// For the same sender: the announcements that it may have missed, whoever owns their URLs.
+    #[serde(default)]
+    pub(crate) notices: Vec<SentTombstone>,
 }
 
 /// The URLs of a handover to one sibling.
@@ -111,10 +114,10 @@ pub(crate) struct CopyRequest {
 pub(crate) enum MoveResult {
     /// The sibling has nothing that may move.
     Absent,
-    /// This edge has a newer response, or a tombstone.
+    /// This edge has a response that is as good, or a tombstone.
     Obsolete,
     Moved,
-    /// This edge may not cache it.
+    /// This edge may not cache it, or has no room.
     Refused,
     /// Another attempt may succeed.
     Failed,
