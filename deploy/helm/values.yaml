@@ -64,7 +64,8 @@ edge:
   replicas: 2
   # Keep the memory limit 512Mi above it, for bodies in flight and compression.
   memoryCache: 256MiB
-  diskCacheGiB: 10
+  # With more, a pod without `storage` exceeds the 10Gi of ephemeral-storage that GKE Autopilot allows.
+  diskCacheGiB: 8
   # The edges of a region act as one cache: they fetch from each other's pods.
   regionCache: true
   # A persistent volume for each edge, such as 15Gi, so that a rollout keeps the cache. At least diskCacheGiB + 3.

@@ -33,7 +33,7 @@ metadata:
 spec:
   {{- include "meridian.podSettings" . | nindent 2 }}
   {{- /* Above the sum of preStop, an edge's handover_timeout, and drain_timeout. */}}
-  terminationGracePeriodSeconds: {{ get (dict "edge" 70 "front" 330) .role | default 15 }}
+  terminationGracePeriodSeconds: {{ get (dict "edge" 70 "front" 330 "control" 600) .role | default 15 }}
   {{- include "meridian.placement" . | nindent 2 }}
   containers:
     - {{- include "meridian.containerSettings" . | nindent 6 }}
@@ -56,6 +56,11 @@ spec:
       {{- if $servesClients }}
       # Keeps serving until the load balancer's health check of this node has failed.
       lifecycle: {preStop: {sleep: {seconds: 25}}}
+      {{- else if eq .role "control" }}
+      lifecycle:
+        preStop:
+          exec:
+            command: [/meridian, node, wait-to-stop, "127.0.0.1:8080", "--all=control-1.control:8080,control-2.control:8080,control-3.control:8080"]
       {{- end }}
       volumeMounts:
         - {name: config, mountPath: /etc/meridian, readOnly: true}
@@ -166,7 +171,9 @@ ports:
 livenessProbe: {httpGet: {path: /healthz, port: {{ $admin }}}, periodSeconds: 10, failureThreshold: 6}
 {{- /* A rollout stops the next replica when this one is ready, so it must be part of the majority by then. */}}
 {{- $ready := eq .role "control" | ternary "/readyz?quorum=true" "/readyz" }}
-readinessProbe: {httpGet: {path: {{ quote $ready }}, port: {{ $admin }}}, periodSeconds: 2, timeoutSeconds: 2}
+{{- /* And all DNS caches must have its new address. Before 1.34, a parallel StatefulSet ignores minReadySeconds. */}}
+{{- $delay := eq .role "control" | ternary ", initialDelaySeconds: 30" "" }}
+readinessProbe: {httpGet: {path: {{ quote $ready }}, port: {{ $admin }}}{{ $delay }}, periodSeconds: 2, timeoutSeconds: 2}
 {{- end }}
 
 {{/* Takes a region. A front door in proxy mode selects an edge by URL, so it needs the address of each pod. */}}

@@ -32,6 +32,7 @@ kind: StatefulSet
 metadata:
   name: {{ .name }}
   labels: {{ include "meridian.labels" . }}
+  annotations: {checksum/pod: {{ include "meridian.pod" . | sha256sum | quote }}}
 spec:
   serviceName: {{ .name }}
   selector: {matchLabels: {{ include "meridian.labels" . }}}

@@ -2,10 +2,9 @@
 {{- include "meridian.statefulSet" $control }}
   replicas: 3
   ordinals: {start: 1}
-  # The replicas create the cluster together, so none may wait for another.
+  # The replicas create the cluster together, so none may wait for another. A rollout then ignores a lower pod
+  # that is down, so validate.yaml and the preStop hook keep the majority.
   podManagementPolicy: Parallel
-  # The DNS caches of all other pods have the new address before the next one stops.
-  minReadySeconds: 30
 {{- include "meridian.disruptionBudget" $control }}
 ---
 apiVersion: v1

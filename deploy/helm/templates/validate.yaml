@@ -69,3 +69,16 @@
 {{- fail (printf "the Deployment edge-%s has an old selector, which cannot change: see \"Upgrade from chart 0.3.0\" in `meridian help start/kubernetes`" .name) }}
 {{- end }}
 {{- end }}
+
+{{- /* A rollout starts with control-3, whatever the state of the others. Its preStop hook cannot wait for long. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace "control" }}
+{{- $checksum := include "meridian.pod" (dict "root" . "role" "control" "values" .Values.control) | sha256sum }}
+{{- $hasChanged := ne (dig "metadata" "annotations" "checksum/pod" "" $running) $checksum }}
+{{- $isRolling := eq (dig "spec" "updateStrategy" "type" "" $running) "RollingUpdate" }}
+{{- if and $hasChanged $isRolling (eq (dig "status" "readyReplicas" 0 $running | int) 2) }}
+{{- range lookup "v1" "Pod" .Release.Namespace "control-3" | dig "status" "conditions" list }}
+{{- if and (eq .type "Ready") (eq .status "True") }}
+{{- fail "a replica is not ready, and this upgrade would stop a second one: see \"Replicas\" in `meridian help start/kubernetes`" }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -154,6 +154,14 @@ pub(crate) enum NodeCommand {
     Undrain(NodeNameArgs),
     /// Remove a replica or an invitation, or revoke an edge or a front door
     Remove(NodeRemoveArgs),
+    /// Wait until a replica can stop without ending the majority; the Helm chart runs this
+    WaitToStop {
+        /// The API address of that replica, as HOST:PORT
+        replica: String,
+        /// The API addresses of all replicas, including that one
+        #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', required = true)]
+        all: Vec<String>,
+    },
 }
 
 /// `meridian node remove`.

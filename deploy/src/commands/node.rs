@@ -1,5 +1,7 @@
 //! `meridian node`: lists, drains and removes the nodes of a cluster.
 
+mod majority;
+
 use std::time::Duration;
 
 use http::StatusCode;
@@ -32,6 +34,7 @@ pub(crate) fn manage_nodes(args: &NodesArgs) -> Result<(), CommandError> {
             NodeCommand::Drain(args) => set_intent(args, Intent::Drained).await,
             NodeCommand::Undrain(args) => set_intent(args, Intent::Active).await,
             NodeCommand::Remove(args) => remove_node(args).await,
+            NodeCommand::WaitToStop { replica, all } => majority::wait_to_stop(replica, all).await,
         }
     })
 }

@@ -10,7 +10,7 @@ use meridian_tests::control::Control;
 use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::init_cluster::{InitCluster, InitNode};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{FrozenProcess, Signal, freeze};
+use meridian_tests::process::{FrozenProcess, Process, Signal, freeze};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
@@ -113,4 +113,26 @@ async fn a_replica_is_in_the_quorum_only_if_the_leader_reaches_it() {
     for name in REPLICAS {
         wait_for_quorum(cluster.node(name)).await;
     }
+}
+
+#[tokio::test]
+async fn a_replica_waits_to_stop_while_the_majority_needs_it() {
+    let mut cluster = start_cluster().await;
+    for name in REPLICAS {
+        wait_for_quorum(cluster.node(name)).await;
+    }
+    cluster.node_mut("control-2").stop(Signal::TERM).await;
+    let addresses = REPLICAS.map(|name| cluster.node(name).admin.replace("http://", ""));
+    let all = addresses.join(",");
+    let [_, stopped, needed] =
+        addresses.each_ref().map(|own| ["node", "wait-to-stop", own, "--all", &all]);
+    let logs = tempfile::tempdir().unwrap();
+    let mut waiting = Process::start(logs.path(), &needed);
+    let ended = Process::run(&stopped).await;
+    assert!(ended.status.success(), "{ended:?}");
+    let is_waiting = async || waiting.stderr().contains(&addresses[2]).then_some(());
+    eventually("the command waits", WAIT_TIMEOUT, is_waiting).await;
+    assert!(waiting.is_running());
+    cluster.node_mut("control-2").start().await;
+    assert!(waiting.wait().await.status.success());
 }

@@ -24,7 +24,7 @@ REJECTED = [
     (APPLICATION | {"edge": {"config": "[cache"}}, "edge.config: toml"),
     (APPLICATION | {"edge": {"config": 'disk.capacity = "1TiB"'}}, "edge.diskCacheGiB"),
     (APPLICATION | {"edge": {"replicas": "many"}}, "replicas"),
-    (APPLICATION | {"edge": {"storage": "12Gi"}}, "at least 13Gi"),
+    (APPLICATION | {"edge": {"storage": "10Gi"}}, "at least 11Gi"),
     (APPLICATION | {"edge": {"storageClass": "fast"}}, "needs edge.storage"),
     (APPLICATION | {"edge": {"env": [{"name": "REGION", "value": "iad"}]}}, "remove REGION"),
     (APPLICATION | {"ingress": {"enabled": True}}, "ingress.trustedProxies"),
@@ -34,7 +34,7 @@ REJECTED = [
 ALLOWED = """control>control:7080 control>edge-fra:9080 edge-fra>control:8080 front>control:8080 front>edge-fra:8080
     console>control:8080 console>edge-fra:9080 edge-fra>shop/:8000 edge-fra>other/:443 edge-fra>kube-system/:53
     monitoring/>edge-fra:9080 monitoring/>front:9080 monitoring/>control:8080 other/>front:8443 other/>edge-syd:8443
-    meridian/>other/:80 edge-fra>edge-fra:8080 reload>control:8080 reload>edge-fra:9080"""
+    meridian/>other/:80 edge-fra>edge-fra:8080 reload>control:8080 reload>edge-fra:9080 control>control:8080"""
 DENIED = """edge-fra>control:7080 edge-fra>other/:8000 edge-fra>edge-syd:9080 front>shop/:8000 monitoring/>control:7080
     other/>control:8080 other/>edge-fra:8080 other/>edge-syd:9080 other/>front:9080 meridian/>console:8080"""
 
@@ -101,7 +101,7 @@ def find_requests(objects, name):
 
 
 def check_disks(application, extended):
-    assert find_requests(application, "edge-fra") == {"cpu": "500m", "memory": "512Mi", "ephemeral-storage": "12Gi"}
+    assert find_requests(application, "edge-fra") == {"cpu": "500m", "memory": "512Mi", "ephemeral-storage": "10Gi"}
     assert "ephemeral-storage" not in find_requests(application, "front") | find_requests(extended, "edge-fra")
     assert "data" not in [volume["name"] for volume in find_pod(extended, "edge-fra")["spec"]["volumes"]]
     for kind, wanted in [("requests", "1Gi"), ("limits", None)]:

@@ -22,6 +22,7 @@ STEPS = {
     "origin-down": operations.check_outage,
     "empty-region": operations.check_empty_region,
     "lost-replica": operations.check_lost_replica,
+    "replica-down": operations.check_rollout_without_replica,
     "backup": operations.check_backup,
     "slow-downloads": operations.check_slow_downloads,
     "volumes": migrations.check_volumes,

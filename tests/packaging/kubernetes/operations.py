@@ -128,6 +128,34 @@ def check_lost_replica():
         release.wait_for_health()
 
 
+def check_rollout_without_replica():
+    values = release.require_release()
+
+    def find_last_replica():
+        [pod] = list_objects("pods", "--field-selector=metadata.name=control-3")
+        return pod["metadata"]
+
+    with Traffic():
+        run("kubectl", "cordon", "node1")  # the next pod stays pending
+        try:
+            release.delete_objects("pods", "--field-selector=metadata.name=control-1")
+            last = find_last_replica()["uid"]
+            run("kubectl", "rollout", "restart", "statefulset/control")
+            wait_until("the rollout", lambda: "deletionTimestamp" in find_last_replica(), pause=1)
+            for _ in range(40):  # longer than the DNS cache, and than the hook waits without a majority
+                purge_page("/")
+                assert find_last_replica()["uid"] == last, "the rollout has stopped a second replica"
+                time.sleep(1)
+            dry_run = [*release.UPGRADE, release.CHART, "--dry-run=server"]
+            change = {"podAnnotations": {"changed": "yes"}}
+            expect_failure("second one", *dry_run, input=release.format_values(values | {"control": change}))
+            run(*dry_run, input=release.format_values(values | {"edge": change}))
+        finally:
+            run("kubectl", "uncordon", "node1")
+        release.wait_for_health()
+    assert find_last_replica()["uid"] != last
+
+
 def check_backup():
     release.require_release()
     backup, restore = release.find_commands("Backup").splitlines()
@@ -138,7 +166,7 @@ def check_backup():
         release.run_shell(f"{restore} --replace")
     with Traffic(has_purges=False):  # there is no replica to accept them
         for kinds in ["pods", "pvc,pods"]:
-            release.delete_objects(kinds, "--selector=app.kubernetes.io/component=control")
+            release.delete_objects(kinds, "--selector=app.kubernetes.io/component=control", "--now")
             release.wait_for_health()
             if "pvc" in kinds:
                 expect_failure("not_found", *CONSOLE, "config", "get", "notes/a", CONTROL)

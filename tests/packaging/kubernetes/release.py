@@ -111,14 +111,14 @@ def wait_for_pods():
     wait_until("the pods", is_settled, seconds=600, pause=3)
 
 
-def delete_objects(kinds, selector):
+def delete_objects(kinds, selector, *options):
     """kubectl's own wait can hang if an object returns at once under the same name."""
     def list_ids():
         return {one["metadata"]["uid"] for one in list_objects(kinds, selector)}
 
     old = list_ids()
     assert old, (kinds, selector)
-    run("kubectl", "delete", kinds, selector, "--wait=false")
+    run("kubectl", "delete", kinds, selector, "--wait=false", *options)
     wait_until("the deletion", lambda: old.isdisjoint(list_ids()), seconds=600, pause=1)
 
 
