@@ -82,7 +82,7 @@ def check_manifests():
     before = {one["metadata"]["uid"] for one in list_objects(kinds)}
     before -= {one["metadata"]["uid"] for one in list_objects("deployments", EDGES)}
     with expect_no_gap("edge-fra"):
-        release.run_manual("Move from the manifests", RELEASED | {"image": IMAGES[1]})
+        release.run_manual("Adopt the manifests", RELEASED | {"image": IMAGES[1]})
         release.wait_for_health()
     assert before < {one["metadata"]["uid"] for one in list_objects(kinds)}
     for one in list_objects("services,networkpolicies,poddisruptionbudgets"):
@@ -106,9 +106,9 @@ def check_old_selector():
     wait_until("too many edges", lambda: count_edges()["fra"] > 2, pause=1)
     with expect_no_gap("edge-iad"):
         expect_failure("Upgrade from chart 0.3.0", *UPGRADE, CHART, input=release.format_values(values))
-        release.run_manual("Upgrade from chart 0.3.0", values, block=1)
+        release.run_manual("Replace the selectors of chart 0.3.0", values, block=1)
         run("kubectl", "delete", "quota", "pods")
-        release.run_manual("Upgrade from chart 0.3.0", values)
+        release.run_manual("Replace the selectors of chart 0.3.0", values)
         release.wait_for_pods()
     assert count_edges() == {"fra": 2, "iad": 2}
     labels = [pod["metadata"]["labels"] for pod in list_objects("pods", EDGES)]
@@ -126,7 +126,7 @@ def check_volumes():
 
     values = release.require_release() | {"edge": {"storage": "13Gi"}}
     with Traffic() as traffic:
-        release.run_manual("Disk cache", values)
+        release.run_manual("Move edges to volumes", values)
         release.wait_for_pods()
         volumes = list_volumes()
         assert len(volumes) == 4, volumes

@@ -11,7 +11,8 @@ from cluster import HOME, list_objects, wait_for_command, write_file
 from commands import attempt, create_certificate, run
 from support import TIME_SCALE, wait_until
 
-MANUAL = Path("deploy/manual/start/kubernetes.md").read_text()
+PAGES = ["start/kubernetes.md", "operate/chart-migrations.md"]
+MANUAL = "".join(Path("deploy/manual", page).read_text() for page in PAGES)
 CHART = Path("deploy/helm").resolve()
 EDGES = "--selector=app.kubernetes.io/component=edge"
 REGIONS = ["fra", "iad"]
