@@ -147,6 +147,7 @@ mod tests {
 
     played! {
         readme_commands_run: "README.md",
+        tutorial_commands_run: "deploy/manual/start/tutorial.md",
         local_cdn_commands_run: "deploy/manual/start/local-cdn.md",
         single_edge_commands_run: "deploy/manual/start/single-edge.md",
         from_cloudflare_commands_run: "deploy/manual/start/from-cloudflare.md",
