@@ -437,7 +437,13 @@ async fn a_replay_names_the_plan_that_gives_its_figure() {
     let mut plan = vec!["load", "plan", &file, "--ttl", "10m"];
     let text = Process::run(&plan).await.stdout;
     assert!(text.starts_with("97 % of 180 ") && text.contains("one cache"), "{text}");
-    plan.extend(replay.split('`').find(|part| part.starts_with("--")).unwrap().split(' '));
+    plan.extend(
+        replay
+            .split('`')
+            .find_map(|part| part.strip_prefix("meridian load plan LOG "))
+            .unwrap()
+            .split(' '),
+    );
     let text = Process::run(&plan).await.stdout;
     assert!(text.starts_with("90 % of 180 ") && text.contains("3 caches"), "{text}");
 

@@ -135,7 +135,11 @@ pub fn describe_comparison(before: &Report, after: &Report) -> Document {
     Document {
         title: "Comparison of two load tests".to_owned(),
         answer: format!("Hits went from {hits}, p99 latency from {p99}, and errors from {errors}."),
-        advice: comparison.notes.iter().map(|note| format!("Note: {note}.")).collect(),
+        advice: comparison
+            .notes
+            .iter()
+            .map(|note| format!("This may be because {note}: repeat the runs with equal ones."))
+            .collect(),
         figures,
         plots: plot_comparison(&before.timeline, &after.timeline),
         sections: vec![Section::from_rows("All figures", &["", "before", "after", "change"], rows)],

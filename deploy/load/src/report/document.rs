@@ -88,9 +88,9 @@ fn list_advice(report: &Report) -> Vec<String> {
         }
         let regions = Vec::from_iter(report.regions.iter().map(|region| region.region.as_str()));
         lines.push(match regions.as_slice() {
-            [_] => "To try other TTLs and sizes: `meridian load plan`".to_owned(),
+            [_] => "To try other TTLs and sizes: `meridian load plan LOG`".to_owned(),
             all => format!(
-                "One cache would get more: `meridian load plan` assumes one without `--regions {}`",
+                "To try other TTLs and sizes: `meridian load plan LOG --regions {}`. Without that option it plans one cache, which hits more often.",
                 all.join(",")
             ),
         });
@@ -113,7 +113,9 @@ fn list_advice(report: &Report) -> Vec<String> {
 /// What to do about the largest cause of misses.
 fn explain_misses(report: &Report) -> Option<&'static str> {
     if report.total.find_hit_ratio()? >= 0.99 {
-        return Some("There is little left to gain. To test with real traffic, add `--trace LOG`");
+        return Some(
+            "Real traffic may hit less often. To find out: `meridian load plan access.log`",
+        );
     }
     let largest = report.causes.iter().max_by_key(|part| part.requests);
     match largest.map(|part| part.cause) {
