@@ -2,25 +2,18 @@
 //!
 //! - [`cluster`] starts and stops a private `meridian up`
 //! - [`workdir`] its temporary directory
+//! - [`scenarios`] settings, requests and parsers of the lessons that both teach
 //!
 //! Absent on purpose: calls to nodes, traffic and verdicts. A demo runs unattended and fails on an
 //! error, while an experiment advances by clicks and shows errors as results.
 
 pub mod cluster;
+pub mod scenarios;
 pub mod workdir;
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-
-/// Keys of `[[origin]]` that cause a retry storm: three retries, no budget and no breaker.
-pub const UNLIMITED_RETRIES: &str = "\
-[retry]
-retries = 3
-budget_floor = 1000000.0
-[breaker]
-enabled = false
-";
 
 /// Repeats `attempt` until `is_done` accepts its result or `timeout` has passed, and returns the
 /// last result. A running attempt is never cancelled.

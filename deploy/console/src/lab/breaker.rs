@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use meridian_control_node::problem::Problem;
-use meridian_lab::UNLIMITED_RETRIES;
+use meridian_lab::scenarios::UNLIMITED_RETRIES;
 use serde_json::json;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;

@@ -13,6 +13,7 @@ use http::Request;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
 use meridian_lab::poll_until;
+use meridian_lab::scenarios::ORDERS;
 use serde_json::{Value, json};
 
 use crate::cluster::{Node, Role};
@@ -21,8 +22,6 @@ use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;
 use crate::lab::record::{Arrow, Cell, Outcome, Participant, ParticipantState, Record, Row, Step};
 use crate::lab::undo::UndoAction;
-
-const ORDERS: &str = "/v1/orders";
 
 /// Timeout of one order, including the edge's retries.
 const TIMEOUT: Duration = Duration::from_secs(15);

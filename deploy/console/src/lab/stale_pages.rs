@@ -13,9 +13,9 @@ use std::time::Duration;
 use http::Request;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
-use meridian_control_wire::purge::{PurgeReceipt, PurgeSpec};
-use meridian_control_wire::selector::Selector;
+use meridian_control_wire::purge::PurgeReceipt;
 use meridian_lab::poll_until;
+use meridian_lab::scenarios::{build_purge, list_missing};
 use serde_json::json;
 
 use crate::cluster::{Node, Role};
@@ -174,8 +174,7 @@ impl StalePages {
 
     /// Purges the page. Returns the time until the purge was effective at all edges.
     async fn purge(&self, cluster: &LabCluster, soft: bool) -> Result<Duration, Problem> {
-        let request = PurgeSpec::new(vec![Selector::Url(format!("/{}", self.name))], soft);
-        let request = serde_json::to_value(request).unwrap_or_default();
+        let request = json!(build_purge(&format!("/{}", self.name), soft));
         let control = cluster.first_node(Role::Control)?;
         let key = format!("lab-{:016x}", sys::random_u64());
         let started = sys::now();
@@ -258,8 +257,7 @@ fn check_purge(response: &NodeResponse) -> Result<(), String> {
     let Some(PurgeReceipt { edges, .. }) = receipt.filter(|_| response.is_success()) else {
         return Err(format!("the purge is refused: {}", response.describe_error()));
     };
-    let missing: Vec<String> =
-        edges.pending.iter().chain(&edges.lapsed).map(ToString::to_string).collect();
+    let missing = list_missing(&edges);
     if missing.is_empty() {
         return Ok(());
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use meridian_lab::scenarios::ORDERS;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -20,8 +21,6 @@ use crate::error::CommandError;
 const CLIENTS: usize = 100;
 
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(600);
-
-const ORDERS: &str = "/v1/orders";
 
 #[derive(Debug, Default)]
 struct OrderStats {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use meridian_control_wire::register::Register;
+use meridian_lab::scenarios::list_values;
 use serde_json::json;
 
 use crate::client::error::ClientError;
@@ -88,7 +88,7 @@ pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
 async fn run_steps(consistency: &'static str) -> Result<Results, CommandError> {
     let cluster = DemoCluster::start(&ClusterOptions::replicated("fra", consistency)).await?;
     let replicas = connect_replicas(&cluster)?;
-    let [isolated, majority, third] = replicas.as_slice() else {
+    let [isolated, majority, _] = replicas.as_slice() else {
         return Err(CommandError::Failed("a cluster does not have three replicas".to_owned()));
     };
     let write = async |replica: &Replica, value: &str| replace_value(replica, &json!(value)).await;
@@ -99,9 +99,7 @@ async fn run_steps(consistency: &'static str) -> Result<Results, CommandError> {
     let before = wait_for_agreement(&replicas).await?;
 
     let cut = Instant::now();
-    for other in [majority, third] {
-        cluster.cut(&isolated.name, &other.name).await?;
-    }
+    cluster.cut(&isolated.name, "control").await?;
     let (_, write_delay) = retry_timed(cut, async || write(majority, "v2").await).await?;
     let majority_read = retry(|| read_values(majority)).await?;
     let isolated_read = read_isolated().await;
@@ -132,16 +130,11 @@ fn describe_call(result: Result<String, ClientError>) -> String {
 
 /// What a replica returns: `v1`, or `v2 and v3` for a conflict.
 async fn read_values(replica: &Replica) -> Result<String, ClientError> {
-    let values = match replica.client.get(&register_path()).await {
-        Ok(Register::Single(register)) => vec![register.value],
-        Ok(Register::Conflict(register)) => {
-            register.siblings.into_iter().filter_map(|sibling| sibling.value).collect()
-        }
-        Err(error) if error.is_not_found() => return Ok("nothing".to_owned()),
-        Err(error) => return Err(error),
-    };
-    let sorted: BTreeSet<&str> = values.iter().filter_map(|value| value.as_str()).collect();
-    Ok(Vec::from_iter(sorted).join(" and "))
+    match replica.client.get(&register_path()).await {
+        Ok(register) => Ok(Vec::from_iter(list_values(&register)).join(" and ")),
+        Err(error) if error.is_not_found() => Ok("nothing".to_owned()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Waits until all replicas return the same. If they never do, the result is like `v2 or v3`.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt};
 use meridian_control_wire::register::{Conflict, Conflicts, Register};
 use meridian_control_wire::selector::Selector;
+use meridian_lab::scenarios::find_staleness;
 use serde_json::json;
 
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
@@ -128,7 +129,6 @@ async fn check_isolated_replicas(
         let purged = repeat_until(send, |purged| purged.as_ref().is_ok_and(is_applied)).await?;
         let (_, consistency) =
             retry(async || client.get_at_level(&register_path(), "one").await).await?;
-        let staleness = consistency.split("staleness=").nth(1).unwrap_or("not reported").to_owned();
         let read = retry_until_decided(async || {
             timed(client.get_at_level(&register_path(), "quorum")).await
         })
@@ -139,7 +139,7 @@ async fn check_isolated_replicas(
             describe_result(&client.post_at_level("/v1/purges", quorum.into(), "quorum").await);
         let one = |yes: bool| f64::from(u8::from(yes));
         reached += one(is_applied(&purged));
-        reported += one(staleness != "0s" && staleness != "not reported");
+        reported += one(find_staleness(&consistency).is_some_and(|time| time != "0s"));
         rejected += one(describe_result(&read) == "503 no_quorum");
         // With a slow disk, `limits.call_timeout` may expire before the wait for replication does.
         under_replicated +=

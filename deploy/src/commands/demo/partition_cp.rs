@@ -47,9 +47,7 @@ pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), C
         format!("{} is cut off from the other replicas, but not from clients.", minority.name);
     report.begin_phase("cut", &text);
     let cut = Instant::now();
-    for other in replicas.iter().filter(|other| other.name != minority.name) {
-        cluster.cut(&minority.name, &other.name).await?;
-    }
+    cluster.cut(&minority.name, "control").await?;
     let key = random_key();
     // Run both concurrently: the calls that the minority rejects take longer than an election.
     let value = json!("by the majority");

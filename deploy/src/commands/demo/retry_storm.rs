@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use meridian_config::edge::resilience::Retry;
-use meridian_lab::UNLIMITED_RETRIES;
+use meridian_lab::scenarios::UNLIMITED_RETRIES;
 use serde_json::json;
 
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};

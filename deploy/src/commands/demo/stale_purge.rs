@@ -1,12 +1,11 @@
 //! Purges during fetches, and a purge that one edge does not receive. No purged response is served
 //! after the purge is effective, and the receipt names the missing edge.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use meridian_control_wire::purge::{Delivery, PurgeSpec};
-use meridian_control_wire::selector::Selector;
+use meridian_lab::scenarios::{build_purge, list_missing};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -56,7 +55,7 @@ pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), C
     let edges = connect_edges(&cluster, path.as_str())?;
     let rounds: u32 = if report.is_long() { 3 } else { 1 };
     // Purging cannot be turned off, so `--broken` purges the wrong URL.
-    let request = build_purge(if report.broken { "/another-page" } else { path.as_str() });
+    let request = build_purge(if report.broken { "/another-page" } else { path.as_str() }, false);
     report.begin_phase("in flight", "A purge arrives while every edge is fetching a page.");
     let mut delay = DELAY;
     let mut raced = 0;
@@ -100,7 +99,7 @@ async fn purge_during_fetches(
     purge: &PurgeSpec,
 ) -> Result<bool, CommandError> {
     if let Some(edge) = edges.first() {
-        cluster.purge_everywhere(&build_purge(&edge.path)).await?;
+        cluster.purge_everywhere(&build_purge(&edge.path, false)).await?;
     }
     let target = cluster.origin_requests().await? + edges.len() as u64;
     let mut fetches = JoinSet::new();
@@ -178,19 +177,10 @@ async fn purge_with_isolated_edge(
     Ok(())
 }
 
-/// The edges that have not applied a purge.
-fn list_missing(edges: &Delivery) -> BTreeSet<String> {
-    edges.pending.iter().chain(&edges.lapsed).map(ToString::to_string).collect()
-}
-
 fn connect_edges(cluster: &DemoCluster, path: &str) -> Result<Vec<Edge>, CommandError> {
     let edge = |entry: &crate::cluster::EdgeEntry| {
         let client = connect(&entry.url, None)?;
         Ok(Edge { name: entry.name.to_string(), client, path: path.to_owned() })
     };
     cluster.info.edges.iter().map(edge).collect()
-}
-
-fn build_purge(path: &str) -> PurgeSpec {
-    PurgeSpec::new(vec![Selector::Url(path.to_owned())], false)
 }

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use meridian_lab::scenarios::{find_staleness, list_values};
 use serde_json::Value;
 
 use crate::lab::record::format_duration;
 
 /// Formats the `staleness=884.8ms` parameter of a `Meridian-Consistency` header.
 pub(crate) fn format_staleness(consistency: &str) -> String {
-    let text = consistency.split("staleness=").nth(1).unwrap_or("unknown");
+    let text = find_staleness(consistency).unwrap_or("unknown");
     let ms = text.strip_suffix("ms").and_then(|ms| ms.parse::<f64>().ok());
     let time = ms.and_then(|ms| Duration::try_from_secs_f64(ms / 1_000.0).ok());
     time.map_or_else(|| text.to_owned(), format_duration)
@@ -22,8 +23,7 @@ pub(crate) fn format_versions(versions: &BTreeSet<u64>) -> String {
 
 /// The versions of a register: one, or all that are in conflict.
 pub(crate) fn parse_versions(register: &Value) -> BTreeSet<u64> {
-    let siblings = register.get("siblings").and_then(Value::as_array).into_iter().flatten();
-    let values = siblings.chain([register]).filter_map(|entry| entry.get("value")?.as_str());
+    let values = list_values(register).into_iter();
     values.filter_map(|text| text.strip_prefix('v')?.parse().ok()).collect()
 }
 
