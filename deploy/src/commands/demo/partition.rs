@@ -10,7 +10,7 @@ use crate::client::error::ClientError;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::replica::{
     Replica, connect_replicas, describe_result, register_path, replace_value, retry_timed,
-    retry_until_decided, timed,
+    retry_until_decided,
 };
 use crate::commands::demo::report::{Bound, Report};
 use crate::commands::demo::results::format_share;
@@ -92,19 +92,17 @@ async fn run_steps(consistency: &'static str) -> Result<Results, CommandError> {
         return Err(CommandError::Failed("a cluster does not have three replicas".to_owned()));
     };
     let write = async |replica: &Replica, value: &str| replace_value(replica, &json!(value)).await;
-    let read_isolated = async || {
-        describe_call(retry_until_decided(async || timed(read_values(isolated)).await).await.result)
-    };
-    retry(async || write(majority, "v1").await.result).await?;
+    let read_isolated = async || describe_call(retry_until_decided(|| read_values(isolated)).await);
+    retry(|| write(majority, "v1")).await?;
     let before = wait_for_agreement(&replicas).await?;
 
     let cut = Instant::now();
     cluster.cut(&isolated.name, "control").await?;
-    let (_, write_delay) = retry_timed(cut, async || write(majority, "v2").await).await?;
+    let (_, write_delay) = retry_timed(cut, || write(majority, "v2")).await?;
     let majority_read = retry(|| read_values(majority)).await?;
     let isolated_read = read_isolated().await;
-    let written = retry_until_decided(async || write(isolated, "v3").await).await;
-    let isolated_write = describe_call(written.result.map(|_| ACCEPTED.to_owned()));
+    let written = retry_until_decided(|| write(isolated, "v3")).await;
+    let isolated_write = describe_call(written.map(|_| ACCEPTED.to_owned()));
     let isolated_reread = read_isolated().await;
 
     cluster.heal().await?;

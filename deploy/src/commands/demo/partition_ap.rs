@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::replica::{
     KEY, Replica, connect_replicas, describe_result, expect_all, purge_body, purge_tag,
-    read_register, register_path, replace_value, retry_until_decided, timed,
+    read_register, register_path, replace_value, retry_until_decided,
 };
 use crate::commands::demo::report::{Bound, Report};
 use crate::commands::demo::results::{format_share, format_time};
@@ -34,9 +34,9 @@ pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), C
     report.begin_phase("whole", &format!("A value is written at {}.", first.name));
     let before = json!("before the cut");
     let started = Instant::now();
-    retry(async || replace_value(first, &before).await.result).await?;
+    retry(|| replace_value(first, &before)).await?;
     let elapsed = wait_for_all(&replicas, started, async |replica| {
-        read_register(replica).await.result.is_ok_and(|value| value == before)
+        read_register(replica).await.is_ok_and(|value| value == before)
     });
     let elapsed = elapsed.await?;
     report.record_time("whole: until every replica returns the value", Some(elapsed));
@@ -75,7 +75,7 @@ async fn wait_for_all(
     condition: impl AsyncFn(&Replica) -> bool,
 ) -> Result<Duration, CommandError> {
     for replica in replicas {
-        if !wait_until(async || condition(replica).await).await {
+        if !wait_until(|| condition(replica)).await {
             let text = format!("{} has not received every change within {TIMEOUT:?}", replica.name);
             return Err(CommandError::Failed(text));
         }
@@ -92,9 +92,9 @@ async fn check_isolated_writes(
     let mut accepted = 0;
     for replica in replicas {
         let value = json!(format!("by {}", replica.name));
-        let put = retry_until_decided(async || replace_value(replica, &value).await).await;
-        let purged = retry_until_decided(async || purge_tag(replica, tag).await).await;
-        accepted += usize::from(put.result.is_ok() && purged.result.is_ok());
+        let put = retry_until_decided(|| replace_value(replica, &value)).await;
+        let purged = retry_until_decided(|| purge_tag(replica, tag)).await;
+        accepted += usize::from(put.is_ok() && purged.is_ok());
     }
     report.check_count(
         "cut: replicas that accept writes and purges",
@@ -129,11 +129,9 @@ async fn check_isolated_replicas(
         let purged = repeat_until(send, |purged| purged.as_ref().is_ok_and(is_applied)).await?;
         let (_, consistency) =
             retry(async || client.get_at_level(&register_path(), "one").await).await?;
-        let read = retry_until_decided(async || {
-            timed(client.get_at_level(&register_path(), "quorum")).await
-        })
-        .await
-        .result;
+        let read =
+            retry_until_decided(async || client.get_at_level(&register_path(), "quorum").await)
+                .await;
         let quorum = purge_body(&format!("{key}-quorum"));
         let quorum_purge =
             describe_result(&client.post_at_level("/v1/purges", quorum.into(), "quorum").await);
@@ -222,9 +220,8 @@ async fn check_convergence(
             _ => {} // the wait below shows whether it took effect
         }
     }
-    let returns_chosen = async |replica: &Replica| {
-        read_register(replica).await.result.is_ok_and(|value| value == chosen)
-    };
+    let returns_chosen =
+        async |replica: &Replica| read_register(replica).await.is_ok_and(|value| value == chosen);
     let elapsed = wait_for_all(replicas, started, returns_chosen).await?;
     report.record_time("resolved: until every replica returns the chosen value", Some(elapsed));
     report.show("a value is chosen", "time until all return it", format_time(Some(elapsed)));

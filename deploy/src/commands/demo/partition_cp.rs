@@ -2,7 +2,7 @@
 //! healing all have the same state.
 
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt};
 use meridian_control_wire::replica_status::ReplicaStatus;
@@ -10,11 +10,12 @@ use serde_json::{Value, json};
 
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster, random_key};
 use crate::commands::demo::replica::{
-    Replica, Timed, connect_replicas, describe_result, expect_all, purge_tag, read_register,
-    retry_timed, retry_until_decided, timed, write_register,
+    CallResult, Replica, connect_replicas, describe_result, expect_all, is_decided, purge_tag,
+    read_register, retry_timed, retry_until_decided, write_register,
 };
 use crate::commands::demo::report::Report;
 use crate::commands::demo::results::{format_share, format_time};
+use crate::commands::demo::wait::{repeat_until, retry};
 use crate::error::CommandError;
 
 const NO_QUORUM: &str = "503 no_quorum";
@@ -53,7 +54,7 @@ pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), C
     let value = json!("by the majority");
     let (minority_results, written) = tokio::join!(
         MinorityResults::collect(minority, &key),
-        retry_timed(cut, async || write_register(majority, &value).await)
+        retry_timed(cut, || write_register(majority, &value))
     );
     minority_results.check(report);
     let (_, elapsed) = written?;
@@ -87,11 +88,10 @@ async fn write_to_each(replicas: &[Replica]) -> Result<f64, CommandError> {
     let mut agreed = 0.0;
     for writer in replicas {
         let value = json!(format!("by {}", writer.name));
-        retry_timed(Instant::now(), async || write_register(writer, &value).await).await?;
+        retry(|| write_register(writer, &value)).await?;
         let mut agreeing = 0;
         for reader in replicas {
-            let (found, _) =
-                retry_timed(Instant::now(), async || read_register(reader).await).await?;
+            let found = retry(|| read_register(reader)).await?;
             agreeing += usize::from(found == value);
         }
         agreed += f64::from(u8::from(agreeing == replicas.len()));
@@ -101,28 +101,29 @@ async fn write_to_each(replicas: &[Replica]) -> Result<f64, CommandError> {
 
 /// The responses of the minority to a write, a purge and a read.
 struct MinorityResults {
-    written: Timed<Value>,
-    purged: Timed<PurgeReceipt>,
-    read: Timed<Value>,
+    written: CallResult<Value>,
+    purged: CallResult<PurgeReceipt>,
+    read: CallResult<Value>,
+    slowest: Duration,
 }
 
 impl MinorityResults {
     async fn collect(minority: &Replica, key: &str) -> Self {
-        Self {
-            written: write_register(minority, &json!("by the minority")).await,
-            purged: purge_tag(minority, key).await,
-            read: retry_until_decided(async || read_register(minority).await).await,
-        }
+        let (written, write_time) =
+            timed(write_register(minority, &json!("by the minority"))).await;
+        let (purged, purge_time) = timed(purge_tag(minority, key)).await;
+        let (read, read_time) =
+            repeat_until(|| timed(read_register(minority)), |(read, _)| is_decided(read)).await;
+        Self { written, purged, read, slowest: write_time.max(purge_time).max(read_time) }
     }
 
     /// Checks that the minority rejected the calls.
     fn check(&self, report: &mut Report) {
-        let Self { written, purged, read } = self;
-        let slowest = written.elapsed.max(purged.elapsed).max(read.elapsed);
+        let Self { written, purged, read, slowest } = self;
         let results = [
-            ("write at that replica", describe_result(&written.result)),
-            ("purge at that replica", describe_result(&purged.result)),
-            ("read at that replica", describe_result(&read.result)),
+            ("write at that replica", describe_result(written)),
+            ("purge at that replica", describe_result(purged)),
+            ("read at that replica", describe_result(read)),
         ];
         for (label, result) in &results {
             report.show("one is cut off", label, result);
@@ -135,11 +136,11 @@ impl MinorityResults {
         let accepted = [NO_QUORUM, "504 outcome_unknown"];
         let is_rejected = |result: String| accepted.contains(&result.as_str());
         let claim = "minority: a write is refused, or its outcome is unknown";
-        report.check(claim, is_rejected(describe_result(&written.result)));
+        report.check(claim, is_rejected(describe_result(written)));
         let claim = "minority: a purge is refused, or its outcome is unknown";
-        report.check(claim, is_rejected(describe_result(&purged.result)));
+        report.check(claim, is_rejected(describe_result(purged)));
         check_no_quorum(report, "minority: a linearizable read is refused (no_quorum)", read);
-        report.record_time("minority: the slowest refusal", Some(slowest));
+        report.record_time("minority: the slowest refusal", Some(*slowest));
     }
 }
 
@@ -149,8 +150,8 @@ async fn check_majority(
     key: &str,
     report: &mut Report,
 ) -> Result<(), CommandError> {
-    retry_timed(Instant::now(), async || purge_tag(majority, key).await).await?;
-    let (value, _) = retry_timed(Instant::now(), async || read_register(majority).await).await?;
+    retry(|| purge_tag(majority, key)).await?;
+    let value = retry(|| read_register(majority)).await?;
     report.check("majority: reads return its write", value == "by the majority");
     Ok(())
 }
@@ -163,7 +164,7 @@ async fn check_healed(
 ) -> Result<(), CommandError> {
     let mut values = Vec::new();
     for replica in replicas {
-        values.push(retry_timed(Instant::now(), async || read_register(replica).await).await?.0);
+        values.push(retry(|| read_register(replica)).await?);
     }
     let same = values.iter().filter(|value| **value == "by the majority").count();
     report.show("healed", "replicas with only that write", format_share(same, replicas.len()));
@@ -175,11 +176,9 @@ async fn check_healed(
     let mut histories = Vec::new();
     let mut replays = 0;
     for replica in replicas {
-        let (receipt, _) =
-            retry_timed(Instant::now(), async || purge_tag(replica, key).await).await?;
+        let receipt = retry(|| purge_tag(replica, key)).await?;
         replays += u8::from(receipt.replayed);
-        let call = async || timed(replica.client.get::<PurgeHistory>("/v1/purges")).await;
-        histories.push(retry_timed(Instant::now(), call).await?.0);
+        histories.push(retry(|| replica.client.get::<PurgeHistory>("/v1/purges")).await?);
     }
     let replays = f64::from(replays);
     report.check_amount(
@@ -197,6 +196,11 @@ async fn check_healed(
     Ok(())
 }
 
-fn check_no_quorum<T>(report: &mut Report, claim: &str, call: &Timed<T>) {
-    report.check(claim, describe_result(&call.result) == NO_QUORUM);
+async fn timed<T>(call: impl Future<Output = T>) -> (T, Duration) {
+    let started = Instant::now();
+    (call.await, started.elapsed())
+}
+
+fn check_no_quorum<T>(report: &mut Report, claim: &str, call: &CallResult<T>) {
+    report.check(claim, describe_result(call) == NO_QUORUM);
 }
