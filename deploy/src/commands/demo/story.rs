@@ -32,7 +32,7 @@ pub(crate) fn select_story(name: DemoName) -> Story {
         DemoName::SlowOrigin => Story {
             protection: "the limits on origin requests",
             columns: Some(["with limits", "no limits"]),
-            lesson: "Limits keep a crowd away from a slow origin. Cached pages do not need it.",
+            lesson: "Limits keep a crowd away from a slow origin. Cached pages do not wait.",
             next: "size the limit for your origin; see `meridian help origin.max_requests`",
         },
         DemoName::Flapping => Story {
@@ -68,7 +68,7 @@ pub(crate) fn select_story(name: DemoName) -> Story {
         DemoName::PartitionCp => Story {
             protection: "cp mode (the replicas use ap)",
             columns: Some(["cp", "ap"]),
-            lesson: "In cp mode, only the majority accepts calls, so there is one history.",
+            lesson: "In cp mode, a minority refuses on purpose, so writes never conflict.",
             next: "to choose between cp and ap, see `meridian help control-plane`",
         },
         DemoName::PartitionAp => Story {
