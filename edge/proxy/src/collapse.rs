@@ -288,7 +288,7 @@ impl Collapser {
     }
 
     /// Whether `key` is remembered as shareable, and not as uncacheable.
-    pub(crate) fn is_shareable(&self, key: &CacheKey, now: Instant) -> bool {
+    pub(crate) fn was_shareable(&self, key: &CacheKey, now: Instant) -> bool {
         let shard = self.shard(key);
         let contains = |keys: &KeyExpiries| keys.get(key).is_some_and(|until| now < *until);
         contains(&shard.shareable) && !contains(&shard.uncacheable)

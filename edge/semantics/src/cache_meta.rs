@@ -72,7 +72,7 @@ pub struct CacheMeta {
 impl CacheMeta {
     /// Whether other responses are likely to have equal, interchangeable metadata. Selecting values
     /// other than codings are rarely equal.
-    pub fn is_shareable(&self) -> bool {
+    pub fn is_common(&self) -> bool {
         self.vary.selects_by_coding_alone()
     }
 

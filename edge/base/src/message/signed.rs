@@ -10,8 +10,8 @@ const SIGNATURE_INPUT: HeaderName = HeaderName::from_static("signature-input");
 /// Schemes whose credentials do not depend on other headers (RFC 7617, RFC 6750).
 const UNSIGNED: [&[u8]; 2] = [b"basic", b"bearer"];
 
-/// Whether a request has credentials or a signature.
-pub fn has_credentials(request: &HeaderMap) -> bool {
+/// Whether a request has `Authorization` or a signature. Cookies do not count.
+pub fn has_http_auth(request: &HeaderMap) -> bool {
     has_header(request, &header::AUTHORIZATION) || has_header(request, &SIGNATURE_INPUT)
 }
 
@@ -31,7 +31,7 @@ pub fn is_signed(request: &HeaderMap) -> bool {
 /// Whether `Accept-Encoding` must be forwarded unchanged, even though the response may be shared.
 #[inline]
 pub fn must_keep_accept_encoding(request: &HeaderMap) -> bool {
-    has_credentials(request) && has_only_known_codings(request)
+    has_http_auth(request) && has_only_known_codings(request)
 }
 
 #[cfg(test)]
@@ -54,7 +54,7 @@ mod tests {
             let fields = [(HeaderName::from_static(name), HeaderValue::from_static(value))];
             let request = HeaderMap::from_iter(fields);
             assert_eq!(
-                (has_credentials(&request), is_signed(&request)),
+                (has_http_auth(&request), is_signed(&request)),
                 (credentials, signed),
                 "{name}: {value}"
             );

@@ -74,7 +74,7 @@ impl Internable for CacheMeta {
 /// Interns the parts that this head has in common with other stored responses. Returns the memory
 /// of its unshared parts, including its key.
 pub(crate) fn intern_head(head: &mut StoredHead<HeaderLines>) -> usize {
-    let is_common = head.is_shareable();
+    let is_common = head.is_common();
     let terms = if is_common { TERMS.intern(&mut head.meta) } else { head.meta.memory_size() };
     let template = &mut head.headers.template;
     let template =

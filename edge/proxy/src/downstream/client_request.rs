@@ -12,7 +12,7 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::proxy_headers::{PublicUrl, find_real_ip};
-use meridian_edge_base::message::signed::{has_credentials, is_signed};
+use meridian_edge_base::message::signed::{has_http_auth, is_signed};
 use meridian_edge_base::message::unkeyed_input::is_override;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
@@ -298,8 +298,8 @@ impl ClientRequest {
         self.subrequest.as_ref()?.sources.as_deref()
     }
 
-    pub(crate) fn has_credentials(&self) -> bool {
-        self.kinds.contains(HeaderKinds::CREDENTIALS) && has_credentials(&self.headers)
+    pub(crate) fn has_http_auth(&self) -> bool {
+        self.kinds.contains(HeaderKinds::CREDENTIALS) && has_http_auth(&self.headers)
     }
 
     /// Whether the request's credentials may include a signature over its headers.

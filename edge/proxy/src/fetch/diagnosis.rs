@@ -407,7 +407,7 @@ fn record_fetch(
         return None;
     }
     // Responses for a signed-in user do not show what all clients could share.
-    if paths.is_off() || client.has_credentials() || context.identity().has_auth_user() {
+    if paths.is_off() || client.has_http_auth() || context.identity().has_auth_user() {
         return None;
     }
     if context.site.retired.get().is_some() {

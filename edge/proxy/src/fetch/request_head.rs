@@ -170,7 +170,7 @@ fn copy_headers(
 ) {
     let is_shared = purpose.is_shared();
     let sets_codings =
-        is_shared && !(client.has_credentials() && must_keep_accept_encoding(&client.headers));
+        is_shared && !(client.has_http_auth() && must_keep_accept_encoding(&client.headers));
     let mut cookies = 0;
     let mut copy = |(name, value): (&HeaderName, &HeaderValue)| {
         let is_replaced =

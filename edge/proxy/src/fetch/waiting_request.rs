@@ -269,7 +269,7 @@ impl Waiter<'_> {
             return false; // another edge caches the original, and compresses for its own client
         }
         // Without a TTL, a page for a user is made for each request, like a private one (BREACH).
-        let is_for_user = client.headers.contains_key(header::COOKIE) || client.has_credentials();
+        let is_for_user = client.headers.contains_key(header::COOKIE) || client.has_http_auth();
         ttl > 0 || !is_for_user || site.config.compression.uncacheable
     }
 

@@ -123,7 +123,7 @@ impl<'a> FullFetch<'a> {
         let RequestContext { core, client, .. } = self.context;
         // Traffic reports show why a GET that could have filled the cache did not.
         if client.method == Method::GET && (self.forward.store || self.forward.stale.is_some()) {
-            let reason = if client.has_credentials() {
+            let reason = if client.has_http_auth() {
                 NotStoredReason(NotStorable::Authorization.token())
             } else if let Some(reason) = self.context.identity().find_rejection()
                 && self.forward.is_for_others()

@@ -60,7 +60,7 @@ impl<'a> SendSnapshot<'a> {
         let RequestContext { core, site, client, .. } = context;
         let may_be_stored = client.method == Method::POST
             && site.policy.store_post
-            && is_shareable(core, site, client);
+            && has_only_keyed_input(core, site, client);
         if may_be_stored {
             context.take_ticket(&own_key(context).0);
         } else if let Some(key) = key.filter(|_| client.method == Method::HEAD) {
@@ -146,7 +146,7 @@ async fn invalidate(
 
 /// Whether the response to this unchanged request may be shared: the request contains nothing
 /// outside the cache key, and no host that the configuration does not name.
-fn is_shareable(core: &Core, site: &Site, client: &ClientRequest) -> bool {
+fn has_only_keyed_input(core: &Core, site: &Site, client: &ClientRequest) -> bool {
     let host = client.effective_host();
     let is_known = host.is_none_or(|host| core.edge.is_configured_host(site, host))
         || (site.preserve_host && host == client.authority.as_deref());
@@ -331,7 +331,7 @@ fn apply_to_variants(
         let may_refresh = response.status() == StatusCode::OK
             && get_key == *key
             && site.rules.have_same_request_effects(matched, client.matched)
-            && is_shareable(core, site, client);
+            && has_only_keyed_input(core, site, client);
         if may_refresh && refresh_by_head(context, key, matched, response, times) {
             return;
         }

@@ -54,8 +54,7 @@ pub(crate) fn must_pass_unchanged(
     if has_precondition && forward.reason != Fwd::Partial && !client.headers.contains_key(RANGE) {
         return true;
     }
-    if !client.has_credentials() || !(client.is_client_specific() || client.has_unkeyed_input(site))
-    {
+    if !client.has_http_auth() || !(client.is_client_specific() || client.has_unkeyed_input(site)) {
         return false;
     }
     if client.is_signed() {
@@ -63,9 +62,9 @@ pub(crate) fn must_pass_unchanged(
     }
     // A response that is known to be shareable is fetched for all clients. So clients that only
     // send conditional or range requests fill the store, too.
-    let is_shareable = !matches!(forward.reason, Fwd::UriMiss | Fwd::Miss)
-        || core.edge.collapse.is_shareable(key, core.mono());
-    client.has_override() || !is_shareable
+    let was_shareable = !matches!(forward.reason, Fwd::UriMiss | Fwd::Miss)
+        || core.edge.collapse.was_shareable(key, core.mono());
+    client.has_override() || !was_shareable
 }
 
 /// Remembers whether the response to a request with credentials may be shared.
