@@ -48,6 +48,7 @@ use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
 use crate::site::access_rules::AccessRules;
+use crate::site::plan::Plan;
 use crate::site::resolved::Resolved;
 use crate::site::rules::RuleSet;
 use crate::site::sources::UrlRules;
@@ -144,17 +145,18 @@ fn find_step<'s>(
         .or_else(|| take(respond()))
 }
 
-/// Whether [`check_request`] would do nothing for a client's request that matches these rules. On a
+/// Whether [`check_request`] would do nothing for a client's request with this `plan`. On a
 /// site with many rules, no layer applies to most requests.
 pub(crate) fn is_unaffected(
     site: &Site,
-    matched: &RuleSet,
+    plan: &Plan,
     destination: &Destination<'_>,
     headers: &HeaderMap,
 ) -> bool {
     if site.access_rules.is_empty() {
         return true;
     }
+    let matched = plan.rules();
     let path = destination.path();
     let applies = |index: usize| {
         let table = site.access_rules.get(index).and_then(|layers| layers.redirects.as_ref());
@@ -164,7 +166,7 @@ pub(crate) fn is_unaffected(
         && !matched.indices().any(applies)
         && !site.rules.may_restrict(path, headers)
         && (!site.rules.has_access_rules()
-            || Resolved::new(site, *matched, &Method::GET, destination, headers).is_empty())
+            || Resolved::new(site, matched, &Method::GET, destination, headers).is_empty())
 }
 
 /// Runs the layers that a request has not passed yet. `None`: it has passed all.
@@ -213,7 +215,7 @@ fn record_partitions(
     let Some(sources) = state.cache_sources() else { return };
     let rules = UrlRules {
         site,
-        matched: progress.matched,
+        matched: progress.plan.rules(),
         method: request.method(),
         target: &Destination::resolve(request.uri()),
         headers: request.headers(),
@@ -236,7 +238,7 @@ fn check_url(
     progress: &mut AccessProgress,
 ) -> Option<Halt> {
     record_partitions(site, request, state, progress);
-    let matched = progress.matched;
+    let matched = progress.plan.rules();
     let stage = progress.stage;
     let AccessContext { passed, guards, auth_aliases, .. } = &mut progress.access;
     let required = *progress.required.get_or_insert_with(|| {

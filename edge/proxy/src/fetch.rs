@@ -260,7 +260,7 @@ pub(crate) fn prepare_uncached(
         return response; // like an error of this edge
     }
     let status = response.status();
-    let matched = client.matched;
+    let matched = client.plan.rules();
     let effects = (!matched.is_empty())
         .then(|| site.rules.response_effects(matched, &site.policy, status, response.headers()));
     if !site.expose_surrogate_headers {

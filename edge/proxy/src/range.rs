@@ -44,7 +44,7 @@ pub(crate) async fn try_serve(
     }
     let specs = requested_ranges(&client.headers, MAX_RANGES);
     let now = core.mono();
-    if must_revalidate(site, client.matched, now) {
+    if must_revalidate(site, client.plan.rules(), now) {
         // Only a complete response can be validated; parts are fetched without the store.
         let is_complete = match &forward.validate {
             Some(stored) => stored.body().is_complete(),

@@ -258,7 +258,7 @@ pub(crate) fn write_head<F>(
 ) -> Option<Vec<u8>> {
     // The edge may replace `Alt-Svc`, which is impossible in a serialized head.
     let is_final = client.is_plain && !lines.contains(&header::ALT_SVC);
-    if !is_final || !lines.can_write_head(head, status, || client.client_targets.is_some()) {
+    if !is_final || !lines.can_write_head(head, status, || client.plan.client_targets().is_some()) {
         return None;
     }
     let mut buffer = Vec::with_capacity(lines.max_head_len() + spare);

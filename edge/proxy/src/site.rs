@@ -1,7 +1,6 @@
 //! Finds the site for the host of a request. Prepares everything that is fixed per site.
 
 pub(crate) mod access_rules;
-pub mod cache_key;
 pub mod evaluate;
 pub mod fallback;
 pub mod fingerprint;
@@ -11,12 +10,14 @@ pub mod identity;
 pub mod languages;
 pub mod origin_links;
 mod overlaps;
+pub mod plan;
 mod policy;
+pub mod protection;
+mod purge_keys;
 pub mod purged_hosts;
 pub mod purger;
 pub mod resilience;
 pub(crate) mod resolved;
-pub mod rewrite;
 pub mod routes;
 pub mod rules;
 pub mod settings;

@@ -32,6 +32,7 @@ use meridian_edge_proxy::respond::can_satisfy;
 use meridian_edge_proxy::respond::from_store::forward_for_missing;
 use meridian_edge_proxy::site::fallback::{find_current_stale_limit, find_last_resort_time};
 use meridian_edge_proxy::site::identity::Requester;
+use meridian_edge_proxy::site::plan::is_cause_of_bypass;
 use meridian_edge_proxy::site::rules::RuleSet;
 use meridian_edge_proxy::site::{Site, evaluate};
 use meridian_edge_proxy::state::Edge;
@@ -222,7 +223,7 @@ fn explain_rules(site: &Site, client_rules: RuleSet, matched: RuleSet) -> Vec<Ma
         let limit_effects = access_effects.map(|_| limits::describe_rule(site, name));
         let access_effects = access_effects.map(describe_layers).into_iter().chain(limit_effects);
         let inherited =
-            site.rules.passes_on_bypass(index, matched).then(|| INHERITED_BYPASS.to_owned());
+            is_cause_of_bypass(site, index, matched).then(|| INHERITED_BYPASS.to_owned());
         let effects = access_effects.chain(cache_effects).flatten().chain(inherited).collect();
         MatchingRule { name: name.to_owned(), asks_response: needs_response, does: effects }
     });

@@ -8,14 +8,12 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
 use meridian_edge_cache::disk::{Disk, LoadedVariants};
-use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_http::forwarded::find_client_address;
 use meridian_edge_proxy::functions::last_fetches::FetchRecord;
-use meridian_edge_proxy::site::cache_key::{KeyInput, write_key};
-use meridian_edge_proxy::site::fallback::match_cookieless;
-use meridian_edge_proxy::site::rewrite::rewrite_target;
+use meridian_edge_proxy::site::plan::{KeyInput, Plan, PlanInput};
+use meridian_edge_proxy::site::protection::find_function;
 use meridian_edge_proxy::site::rules::{RuleSet, VariableValues};
 use meridian_edge_proxy::site::signatures::without_signature;
 use meridian_edge_proxy::site::visitor::Visitor;
@@ -40,6 +38,8 @@ pub(super) struct ResolvedUrl<'s> {
     pub(super) site: &'s Site,
     pub(super) function: Option<ExplainedFunction>,
     pub(super) routing: Routing,
+    plan: Plan,
+    /// The rules of `plan`.
     pub(super) matched: RuleSet,
     pub(super) key: String,
     /// The variants in memory, including purged ones.
@@ -81,21 +81,25 @@ pub(super) async fn resolve_url<'s>(
         probe.url = target.to_string();
         probe.target = target;
     }
-    let client_target = probe.target.clone();
-    let mut routing = apply_rewrites(edge, site, probe);
-    let (site, function) = follow_function(edge, sites, site, &client_target, probe, &mut routing)?;
-    let sent = probe.headers.clone();
-    let mut matched = apply_header_rules(edge, site, probe).inherit_bypass(routing.inherits_bypass);
-    if routing.rewritten_to.as_deref().and_then(|to| to.split('?').next())
-        == Some(probe.target.path())
-    {
-        let bypass = evaluate::must_inherit_bypass(site, routing.client_rules, matched, &sent);
-        matched = matched.inherit_bypass(bypass);
+    let mut plan = Plan::EMPTY;
+    apply_rules(edge, site, probe, &mut plan);
+    let scheme = edge.client_scheme(site, &probe.target);
+    let mut routing = Routing {
+        client_url: probe.target.clone(),
+        client_rules: plan.rules(),
+        redirected_to: find_redirect_location(site, plan.rules(), scheme, probe),
+        rewritten_to: None,
+    };
+    if apply_rewrite(edge, site, probe, &mut plan) {
+        routing.rewritten_to = probe.target.path_and_query().map(ToString::to_string);
     }
-    let (key, variants) =
-        find_key_and_variants(edge, site, probe, matched, routing.client_targets.as_deref());
+    let (site, function) = follow_function(edge, sites, site, probe, &mut plan, &mut routing)?;
+    let sent = probe.headers.clone();
+    apply_header_rules(edge, site, probe, &plan);
+    let (key, variants) = find_key_and_variants(edge, site, probe, &plan);
+    let matched = plan.rules();
     let mut resolved =
-        ResolvedUrl { site, function, routing, matched, key, variants, cookieless: None };
+        ResolvedUrl { site, function, routing, plan, matched, key, variants, cookieless: None };
     resolved.cookieless = resolve_cookieless(edge, &resolved, probe, &sent).await.map(Box::new);
     Some(resolved)
 }
@@ -108,18 +112,18 @@ async fn resolve_cookieless<'s>(
 ) -> Option<ResolvedUrl<'s>> {
     let site = own.site;
     let visitor = find_visitor(edge, sent);
-    let matched =
-        match_cookieless(site, own.matched, &Destination::resolve(&probe.target), sent, &visitor)?;
+    let url = Destination::resolve(&probe.target);
+    let plan = own.plan.find_cookieless(site, &PlanInput::for_get(&url, sent, &visitor))?;
+    let matched = plan.rules();
     let routing = own.routing.clone();
-    let (key, mut variants) =
-        find_key_and_variants(edge, site, probe, matched, routing.client_targets.as_deref());
+    let (key, mut variants) = find_key_and_variants(edge, site, probe, &plan);
     if variants.is_empty()
         && let Some(loaded) = read_from_disk(edge, site, &key).await
     {
         variants = loaded.variants;
     }
     let function = own.function.clone();
-    Some(ResolvedUrl { site, function, routing, matched, key, variants, cookieless: None })
+    Some(ResolvedUrl { site, function, routing, plan, matched, key, variants, cookieless: None })
 }
 
 /// Whether the request would have another cache key without its cookies.
@@ -130,16 +134,15 @@ pub(super) fn is_keyed_by_cookie(
 ) -> bool {
     let site = resolved.site;
     let destination = &Destination::resolve(&probe.target);
-    let build_key = |headers: &HeaderMap, matched| {
-        let mut key = String::new();
-        write_key(&mut key, site, &KeyInput::new(site, "http", destination, headers, matched));
-        key
+    let build_key = |headers: &HeaderMap, plan: &Plan| {
+        plan.build_key(site, &KeyInput::new(site, "http", destination, headers))
     };
     let mut anonymous = probe.headers.clone();
     anonymous.remove(http::header::COOKIE);
     let visitor = find_visitor(edge, &anonymous);
-    let matched = evaluate::match_rules(site, &Method::GET, destination, &anonymous, &visitor);
-    build_key(&anonymous, matched) != build_key(&probe.headers, resolved.matched)
+    let mut plan = resolved.plan.clone();
+    plan.match_rules(site, &PlanInput::for_get(destination, &anonymous, &visitor));
+    build_key(&anonymous, &plan) != build_key(&probe.headers, &resolved.plan)
 }
 
 /// The client in `X-Forwarded-For`, if the request has that header.
@@ -151,20 +154,24 @@ fn find_visitor(edge: &Edge, headers: &HeaderMap) -> Visitor {
     Visitor { address, country, request_id: Visitor::UNKNOWN.request_id }
 }
 
-fn match_rules(edge: &Edge, site: &Site, probe: &ProbeRequest) -> RuleSet {
-    let ProbeRequest { target, headers, .. } = probe;
-    evaluate::match_rules(
-        site,
-        &Method::GET,
-        &Destination::resolve(target),
-        headers,
-        &find_visitor(edge, headers),
-    )
+fn apply_rules(edge: &Edge, site: &Site, probe: &ProbeRequest, plan: &mut Plan) {
+    let url = Destination::resolve(&probe.target);
+    let visitor = find_visitor(edge, &probe.headers);
+    plan.match_rules(site, &PlanInput::for_get(&url, &probe.headers, &visitor));
 }
 
-/// Applies the header edits of the matching rules to `probe`, and returns those rules.
-fn apply_header_rules(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> RuleSet {
-    let matched = match_rules(edge, site, probe);
+/// Returns whether a rule has rewritten the target of `probe`.
+fn apply_rewrite(edge: &Edge, site: &Site, probe: &mut ProbeRequest, plan: &mut Plan) -> bool {
+    let url = Destination::resolve(&probe.target);
+    let visitor = find_visitor(edge, &probe.headers);
+    let input = PlanInput::for_get(&url, &probe.headers, &visitor);
+    let scheme = edge.client_scheme(site, &probe.target);
+    let Some(rewritten) = plan.rewrite(site, &input, scheme) else { return false };
+    (probe.target, *plan) = rewritten;
+    true
+}
+
+fn apply_header_rules(edge: &Edge, site: &Site, probe: &mut ProbeRequest, plan: &Plan) {
     let visitor = find_visitor(edge, &probe.headers);
     let authority = host::authority(&probe.target, &probe.headers);
     let host =
@@ -174,8 +181,7 @@ fn apply_header_rules(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> Rul
         scheme: edge.client_scheme(site, &probe.target),
         host: host.as_deref(),
     };
-    site.rules.edit_request_headers(matched, &mut probe.headers, Some(&values));
-    matched
+    plan.edit_headers(site, &mut probe.headers, Some(&values));
 }
 
 /// The redirect or rewrite that rules apply to the client's URL.
@@ -185,40 +191,6 @@ pub(super) struct Routing {
     pub(super) client_rules: RuleSet,
     pub(super) redirected_to: Option<String>,
     pub(super) rewritten_to: Option<String>,
-    client_targets: Option<Arc<ClientTargets>>,
-    /// See [`FetchRecord::inherits_bypass`].
-    inherits_bypass: bool,
-}
-
-/// Rewrites the target of `probe` to the path under which the response is cached.
-fn apply_rewrites(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> Routing {
-    let ProbeRequest { target, headers, .. } = &*probe;
-    let client_url = target.clone();
-    let client_rules = match_rules(edge, site, probe);
-    let scheme = edge.client_scheme(site, target);
-    let redirected_to = find_redirect_location(site, client_rules, scheme, probe);
-    let rewritten =
-        rewrite_target(site, client_rules, scheme, &Destination::resolve(target), headers, None);
-    let Some((to, client_targets)) = rewritten else {
-        return Routing {
-            client_url,
-            client_rules,
-            redirected_to,
-            rewritten_to: None,
-            client_targets: None,
-            inherits_bypass: false,
-        };
-    };
-    let rewritten_to = to.path_and_query().map(ToString::to_string);
-    probe.target = to;
-    Routing {
-        client_url,
-        client_rules,
-        redirected_to,
-        rewritten_to,
-        client_targets: Some(client_targets),
-        inherits_bypass: false,
-    }
 }
 
 /// The `Location` of a matching redirect rule.
@@ -241,36 +213,26 @@ fn follow_function<'s>(
     edge: &Edge,
     sites: &'s Sites,
     site: &'s Site,
-    client_target: &Uri,
     probe: &mut ProbeRequest,
+    plan: &mut Plan,
     routing: &mut Routing,
 ) -> Option<(&'s Site, Option<ExplainedFunction>)> {
     let after_rewrite = explain_function(site, &probe.target, &probe.headers);
     let is_rewrite_deferred = after_rewrite.is_none();
-    let found = after_rewrite.or_else(|| explain_function(site, client_target, &probe.headers));
+    let found =
+        after_rewrite.or_else(|| explain_function(site, &routing.client_url, &probe.headers));
     let Some((function, fetched)) = found else { return Some((site, None)) };
     let last = fetched.first().and_then(|last| Some((last, sites.by_name(&last.site)?)));
     let Some((last, serving_site)) = last else { return Some((site, Some(function))) };
     (probe.target, probe.function_key) = (last.url.parse().ok()?, last.function_key.clone());
-    routing.client_targets = last.client_targets.clone();
-    routing.inherits_bypass = last.inherits_bypass;
-    if serving_site.name != site.name {
+    plan.clone_from(&last.plan);
+    apply_rules(edge, serving_site, probe, plan);
+    let is_other_site = serving_site.name != site.name;
+    if is_other_site {
         routing.client_rules = RuleSet::NONE;
-    } else if is_rewrite_deferred {
-        let ProbeRequest { target, headers, .. } = &*probe;
-        let matched = match_rules(edge, site, probe);
-        let scheme = edge.client_scheme(site, target);
-        let client_targets = last.client_targets.as_deref();
-        if let Some((to, client_targets)) = rewrite_target(
-            site,
-            matched,
-            scheme,
-            &Destination::resolve(target),
-            headers,
-            client_targets,
-        ) {
-            (probe.target, routing.client_targets) = (to, Some(client_targets));
-        }
+    }
+    if is_other_site || is_rewrite_deferred {
+        apply_rewrite(edge, serving_site, probe, plan);
     }
     Some((serving_site, Some(function)))
 }
@@ -282,8 +244,7 @@ fn explain_function(
     headers: &HeaderMap,
 ) -> Option<(ExplainedFunction, Vec<FetchRecord>)> {
     let target = Destination::resolve(target);
-    let function =
-        evaluate::find_function(site, &Method::GET, &target, headers, &Visitor::UNKNOWN)?;
+    let function = find_function(site, &Method::GET, &target, headers, &Visitor::UNKNOWN)?;
     let fetched = function.activity.fetches.get(&target.format_target());
     let urls = fetched.as_ref().map(|all| all.iter().map(|fetch| fetch.url.clone()).collect());
     let version = function.main_version().map(|version| version.name.to_string());
@@ -307,8 +268,7 @@ fn find_key_and_variants(
     edge: &Edge,
     site: &Site,
     probe: &ProbeRequest,
-    matched: RuleSet,
-    client_targets: Option<&ClientTargets>,
+    plan: &Plan,
 ) -> (String, Vec<CacheObject>) {
     let ProbeRequest { target, headers, function_key, .. } = probe;
     let authority = host::authority(target, headers);
@@ -320,17 +280,8 @@ fn find_key_and_variants(
         let mut key = String::new();
         let public_url = Some(&PublicUrl::from_headers(headers, scheme));
         let function_part = function_key.as_deref();
-        let input = KeyInput {
-            scheme,
-            host,
-            destination,
-            headers,
-            matched,
-            client_targets,
-            public_url,
-            function_part,
-        };
-        write_key(&mut key, site, &input);
+        let input = KeyInput { scheme, host, destination, headers, public_url, function_part };
+        plan.write_key(&mut key, site, &input);
         let variants = edge.store.variants(&key);
         (key, variants)
     };

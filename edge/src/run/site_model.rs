@@ -5,19 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{CACHE_CONTROL, ETAG, HOST};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use meridian_config::edge::Site as SiteConfig;
 use meridian_edge_base::message::destination::{Destination, normalize_path};
 use meridian_edge_base::sys::clock::{Clock as _, SystemClock};
-use meridian_edge_proxy::site::cache_key::{KeyInput, write_key};
 use meridian_edge_proxy::site::forward_auth::SiteAuth;
 use meridian_edge_proxy::site::languages::SiteLanguages;
+use meridian_edge_proxy::site::plan::{EffectiveRequest, Plan, PlanInput};
 use meridian_edge_proxy::site::resilience::SiteResilience;
-use meridian_edge_proxy::site::rewrite::rewrite_request;
 use meridian_edge_proxy::site::rules::SiteRules;
 use meridian_edge_proxy::site::verdict::predict_head;
 use meridian_edge_proxy::site::visitor::Visitor;
-use meridian_edge_proxy::site::{self, RangeRules, Site, evaluate};
+use meridian_edge_proxy::site::{self, RangeRules, Site};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::time::Now;
 
@@ -57,33 +56,14 @@ impl SiteModel {
     /// shows that the origin sends those.
     pub fn predict(&self, uri: &Uri, max_age: Option<Duration>) -> CachePrediction {
         let site = &self.site;
-        let headers = &self.request_headers;
-        let find_rules = |uri: &Uri| {
-            evaluate::match_rules(
-                site,
-                &Method::GET,
-                &Destination::resolve(uri),
-                headers,
-                &Visitor::UNKNOWN,
-            )
-        };
-        let client_rules = find_rules(uri);
-        let sent = &Destination::resolve(uri);
-        let rewritten =
-            rewrite_request(site, client_rules, SCHEME, sent, headers, None, find_rules);
-        let (uri, matched) =
-            rewritten.as_ref().map_or((uri, client_rules), |to| (&to.target, to.matched));
-        let destination = Destination::resolve(uri);
-        let client_targets = rewritten.as_ref().map(|to| &*to.client_targets);
-        let input = KeyInput {
-            client_targets,
-            ..KeyInput::new(site, SCHEME, &destination, headers, matched)
-        };
-        let mut key = String::new();
-        write_key(&mut key, site, &input);
+        let sent = Destination::resolve(uri);
+        let input = &PlanInput::for_get(&sent, &self.request_headers, &Visitor::UNKNOWN);
+        let EffectiveRequest { plan, url, headers, key } =
+            &Plan::new(site, input).finish(site, input, SCHEME, None);
+        let matched = plan.rules();
 
         let times = ExchangeTimes { sent: self.now, received: self.now, is_age_reliable: true };
-        let is_bypassed = site.rules.bypasses(matched) || destination.is_ambiguous();
+        let is_bypassed = site.rules.bypasses(matched) || Destination::resolve(url).is_ambiguous();
         let judge = |directives: Option<&str>| {
             let response =
                 ResponseView { status: StatusCode::OK, headers: &build_headers(directives) };
@@ -97,7 +77,7 @@ impl SiteModel {
         }
         let stale = head.as_ref().map(|head| head.stale_while_revalidate.get());
         CachePrediction {
-            key,
+            key: key.as_str().to_owned(),
             ttl: head.map(|head| if head.no_cache { Duration::ZERO } else { head.lifetime.get() }),
             stale_while_revalidate: stale.unwrap_or_default().min(site.policy.stale_max),
         }

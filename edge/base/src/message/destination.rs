@@ -31,6 +31,11 @@ impl<'a> Destination<'a> {
         Self { uri, path, is_plain }
     }
 
+    /// The URL as it was sent.
+    pub const fn uri(&self) -> &'a Uri {
+        self.uri
+    }
+
     pub fn path(&self) -> &str {
         &self.path
     }

@@ -12,8 +12,8 @@ use meridian_edge_http::forwarded::find_client_address;
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
-use crate::site::evaluate::find_function;
 use crate::site::function::SiteFunction;
+use crate::site::protection::find_function;
 use crate::site::visitor::Visitor;
 use crate::state::Core;
 

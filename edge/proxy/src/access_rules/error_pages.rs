@@ -18,11 +18,13 @@ use crate::downstream::body::Body;
 use crate::downstream::client_request::Recipient;
 use crate::respond;
 use crate::seeding::error_page::PageRequest;
+use crate::site::Site;
 use crate::site::access_rules::AccessRules;
 use crate::site::function::SiteFunction;
+use crate::site::plan::match_rules;
+use crate::site::protection::find_function;
 use crate::site::rules::RuleSet;
 use crate::site::visitor::Visitor;
-use crate::site::{Site, evaluate};
 use crate::state::Core;
 
 /// Headers that describe the body, and are replaced with it.
@@ -105,7 +107,7 @@ impl ErrorPages {
     fn may_show(&self, target: &Uri, headers: &HeaderMap) -> bool {
         let site = &self.site;
         let target = &Destination::resolve(target);
-        let matched = evaluate::match_rules(site, &Method::GET, target, headers, &self.visitor);
+        let matched = match_rules(site, &Method::GET, target, headers, &self.visitor);
         let required =
             AccessRules::select(site, matched, &Method::GET, target, headers, &self.visitor);
         // An auth service decides per URL, so having passed it for another URL does not count.
@@ -113,9 +115,8 @@ impl ErrorPages {
         let miss_auth = RuleSet::NONE;
         let auth = required.auth;
         let missing = AccessRules { limits, miss_auth, auth, ..required.without(self.passed) };
-        let is_guarded =
-            evaluate::find_function(site, &Method::GET, target, headers, &self.visitor)
-                .is_some_and(SiteFunction::may_guard);
+        let is_guarded = find_function(site, &Method::GET, target, headers, &self.visitor)
+            .is_some_and(SiteFunction::may_guard);
         missing == AccessRules::default() && !is_guarded
     }
 

@@ -16,6 +16,7 @@ use meridian_edge_base::message::proxy_headers::PublicUrl;
 use crate::access_rules::progress::AccessProgress;
 use crate::downstream::request_state::RequestState;
 use crate::site::origin_links::is_site_host;
+use crate::site::plan::match_rules;
 use crate::site::rules::RuleSet;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
@@ -122,7 +123,7 @@ impl LinkMap {
         let url: Uri = format!("{}://{host}{target}", self.scheme).parse().ok()?;
         let url = Destination::resolve(&url);
         let rewrite =
-            site.rewrite(evaluate::match_rules(site, method, &url, &self.headers, &self.visitor))?;
+            site.rewrite(match_rules(site, method, &url, &self.headers, &self.visitor))?;
         let to = rewrite.target(&evaluate::request_url(self.scheme, &url, &self.headers));
         Some(normalise_target(&to))
     }

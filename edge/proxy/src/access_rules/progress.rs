@@ -1,14 +1,12 @@
 //! The progress of a request through the access rules, from the client's URL to the effective one.
 
-use std::sync::Arc;
-
 use http::Uri;
 use meridian_edge_base::message::header_edits::AccessEffects;
-use meridian_edge_cache::purge::client_targets::ClientTargets;
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::signed_link::SignedLink;
 use crate::site::access_rules::{AccessRules, AuthAliases};
+use crate::site::plan::Plan;
 use crate::site::rules::RuleSet;
 
 /// Which URL of a request is being checked.
@@ -53,8 +51,6 @@ pub(crate) struct AccessContext {
     pub(super) auth_aliases: AuthAliases,
     /// The function runs for the client's URL only, so the rewrite applies to its subrequests.
     pub(super) is_rewrite_deferred: bool,
-    /// The subrequest has [`RuleSet::inherits_bypass`] from the URL that the function received.
-    pub(crate) inherits_bypass: bool,
     pub(crate) check: AccessCheck,
 }
 
@@ -64,8 +60,8 @@ pub(crate) struct AccessProgress {
     /// The rules that match the client's URL, which select security headers and error pages. Empty
     /// for a subrequest of the site's own function.
     pub(crate) client_matched: RuleSet,
-    /// The rules that match the current URL.
-    pub(crate) matched: RuleSet,
+    /// For the current URL. It moves to the request when all checks have passed.
+    pub(crate) plan: Plan,
     /// The access rules required for the current URL. Computed once, so they stay the same while
     /// layers change the request.
     pub(super) required: Option<AccessRules>,
@@ -76,16 +72,14 @@ pub(crate) struct AccessProgress {
     pub(crate) access: AccessContext,
     /// The layers' changes to the response.
     pub(crate) effects: AccessEffects,
-    /// The client's URLs, if they differ from the current one.
-    pub(crate) client_targets: Option<Arc<ClientTargets>>,
     /// The rules that matched the URL before the rewrite. Empty without a rewrite.
     pub(super) rewritten_by: RuleSet,
 }
 
 impl AccessProgress {
-    /// For a client's request that matches these rules.
-    pub(crate) fn for_client(matched: RuleSet) -> Self {
-        Self { client_matched: matched, matched, ..Self::default() }
+    /// For a client's request.
+    pub(crate) fn for_client(plan: Plan) -> Self {
+        Self { client_matched: plan.rules(), plan, ..Self::default() }
     }
 
     /// For a client's request that had a signature in its path.
@@ -95,27 +89,19 @@ impl AccessProgress {
     }
 
     /// For a subrequest of the site's own function.
-    pub(crate) fn for_subrequest(
-        matched: RuleSet,
-        access: AccessContext,
-        client_targets: Option<Arc<ClientTargets>>,
-    ) -> Self {
+    pub(crate) fn for_subrequest(plan: Plan, access: AccessContext) -> Self {
         let stage =
             if access.is_rewrite_deferred { Stage::BeforeRewrite } else { Stage::Effective };
         let required = (access.check != AccessCheck::Required).then(AccessRules::default);
-        Self { stage, matched, required, access, client_targets, ..Self::default() }
+        Self { stage, plan, required, access, ..Self::default() }
     }
 
     /// For a subrequest of another site's function.
-    pub(crate) fn for_other_site(matched: RuleSet, access: &AccessContext) -> Self {
+    pub(crate) fn for_other_site(plan: Plan, access: &AccessContext) -> Self {
         let credentials = access.credentials.for_other_site();
         Self {
-            access: AccessContext {
-                credentials,
-                inherits_bypass: access.inherits_bypass,
-                ..AccessContext::default()
-            },
-            ..Self::for_client(matched)
+            access: AccessContext { credentials, ..AccessContext::default() },
+            ..Self::for_client(plan)
         }
     }
 
@@ -126,21 +112,15 @@ impl AccessProgress {
         self.effects.merge(effects);
     }
 
-    /// Starts again for the URL that `from` was rewritten to, which matches these rules.
-    pub(super) fn follow_rewrite(
-        &mut self,
-        from: Uri,
-        matched: RuleSet,
-        client_targets: Arc<ClientTargets>,
-    ) {
+    /// Starts again for the URL that `from` was rewritten to.
+    pub(super) fn follow_rewrite(&mut self, from: Uri, plan: Plan) {
         let credentials = &mut self.access.credentials;
         credentials.client_target.get_or_insert_with(|| from.clone());
         credentials.rewritten_from = Some(from);
         self.required = (self.access.check == AccessCheck::Skipped).then(AccessRules::default);
         self.stage = Stage::Effective;
         self.done = 0;
-        self.rewritten_by = self.matched;
-        self.matched = matched.inherit_bypass(self.access.inherits_bypass);
-        self.client_targets = Some(client_targets);
+        self.rewritten_by = self.plan.rules();
+        self.plan = plan;
     }
 }

@@ -37,9 +37,7 @@ pub(super) fn check_signature(
     // A signature is valid only for its own path. Path override headers are removed rather than
     // rejected, because some load balancers always add one.
     remove_path_overrides(request.headers_mut());
-    if let Some(client_targets) = &mut progress.client_targets {
-        *client_targets = client_targets.map(|url| remove_parameter(url, &rule.parameter));
-    }
+    progress.plan.remove_signature(|url| remove_parameter(url, &rule.parameter));
     let check =
         |target: &Uri| check_target(core, rule, &credentials.signatures, target, request, state);
     let mut rejection = check(request.uri()).err()?;

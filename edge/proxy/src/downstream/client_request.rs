@@ -14,7 +14,6 @@ use meridian_edge_base::message::host;
 use meridian_edge_base::message::proxy_headers::{PublicUrl, find_real_ip};
 use meridian_edge_base::message::signed::{has_http_auth, is_signed};
 use meridian_edge_base::message::unkeyed_input::is_override;
-use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
 use meridian_edge_cache::store::ticket::{NO_TICKET, Ticket};
 use meridian_edge_http::forwarded::find_client_address;
@@ -33,8 +32,8 @@ use crate::downstream::login::Login;
 use crate::downstream::request_state::RequestState;
 use crate::functions::cache_options::CacheOptions;
 use crate::functions::cache_sources::CacheSources;
-use crate::site::cache_key::{KeyInput, build_key};
-use crate::site::rules::{RuleSet, VariableValues};
+use crate::site::plan::{KeyInput, Plan};
+use crate::site::rules::VariableValues;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::traffic::findings::MissDetail;
@@ -83,8 +82,7 @@ pub(crate) struct ClientRequest {
     pub(crate) trusted: bool,
     /// Destination of interim responses, if any.
     pub(crate) interims: Option<Arc<Interims>>,
-    /// The site's rules that match the request.
-    pub(crate) matched: RuleSet,
+    pub(crate) plan: Plan,
     pub(crate) visitor: Visitor,
     pub(crate) received_at: Instant,
     /// Set if another edge of this CDN sent the request.
@@ -92,8 +90,6 @@ pub(crate) struct ClientRequest {
     /// Whether the request is plain ([`meridian_edge_http::plain_request`]), so that stored response heads
     /// can be sent unchanged.
     pub(crate) is_plain: bool,
-    /// The client-facing URL, if it differs from `target`.
-    pub(crate) client_targets: Option<Arc<ClientTargets>>,
     /// The cache key component for headers that a function has set or changed. See
     /// [`RequestState::function_key`].
     pub(crate) function_key: Option<Arc<str>>,
@@ -143,12 +139,11 @@ impl ClientRequest {
             address: state.peer.address.ip(),
             trusted: state.peer.trusted,
             interims: None,
-            matched: state.matched,
+            plan: state.plan.clone(),
             visitor: state.visitor,
             received_at: state.peer.connection.now(),
             child: state.child.clone(),
             is_plain: state.is_plain,
-            client_targets: state.client_targets.clone(),
             function_key: state.function_key().cloned(),
             subrequest: state.subrequest.clone(),
             login,
@@ -161,9 +156,9 @@ impl ClientRequest {
         }
     }
 
-    /// Builds an anonymous GET from the edge itself for the same URL, with these rules and
+    /// Builds an anonymous GET from the edge itself for the same URL, with this `plan` and these
     /// `headers`, and an address that no origin trusts.
-    pub(crate) fn to_anonymous(&self, matched: RuleSet, headers: HeaderMap, now: Instant) -> Self {
+    pub(crate) fn to_anonymous(&self, plan: Plan, headers: HeaderMap, now: Instant) -> Self {
         let address = Ipv4Addr::UNSPECIFIED.into();
         Self {
             method: Method::GET,
@@ -179,12 +174,11 @@ impl ClientRequest {
             address,
             trusted: false,
             interims: None,
-            matched,
+            plan,
             visitor: Visitor { address: self.visitor.address.map(|_| address), ..self.visitor },
             received_at: now,
             child: None,
             is_plain: false,
-            client_targets: self.client_targets.clone(),
             function_key: None,
             subrequest: None,
             login: None,
@@ -199,7 +193,7 @@ impl ClientRequest {
 
     /// Builds a GET from the same client with these `headers`, for a fetch that outlives the request.
     pub(crate) fn to_background(&self, headers: HeaderMap, now: Instant) -> Self {
-        let mut request = self.to_anonymous(self.matched, headers, now);
+        let mut request = self.to_anonymous(self.plan.clone(), headers, now);
         request.literal_target.clone_from(&self.literal_target);
         request.version = self.version;
         request.address = self.address;
@@ -223,19 +217,13 @@ impl ClientRequest {
             .ok()
     }
 
-    /// The cache key inputs for this request, given `destination` and the `matched` rules.
-    pub(crate) fn describe_key<'a>(
-        &'a self,
-        destination: &'a Destination<'a>,
-        matched: RuleSet,
-    ) -> KeyInput<'a> {
+    /// The cache key inputs for this request, if it were for `destination`.
+    pub(crate) fn describe_key<'a>(&'a self, destination: &'a Destination<'a>) -> KeyInput<'a> {
         KeyInput {
             scheme: self.scheme,
             host: self.authority.as_deref(),
             destination,
             headers: &self.headers,
-            matched,
-            client_targets: self.client_targets.as_deref(),
             public_url: Some(&self.public_url),
             function_part: self.function_key.as_deref(),
         }
@@ -243,7 +231,7 @@ impl ClientRequest {
 
     pub(crate) fn build_key(&self, site: &Site) -> Option<CacheKey> {
         let uri = self.to_uri()?;
-        Some(build_key(site, &self.describe_key(&Destination::resolve(&uri), self.matched)))
+        Some(self.plan.build_key(site, &self.describe_key(&Destination::resolve(&uri))))
     }
 
     pub(crate) fn recipient(&self) -> Recipient<'_> {
@@ -319,7 +307,7 @@ impl ClientRequest {
 
     pub(crate) fn has_unkeyed_url(&self, site: &Site) -> bool {
         self.has_override()
-            || strip_unkeyed(&self.target, evaluate::query_policy(site, self.matched))
+            || strip_unkeyed(&self.target, evaluate::query_policy(site, self.plan.rules()))
                 .is_some_and(|keyed| keyed != self.target)
     }
 
@@ -357,7 +345,7 @@ impl ClientRequest {
 
     /// The client-facing URLs if the request was rewritten, and otherwise `target`.
     pub(crate) fn all_targets(&self) -> &str {
-        self.client_targets.as_ref().map_or(&self.target, |targets| targets.as_str())
+        self.plan.client_targets().map_or(&self.target, |targets| targets.as_str())
     }
 
     /// Whether another member of the region cache sent the request.

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderName, Uri};
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
-use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 
@@ -15,6 +14,7 @@ use crate::downstream::connection::Connection;
 use crate::downstream::function_subrequest::FunctionSubrequest;
 use crate::downstream::login::SenderKind;
 use crate::functions::cache_sources::CacheSources;
+use crate::site::plan::Plan;
 use crate::site::rules::{RuleSet, VariableValues};
 use crate::site::settings::EdgeSettings;
 use crate::site::visitor::Visitor;
@@ -50,8 +50,7 @@ impl Peer<'_> {
 #[derive(Debug, Clone)]
 pub(crate) struct RequestState<'c> {
     pub(crate) peer: Peer<'c>,
-    /// The site's rules that match the current URL.
-    pub(crate) matched: RuleSet,
+    pub(crate) plan: Plan,
     /// The rules whose rate limits count the request. Some do so only on a miss.
     pub(crate) limited_by: RuleSet,
     /// The rule whose auth service has yet to decide whether the request may go upstream.
@@ -63,8 +62,6 @@ pub(crate) struct RequestState<'c> {
     /// Whether the request is plain ([`meridian_edge_http::plain_request`]), and has no condition
     /// or range.
     pub(crate) is_plain: bool,
-    /// The client-facing URLs, if a rule has rewritten the path.
-    pub(crate) client_targets: Option<Arc<ClientTargets>>,
     /// Set for a subrequest of a function.
     pub(crate) subrequest: Option<Arc<FunctionSubrequest>>,
 }
@@ -75,13 +72,12 @@ impl<'c> RequestState<'c> {
         let connection = Cow::Borrowed(connection);
         Self {
             peer: Peer { connection, address, trusted: false, https_port: None, interims: None },
-            matched: RuleSet::NONE,
+            plan: Plan::EMPTY,
             limited_by: RuleSet::NONE,
             miss_auth: None,
             visitor: Visitor::UNKNOWN,
             child: None,
             is_plain: false,
-            client_targets: None,
             subrequest: None,
         }
     }
@@ -98,13 +94,12 @@ impl<'c> RequestState<'c> {
         };
         RequestState {
             peer,
-            matched: self.matched,
+            plan: self.plan.clone(),
             limited_by: self.limited_by,
             miss_auth: self.miss_auth,
             visitor: self.visitor,
             child: self.child.clone(),
             is_plain: self.is_plain,
-            client_targets: self.client_targets.clone(),
             subrequest: self.subrequest.clone(),
         }
     }

@@ -44,7 +44,7 @@ pub(super) fn offer_cookie(
     extensions: &mut Extensions,
 ) {
     let Some(name) = &site.config.affinity_cookie else { return };
-    let choices = site.origins_for(client.matched);
+    let choices = site.origins_for(client.plan.rules());
     // Neither a shield nor `fallback_origin` is a choice.
     if choices.len() < 2
         || !choices.iter().any(|choice| choice.name == origin.name)

@@ -136,7 +136,7 @@ async fn try_upstreams(
     let peers = core.edge.peers.load_full();
     let shields = peers.select_shields(&settings.shields);
     let candidates = &if site.has_try_files() && !matches!(purpose, Purpose::Upgrade(_)) {
-        list_candidates(site, client.matched, &client.method, split_query(&client.target).0)
+        list_candidates(site, client.plan.rules(), &client.method, split_query(&client.target).0)
     } else {
         Vec::new()
     };
@@ -174,7 +174,7 @@ async fn buffer_body(
         return body.buffer(max, memory).await;
     }
     let buffer_uploads =
-        site.list_reachable_origins(client.matched).any(|origin| origin.buffer_uploads);
+        site.list_reachable_origins(client.plan.rules()).any(|origin| origin.buffer_uploads);
     // The client's edge has waited already.
     if max > 0
         && client.child.is_none()
@@ -255,7 +255,7 @@ impl<'a> Attempts<'a> {
 
     /// The body for the next source: a copy, or else `body` itself if only files are tried first.
     fn keep_spare_body(&self, body: &mut RequestBody) -> Option<RequestBody> {
-        let fallback = self.site.find_fallback_origin(self.client.matched);
+        let fallback = self.site.find_fallback_origin(self.client.plan.rules());
         if fallback.is_none() && self.candidates.len() < 2 {
             return None;
         }

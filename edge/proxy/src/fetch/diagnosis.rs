@@ -325,7 +325,7 @@ pub(super) fn examine_unstored(
     let mut headers = response.headers().clone();
     headers.remove(header::SET_COOKIE);
     let view = ResponseView { status: response.status(), headers: &headers };
-    let head = predict_head(site, client.matched, &client.headers, &view, times);
+    let head = predict_head(site, client.plan.rules(), &client.headers, &view, times);
     let Some(head) = head.ok().filter(|head| head.ttl(times.received) > 0) else { return };
     let digest = HeadDigest::new(head.status, &head.headers);
     let Some((entry, previous)) = record_fetch(context, key, &head, digest) else { return };
@@ -342,7 +342,8 @@ fn has_ttl_for_guests(
 ) -> bool {
     let RequestContext { site, client, .. } = context;
     let view = ResponseView { status: response.status(), headers: response.headers() };
-    let head = predict_head(site, client.matched, &remove_cookies(&client.headers), &view, times);
+    let head =
+        predict_head(site, client.plan.rules(), &remove_cookies(&client.headers), &view, times);
     !head.is_ok_and(|head| head.audience == Audience::AfterRevalidation)
 }
 
@@ -450,7 +451,7 @@ fn add_pair(context: &RequestContext, inputs: &str, is_equal: bool) {
     // The request of a function cannot be repeated without it, and the path of a private page may be
     // a credential.
     let is_repeatable =
-        client.subrequest.is_none() && !site.rules.overrides_no_store(client.matched);
+        client.subrequest.is_none() && !site.rules.overrides_no_store(client.plan.rules());
     let authority = client.authority.as_deref().filter(|_| is_repeatable);
     findings.add_differing(inputs, || {
         Some(format!("{}://{}{}", client.scheme, authority?, find_client_target(client)))

@@ -28,7 +28,7 @@ pub(crate) fn find_fallback(
     // A sibling may have supplied one since the lookup, or another encoding may fit.
     if failure != FallbackCause::Slow
         && is_absent_or_stale(forward)
-        && let Some(moved) = look_up(context, key, client.matched, &client.headers, failure)
+        && let Some(moved) = look_up(context, key, client.plan.rules(), &client.headers, failure)
         && let Some(own) = check_fallback(context, &moved, failure)
     {
         return Some(own);
@@ -38,12 +38,12 @@ pub(crate) fn find_fallback(
         return None;
     }
     if client.headers.contains_key(COOKIE)
-        && let Some(copy) = find_anonymous_copy(context, key, client.matched)
+        && let Some(copy) = find_anonymous_copy(context, key, client.plan.rules())
     {
         return Some(copy);
     }
     let cookieless = context.find_cookieless_key()?;
-    find_anonymous_copy(context, &cookieless.key, cookieless.matched)
+    find_anonymous_copy(context, &cookieless.key, cookieless.plan.rules())
 }
 
 /// Whether only the disk or a sibling can have the client's variant in a state that replaces a failure.
@@ -98,7 +98,7 @@ fn find_own_variant(
     if client.ticket().is_void() {
         // The response was withdrawn while the request waited, even if it has left the cache since.
         // Look it up again.
-        let found = look_up(context, key, client.matched, &client.headers, failure)?;
+        let found = look_up(context, key, client.plan.rules(), &client.headers, failure)?;
         return check_fallback(context, &found, failure);
     }
     // A newer response may have come while the request waited.
@@ -146,5 +146,5 @@ fn check_fallback(
     failure: FallbackCause,
 ) -> Option<Fallback> {
     let RequestContext { core, site, client, .. } = context;
-    Fallback::check(site, client.matched, &core.edge.store, stored, failure, core.now())
+    Fallback::check(site, client.plan.rules(), &core.edge.store, stored, failure, core.now())
 }

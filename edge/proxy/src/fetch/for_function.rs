@@ -48,7 +48,7 @@ pub(super) fn tag_response<B>(
     if !purpose.is_shared() && client.method.is_safe() {
         // The request may have skipped the cache lookup, so its key may not be recorded yet.
         let mut key = format!("{} http  {}", site.name, client.target);
-        add_client_targets(&mut key, client.client_targets.as_deref());
+        add_client_targets(&mut key, client.plan.client_targets().map(AsRef::as_ref));
         sources.add_key(&widen_to_path(&key));
     }
     // It stays with the response only if the function gets that, rather than a cached one.

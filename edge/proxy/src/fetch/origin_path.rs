@@ -52,7 +52,7 @@ impl<'a> OriginPath<'a> {
         client: &'a ClientRequest,
         origin: &'a Upstream,
     ) -> Option<Self> {
-        let route = site.find_route(client.matched);
+        let route = site.find_route(client.plan.rules());
         let differs = !origin.is_shield
             && client.target.starts_with('/')
             && (route.is_some() || !origin.base_path.is_empty());

@@ -72,18 +72,19 @@ fn lead_recheck(context: &RequestContext, key: &CacheKey) -> Option<LeaderGuard>
 /// `None`: no request without credentials has this key, so it cannot be rechecked.
 fn build_anonymous_context(rejected: &RequestContext, key: &CacheKey) -> Option<RequestContext> {
     let RequestContext { core, site, client, .. } = rejected;
-    let matched = match rejected.find_cookieless_key() {
-        Some(cookieless) if cookieless.key == *key => cookieless.matched,
-        _ if client.method == Method::GET => client.matched,
-        _ => rejected.match_get(&Destination::resolve(&client.to_uri()?)),
+    let plan = match rejected.find_cookieless_key() {
+        Some(cookieless) if cookieless.key == *key => cookieless.plan,
+        _ if client.method == Method::GET => client.plan.clone(),
+        _ => rejected.plan_get(&Destination::resolve(&client.to_uri()?), client.plan.clone()),
     };
+    let matched = plan.rules();
     let keyed = client
         .headers
         .iter()
         .filter(|(name, _)| site.rules.is_key_header(matched, name) && !is_credential_header(name));
     let mut headers: HeaderMap = keyed.map(|(name, value)| (name.clone(), value.clone())).collect();
     headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("meridian-recheck"));
-    let mut anonymous = client.to_anonymous(matched, headers, core.mono());
+    let mut anonymous = client.to_anonymous(plan, headers, core.mono());
     if anonymous.build_key(site)? != *key {
         return None;
     }

@@ -23,7 +23,7 @@ use crate::collapse::flight::{FetchResult, WaiterGuard};
 use crate::collapse::{CollapseRole, FetchPurpose};
 use crate::fetch;
 use crate::fetch::task::Fetch;
-use crate::site::evaluate;
+use crate::site::plan::{Plan, match_rules};
 use crate::state::request_context::RequestContext;
 
 /// Refreshes `stale`, which the client of `visit` has just got.
@@ -162,12 +162,12 @@ fn build_anonymous_context(
 
     let uri = client.to_uri()?;
     let target = &Destination::resolve(&uri);
-    let matched = evaluate::match_rules(site, &Method::GET, target, &headers, &client.visitor);
-    if matched != visit.match_get(target) {
+    let matched = match_rules(site, &Method::GET, target, &headers, &client.visitor);
+    if matched != visit.plan_get(target, Plan::EMPTY).rules() {
         return None;
     }
     let values = client.variable_values();
-    let withheld = site.rules.edit_request_headers(client.matched, &mut headers, Some(&values));
+    let withheld = client.plan.edit_headers(site, &mut headers, Some(&values));
     let request = client.to_background(headers, core.mono());
     if !stale.head().vary.matches(&request.headers) || request.build_key(site)? != *key {
         return None;
@@ -179,7 +179,7 @@ fn build_anonymous_context(
 fn has_rules_of_get(visit: &RequestContext) -> bool {
     let client = &visit.client;
     client.method == Method::GET
-        || client
-            .to_uri()
-            .is_some_and(|uri| visit.match_get(&Destination::resolve(&uri)) == client.matched)
+        || client.to_uri().is_some_and(|uri| {
+            visit.plan_get(&Destination::resolve(&uri), Plan::EMPTY).rules() == client.plan.rules()
+        })
 }

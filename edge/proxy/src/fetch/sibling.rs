@@ -72,7 +72,7 @@ pub(crate) async fn load_fallbacks(context: &RequestContext, key: &CacheKey, is_
         search(core, site, key, true).await;
     }
     if let Some(other) = context.find_cookieless_key()
-        && site.rules.has_last_resort(other.matched)
+        && site.rules.has_last_resort(other.plan.rules())
     {
         read_after_failure(core, site, &other.key, client.received_at).await;
         if !core.edge.store.contains(other.key.as_str()) {

@@ -90,7 +90,7 @@ pub(super) fn select_fallback_origin<'a>(
     upstream: &Upstream,
     status: StatusCode,
 ) -> Option<&'a Arc<Upstream>> {
-    let fallback = site.find_fallback_origin(client.matched).filter(|_| is_read(client))?;
+    let fallback = site.find_fallback_origin(client.plan.rules()).filter(|_| is_read(client))?;
     // A file server ignores `Upgrade`, and sends a file.
     let is_ignored =
         matches!(purpose, Purpose::Upgrade(_)) && status.is_success() && !fallback.has_only_files();
@@ -106,7 +106,7 @@ pub(super) fn is_read(client: &ClientRequest) -> bool {
 /// The error for a request that has no upstream to try. If its site has an origin, the request is a
 /// rehearsal.
 pub(super) fn explain_empty_order(site: &Site, client: &ClientRequest) -> FetchError {
-    match site.origins_for(client.matched).first() {
+    match site.origins_for(client.plan.rules()).first() {
         Some(origin) => FetchError::ConnectionRefused {
             upstream: origin.name.clone(),
             source: io::Error::other("outage rehearsal"),
@@ -131,11 +131,11 @@ fn order_origins<'a>(
     client: &ClientRequest,
     purpose: Purpose<'_>,
 ) -> UpstreamOrder<'a> {
-    let all = site.origins_for(client.matched);
+    let all = site.origins_for(client.plan.rules());
     let cannot_upgrade =
         matches!(purpose, Purpose::Upgrade(_)) && all.iter().all(|origin| origin.has_only_files());
     if (cannot_upgrade || !is_read(client))
-        && let Some(fallback) = site.find_fallback_origin(client.matched)
+        && let Some(fallback) = site.find_fallback_origin(client.plan.rules())
         && !fallback.has_only_files()
     {
         return UpstreamOrder::from_elem(fallback, 1);

@@ -432,7 +432,7 @@ impl Waiter<'_> {
 /// whichever upstream it uses.
 fn has_earlier_deadline(context: &RequestContext, started_at: Instant) -> bool {
     let RequestContext { core, site, client, .. } = context;
-    let [first, others @ ..] = site.origins_for(client.matched) else { return false };
+    let [first, others @ ..] = site.origins_for(client.plan.rules()) else { return false };
     others.iter().all(|other| other.limits.total <= first.limits.total)
         && client.child.is_none()
         && core.edge.settings().shields.is_empty()
@@ -448,8 +448,8 @@ pub(crate) async fn with_deadline<T>(
     waiting: impl Future<Output = T>,
 ) -> Result<T, FetchError> {
     let RequestContext { site, client, .. } = context;
-    let first = site.origins_for(client.matched).first();
-    let origins = site.find_fallback_origin(client.matched).into_iter().chain(first);
+    let first = site.origins_for(client.plan.rules()).first();
+    let origins = site.find_fallback_origin(client.plan.rules()).into_iter().chain(first);
     let slowest = origins.max_by_key(|origin| origin.limits.total);
     let Some(origin) = slowest else { return Ok(waiting.await) };
     let limit = origin.limits.total.min(site.resilience.total_timeout);

@@ -14,7 +14,6 @@ use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue, VA
 use http::{Method, Response, Uri};
 use meridian_config::control_loss::ControlLoss;
 use meridian_edge_base::message::destination::Destination;
-use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::{CACHE_API_PREFIX, CacheKey};
@@ -34,13 +33,13 @@ use crate::function_call::headers::hash_parts;
 use crate::functions::cache_entry::{explain_rejection, filter_entry_headers, remove_encodings};
 use crate::functions::cache_sources::CacheSources;
 use crate::respond;
-use crate::site::cache_key::{KeyInput, build_key};
+use crate::site::Site;
 use crate::site::identity::Requester;
+use crate::site::plan::{KeyInput, Plan, PlanInput, match_rules_by_url};
 use crate::site::rules::{RuleSet, VariableValues};
 use crate::site::sources::{UrlRules, report_vary};
 use crate::site::verdict::SiteRequest;
 use crate::site::visitor::Visitor;
-use crate::site::{Site, evaluate};
 use crate::state::Core;
 
 /// One URL in one cache, for one client.
@@ -66,10 +65,8 @@ pub(super) struct CacheClient<'a> {
     pub(super) exemptions: Option<String>,
     /// The URL for which the client passed `guards`, if their decision depends on the URL.
     pub(super) admitted_to: Option<String>,
-    /// The client's URL before it was rewritten to this one.
-    pub(super) client_targets: Option<&'a ClientTargets>,
-    /// See [`RuleSet::inherits_bypass`].
-    pub(super) inherits_bypass: bool,
+    /// What the entry inherits from the client's URL.
+    pub(super) plan: Plan,
 }
 
 impl CacheSlot<'_> {
@@ -78,31 +75,27 @@ impl CacheSlot<'_> {
         let Self { site, url, .. } = *self;
         let destination = Destination::resolve(url);
         let scheme = url.scheme_str().unwrap_or("http");
-        let matched =
-            evaluate::match_rules(site, &Method::GET, &destination, client.headers, client.visitor);
+        let mut plan = client.plan.clone();
+        plan.match_rules(site, &PlanInput::for_get(&destination, client.headers, client.visitor));
         // Include the full URL, as the site may omit the host or query parameters from its keys.
         let mut entry = format!(
             "{} {url}",
             serde_json::json!([self.name, client.admitted_to, client.exemptions])
         );
         if site.rules.uses_visitor() {
-            // Variables such as `$country` reach a key only through the edited headers.
             let values = VariableValues { visitor: client.visitor, scheme, host: Some(self.host) };
-            let mut edited = client.headers.clone();
-            site.rules.edit_request_headers(matched, &mut edited, Some(&values));
             entry.push(' ');
-            site.rules.write_key(&mut entry, matched, &edited);
+            plan.write_variables(&mut entry, site, client.headers, &values);
         }
         let guards = site.rules.list_labels(client.guards);
         let hash = hash_parts([entry.as_str()].into_iter().chain(guards));
         let part = format!("{CACHE_API_PREFIX}{hash}");
         let input = KeyInput {
             host: Some(self.host),
-            client_targets: client.client_targets,
             function_part: Some(&part),
-            ..KeyInput::new(site, scheme, &destination, client.headers, matched)
+            ..KeyInput::new(site, scheme, &destination, client.headers)
         };
-        (build_key(site, &input), matched.inherit_bypass(client.inherits_bypass))
+        (plan.build_key(site, &input), plan.rules())
     }
 
     fn read_rules<T>(&self, matched: RuleSet, read: impl FnOnce(&UrlRules<'_>) -> T) -> T {
@@ -237,7 +230,7 @@ impl CacheSlot<'_> {
         let store = &self.core.edge.store;
         let now = self.core.now();
         let headers = &HeaderMap::new();
-        let matched = evaluate::match_rules_by_url(self.site, &Destination::resolve(self.url));
+        let matched = match_rules_by_url(self.site, &Destination::resolve(self.url));
         // The entry may have been put at its own URL, or at one without access rules.
         let exemptions = [self.read_rules(matched, |rules| rules.name_exemptions()), None];
         let public = exemptions.map(|exemptions| CacheClient {
@@ -246,8 +239,7 @@ impl CacheSlot<'_> {
             visitor: &Visitor::UNKNOWN,
             guards: RuleSet::NONE,
             admitted_to: None,
-            client_targets: None,
-            inherits_bypass: false,
+            plan: Plan::EMPTY,
         });
         let mut existed = false;
         for (key, _) in public.iter().chain([&self.client]).map(|client| self.build_key(client)) {

@@ -5,12 +5,9 @@ use std::sync::Arc;
 
 use http::header::{HOST, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
-use meridian_config::site_function::KeyUrl;
 use meridian_edge_access::target::split_query;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host::normalize_authority;
-use meridian_edge_cache::purge::client_targets::ClientTargets;
-use meridian_edge_cache::store::key::{resource, widen_to_path};
 use meridian_edge_function::call::{
     CacheAction, CacheCall, FunctionBody, FunctionRequest, FunctionResponse, Host, HostFuture,
     LogLevel,
@@ -35,10 +32,9 @@ use crate::functions::cache_entry::format_put_warning;
 use crate::functions::last_fetches::FetchRecord;
 use crate::functions::runtime::MAX_FETCHES;
 use crate::functions::version::FunctionVersion;
-use crate::site::cache_key::format_purge_target;
-use crate::site::rules::RuleSet;
+use crate::site::Site;
+use crate::site::plan::{FunctionUrl, PlanInput, Via};
 use crate::site::sources::UrlRules;
-use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 
@@ -182,86 +178,17 @@ impl Invocation {
         Ok((scheme, url))
     }
 
-    /// The client's URLs for a fetch of `target`, which purges have to match if it is another URL
-    /// of the same site.
-    fn find_client_targets(
-        &self,
-        site: &Site,
-        authority: &str,
-        target: &Destination<'_>,
-    ) -> Option<Arc<ClientTargets>> {
-        if site.name != self.site.name {
-            return None; // this site's purges do not apply to another site
+    fn describe_url(&self) -> FunctionUrl<'_> {
+        FunctionUrl {
+            authority: &self.authority,
+            target: &self.target,
+            headers: &self.headers.visible,
         }
-        let existing = self.state.client_targets.as_ref();
-        let function = self.site.function.as_ref()?;
-        let has_other_host =
-            site.preserve_host && site.external_url().is_none() && !self.is_own_host(authority);
-        if !has_other_host && target.format_target() == self.target
-            || function.config.key_url == KeyUrl::Fetched
-        {
-            return existing.cloned();
-        }
-        let client_url: Uri = self.target.parse().ok()?;
-        let client_target = format_purge_target(site, &Destination::resolve(&client_url));
-        if !has_other_host && client_target == format_purge_target(site, target) {
-            return existing.cloned();
-        }
-        let targets = ClientTargets::prepend(&client_target, existing.map(|existing| &**existing));
-        if !has_other_host {
-            return Some(targets);
-        }
-        // A key has only the fetched host, but a purge at any host matches a widened target.
-        let wide = widen_to_path(&format!("{} http  {}", site.name, targets.as_str()));
-        Some(ClientTargets::prepend(resource(&wide).target, Some(&targets)))
-    }
-
-    fn is_own_host(&self, authority: &str) -> bool {
-        authority == self.authority
-            || normalize_authority(authority) == normalize_authority(&self.authority)
-    }
-
-    fn is_own_path(&self, target: &Destination<'_>) -> bool {
-        split_query(&self.target).0 == target.path()
     }
 
     /// The URL that the function has received.
     fn build_own_url(&self) -> Option<Uri> {
         format!("{}://{}{}", self.subrequest.scheme, self.authority, self.target).parse().ok()
-    }
-
-    /// Whether a request for `url` at `site` bypasses the cache because of the rules for the
-    /// function's own URL. With headers of the client, it is like a rewrite of that URL.
-    fn passes_on_bypass(
-        &self,
-        site: &Site,
-        method: &Method,
-        url: &Uri,
-        headers: &HeaderMap,
-    ) -> bool {
-        if self.site.rules.is_empty() && !self.state.matched.inherits_bypass() {
-            return false;
-        }
-        let target = &Destination::resolve(url);
-        let is_own_site = site.name == self.site.name;
-        let is_rewrite = is_own_site && self.is_own_path(target)
-            || headers.iter().any(|(name, value)| self.headers.visible.get(name) == Some(value));
-        if !is_rewrite {
-            return false;
-        }
-        let Some(own_url) = self.build_own_url() else { return true };
-        let separates_clients = |method: &Method| {
-            let match_rules = |url: &Destination<'_>| {
-                evaluate::match_rules(&self.site, method, url, headers, &self.state.visitor)
-            };
-            let new = if is_own_site { match_rules(target) } else { RuleSet::NONE };
-            let old = match_rules(&Destination::resolve(&own_url));
-            evaluate::must_inherit_bypass(&self.site, old, new, headers)
-        };
-        // A HEAD or POST can update the response to a GET.
-        self.state.matched.inherits_bypass()
-            || separates_clients(method)
-            || method != Method::GET && separates_clients(&Method::GET)
     }
 
     /// The initial access state of a subrequest to `authority`.
@@ -273,12 +200,12 @@ impl Invocation {
     ) -> AccessContext {
         let mut access = self.access.clone();
         let target = Destination::resolve(request.uri());
-        if !self.is_own_path(&target) {
+        if !self.describe_url().has_path(&target) {
             access.credentials.rewritten_from = None; // a signature for the pre-rewrite path does not cover other paths
         }
         let is_same = *request.method() == self.method
             && target.format_target() == self.target
-            && self.is_own_host(authority);
+            && self.describe_url().has_host(authority);
         access.check = match (skips_access_rules, is_same) {
             (true, _) => AccessCheck::Skipped,
             (false, true) => AccessCheck::Passed,
@@ -313,20 +240,22 @@ impl Invocation {
         request.headers_mut().extend(headers);
         let mut access =
             self.access_for_subrequest(&request, authority, call.options.skips_access_rules);
-        let mut client_targets =
-            self.find_client_targets(&site, authority, &Destination::resolve(request.uri()));
+        let to = PlanInput {
+            method: request.method(),
+            url: &Destination::resolve(&url),
+            headers: &call.headers,
+            visitor: &self.state.visitor,
+        };
+        let via = Via::Fetch { from: self.describe_url(), to_site: &site };
+        let plan = self.state.plan.follow(&self.site, &to, via);
         if is_external {
             access = AccessContext::default();
-            client_targets.take_if(|_| !request.method().is_safe()); // a POST to an external host does not change the client's page
         } else {
-            access.inherits_bypass =
-                self.passes_on_bypass(&site, request.method(), &url, &call.headers);
             self.calls().fetched.push(FetchRecord {
                 site: site.name.clone(),
                 url: call.url,
                 function_key: function_key.clone(),
-                client_targets: client_targets.clone(),
-                inherits_bypass: access.inherits_bypass,
+                plan: plan.clone(),
             });
         }
         let subrequest = Arc::new(FunctionSubrequest {
@@ -336,11 +265,8 @@ impl Invocation {
             options,
             ..self.subrequest.clone()
         });
-        let mut state = RequestState {
-            subrequest: Some(Arc::clone(&subrequest)),
-            client_targets,
-            ..self.state.clone()
-        };
+        let mut state =
+            RequestState { subrequest: Some(Arc::clone(&subrequest)), plan, ..self.state.clone() };
         if is_external {
             state.peer.trusted = false;
             if let Some(client) = state.visitor.address {
@@ -396,11 +322,12 @@ impl Invocation {
         let host = url_host
             .filter(|url_host| core.edge.is_configured_host(site, url_host))
             .unwrap_or(&self.authority);
-        let is_own_path = self.is_own_path(&Destination::resolve(&url));
+        let destination = Destination::resolve(&url);
+        let to = PlanInput::for_get(&destination, &call.headers, &self.state.visitor);
         let own_url = self.build_own_url().ok_or("the client's URL is malformed")?;
         let exemptions = UrlRules {
             site,
-            matched: self.state.matched,
+            matched: self.state.plan.rules(),
             method: &self.method,
             target: &Destination::resolve(&own_url),
             headers: &self.headers.visible,
@@ -412,8 +339,7 @@ impl Invocation {
             guards: self.access.guards,
             exemptions,
             admitted_to: self.find_admitted_url(),
-            client_targets: self.state.client_targets.as_deref().filter(|_| is_own_path),
-            inherits_bypass: self.passes_on_bypass(site, &Method::GET, &url, &call.headers),
+            plan: self.state.plan.follow(site, &to, Via::CacheApi { from: self.describe_url() }),
         };
         let slot =
             CacheSlot { core, site, sources, name: call.name.as_deref(), url: &url, host, client };

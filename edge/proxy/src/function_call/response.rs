@@ -123,9 +123,10 @@ fn may_compress(visit: &Invocation, response: &Response<Body>) -> bool {
 fn is_private(visit: &Invocation, response: &HeaderMap) -> bool {
     let lines = response.get_all(header::CACHE_CONTROL).iter();
     let directives = lines.flat_map(|line| line.to_str().unwrap_or("private").split(','));
-    let mut is_shared = Requester::new(&visit.site, visit.state.matched, &visit.headers.visible)
-        .identify()
-        .is_empty();
+    let mut is_shared =
+        Requester::new(&visit.site, visit.state.plan.rules(), &visit.headers.visible)
+            .identify()
+            .is_empty();
     for directive in directives.map(|directive| directive.trim().to_ascii_lowercase()) {
         match directive.split_once('=').unwrap_or((&directive, "")) {
             ("private" | "no-store", _) => return true,

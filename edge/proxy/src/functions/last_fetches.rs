@@ -6,9 +6,10 @@
 
 use std::sync::Arc;
 
-use meridian_edge_cache::purge::client_targets::ClientTargets;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::site::plan::Plan;
 
 /// Max number of recorded URLs: more than an operator needs to inspect.
 const SLOTS: usize = 256;
@@ -23,10 +24,8 @@ pub struct FetchRecord {
     pub url: String,
     /// The cache key component for headers that the function has set or changed.
     pub function_key: Option<Arc<str>>,
-    /// The client-facing URL in the fetch's cache key.
-    pub client_targets: Option<Arc<ClientTargets>>,
-    /// It bypassed the cache because of the rules for the client's URL.
-    pub inherits_bypass: bool,
+    /// What it has inherited from the client's URL.
+    pub plan: Plan,
 }
 
 #[derive(Debug)]
@@ -77,8 +76,7 @@ mod tests {
             site: "s".to_owned(),
             url: url.to_owned(),
             function_key: None,
-            client_targets: None,
-            inherits_bypass: false,
+            plan: Plan::EMPTY,
         };
         assert_eq!(last.get("/a"), None);
         last.insert("/a", vec![one("http://h/b")]);

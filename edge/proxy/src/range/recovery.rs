@@ -133,7 +133,7 @@ pub(crate) fn may_end_wait(waiter: &Waiter<'_>) -> bool {
     let context = waiter.context;
     context.site.resilience.serve_stale_after.is_some()
         && (waiter.forward.stale.is_some()
-            || context.site.rules.has_last_resort(context.client.matched))
+            || context.site.rules.has_last_resort(context.client.plan.rules()))
 }
 
 /// Awaits `waiting`, for a request that was sent at `since`. If an origin hangs meanwhile, the `Err` is
@@ -161,7 +161,7 @@ pub(crate) async fn wait_unless_hung<T>(
 fn is_hung(waiter: &Waiter<'_>, since: Instant) -> bool {
     let context = waiter.context;
     let now = context.core.mono();
-    let origins = context.site.origins_for(context.client.matched);
+    let origins = context.site.origins_for(context.client.plan.rules());
     context.site.resilience.serve_stale_after.is_some_and(|wait| now >= since + wait)
         && origins.iter().any(|origin| origin.guard.is_unresponsive(now))
 }
@@ -181,7 +181,7 @@ pub(crate) async fn wait_or_recover<T>(
 ) -> Result<Option<T>, Response<Body>> {
     let context = waiter.context;
     let Some(stale_after) = context.site.resilience.serve_stale_after else { return Ok(None) };
-    let stale_timeout = StaleTimeout(context.site.origins_for(context.client.matched));
+    let stale_timeout = StaleTimeout(context.site.origins_for(context.client.plan.rules()));
     let mut waiting = pin!(waiting);
     let remaining = |limit: Duration| {
         limit.saturating_sub(context.core.mono().saturating_duration_since(since))

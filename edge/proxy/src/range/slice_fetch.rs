@@ -123,7 +123,7 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
     let slices = run.remaining();
     let size = run.slice_size;
     let range = format_range(&slices, size, length);
-    let origins = site.origins_for(client.matched);
+    let origins = site.origins_for(client.plan.rules());
     let mut excluded = Vec::new();
     let no_validators = Validators::default();
     let mut form = RequestForm::IfRange;

@@ -255,7 +255,7 @@ impl SliceSource {
     /// A client waits for each slice as long as for a response.
     pub(super) fn slice_timeout(&self) -> Duration {
         let RequestContext { site, client, .. } = &self.context;
-        let origin = site.origins_for(client.matched).first();
+        let origin = site.origins_for(client.plan.rules()).first();
         let total = site.resilience.total_timeout;
         origin.map_or(total, |origin| origin.limits.total.min(total))
     }

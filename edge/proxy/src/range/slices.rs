@@ -244,7 +244,8 @@ impl<'a> SlicedRequest<'a> {
         let now = core.now();
         let ttl = head.ttl(now);
         let lag = site.describe_unconfirmed(stored, now.mono).or_else(|| {
-            site.control_loss(client.matched, now.mono).and_then(|_| site.describe_lag(now.mono))
+            site.control_loss(client.plan.rules(), now.mono)
+                .and_then(|_| site.describe_lag(now.mono))
         });
         let status = CacheStatus {
             hit: is_hit,

@@ -17,7 +17,7 @@ pub(super) fn check_access(session: &mut Session<'_, '_>) -> Step {
     };
     if site.rules.uses_visitor() {
         let values = state.variable_values(request.uri(), request.headers());
-        site.rules.add_variable_headers(progress.matched, &values, &mut progress.effects);
+        site.rules.add_variable_headers(progress.plan.rules(), &values, &mut progress.effects);
     }
     edits.add_access(core, site, progress, request.method(), &state.visitor);
     if let Some(response) = rejection {
@@ -25,10 +25,9 @@ pub(super) fn check_access(session: &mut Session<'_, '_>) -> Step {
     }
     // A pre-serialized head cannot have a header removed or replaced.
     state.is_plain = state.is_plain && !edits.headers(site).may_overwrite();
-    state.matched = progress.matched;
+    state.plan = std::mem::take(&mut progress.plan);
     state.limited_by = progress.access.passed.limits;
     state.miss_auth = progress.access.miss_auth;
-    state.client_targets = progress.client_targets.take();
     edits.links = LinkMap::for_request(site, request, state, progress);
     Step::Next(Phase::RunFunction)
 }

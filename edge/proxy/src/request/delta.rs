@@ -33,12 +33,10 @@ use meridian_edge_semantics::validate::Precondition;
 
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::request::session::CacheLookup;
-use crate::site::access_rules::AccessRules;
-use crate::site::cache_key::{KeyInput, write_key};
-use crate::site::rewrite::rewrite_request;
-use crate::site::rules::RuleSet;
+use crate::site::Site;
+use crate::site::plan::{EffectiveRequest, Plan, PlanInput, match_rules};
+use crate::site::protection::{Protection, find_protection};
 use crate::site::visitor::Visitor;
-use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 
@@ -159,11 +157,12 @@ fn find_dictionary(core: &Arc<Core>, lookup: &CacheLookup<'_>) -> Result<CacheOb
     {
         anonymous.insert(header::HOST, host);
     }
-    let key = build_key(lookup, &anonymous).ok_or(DeltaStatus::UnknownDictionary)?;
-    if let DiskLookup::Pending(_) = disk_read::start_read(core, site, &key) {
+    let EffectiveRequest { key, headers, .. } =
+        plan_dictionary(lookup, &anonymous).ok_or(DeltaStatus::UnknownDictionary)?;
+    if let DiskLookup::Pending(_) = disk_read::start_read(core, site, key.as_str()) {
         return Err(DeltaStatus::Pending);
     }
-    match core.edge.store.lookup(&key, &anonymous, *now) {
+    match core.edge.store.lookup(key.as_str(), &headers, *now) {
         Lookup::Found(stored) if !stored.head().authorized => Ok(stored),
         Lookup::Found(_) | Lookup::UriMiss | Lookup::VaryMiss => {
             Err(DeltaStatus::UnknownDictionary)
@@ -171,54 +170,35 @@ fn find_dictionary(core: &Arc<Core>, lookup: &CacheLookup<'_>) -> Result<CacheOb
     }
 }
 
-/// The key of a request for the dictionary with the `anonymous` headers; `None` if its URL is protected.
-fn build_key(lookup: &CacheLookup<'_>, anonymous: &HeaderMap) -> Option<String> {
+/// A request for the dictionary with the `anonymous` headers; `None` if its URL is protected.
+fn plan_dictionary(lookup: &CacheLookup<'_>, anonymous: &HeaderMap) -> Option<EffectiveRequest> {
     let CacheLookup { site, request, state, .. } = lookup;
-    let id = read_id(request.headers()).filter(|id| id.starts_with('/'))?;
-    let target = Destination::resolve(request.uri()).replace_target(&id)?;
-    let target = Destination::resolve(&target);
+    let headers = request.headers();
+    let id = read_id(headers).filter(|id| id.starts_with('/'))?;
+    let url = Destination::resolve(request.uri()).replace_target(&id)?;
+    let url = &Destination::resolve(&url);
+    let input = &PlanInput::for_get(url, anonymous, &state.visitor);
+    let public_url = state.read_public_url(headers);
+    let effective =
+        Plan::new(site, input).finish(site, input, state.scheme(headers), Some(&public_url));
     // The delta is shared, so it is not enough that this client has access.
-    let match_rules = |target: &Destination<'_>| {
-        match_public(site, target, anonymous, &Visitor::UNKNOWN)?;
-        match_public(site, target, request.headers(), &state.visitor)?;
-        match_public(site, target, anonymous, &state.visitor)
+    let is_public = |url: &Destination<'_>| {
+        is_unprotected(site, url, anonymous, &Visitor::UNKNOWN)
+            && is_unprotected(site, url, headers, &state.visitor)
+            && is_unprotected(site, url, anonymous, &state.visitor)
     };
-    let scheme = state.scheme(request.headers());
-    let matched = match_rules(&target)?;
-    let mut is_public = true;
-    let rewritten = rewrite_request(site, matched, scheme, &target, anonymous, None, |to| {
-        let own = match_rules(&Destination::resolve(to));
-        is_public = own.is_some();
-        own.unwrap_or_default()
-    });
-    let (target, matched) = rewritten
-        .as_ref()
-        .map_or((target, matched), |to| (Destination::resolve(&to.target), to.matched));
-    if !is_public || site.rules.bypasses(matched) {
-        return None;
-    }
-    let input = KeyInput {
-        client_targets: rewritten.as_ref().map(|to| &*to.client_targets),
-        public_url: Some(&state.read_public_url(request.headers())),
-        ..KeyInput::new(site, scheme, &target, anonymous, matched)
-    };
-    let mut key = String::new();
-    write_key(&mut key, site, &input);
-    Some(key)
+    let is_usable = is_public(url)
+        && is_public(&Destination::resolve(&effective.url))
+        && !site.rules.bypasses(effective.plan.rules());
+    is_usable.then_some(effective)
 }
 
-/// The rules that match a GET; `None` if a function or an access rule other than a rate limit applies to it.
-fn match_public(
+fn is_unprotected(
     site: &Site,
-    target: &Destination<'_>,
+    url: &Destination<'_>,
     headers: &HeaderMap,
     visitor: &Visitor,
-) -> Option<RuleSet> {
-    let matched = evaluate::match_rules(site, &Method::GET, target, headers, visitor);
-    let required = AccessRules::select(site, matched, &Method::GET, target, headers, visitor);
-    let has_function =
-        evaluate::find_function(site, &Method::GET, target, headers, visitor).is_some();
-    let is_unrestricted =
-        AccessRules { limits: RuleSet::NONE, ..required } == AccessRules::default();
-    (is_unrestricted && !has_function).then_some(matched)
+) -> bool {
+    let matched = match_rules(site, &Method::GET, url, headers, visitor);
+    find_protection(site, matched, &Method::GET, url, headers, visitor) == Protection::None
 }

@@ -132,7 +132,7 @@ pub(super) fn build_response(
     let mut response = from_store::serve_hit(core, site, &view, cached, now);
     if response.status().is_redirection() {
         let authority = host::authority(request.uri(), view.headers);
-        restore_query(site, state.matched, request.uri().query(), authority, &mut response);
+        restore_query(site, state.plan.rules(), request.uri().query(), authority, &mut response);
     }
     if cached.stored.body().source().is_some()
         && !response.body().is_end_stream()
@@ -160,7 +160,7 @@ fn find_verbatim_hit<'a>(core: &'a Core, lookup: &'a CacheLookup<'_>) -> Option<
     let Decision::Serve { stored, age, ttl, revalidate: None } = &lookup.decision else {
         return None;
     };
-    if site.control_loss(state.matched, now.mono).is_some() {
+    if site.control_loss(state.plan.rules(), now.mono).is_some() {
         return None;
     }
     let status = site.cache_status(&core.edge.name, Some(key));
@@ -176,7 +176,7 @@ fn find_verbatim_hit<'a>(core: &'a Core, lookup: &'a CacheLookup<'_>) -> Option<
     let has = |name: &HeaderName| extent.has_header(&head.headers, name);
     let replaces_header =
         !lookup.header_edits.is_append_only(has) || (lookup.has_alt_svc && has(&header::ALT_SVC));
-    let is_rewritten = || state.client_targets.is_some();
+    let is_rewritten = || state.plan.client_targets().is_some();
     let needs_gzip = matches!(extent, HitExtent::Full)
         && negotiate::needs_gzip_stream(site, &lookup.view(), stored, selected.body);
     if replaces_header

@@ -38,8 +38,8 @@ use crate::request::upgrade::{self, IgnoreReason};
 use crate::request::{delta, hit, trial};
 use crate::respond;
 use crate::respond::from_store::{CacheHit, forward_for_missing, only_if_cached_error};
-use crate::site::cache_key::{self, KeyInput};
 use crate::site::identity::Requester;
+use crate::site::plan::KeyInput;
 use crate::site::rules::VariableValues;
 use crate::site::sources::report_vary;
 use crate::site::{Site, evaluate};
@@ -176,7 +176,7 @@ fn follow_decision(
         {
             let recipient = Recipient::from_state(state);
             let cached =
-                CacheHit { key, stored: &stored, age, ttl, matched: state.matched, recipient };
+                CacheHit { key, stored: &stored, age, ttl, matched: state.plan.rules(), recipient };
             let mut response = hit::build_response(core, site, request, state, &cached, now.mono);
             if let Some(report) = report_hit(site, state, request.headers(), &cached) {
                 response.extensions_mut().insert(report);
@@ -217,7 +217,7 @@ fn follow_decision(
         }
         // Such as a HEAD: it cannot fill the cache, but a stale response may replace its failure.
         Decision::Forward(forward)
-            if forward.reason != Fwd::Method && !site.rules.bypasses(state.matched) =>
+            if forward.reason != Fwd::Method && !site.rules.bypasses(state.plan.rules()) =>
         {
             FetchPlan::PassOrStale(key.into(), forward)
         }
@@ -267,9 +267,7 @@ fn write_key(
     if destination.is_ambiguous() {
         return false;
     }
-    let mut input =
-        KeyInput::new(site, state.scheme(headers), &destination, headers, state.matched);
-    input.client_targets = state.client_targets.as_deref();
+    let mut input = KeyInput::new(site, state.scheme(headers), &destination, headers);
     // Only trusted peers, which include other edges, and subrequests can have these key parts, so
     // direct clients skip both.
     let public_url;
@@ -278,7 +276,7 @@ fn write_key(
         input.public_url = Some(&public_url);
         input.function_part = state.function_key().map(|function_key| &**function_key);
     }
-    cache_key::write_key(into, site, &input);
+    state.plan.write_key(into, site, &input);
     true
 }
 
@@ -290,7 +288,7 @@ fn describe_requester<'a>(
 ) -> Requester<'a> {
     let function_credentials =
         state.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
-    Requester { site, matched: state.matched, headers, function_credentials }
+    Requester { site, matched: state.plan.rules(), headers, function_credentials }
 }
 
 /// Reports a hit to the Cache API of the function that has sent the request.
@@ -305,7 +303,7 @@ fn report_hit(
     if hit.ttl <= 0 {
         return Some(SourceReport(Err(STALE)));
     }
-    Some(report_vary(sources, site, state.matched, headers, &hit.stored.head().vary))
+    Some(report_vary(sources, site, state.plan.rules(), headers, &hit.stored.head().vary))
 }
 
 /// Applies the rules to the headers of `request`.
@@ -314,17 +312,17 @@ fn edit_request_headers(
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
 ) -> WithheldHeaders {
-    if state.matched.is_empty() {
+    if state.plan.rules().is_empty() {
         return WithheldHeaders::default();
     } else if !site.rules.uses_visitor() {
-        return site.rules.edit_request_headers(state.matched, request.headers_mut(), None);
+        return state.plan.edit_headers(site, request.headers_mut(), None);
     }
     let VariableValues { scheme, host, .. } =
         state.variable_values(request.uri(), request.headers());
     let scheme = scheme.to_owned();
     let host = host.map(str::to_owned);
     let values = VariableValues { visitor: &state.visitor, scheme: &scheme, host: host.as_deref() };
-    site.rules.edit_request_headers(state.matched, request.headers_mut(), Some(&values))
+    state.plan.edit_headers(site, request.headers_mut(), Some(&values))
 }
 
 /// Whether memory has no response, so that the disk has to be checked.

@@ -68,7 +68,7 @@ pub(super) async fn forward_request(
         }
         // A body without a length exceeds its limit only while it is read.
         Err(FetchError::RequestTooLarge { .. }) => {
-            reject_too_large(core, site, &client.method, client.matched)
+            reject_too_large(core, site, &client.method, client.plan.rules())
         }
         Err(error) => fail_closed
             .build_error(core, site, client, &error, &status)
@@ -86,7 +86,7 @@ fn select_status_detail<'a>(
     fallback: Option<&Waiter<'a>>,
 ) -> Option<&'a str> {
     let RequestContext { site, client, .. } = context;
-    if reason == Fwd::Bypass && site.rules.bypasses(client.matched) {
+    if reason == Fwd::Bypass && site.rules.bypasses(client.plan.rules()) {
         return Some("rule");
     }
     if let Some(child) = &client.child

@@ -15,8 +15,9 @@ use crate::request::response_future::ResponseFuture;
 use crate::request::route::decline_request;
 use crate::request::session::{Phase, Session, Step};
 use crate::request::{https, markers, purge_method, trial};
-use crate::site::access_rules::{Protection, find_protection};
-use crate::site::{Site, evaluate};
+use crate::site::Site;
+use crate::site::plan::PlanInput;
+use crate::site::protection::{Protection, find_protection};
 use crate::traffic::outcome::Outcome;
 
 #[inline]
@@ -60,9 +61,14 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
     if !site.rules.is_empty() {
         let destination = Destination::resolve(request.uri());
         let headers = request.headers();
-        state.matched =
-            evaluate::match_rules(site, request.method(), &destination, headers, &state.visitor);
-        needs_check |= !access_rules::is_unaffected(site, &state.matched, &destination, headers);
+        let input = PlanInput {
+            method: request.method(),
+            url: &destination,
+            headers,
+            visitor: &state.visitor,
+        };
+        state.plan.match_rules(site, &input);
+        needs_check |= !access_rules::is_unaffected(site, &state.plan, &destination, headers);
     }
     if let Some(child) = &state.child
         && child.hop.is_legacy()
@@ -89,14 +95,14 @@ fn may_lack_guard<B>(site: &Site, request: &Request<B>, state: &RequestState<'_>
     let method = request.method();
     let headers = request.headers();
     // A check for misses counts too: this edge would send the request on to the origin.
-    find_protection(site, state.matched, method, target, headers, &state.visitor)
+    find_protection(site, state.plan.rules(), method, target, headers, &state.visitor)
         != Protection::None
 }
 
 #[inline(never)] // keeps the large `AccessProgress` out of the stack frame of other hits
 fn begin_access_check(session: &mut Session<'_, '_>, link: Option<Box<SignedLink>>) {
-    let matched = session.state.matched;
-    let progress = session.progress.get_or_insert_with(|| AccessProgress::for_client(matched));
+    let plan = &session.state.plan;
+    let progress = session.progress.get_or_insert_with(|| AccessProgress::for_client(plan.clone()));
     if let Some(link) = &link {
         progress.require_path_signature(link);
     }
@@ -120,18 +126,17 @@ pub(super) fn prepare_subrequest(
         site.languages.negotiate(request.headers_mut());
     }
     let destination = Destination::resolve(request.uri());
-    let matched = evaluate::match_rules(
-        site,
-        request.method(),
-        &destination,
-        request.headers(),
-        &state.visitor,
-    );
-    let matched = matched.inherit_bypass(access.inherits_bypass);
+    let input = PlanInput {
+        method: request.method(),
+        url: &destination,
+        headers: request.headers(),
+        visitor: &state.visitor,
+    };
+    state.plan.match_rules(site, &input);
     **progress = Some(if is_own_site {
-        AccessProgress::for_subrequest(matched, access, state.client_targets.clone())
+        AccessProgress::for_subrequest(state.plan.clone(), access)
     } else {
-        AccessProgress::for_other_site(matched, &access)
+        AccessProgress::for_other_site(state.plan.clone(), &access)
     });
     edits.hides_dictionary_id = true;
     None

@@ -18,6 +18,7 @@ use crate::downstream::problem_tracker::SITE_REJECTED;
 use crate::downstream::request_state::{Peer, RequestState};
 use crate::request::session::MissingPurges;
 use crate::respond;
+use crate::site::plan::Plan;
 use crate::site::settings::EdgeSettings;
 use crate::site::{Site, Sites};
 use crate::state::{Core, Edge};
@@ -115,7 +116,7 @@ pub(super) fn accept_edge<'s>(
     }
     state.peer.trusted = true;
     state.is_plain = false;
-    state.client_targets = child.hop.client_targets.clone();
+    state.plan = Plan::from_hop(child.hop.client_targets.clone());
     state.child = Some(Arc::new(child));
     Ok(site)
 }

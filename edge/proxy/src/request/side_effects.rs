@@ -12,7 +12,6 @@ use std::sync::Arc;
 use http::{HeaderMap, Method, Response, StatusCode, Uri, header};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::destination::Destination;
-use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::purge::epochs::Stamp;
 use meridian_edge_cache::purge::tags::hash_received_labels;
 use meridian_edge_cache::store::key::{CacheKey, widen_to_path};
@@ -38,7 +37,7 @@ use crate::request::parent_invalidation::invalidate_at_parents;
 use crate::respond::from_store::forward_for_missing;
 use crate::respond::shield_headers::add_for_fetched;
 use crate::site::Site;
-use crate::site::cache_key::{KeyInput, build_key};
+use crate::site::plan::Plan;
 use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::state::Core;
@@ -166,7 +165,7 @@ fn list_targets<'a>(
     let headers = reply.response.headers();
     if !headers.contains_key(header::LOCATION)
         && !headers.contains_key(header::CONTENT_LOCATION)
-        && client.client_targets.is_none()
+        && client.plan.client_targets().is_none()
         && site.rules.is_empty()
     {
         return Vec::new(); // they would all have the request's own key
@@ -182,7 +181,7 @@ fn list_targets<'a>(
     };
     if reply.upstream.is_shield {
         // Any origin behind the shield may have written the links.
-        site.list_reachable_origins(client.matched).for_each(|origin| add_names(origin));
+        site.list_reachable_origins(client.plan.rules()).for_each(|origin| add_names(origin));
     } else {
         add_names(&reply.upstream);
     }
@@ -194,20 +193,15 @@ fn list_targets<'a>(
 }
 
 /// The key of a GET for `target` with the headers of this request, and the matching rules.
-fn build_get_key(
-    context: &RequestContext,
-    target: &Uri,
-    client_targets: Option<&ClientTargets>,
-) -> (CacheKey, RuleSet) {
+fn build_get_key(context: &RequestContext, target: &Uri, earlier: Plan) -> (CacheKey, RuleSet) {
     let destination = Destination::resolve(target);
-    let matched = context.match_get(&destination);
-    let input = KeyInput { client_targets, ..context.client.describe_key(&destination, matched) };
-    (build_key(&context.site, &input), matched)
+    let plan = context.plan_get(&destination, earlier);
+    (plan.build_key(&context.site, &context.client.describe_key(&destination)), plan.rules())
 }
 
 fn own_key(context: &RequestContext) -> (CacheKey, RuleSet) {
     let client = &context.client;
-    build_get_key(context, &client.to_uri().unwrap_or_default(), client.client_targets.as_deref())
+    build_get_key(context, &client.to_uri().unwrap_or_default(), client.plan.clone())
 }
 
 /// The URLs and groups that an unsafe request has changed.
@@ -218,7 +212,7 @@ fn list_changes<'a>(
 ) -> Invalidation<'a> {
     let mut keys = vec![own_key(context).0];
     for uri in targets.iter().flat_map(|target| invalidated_uris(target, headers)) {
-        let (key, _) = build_get_key(context, &uri, None);
+        let (key, _) = build_get_key(context, &uri, Plan::EMPTY);
         if !keys.contains(&key) {
             keys.push(key);
         }
@@ -249,7 +243,7 @@ fn build_post_entry(
     }
     // Stored like the response to a GET.
     let (key, matched) = own_key(context);
-    if !site.rules.have_same_request_effects(matched, client.matched) {
+    if !site.rules.have_same_request_effects(matched, client.plan.rules()) {
         return None;
     }
     let request = SiteRequest { matched, ..context.site_request() };
@@ -330,7 +324,7 @@ fn apply_to_variants(
         // Under other rules than a GET's, a HEAD confirms nothing, but its refusal still counts.
         let may_refresh = response.status() == StatusCode::OK
             && get_key == *key
-            && site.rules.have_same_request_effects(matched, client.matched)
+            && site.rules.have_same_request_effects(matched, client.plan.rules())
             && has_only_keyed_input(core, site, client);
         if may_refresh && refresh_by_head(context, key, matched, response, times) {
             return;

@@ -73,9 +73,9 @@ fn start_shared(
 fn start_pass(session: &mut Session<'_, '_>, reason: Fwd, limits: AccessEffects) -> Step {
     let Session { core, site, request, state, .. } = session;
     let (limit, _) =
-        site.find_body_size(state.matched, core.edge.settings().accept.body_size.get());
+        site.find_body_size(state.plan.rules(), core.edge.settings().accept.body_size.get());
     if request.body().size_hint().lower() > limit {
-        let rejection = reject_too_large(core, site, request.method(), state.matched);
+        let rejection = reject_too_large(core, site, request.method(), state.plan.rules());
         return session.reject(rejection);
     }
     let (context, body) = take_request(session, limits);

@@ -34,7 +34,7 @@ pub(super) fn choose_uncached_purpose(
         client.method == Method::GET
             && matches!(body, RequestBody::Empty)
             && !core.is_rehearsal()
-            && !site.rules.bypasses(client.matched)
+            && !site.rules.bypasses(client.plan.rules())
             && !client.has_unkeyed_url(site)
     });
     if is_shared { Purpose::Relay } else { Purpose::Pass }

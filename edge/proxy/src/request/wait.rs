@@ -87,14 +87,14 @@ async fn wait_for_disk(suspended: &mut Suspended, read: DiskRead) -> Phase {
     let Suspended { core, site, request, state, .. } = suspended;
     let DiskRead { key, disk, prefix, may_be_moving } = read;
     if let Some(prefix) = prefix {
-        disk_read::read_prefix(core, site, state.matched, &prefix).await;
+        disk_read::read_prefix(core, site, state.plan.rules(), &prefix).await;
     }
     let found = match disk {
         DiskLookup::Pending(pending) => {
-            disk_read::wait_for_read(core, site, state.matched, &pending).await
+            disk_read::wait_for_read(core, site, state.plan.rules(), &pending).await
         }
         DiskLookup::Miss | DiskLookup::Ready(_) => {
-            disk_read::read_variants(core, site, state.matched, &key).await
+            disk_read::read_variants(core, site, state.plan.rules(), &key).await
         }
     };
     let prefix = found.as_ref().and_then(|found| {
@@ -111,7 +111,7 @@ async fn wait_for_disk(suspended: &mut Suspended, read: DiskRead) -> Phase {
         }
     });
     if let Some(prefix) = prefix {
-        disk_read::read_prefix(core, site, state.matched, &prefix).await;
+        disk_read::read_prefix(core, site, state.plan.rules(), &prefix).await;
     }
     if may_be_moving && found.is_none() {
         Box::pin(sibling::search(core, site, &key, false)).await;

@@ -47,14 +47,14 @@ impl ControlLagPolicy {
     ) -> Self {
         let stored = forward.validate.as_ref().or(forward.stale.as_ref());
         let unconfirmed = stored.and_then(|stored| site.describe_unconfirmed(stored, now));
-        if unconfirmed.is_none() && !must_revalidate(site, client.matched, now) {
+        if unconfirmed.is_none() && !must_revalidate(site, client.plan.rules(), now) {
             return Self { lag: None, max_shared_age: Duration::MAX };
         }
         if stored.is_some() {
             core.count_lag_action(site, LagAction::Revalidated);
         }
         let lag = unconfirmed.or_else(|| site.describe_lag(now));
-        Self { lag, max_shared_age: site.max_control_lag(client.matched) }
+        Self { lag, max_shared_age: site.max_control_lag(client.plan.rules()) }
     }
 
     /// Whether a fetch that started at `started_at` may be shared.
@@ -90,8 +90,8 @@ impl FailClosed {
     ) -> Self {
         let now = core.mono();
         let is_closed = reason == Fwd::Bypass
-            && site.control_loss(client.matched, now) == Some(ControlLoss::FailClosed)
-            && !site.rules.bypasses(client.matched);
+            && site.control_loss(client.plan.rules(), now) == Some(ControlLoss::FailClosed)
+            && !site.rules.bypasses(client.plan.rules());
         if !is_closed {
             return Self { lag: None };
         }

@@ -80,7 +80,7 @@ pub(crate) fn serve_late_hit(
 ) -> Response<Body> {
     let RequestContext { core, site, client, .. } = context;
     let key = key.as_str();
-    let matched = client.matched;
+    let matched = client.plan.rules();
     let recipient = client.recipient();
     let hit = CacheHit { key, stored, age, ttl, matched, recipient };
     let mut response = serve_hit(core, site, &context.view(), &hit, now);

@@ -20,9 +20,10 @@ use crate::fetch::attempts::send_upstream;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
 use crate::seeding::prefetch::{Prefetcher, resolve_seed_url};
-use crate::site::access_rules::{Protection, find_protection};
+use crate::site::Site;
+use crate::site::plan::match_rules;
+use crate::site::protection::{Protection, find_protection};
 use crate::site::visitor::Visitor;
-use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::trials::shadow::is_private;
 
@@ -42,7 +43,7 @@ pub async fn download_page(core: &Arc<Core>, url: String) -> Option<Bytes> {
         return None;
     }
     // A seed has the loopback address, which the origin may trust.
-    let mut client = seed.to_anonymous(seed.matched, seed.headers.clone(), core.mono());
+    let mut client = seed.to_anonymous(seed.plan.clone(), seed.headers.clone(), core.mono());
     client.function_key = Some(BYPASSES_SHIELD.to_string().into());
     let context = fetcher.build_context(&Arc::new(client));
     let download = async {
@@ -61,6 +62,6 @@ pub async fn download_page(core: &Arc<Core>, url: String) -> Option<Bytes> {
 fn is_guarded(site: &Site, url: &Uri, headers: &HeaderMap) -> bool {
     let target = &Destination::resolve(url);
     let visitor = &Visitor::UNKNOWN;
-    let matched = evaluate::match_rules(site, &Method::GET, target, headers, visitor);
+    let matched = match_rules(site, &Method::GET, target, headers, visitor);
     find_protection(site, matched, &Method::GET, target, headers, visitor) == Protection::All
 }

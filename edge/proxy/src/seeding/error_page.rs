@@ -80,7 +80,7 @@ impl PageRequest {
             self.lookup(&self.key).or_else(|| self.lookup(&self.public_key).filter(is_shared))?;
         Fallback::check(
             site,
-            client.matched,
+            client.plan.rules(),
             &core.edge.store,
             &page,
             FallbackCause::NeedsErrorPage,
@@ -116,7 +116,7 @@ impl PageRequest {
         for key in [key, public_key] {
             core.edge.store.pin(key, core.mono() + PIN_TIME);
             // After a restart the origin may be down, and the page may only be on disk.
-            disk_read::read_variants(core, site, client.matched, key).await;
+            disk_read::read_variants(core, site, client.plan.rules(), key).await;
         }
         let fetched = !self.lookup(key).is_some_and(|page| {
             may_serve_fresh(page.head(), core.now()) && !site.is_unconfirmed(&page)

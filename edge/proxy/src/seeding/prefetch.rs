@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use meridian_config::edge::RangeFill;
 use meridian_control_node::sys;
@@ -40,7 +40,7 @@ use crate::range::{head_fetch, is_sliced, slices};
 use crate::respond::negotiate::precompress;
 use crate::respond::range_outcome::RangeOutcome;
 use crate::site::identity::Requester;
-use crate::site::rewrite::rewrite_request;
+use crate::site::plan::{Plan, PlanInput};
 use crate::site::signatures::without_signature;
 use crate::site::{Site, evaluate};
 use crate::state::request_context::RequestContext;
@@ -432,7 +432,7 @@ impl Prefetcher<'_> {
 
     /// The cache decision for a request now.
     fn decision(&self, key: &CacheKey, client: &ClientRequest) -> Decision<CacheObject> {
-        let requester = Requester::new(self.site, client.matched, &client.headers);
+        let requester = Requester::new(self.site, client.plan.rules(), &client.headers);
         let now = self.core.now();
         let found = self.core.edge.store.lookup(key.as_str(), &client.headers, now);
         evaluate::decide_cache(&requester, &client.method, found, now)
@@ -463,31 +463,15 @@ impl Prefetcher<'_> {
         let connection = Connection::new(Arc::clone(&core.edge.clock), Arc::default(), u32::MAX);
         let mut state = RequestState::new(&connection, ([127, 0, 0, 1], 0).into());
         state.peer.trusted = true;
-        let match_rules = |target: &Destination<'_>| {
-            evaluate::match_rules(site, &Method::GET, target, headers, &state.visitor)
-        };
         let destination = Destination::resolve(target);
-        let matched = match_rules(&destination);
-        let scheme = state.scheme(headers);
-        let rewritten = rewrite_request(site, matched, scheme, &destination, headers, None, |to| {
-            match_rules(&Destination::resolve(to))
-        });
-        let (target, matched, client_targets) = match rewritten {
-            None => (target.clone(), matched, None),
-            Some(to) => (to.target, to.matched, Some(to.client_targets)),
-        };
-        let path = target.path_and_query().map_or("/", |path| path.as_str());
+        let input = &PlanInput::for_get(&destination, headers, &state.visitor);
+        let effective = Plan::new(site, input).finish(site, input, state.scheme(headers), None);
+        let path = effective.url.path_and_query().map_or("/", |path| path.as_str());
         let request = Request::get(path).body(());
         let (mut head, ()) =
             request.map_err(|error| permanent_failure(error.to_string()))?.into_parts();
-        head.headers = headers.clone();
-        site.rules.edit_request_headers(
-            matched,
-            &mut head.headers,
-            Some(&state.variable_values(&target, headers)),
-        );
-        state.matched = matched;
-        state.client_targets = client_targets;
+        head.headers = effective.headers;
+        state.plan = effective.plan;
         Ok(ClientRequest::new(head, &state))
     }
 }

@@ -6,6 +6,7 @@ use meridian_edge_access::layers::Layers;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 
+use crate::site::plan::match_rules;
 use crate::site::resolved::{Alias, Resolved};
 use crate::site::rules::RuleSet;
 use crate::site::rules::access_matching::AccessMatches;
@@ -39,35 +40,6 @@ pub(crate) struct AuthAlias {
     pub(crate) has_same_query: bool,
     /// The rules with `forward_auth` for it.
     pub(crate) rules: RuleSet,
-}
-
-/// Which requests for a URL are restricted to some clients. Rate limits do not count.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Protection {
-    None,
-    /// An auth service protects the origin, but anybody may read a cached response.
-    Misses,
-    /// An access rule or the site's function decides who may read it.
-    All,
-}
-
-/// `matched`: the rules that match the request literally.
-pub(crate) fn find_protection(
-    site: &Site,
-    matched: RuleSet,
-    method: &Method,
-    target: &Destination<'_>,
-    headers: &HeaderMap,
-    visitor: &Visitor,
-) -> Protection {
-    let required = AccessRules::select(site, matched, method, target, headers, visitor);
-    let for_hits = AccessRules { limits: RuleSet::NONE, miss_auth: RuleSet::NONE, ..required };
-    if for_hits != AccessRules::default()
-        || evaluate::find_function(site, method, target, headers, visitor).is_some()
-    {
-        return Protection::All;
-    }
-    if required.miss_auth.is_empty() { Protection::None } else { Protection::Misses }
 }
 
 impl AccessRules {
@@ -105,7 +77,7 @@ impl AccessRules {
         };
         let select_for_url = |url: &Uri| {
             let url = &Destination::resolve(url);
-            select_for(url, evaluate::match_rules(site, method, url, headers, visitor))
+            select_for(url, match_rules(site, method, url, headers, visitor))
         };
         let own = select_for(target, matched);
         let mut all = own;

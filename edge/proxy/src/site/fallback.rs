@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
+use http::HeaderMap;
 use http::header::{ACCEPT_ENCODING, COOKIE};
-use http::{HeaderMap, Method};
 use meridian_config::control_loss::ControlLoss;
-use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::{CacheObject, Store};
@@ -18,9 +17,8 @@ use meridian_edge_semantics::fallback::{
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::time::Now;
 
+use crate::site::Site;
 use crate::site::rules::RuleSet;
-use crate::site::visitor::Visitor;
-use crate::site::{Site, evaluate};
 
 /// A cached response that may be served in place of a failure.
 #[derive(Debug)]
@@ -102,26 +100,6 @@ pub fn remove_cookies(headers: &HeaderMap) -> HeaderMap {
     let mut anonymous = headers.clone();
     anonymous.remove(COOKIE);
     anonymous
-}
-
-/// The rules of the anonymous copy, if a rule for requests without cookies gives it another cache
-/// key. They include the client's other rules, so whatever else separates clients still does.
-/// `sent`: the headers before any rule.
-pub fn match_cookieless(
-    site: &Site,
-    matched: RuleSet,
-    target: &Destination<'_>,
-    sent: &HeaderMap,
-    visitor: &Visitor,
-) -> Option<RuleSet> {
-    let candidates = site.rules.list_cookieless(matched);
-    if candidates.is_empty() || !sent.contains_key(COOKIE) {
-        return None;
-    }
-    let all = evaluate::match_rules(site, &Method::GET, target, &remove_cookies(sent), visitor);
-    let added: RuleSet = candidates.indices().filter(|index| all.contains(*index)).collect();
-    let rules = matched.without(candidates).union(added).inherit_bypass(matched.inherits_bypass());
-    (rules != matched).then_some(rules)
 }
 
 /// For how much longer `stored` is a last-resort copy.

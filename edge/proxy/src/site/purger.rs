@@ -37,10 +37,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tracing::warn;
 
-use crate::site::cache_key::list_purge_keys;
+use crate::site::plan::match_rules_by_url;
+use crate::site::purge_keys::list_purge_keys;
 use crate::site::purged_hosts::PurgedHosts;
 use crate::site::resolved::find_index;
-use crate::site::rewrite::rewrite_target;
 use crate::site::rules::RuleSet;
 use crate::site::signatures::without_signature;
 use crate::site::try_suffixes::{list_purged_paths, shorten_prefix};
@@ -454,7 +454,7 @@ fn find_directory<'p>(
 /// rule for its path may apply.
 fn list_query_rewrites(site: &Site, url: &Uri) -> Vec<Uri> {
     let find_policy = |url: &Uri| {
-        evaluate::query_policy(site, evaluate::match_rules_by_url(site, &Destination::resolve(url)))
+        evaluate::query_policy(site, match_rules_by_url(site, &Destination::resolve(url)))
     };
     let target = Destination::resolve(url);
     let headers = HeaderMap::new();
@@ -464,8 +464,7 @@ fn list_query_rewrites(site: &Site, url: &Uri) -> Vec<Uri> {
             rule.rewrite.is_some() && site.rules.matches_path(*index, target.path())
         })
         .map(|(index, _)| RuleSet::NONE.with(index))
-        .filter_map(|rule| rewrite_target(site, rule, "http", &target, &headers, None))
-        .map(|(rewritten, _)| rewritten)
+        .filter_map(|rule| evaluate::find_rewrite(site, rule, "http", &target, &headers))
         .filter(|rewritten| find_policy(rewritten) != find_policy(url))
         .collect()
 }

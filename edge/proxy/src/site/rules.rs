@@ -22,6 +22,7 @@ mod request_headers;
 mod response_effects;
 mod rule;
 mod rule_set;
+mod separation;
 mod sharing;
 #[cfg(test)]
 mod tests;
@@ -52,6 +53,7 @@ use crate::site::visitor::Visitor;
 
 pub(crate) use self::response_effects::ResponseEffects;
 pub use self::rule_set::RuleSet;
+pub(crate) use self::separation::Separation;
 pub use self::variables::VariableValues;
 pub(crate) use self::when::{RuleInput, When};
 
@@ -98,7 +100,7 @@ fn keeps_anonymous_content(rule: &SiteRule) -> bool {
     let mut rest = rule.clone();
     rest.request_remove.retain(|name| !is_cookie(name));
     let rest = CompiledRule::new(&rest, &[], str::to_owned);
-    rule.origin.is_none() && rest.keeps_content() && !rest.may_separate_clients()
+    rule.origin.is_none() && rest.keeps_content() && !rest.separation().may_separate_clients()
 }
 
 /// The rules of one site.
@@ -171,7 +173,8 @@ impl SiteRules {
             rule.in_key && config.get(*index).is_some_and(keeps_anonymous_content)
         };
         let is_separating = |(index, rule): &(usize, &CompiledRule)| {
-            rule.may_separate_clients() && config.get(*index).is_some_and(depends_on_url)
+            rule.separation().may_separate_clients()
+                && config.get(*index).is_some_and(depends_on_url)
         };
         let is_withholding = |(index, rule): &(usize, &CompiledRule)| {
             rule.withholds_credentials() && config.get(*index).is_some_and(depends_on_url)

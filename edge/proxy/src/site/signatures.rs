@@ -8,7 +8,7 @@ use meridian_edge_access::signature::{SignaturePolicy, extract_from_query};
 use meridian_edge_base::message::destination::Destination;
 
 use crate::site::access_rules::AccessRules;
-use crate::site::rewrite::rewrite_target;
+use crate::site::plan::match_rules_by_url;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 
@@ -20,7 +20,7 @@ pub fn find_signature_policy<'s>(site: &'s Site, target: &Uri) -> Option<&'s Sig
     let headers = &HeaderMap::new();
     let find_rule = |target: &Uri| {
         let target = &Destination::resolve(target);
-        let matched = evaluate::match_rules_by_url(site, target);
+        let matched = match_rules_by_url(site, target);
         let rules =
             AccessRules::select(site, matched, &Method::GET, target, headers, &Visitor::UNKNOWN)
                 .signed;
@@ -28,8 +28,8 @@ pub fn find_signature_policy<'s>(site: &'s Site, target: &Uri) -> Option<&'s Sig
     };
     find_rule(target).or_else(|| {
         let target = &Destination::resolve(target);
-        let matched = evaluate::match_rules_by_url(site, target);
-        find_rule(&rewrite_target(site, matched, "http", target, headers, None)?.0)
+        let matched = match_rules_by_url(site, target);
+        find_rule(&evaluate::find_rewrite(site, matched, "http", target, headers)?)
     })
 }
 

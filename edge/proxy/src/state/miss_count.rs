@@ -59,7 +59,7 @@ pub(super) fn count_miss(
 
 /// The target that the client sent, before any rewrite.
 pub(crate) fn find_client_target(client: &ClientRequest) -> &str {
-    let targets = client.client_targets.as_ref();
+    let targets = client.plan.client_targets();
     let original = targets.and_then(|targets| targets.as_str().rsplit(TARGET_SEPARATOR).next());
     original.unwrap_or(&client.target)
 }
@@ -78,10 +78,10 @@ pub(super) fn choose_cause(
 ) -> MissDetail {
     let fallback = match reason {
         Fwd::Method => return MissDetail::new(Cause::Method, name_method(&client.method)),
-        Fwd::Bypass if site.rules.bypasses(client.matched) => {
+        Fwd::Bypass if site.rules.bypasses(client.plan.rules()) => {
             return MissDetail::new(Cause::Rule, "bypass");
         }
-        Fwd::Bypass if site.control_loss(client.matched, client.received_at).is_some() => {
+        Fwd::Bypass if site.control_loss(client.plan.rules(), client.received_at).is_some() => {
             return MissDetail::new(Cause::Rule, "control-loss");
         }
         Fwd::Bypass => return MissDetail::new(Cause::Rule, "uncacheable-request"),

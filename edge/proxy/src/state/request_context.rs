@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use http::Response;
 use http::header::{AUTHORIZATION, COOKIE};
-use http::{Method, Response};
 use meridian_control_wire::traffic::{Cause, SERVED_STALE};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
@@ -21,11 +21,9 @@ use crate::collapse::flight::Hop;
 use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
-use crate::site::cache_key::build_key;
-use crate::site::fallback::match_cookieless;
 use crate::site::identity::Requester;
 use crate::site::origin_links::{restore_query, rewrite_origin_links};
-use crate::site::rules::RuleSet;
+use crate::site::plan::{Plan, PlanInput};
 use crate::site::verdict::SiteRequest;
 use crate::site::{Site, evaluate};
 use crate::state::miss_count::{choose_cause, count_miss};
@@ -43,10 +41,10 @@ pub(crate) struct RequestContext {
     pub(crate) withheld: WithheldHeaders,
 }
 
-/// Where the anonymous copy of a URL is cached: see [`match_cookieless`].
+/// Where the anonymous copy of a URL is cached: see [`Plan::find_cookieless`].
 pub(crate) struct CookielessKey {
     pub(crate) key: CacheKey,
-    pub(crate) matched: RuleSet,
+    pub(crate) plan: Plan,
 }
 
 impl RequestContext {
@@ -70,8 +68,9 @@ impl RequestContext {
     pub(crate) fn rewrite_shared_links<B>(&self, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
         let is_redirect = response.status().is_redirection();
-        let sent = is_redirect
-            .then(|| strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched)));
+        let sent = is_redirect.then(|| {
+            strip_unkeyed(&client.target, evaluate::query_policy(site, client.plan.rules()))
+        });
         self.rewrite_links_for(sent.flatten().as_deref().unwrap_or(&client.target), response);
         if is_redirect {
             self.restore_query(response);
@@ -82,7 +81,13 @@ impl RequestContext {
     /// them only if it does not share the response.
     pub(crate) fn restore_query<B>(&self, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
-        restore_query(site, client.matched, client.query(), client.authority.as_deref(), response);
+        restore_query(
+            site,
+            client.plan.rules(),
+            client.query(),
+            client.authority.as_deref(),
+            response,
+        );
     }
 
     /// `sent`: the target that the origin got.
@@ -180,23 +185,25 @@ impl RequestContext {
         leader
     }
 
-    /// The rules that would match the client's request if it were a GET for `target`.
-    pub(crate) fn match_get(&self, target: &Destination<'_>) -> RuleSet {
+    /// The plan of the client's request if it were a GET for `url`. It inherits from `plan`.
+    pub(crate) fn plan_get(&self, url: &Destination<'_>, mut plan: Plan) -> Plan {
         let headers = self.withheld.restore(&self.client.headers);
-        evaluate::match_rules(&self.site, &Method::GET, target, &headers, &self.client.visitor)
+        plan.match_rules(&self.site, &PlanInput::for_get(url, &headers, &self.client.visitor));
+        plan
     }
 
     /// `None`: the anonymous copy has the client's own key, or is not for this client.
     pub(crate) fn find_cookieless_key(&self) -> Option<CookielessKey> {
         let Self { site, client, .. } = self;
-        if site.rules.list_cookieless(client.matched).is_empty() {
+        if site.rules.list_cookieless(client.plan.rules()).is_empty() {
             return None;
         }
         let uri = client.to_uri()?;
         let target = &Destination::resolve(&uri);
         let sent = self.withheld.restore(&client.headers);
-        let matched = match_cookieless(site, client.matched, target, &sent, &client.visitor)?;
-        Some(CookielessKey { key: build_key(site, &client.describe_key(target, matched)), matched })
+        let input = PlanInput::for_get(target, &sent, &client.visitor);
+        let plan = client.plan.find_cookieless(site, &input)?;
+        Some(CookielessKey { key: plan.build_key(site, &client.describe_key(target)), plan })
     }
 
     /// The keys whose responses may replace a failure.
@@ -209,7 +216,12 @@ impl RequestContext {
         let Self { site, client, .. } = self;
         let function_credentials =
             client.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
-        Requester { site, matched: client.matched, headers: &client.headers, function_credentials }
+        Requester {
+            site,
+            matched: client.plan.rules(),
+            headers: &client.headers,
+            function_credentials,
+        }
     }
 
     /// Looks up `key` in memory, and decides what this request gets.
@@ -253,7 +265,7 @@ impl RequestContext {
         let Self { site, client, .. } = self;
         SiteRequest {
             site,
-            matched: client.matched,
+            matched: client.plan.rules(),
             headers: &client.headers,
             identity: self.identity(),
             options: client.cache_options(),

@@ -12,7 +12,7 @@ use meridian_edge_access::layers::Layers;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::digest::Digest;
 use meridian_edge_base::message::host;
-use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
+use meridian_edge_cache::store::key::strip_unkeyed;
 use meridian_edge_semantics::decide::{Decision, Lookup, check_audience, decide};
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates};
@@ -21,10 +21,9 @@ use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::Validators;
 
-use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::identity::Requester;
-use crate::site::rewrite::rewrite_request;
-use crate::site::rules::{RuleSet, VariableValues};
+use crate::site::plan::{EffectiveRequest, Plan, PlanInput};
+use crate::site::rules::RuleSet;
 use crate::site::signatures::without_signature;
 use crate::site::verdict::predict_head;
 use crate::site::{Site, evaluate};
@@ -90,13 +89,6 @@ pub(super) struct CacheResult {
     pub(super) loses_cookies: bool,
 }
 
-/// A request after rewrites and header rules.
-struct EffectiveRequest {
-    key: CacheKey,
-    headers: HeaderMap,
-    matched: RuleSet,
-}
-
 pub(super) struct Simulation {
     pub(super) site: Arc<Site>,
     cache: HashMap<u64, Vec<SharedEntry>>,
@@ -128,20 +120,20 @@ impl Simulation {
         let target = Uri::from_parts(parts).ok()?;
         let mut headers = request.headers.clone();
         site.languages.negotiate(&mut headers);
-        let matched = match_rules(site, request, &request.target, &headers);
+        let plan = start_plan(site, request, &request.target, &headers);
         headers.remove(header::COOKIE);
-        let EffectiveRequest { key, headers, matched } =
-            make_effective(site, request, &target, headers, matched);
+        let EffectiveRequest { key, headers, plan, .. } =
+            finish_plan(site, request, &target, &headers, plan);
         let varied = list_varied(response).filter(|name| *name != header::ACCEPT_ENCODING);
         let values: Vec<_> = varied.flat_map(|name| headers.get_all(name)).collect();
-        (!site.rules.bypasses(matched)).then(|| self.cache.hasher().hash_one((&key, values)))
+        (!site.rules.bypasses(plan.rules())).then(|| self.cache.hasher().hash_one((&key, values)))
     }
 
     fn apply_rules(&self, request: &ShadowRequest) -> EffectiveRequest {
         let mut headers = request.headers.clone();
         self.site.languages.negotiate(&mut headers);
-        let matched = match_rules(&self.site, request, &request.target, &headers);
-        make_effective(&self.site, request, &request.target, headers, matched)
+        let plan = start_plan(&self.site, request, &request.target, &headers);
+        finish_plan(&self.site, request, &request.target, &headers, plan)
     }
 
     /// The inputs that reach the origin, and so may have made it respond differently.
@@ -150,7 +142,8 @@ impl Simulation {
         request: &ShadowRequest,
         response: &ShadowResponse,
     ) -> RequestInputs {
-        let EffectiveRequest { headers, matched, .. } = self.apply_rules(request);
+        let EffectiveRequest { headers, plan, .. } = self.apply_rules(request);
+        let matched = plan.rules();
         let target = request.target.path_and_query().map_or("", |target| target.as_str());
         let keyed = strip_unkeyed(target, evaluate::query_policy(&self.site, matched));
         let sent =
@@ -172,7 +165,7 @@ impl Simulation {
         if !headers.contains_key(header::SET_COOKIE) {
             return false;
         }
-        let matched = self.apply_rules(request).matched;
+        let matched = self.apply_rules(request).plan.rules();
         self.site.rules.response_effects(matched, &self.site.policy, *status, headers).strips_cookie
     }
 
@@ -189,18 +182,18 @@ impl Simulation {
         let mut headers = request.headers.clone();
         site.auth.remove_identity(&mut headers);
         site.languages.negotiate(&mut headers);
-        let matched = match_rules(&site, request, &request.target, &headers);
+        let plan = start_plan(&site, request, &request.target, &headers);
         let current_site = current.map(|(site, _)| site);
-        if let Some(outcome) = apply_access_rules(&site, matched, request, current_site) {
+        if let Some(outcome) = apply_access_rules(&site, plan.rules(), request, current_site) {
             return outcome;
         }
-        let effective = make_effective(&site, request, &request.target, headers, matched);
+        let effective = finish_plan(&site, request, &request.target, &headers, plan);
         if let Some(response) =
             response.filter(|response| invalidates(&request.method, response.status))
         {
             self.invalidate_urls(request, response);
         }
-        match response.filter(|_| !site.rules.bypasses(effective.matched)) {
+        match response.filter(|_| !site.rules.bypasses(effective.plan.rules())) {
             Some(response) => {
                 let ids = current.map(|(_, ids)| ids).unwrap_or_default();
                 SimulatedOutcome::Cached(self.use_cache(request, &effective, response, inputs, ids))
@@ -216,8 +209,8 @@ impl Simulation {
         let path = target.path_and_query().map_or("/", |path| path.as_str());
         let Ok(url) = format!("{scheme}://{authority}{path}").parse::<Uri>() else { return };
         for url in invalidated_uris(&url, &response.headers) {
-            let matched = match_rules(&self.site, request, &url, headers);
-            let key = make_effective(&self.site, request, &url, headers.clone(), matched).key;
+            let plan = start_plan(&self.site, request, &url, headers);
+            let key = finish_plan(&self.site, request, &url, headers, plan).key;
             let hash = self.cache.hasher().hash_one(&key);
             self.responses -= self.cache.remove(&hash).map_or(0, |variants| variants.len());
         }
@@ -231,7 +224,7 @@ impl Simulation {
         inputs: RequestInputs,
         current: CurrentIds,
     ) -> CacheResult {
-        let EffectiveRequest { key, headers, matched } = effective;
+        let EffectiveRequest { key, headers, plan, .. } = effective;
         let view = RequestView { method: &request.method, headers };
         let hash = self.cache.hasher().hash_one(key);
         let variants = self.cache.get(&hash).map_or(&[][..], Vec::as_slice);
@@ -240,14 +233,14 @@ impl Simulation {
         let found = found.cloned();
         let lookup = found.clone().map_or(Lookup::UriMiss, Lookup::Found);
         let policy = &self.site.policy;
-        let client = Requester::new(&self.site, *matched, headers);
+        let client = Requester::new(&self.site, plan.rules(), headers);
         let decision = decide(&view, lookup, policy, request.at);
         let (mut hit, mut fetches) = match check_audience(decision, &view, &client, policy) {
             Decision::Serve { stored, revalidate, .. } => (Some(stored.0), revalidate.is_some()),
             Decision::Forward(forward) => (None, forward.store),
             Decision::Unsatisfiable => (None, false),
         };
-        let head = build_head(&self.site, *matched, headers, response, request.at);
+        let head = build_head(&self.site, plan.rules(), headers, response, request.at);
         // A complete response replaces the guess, so that later ones can be compared with it.
         if hit.as_ref().is_some_and(|entry| entry.is_inferred) && !response.is_inferred {
             fetches = true;
@@ -306,14 +299,22 @@ impl Simulation {
     }
 }
 
-fn match_rules(site: &Site, request: &ShadowRequest, target: &Uri, headers: &HeaderMap) -> RuleSet {
-    evaluate::match_rules(
-        site,
-        &request.method,
-        &Destination::resolve(target),
-        headers,
-        &request.visitor,
-    )
+fn start_plan(site: &Site, request: &ShadowRequest, target: &Uri, headers: &HeaderMap) -> Plan {
+    let ShadowRequest { method, visitor, .. } = request;
+    Plan::new(site, &PlanInput { method, url: &Destination::resolve(target), headers, visitor })
+}
+
+fn finish_plan(
+    site: &Site,
+    request: &ShadowRequest,
+    target: &Uri,
+    headers: &HeaderMap,
+    plan: Plan,
+) -> EffectiveRequest {
+    let ShadowRequest { method, scheme, visitor, .. } = request;
+    let unsigned = without_signature(site, target);
+    let url = &Destination::resolve(unsigned.as_ref().unwrap_or(target));
+    plan.finish(site, &PlanInput { method, url, headers, visitor }, scheme, None)
 }
 
 /// The setting of the last matching rule that has one.
@@ -350,8 +351,10 @@ fn apply_access_rules(
     let is_denied = networks
         .is_some_and(|(rule, address)| rule.find_denial(address, || visitor.country).is_some());
     let needs_more = current.is_some_and(|current| {
-        let before =
-            list_required_credentials(current, match_rules(current, request, target, headers));
+        let before = list_required_credentials(
+            current,
+            start_plan(current, request, target, headers).rules(),
+        );
         list_required_credentials(site, matched)
             .into_iter()
             .zip(before)
@@ -365,37 +368,6 @@ fn apply_access_rules(
         return Some(SimulatedOutcome::Redirected);
     }
     find_layer(site, matched, |layers| &layers.respond).map(|_| SimulatedOutcome::Uncached)
-}
-
-fn make_effective(
-    site: &Site,
-    request: &ShadowRequest,
-    target: &Uri,
-    mut headers: HeaderMap,
-    matched: RuleSet,
-) -> EffectiveRequest {
-    let ShadowRequest { scheme, visitor, .. } = request;
-    let unsigned = without_signature(site, target);
-    let target = unsigned.as_ref().unwrap_or(target);
-    let sent = &Destination::resolve(target);
-    let rewritten = rewrite_request(site, matched, scheme, sent, &headers, None, |to| {
-        match_rules(site, request, to, &headers)
-    });
-    let (target, matched) =
-        rewritten.as_ref().map_or((target, matched), |to| (&to.target, to.matched));
-    let values =
-        VariableValues { visitor, scheme, host: host::authority(target, &request.headers) };
-    site.rules.edit_request_headers(matched, &mut headers, Some(&values));
-    let destination = Destination::resolve(target);
-    let client_targets = rewritten.as_ref().map(|to| &*to.client_targets);
-    let key = build_key(
-        site,
-        &KeyInput {
-            client_targets,
-            ..KeyInput::new(site, scheme, &destination, &headers, matched)
-        },
-    );
-    EffectiveRequest { key, headers, matched }
 }
 
 /// The head that the site would store if it fetched `response` at this time.

@@ -194,7 +194,7 @@ impl Attempts<'_> {
         if let Some(liveness) = &upstream.guard.liveness {
             liveness.record_response();
             // Waits for this edge count as silence of the origins behind it.
-            let origins = self.site.origins_for(self.client.matched);
+            let origins = self.site.origins_for(self.client.plan.rules());
             origins.iter().for_each(|origin| origin.silence.record_response(now));
             if let UpstreamBody::Arriving(transfer) = response.body_mut() {
                 transfer.watch_shield(liveness, can_fail_over);

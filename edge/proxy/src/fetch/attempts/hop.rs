@@ -46,7 +46,7 @@ impl Attempts<'_> {
                 .restored_cursor()
                 .filter(|_| client.child.as_ref().is_none_or(|child| !child.is_out_of_step())),
             is_shared: Some(purpose.is_shared()),
-            client_targets: client.client_targets.clone(),
+            client_targets: client.plan.client_targets().cloned(),
             function_key: client.function_key.clone(),
             visitor: client.visitor.format(),
             client: Some(client.address),

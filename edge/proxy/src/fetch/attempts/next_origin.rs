@@ -19,7 +19,7 @@ use crate::fetch::source_rank::{
 use crate::fetch::storing::list_surrogate_headers;
 use crate::fetch::upstream_order::{UpstreamOrder, is_read, select_fallback_origin};
 use crate::site::Site;
-use crate::site::evaluate::match_rules;
+use crate::site::plan::{PlanInput, Via};
 use crate::site::try_files::{SURROGATE_FILES, list_tags};
 use crate::state::request_context::RequestContext;
 
@@ -33,7 +33,7 @@ impl Attempts<'_> {
         tags: &mut Vec<(HeaderName, HeaderValue)>,
     ) -> bool {
         let Self { site, client, purpose, .. } = *self;
-        let fallback = site.find_fallback_origin(client.matched);
+        let fallback = site.find_fallback_origin(client.plan.rules());
         if fallback.is_none() && self.candidates.is_empty() {
             return false;
         }
@@ -101,31 +101,34 @@ impl Attempts<'_> {
         let rank = if is_fallback { FALLBACK_RANK } else { candidate.map_or(0, |it| it.rank) };
         write_rank(headers, rank);
         let path = split_query(&client.target).0;
-        let tags = list_tags(site, client.matched, path, rank);
+        let tags = list_tags(site, client.plan.rules(), path, rank);
         if !tags.is_empty()
             && let Ok(tags) = HeaderValue::try_from(tags.join(" "))
         {
             headers.insert(SURROGATE_FILES, tags);
         }
         // Unlike `private`, no rule and no other header overrides this, at any edge.
-        if candidate.is_some_and(|it| it.path != path && self.may_be_personal(&it.path)) {
+        if candidate.is_some_and(|it| it.path != path && self.must_vary_by_all(&it.path)) {
             headers.insert(VARY, HeaderValue::from_static("*"));
         }
     }
 
     /// Whether the rules for the candidate `path` forbid sharing its response under the request's key.
-    fn may_be_personal(&self, path: &str) -> bool {
+    fn must_vary_by_all(&self, path: &str) -> bool {
         let Self { site, client, .. } = *self;
-        if site.rules.is_empty() || site.rules.bypasses(client.matched) {
+        if site.rules.is_empty() || site.rules.bypasses(client.plan.rules()) {
             return false;
         }
         let Some(own) = client.to_uri() else { return true };
         let own = Destination::resolve(&own);
         let Some(other) = own.replace_target(&join_query(path, own.query())) else { return true };
-        let find_rules = |url: &Destination<'_>| {
-            match_rules(site, &client.method, url, &client.headers, &client.visitor)
+        let to = PlanInput {
+            method: &client.method,
+            url: &Destination::resolve(&other),
+            headers: &client.headers,
+            visitor: &client.visitor,
         };
-        site.rules.shares_less(find_rules(&Destination::resolve(&other)), find_rules(&own))
+        client.plan.follow(site, &to, Via::Candidate { from: &own }).rules().inherits_bypass()
     }
 }
 

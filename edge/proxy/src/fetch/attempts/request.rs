@@ -18,6 +18,7 @@ use crate::fetch::origin_path::OriginPath;
 use crate::fetch::request_head::{ProxyIdentity, Purpose, build_request_head};
 use crate::fetch::upstream_order::{UpstreamOrder, is_read, pin_key};
 use crate::site::evaluate;
+use crate::site::plan::match_rules;
 
 impl<'a> Attempts<'a> {
     pub(super) fn build_request(
@@ -53,7 +54,7 @@ impl<'a> Attempts<'a> {
         }
         // The cached response may be from the other origin, whose dates say nothing about this one's.
         if self.purpose.is_shared()
-            && site.find_fallback_origin(client.matched).is_some()
+            && site.find_fallback_origin(client.plan.rules()).is_some()
             && request.headers.get("if-none-match").is_some()
         {
             request.headers.remove(&header::IF_MODIFIED_SINCE);
@@ -65,7 +66,7 @@ impl<'a> Attempts<'a> {
             self.write_hop(&mut request.headers, upstream, need);
         } else {
             let values = client.variable_values();
-            site.rules.edit_upstream_headers(client.matched, &mut request.headers, &values);
+            site.rules.edit_upstream_headers(client.plan.rules(), &mut request.headers, &values);
         }
         // Credentials that a rule sets are the site's: the client must not inherit their login.
         let own =
@@ -94,7 +95,7 @@ impl<'a> Attempts<'a> {
     pub(super) fn find_target(&self, upstream: &Upstream) -> Cow<'a, str> {
         let Self { site, client, .. } = *self;
         let target = if self.purpose.is_shared() {
-            strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched))
+            strip_unkeyed(&client.target, evaluate::query_policy(site, client.plan.rules()))
         } else {
             client.literal_target.as_deref().map(|literal| {
                 if OriginPath::for_origin(site, client, upstream).is_none() {
@@ -125,13 +126,13 @@ impl<'a> Attempts<'a> {
     pub(super) fn skip_disagreeing_shields(&mut self) {
         let Self { site, client, purpose, .. } = *self;
         let Some(shield) = self.order.first().filter(|first| first.is_shield) else { return };
-        if !site.rules.has_conditional_request_effects() && !client.matched.inherits_bypass() {
+        if !site.rules.has_conditional_request_effects() && !client.plan.rules().inherits_bypass() {
             return;
         }
         // A shield that the shared fetches of a key skip does not see the origin withdraw the
         // page, so the key's other requests must skip it too.
         let has_shared_fetches =
-            !purpose.is_shared() && is_read(client) && !site.rules.bypasses(client.matched);
+            !purpose.is_shared() && is_read(client) && !site.rules.bypasses(client.plan.rules());
         let shared = Self { purpose: Purpose::Store, order: UpstreamOrder::new(), ..*self };
         if self.has_other_rules_at(shield)
             || has_shared_fetches && shared.has_other_rules_at(shield)
@@ -146,7 +147,7 @@ impl<'a> Attempts<'a> {
         let Self { site, client, .. } = *self;
         let at_shield =
             self.build_request(shield, RequestBody::Empty, None).ok().and_then(|request| {
-                Some(evaluate::match_rules(
+                Some(match_rules(
                     site,
                     &request.method,
                     &Destination::resolve(&request.target.parse().ok()?),
@@ -154,7 +155,8 @@ impl<'a> Attempts<'a> {
                     &client.visitor,
                 ))
             });
-        !at_shield
-            .is_some_and(|matched| site.rules.have_same_request_effects(matched, client.matched))
+        !at_shield.is_some_and(|matched| {
+            site.rules.have_same_request_effects(matched, client.plan.rules())
+        })
     }
 }

@@ -20,7 +20,7 @@ impl SiteRules {
     /// [`Self::edit_upstream_headers`] adds them last. An `Authorization` for the origin then does
     /// not count as a client's. Values with variables differ, so `Vary` and `key_headers` have to
     /// see them. `values` may be `None` unless the rules [use them](Self::uses_visitor).
-    pub fn edit_request_headers(
+    pub(crate) fn edit_request_headers(
         &self,
         matched: RuleSet,
         headers: &mut HeaderMap,

@@ -22,6 +22,7 @@ use meridian_edge_semantics::policy::RuleOverrides;
 
 use crate::site::rules::cookie_patterns::CookiePatterns;
 use crate::site::rules::response_effects::ResponseEffects;
+use crate::site::rules::separation::Separation;
 use crate::site::rules::variables::{HeaderTemplate, KEYED_VALUES};
 use crate::site::rules::when::{RuleInput, When};
 
@@ -244,20 +245,60 @@ impl CompiledRule {
             || !self.request_templates.is_empty()
             || self.image_types.is_some()
             || self.bypass.is_some()
-            || self.limits_sharing()
+            || self.separation().limits_sharing()
     }
 
-    /// Whether a response may be personal if it is fetched and cached without this rule.
-    pub(super) fn limits_sharing(&self) -> bool {
-        self.declares_personal()
-            || self.cookies.is_some()
-            || !self.request.is_empty()
-            || !self.request_patterns.is_empty()
-    }
-
-    /// Whether the rule has a setting that keeps one client's response from others.
-    pub(super) fn may_separate_clients(&self) -> bool {
-        self.declares_personal() || self.overrides.lifetime == Some(Duration::ZERO)
+    /// The pattern has no `..`, so a new setting does not compile until it has a class.
+    #[inline]
+    pub(super) fn separation(&self) -> Separation<'_> {
+        let Self {
+            // These keep clients apart.
+            bypass,
+            overrides,
+            set_cookie,
+            key_headers,
+            key_cookies,
+            keyed_variables: _, // in `key_headers`
+            request,
+            request_patterns,
+            cookies,
+            // These say when the rule applies, or describe it.
+            needs_response,
+            name: _,
+            label: _,
+            when: _,
+            unless: _,
+            is_access_rule: _,
+            is_access_only: _,
+            affects_key: _,
+            in_key: _,
+            // Another URL of the page may lack these.
+            origin: _,
+            try_files: _,
+            query: _,
+            browser_lifetime: _,
+            control_loss: _,
+            max_control_lag: _,
+            disk: _,
+            request_templates: _,
+            response: _,
+            response_patterns: _,
+            response_templates: _,
+            image_types: _,
+            delta: _,
+            body_size: _,
+        } = self;
+        Separation {
+            bypass: *bypass,
+            has_zero_ttl: overrides.lifetime.map(|ttl| ttl.is_zero()),
+            passes_cookie: set_cookie.map(|mode| mode == SetCookie::Pass),
+            key_headers,
+            key_cookies,
+            withholds_headers: cookies.is_some()
+                || !request.is_empty()
+                || !request_patterns.is_empty(),
+            needs_response: *needs_response,
+        }
     }
 
     /// Whether the rule may keep a client's credentials from the origin.
@@ -267,18 +308,10 @@ impl CompiledRule {
             || self.request.iter().any(|(name, _)| is_credential_header(name))
     }
 
-    /// Whether the rule says that responses differ between clients.
-    fn declares_personal(&self) -> bool {
-        self.bypass == Some(true)
-            || self.set_cookie == Some(SetCookie::Pass)
-            || !self.key_headers.is_empty()
-            || !self.key_cookies.is_empty()
-    }
-
     /// Whether the rule only decides how long a public page is cached, or strips its cookie.
     pub(super) fn keeps_content(&self) -> bool {
         !self.is_access_rule
-            && !self.limits_sharing()
+            && !self.separation().limits_sharing()
             && self.bypass.is_none()
             && self.origin.is_none()
             && self.try_files.is_none()

@@ -25,7 +25,7 @@ impl RuleSet {
         self.inherits_bypass
     }
 
-    pub const fn inherit_bypass(mut self, bypass: bool) -> Self {
+    pub(crate) const fn inherit_bypass(mut self, bypass: bool) -> Self {
         self.inherits_bypass |= bypass;
         self
     }

@@ -1,65 +1,18 @@
-//! Compares the rules for two URLs of one page. Only those of one URL make the cache key, so the
-//! page is not cached if those of the other keep clients apart.
+//! Finds the rules that may keep the clients of a URL apart, including those for other clients.
 
-use std::time::Duration;
-
-use meridian_config::site_rule::SetCookie;
 use meridian_config::site_rule::header_template::Variable;
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 
-use crate::site::rules::rule::CompiledRule;
+use crate::site::rules::separation::Separation;
 use crate::site::rules::variables::KEYED_VALUES;
 use crate::site::rules::{RuleInput, RuleSet, SiteRules, When};
 
 impl SiteRules {
-    /// Whether the rule at `index`, which matches the old URL, is why `own` inherits a bypass.
-    pub fn passes_on_bypass(&self, index: usize, own: RuleSet) -> bool {
-        own.inherits_bypass()
-            && (self.withholding.without(own).contains(index)
-                || self.separates_clients(RuleSet::NONE.with(index), own.indices().collect()))
-    }
-
-    /// Whether a candidate of `try_files` with the rules `other` may be personal under `own`.
-    pub(crate) fn shares_less(&self, other: RuleSet, own: RuleSet) -> bool {
-        self.bypasses(other) && !self.bypasses(own)
-            || self.select(other.without(own)).any(CompiledRule::limits_sharing)
-            || self.separates_clients(other, own)
-    }
-
-    /// Whether a rule that only `other` has keeps apart clients that share a response under `own`.
-    pub(crate) fn separates_clients(&self, other: RuleSet, own: RuleSet) -> bool {
-        let added = other.without(own);
-        if added.is_empty() || self.bypasses(own) {
-            return false;
-        }
-        let extends_key = |rule: &CompiledRule| {
-            rule.key_headers.iter().any(|name| !self.is_key_header(own, name))
-                || rule.key_cookies.iter().any(|name| !self.is_key_cookie(own, name.as_bytes()))
-        };
-        self.select(added).any(extends_key)
-            || self.adds_setting(other, own, |rule| rule.bypass)
-            || self
-                .adds_setting(other, own, |rule| Some(rule.overrides.lifetime? == Duration::ZERO))
-            || self.adds_setting(other, own, |rule| Some(rule.set_cookie? == SetCookie::Pass))
-    }
-
-    /// Whether a rule that only `other` has may turn on a setting that can be off under `own`.
-    fn adds_setting(
+    pub(crate) fn list_separations(
         &self,
-        other: RuleSet,
-        own: RuleSet,
-        read: fn(&CompiledRule) -> Option<bool>,
-    ) -> bool {
-        // A rule that depends on the response may not apply, so it cancels nothing.
-        let find_last = |set, value| {
-            self.enumerate(set).rfind(|(_, rule)| read(rule) == Some(value)).map(|(index, _)| index)
-        };
-        let find_last_certain = |set, value| {
-            let mut certain = self.enumerate(set).filter(|(_, rule)| !rule.needs_response);
-            certain.rfind(|(_, rule)| read(rule) == Some(value)).map(|(index, _)| index)
-        };
-        find_last(other.without(own), true) > find_last_certain(other, false)
-            && find_last_certain(own, true) <= find_last(own, false)
+        set: RuleSet,
+    ) -> impl DoubleEndedIterator<Item = (usize, Separation<'_>)> {
+        self.enumerate(set).map(|(index, rule)| (index, rule.separation()))
     }
 
     /// The rules in `among` that match this method and URL for any client.
@@ -112,8 +65,8 @@ impl SiteRules {
                     || rule.unless.as_ref().is_some_and(exempts_only_own))
         });
         let matching = self.enumerate(self.match_request(alias));
-        let matching =
-            matching.filter(|(_, rule)| !rule.affects_key || rule.may_separate_clients());
+        let matching = matching
+            .filter(|(_, rule)| !rule.affects_key || rule.separation().may_separate_clients());
         matching.chain(for_some_clients).map(|(index, _)| index).collect()
     }
 }
