@@ -46,7 +46,7 @@ use meridian_edge_proxy::downstream::connection::CoreLoad;
 use meridian_edge_proxy::downstream::counters::EdgeCounters;
 use meridian_edge_proxy::downstream::node_acceptor::NodeTlsAcceptor;
 use meridian_edge_proxy::downstream::tunnel::Tunnels;
-use meridian_edge_proxy::functions::edge_functions::EdgeFunctions;
+use meridian_edge_proxy::function_runtime::edge_functions::EdgeFunctions;
 use meridian_edge_proxy::handover::{leave, spawn_worker};
 use meridian_edge_proxy::listeners::{CoreSockets, serve_clients};
 use meridian_edge_proxy::request::handler::ClientHandler;

@@ -16,7 +16,7 @@ use meridian_control_node::sys::handover::{self, Step};
 use meridian_control_node::sys::{self};
 use meridian_control_node::tasks::Tasks;
 use meridian_edge_base::error::RunError;
-use meridian_edge_proxy::functions::file_watcher::watch_function_files;
+use meridian_edge_proxy::function_runtime::file_watcher::watch_function_files;
 use meridian_edge_proxy::state::{Edge, problems};
 use meridian_edge_proxy::tls::unix_time;
 use tokio::time::{sleep, timeout};

@@ -1,7 +1,7 @@
 //! Access control before the cache lookup: runs the layers of a site's rules in order.
 //!
 //! Every client request ([`crate::request`]) goes through [`check_request`], however it is served.
-//! A site without layers has no access rules ([`Site::access_rules`]) and pays one branch. Requests
+//! A site without layers has no access rules and pays one branch. Requests
 //! from other edges of this CDN were checked at the client's edge, and are not checked again.
 //!
 //! Each layer is a function in its own file: it allows a request, responds to it, or returns a
@@ -41,16 +41,16 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_edits::AccessEffects;
 use meridian_edge_base::message::unkeyed_input::remove_url_overrides;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_site::access_rules::AccessRules;
+use meridian_edge_site::plan::Plan;
+use meridian_edge_site::resolved::Resolved;
+use meridian_edge_site::rules::RuleSet;
 
 use crate::access_rules::decision::{AccessDecision, PendingDecision};
 use crate::access_rules::progress::{AccessCheck, AccessContext, AccessProgress, Stage};
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
-use crate::site::access_rules::AccessRules;
-use crate::site::plan::Plan;
-use crate::site::resolved::Resolved;
-use crate::site::rules::RuleSet;
 use crate::site::sources::UrlRules;
 use crate::state::Core;
 

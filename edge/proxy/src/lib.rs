@@ -1,7 +1,8 @@
 //! The caching proxy: takes a request from its client connection to its response.
 //!
 //! Start reading at `request/driver.rs`, which runs the phases of a request. A hit is answered in
-//! `request/hit.rs`, and a miss in `request/miss.rs`, with a [`fetch`].
+//! `request/hit.rs`, and a miss in `request/miss.rs`, with a [`fetch`]. Rules and cache keys are in
+//! [`meridian_edge_site`].
 //!
 //! Each module only imports from those below it in this list, which `tests/repo/tidy` checks:
 //! - [`listeners`] serves the sockets of one core
@@ -17,9 +18,9 @@
 //! - [`http3`] client connections over QUIC
 //! - [`downstream`] client connections
 //! - [`trials`] replays live requests against a proposed site
-//! - [`site`] sites, their rules, and other reloadable settings
+//! - [`site`] the running sites, their purges, and other reloadable settings
 //! - [`traffic`] counters and traffic reports
-//! - [`functions`] the code of sites, and its runtime
+//! - [`function_runtime`] what calls of functions share: code, processes, logs and cache options
 //! - [`collapse`] one fetch for many clients
 //! - [`tls`] certificates and session tickets of HTTPS
 
@@ -28,7 +29,7 @@ pub mod collapse;
 pub mod downstream;
 pub mod fetch;
 pub mod function_call;
-pub mod functions;
+pub mod function_runtime;
 pub mod handover;
 mod http3;
 pub mod listeners;

@@ -66,7 +66,7 @@ use crate::downstream::connection::CoreLoad;
 use crate::downstream::counters::EdgeCounters;
 use crate::downstream::record::RequestRecord;
 use crate::downstream::tunnel::Tunnels;
-use crate::functions::edge_functions::EdgeFunctions;
+use crate::function_runtime::edge_functions::EdgeFunctions;
 use crate::site::purger::{IncomingPurge, Purger};
 use crate::site::settings::{EdgeSettings, SharedSettings};
 use crate::site::{Site, Sites};

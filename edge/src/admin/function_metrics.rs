@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use meridian_edge_proxy::functions::activity::FunctionOutcome;
-use meridian_edge_proxy::functions::version::short_name;
+use meridian_edge_proxy::function_runtime::activity::FunctionOutcome;
+use meridian_edge_proxy::function_runtime::version::short_name;
 use meridian_edge_proxy::site::Sites;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;

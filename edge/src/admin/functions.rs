@@ -10,10 +10,10 @@ use meridian_control_wire::function::{
     FunctionCounts, FunctionLog, FunctionLogLine, FunctionView, RejectedCode,
 };
 use meridian_edge_proxy::downstream::body::Body;
-use meridian_edge_proxy::functions::activity::{
+use meridian_edge_proxy::function_runtime::activity::{
     FunctionActivity, FunctionOutcome, VersionCounters,
 };
-use meridian_edge_proxy::functions::code_store::CodeError;
+use meridian_edge_proxy::function_runtime::code_store::CodeError;
 use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::site::function::SiteFunction;
 

@@ -11,15 +11,16 @@ use meridian_edge_cache::disk::{Disk, LoadedVariants};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_http::forwarded::find_client_address;
-use meridian_edge_proxy::functions::last_fetches::FetchRecord;
-use meridian_edge_proxy::site::plan::{KeyInput, Plan, PlanInput};
+use meridian_edge_proxy::function_runtime::last_fetches::FetchRecord;
 use meridian_edge_proxy::site::protection::find_function;
-use meridian_edge_proxy::site::rules::{RuleSet, VariableValues};
-use meridian_edge_proxy::site::signatures::without_signature;
-use meridian_edge_proxy::site::visitor::Visitor;
-use meridian_edge_proxy::site::{Site, Sites, evaluate};
+use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::owner::rank_shields;
+use meridian_edge_site::evaluate;
+use meridian_edge_site::plan::{KeyInput, Plan, PlanInput};
+use meridian_edge_site::rules::{RuleSet, VariableValues};
+use meridian_edge_site::signatures::without_signature;
+use meridian_edge_site::visitor::Visitor;
 use meridian_edge_upstream::server::Upstream;
 
 /// The URL and headers of the request to explain.

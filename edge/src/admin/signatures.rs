@@ -10,8 +10,8 @@ use meridian_edge_access::signature::in_path::{add_signature, check_directory};
 use meridian_edge_base::message::host;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
-use meridian_edge_proxy::site::signatures::find_signature_policy;
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_site::signatures::find_signature_policy;
 
 use crate::admin::handlers::{Admin, AsyncCall, auth_error_response, json_response, parse_target};
 use crate::admin::purges::read_json;

@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_control_wire::frame::Frame;
-use meridian_edge_proxy::functions::code_store::{CodeError, CodeStore, RejectedUpdate};
-use meridian_edge_proxy::functions::version::short_name;
+use meridian_edge_proxy::function_runtime::code_store::{CodeError, CodeStore, RejectedUpdate};
+use meridian_edge_proxy::function_runtime::version::short_name;
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 
@@ -139,8 +139,8 @@ pub(super) fn check_site(
 
 #[cfg(test)]
 mod tests {
-    use meridian_edge_proxy::functions::code_parts::{hash_code, split_code};
-    use meridian_edge_proxy::functions::version::SourceCode;
+    use meridian_edge_proxy::function_runtime::code_parts::{hash_code, split_code};
+    use meridian_edge_proxy::function_runtime::version::SourceCode;
     use serde_json::json;
 
     use super::*;

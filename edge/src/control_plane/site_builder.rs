@@ -3,33 +3,26 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
-use http::HeaderName;
 use meridian_config::edge::site_json::{default_site, stored_site_from_json};
-use meridian_config::edge::{Edge as EdgeConfig, Profile, Site as SiteConfig};
+use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::load;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::units::HumanDuration;
 use meridian_config::violation::KeyPath;
-use meridian_control_wire::plugin_purge::TAG_HEADERS;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::destination::normalize_path;
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_cache::purge::control_lag::ControlLag;
-use meridian_edge_cache::store::encoder::CompressionSettings;
-use meridian_edge_proxy::functions::code_store::CodeStore;
-use meridian_edge_proxy::site::fingerprint::{EdgeOrigins, Fingerprint};
-use meridian_edge_proxy::site::forward_auth::SiteAuth;
+use meridian_edge_proxy::function_runtime::code_store::CodeStore;
 use meridian_edge_proxy::site::function::SiteFunction;
-use meridian_edge_proxy::site::languages::SiteLanguages;
-use meridian_edge_proxy::site::resilience::SiteResilience;
-use meridian_edge_proxy::site::routes::build_routes;
-use meridian_edge_proxy::site::rules::SiteRules;
 use meridian_edge_proxy::site::stage::RolloutStage;
-use meridian_edge_proxy::site::{self, RangeRules, Site, SiteLagPolicy, Sites};
+use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::tls::{read_client_roots, unix_time};
 use meridian_edge_proxy::traffic::counters::SiteCounters;
 use meridian_edge_proxy::traffic::site_traffic::SiteTraffic;
+use meridian_edge_site::compiled::{CompiledSite, SiteLagPolicy};
+use meridian_edge_site::fingerprint::EdgeOrigins;
 use meridian_edge_upstream::networks::AllowedNetworks;
 use meridian_edge_upstream::server::Upstream;
 use serde_json::Value;
@@ -202,48 +195,24 @@ impl SiteBuilder<'_> {
         if old_site.is_none_or(|existing| *existing.config != *site) {
             log_warnings(site);
         }
-        let names = site.tag_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok());
-        let names = names.chain(site::try_files::find_tag_header(site));
-        let access_rules = site::build_access_rules(site, old_site.map(|existing| &**existing));
-        let mut rules = SiteRules::new(&site.rule, &site.ordered_origins(), normalize);
-        rules.old_keys = old_site.map(|old| old.rules.old_keys.clone()).unwrap_or_default();
+        let mut compiled = CompiledSite::new(
+            site,
+            origins,
+            edge_origins,
+            config.cache.max_body.get(),
+            old_site.map(|old| &old.compiled),
+        );
+        compiled.control = control
+            .map(|(lag, force_fail_closed)| SiteLagPolicy::new(site, lag, force_fail_closed));
         Ok(Site {
-            name: site.name.to_string(),
-            config: Box::new(site.clone()),
-            fingerprint: Box::new(Fingerprint::new(site, edge_origins)),
-            policy: site::build_policy(site),
-            https: site.https,
-            hsts: site::build_hsts(site),
+            compiled,
             client_roots: read_client_roots(site)?,
-            preserve_host: site.preserves_host(),
-            default_host: site.default_host.as_ref().map(ToString::to_string),
-            forwards_interims: site.interim_responses.unwrap_or(site.profile == Profile::Rfc),
-            upgrade: site.upgrade.iter().map(ToString::to_string).collect(),
-            expose_surrogate_headers: site.expose_surrogate_headers,
-            tag_headers: names.filter(|name| !TAG_HEADERS.contains(&name.as_str())).collect(),
-            query: site.query.clone(),
-            languages: SiteLanguages::new(&site.languages),
-            ranges: RangeRules::from_config(site, config.cache.max_body.get()),
-            compression: CompressionSettings::for_site(site),
-            rules,
-            access_control_rules: site::list_access_control_rules(site, &access_rules),
-            access_rules,
-            security_headers: site::build_security_headers(site),
             function: site.function.as_ref().map(|function| {
                 let name = site.name.as_str();
                 let region = &config.region;
                 Box::new(SiteFunction::new(name, function, region, code_store, normalize))
             }),
             external: Box::default(),
-            control: control
-                .map(|(lag, force_fail_closed)| SiteLagPolicy::new(site, lag, force_fail_closed)),
-            shows_cache_status: site.cache_status,
-            shows_key: site.cache_status_key,
-            shielded: site.shielded,
-            auth: SiteAuth::new(site, &origins),
-            routes: build_routes(site, &origins),
-            origins,
-            resilience: SiteResilience::from_config(site),
             counters,
             stage: None,
             retired: OnceLock::new(),

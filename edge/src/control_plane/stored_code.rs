@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::units::CodeName;
-use meridian_edge_proxy::functions::version::SourceCode;
+use meridian_edge_proxy::function_runtime::version::SourceCode;
 use tracing::warn;
 
 const DIR_NAME: &str = "functions";

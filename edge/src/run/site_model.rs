@@ -1,31 +1,26 @@
 //! Predicts how a site caches a URL, without an edge, for `meridian load plan`. It calls the same
 //! functions as a request.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{CACHE_CONTROL, ETAG, HOST};
 use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use meridian_config::edge::Site as SiteConfig;
-use meridian_edge_base::message::destination::{Destination, normalize_path};
+use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::sys::clock::{Clock as _, SystemClock};
-use meridian_edge_proxy::site::forward_auth::SiteAuth;
-use meridian_edge_proxy::site::languages::SiteLanguages;
-use meridian_edge_proxy::site::plan::{EffectiveRequest, Plan, PlanInput};
-use meridian_edge_proxy::site::resilience::SiteResilience;
-use meridian_edge_proxy::site::rules::SiteRules;
 use meridian_edge_proxy::site::verdict::predict_head;
-use meridian_edge_proxy::site::visitor::Visitor;
-use meridian_edge_proxy::site::{self, RangeRules, Site};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::time::Now;
+use meridian_edge_site::compiled::CompiledSite;
+use meridian_edge_site::plan::{EffectiveRequest, Plan, PlanInput};
+use meridian_edge_site::visitor::Visitor;
 
 /// Logs do not distinguish HTTP from HTTPS, so all requests get one scheme.
 const SCHEME: &str = "https";
 
 /// The caching rules of a site.
 pub struct SiteModel {
-    site: Site,
+    site: CompiledSite,
     /// The headers of each modelled request: only `Host`.
     request_headers: HeaderMap,
     now: Now,
@@ -45,7 +40,7 @@ pub struct CachePrediction {
 impl SiteModel {
     /// Compiles the rules of a validated site. Requests are for its first host.
     pub fn new(config: &SiteConfig) -> Self {
-        let site = build_offline_site(config);
+        let site = CompiledSite::without_origins(config);
         let host = site.first_host().and_then(|host| HeaderValue::from_str(host).ok());
         let request_headers = host.into_iter().map(|host| (HOST, host)).collect();
         Self { site, request_headers, now: SystemClock.now() }
@@ -88,49 +83,6 @@ fn build_headers(directives: Option<&str>) -> HeaderMap {
     let value = directives.and_then(|text| HeaderValue::from_str(text).ok());
     let cache_control = value.map(|value| (CACHE_CONTROL, value));
     [(ETAG, HeaderValue::from_static("\"1\""))].into_iter().chain(cache_control).collect()
-}
-
-/// A site with only the settings that affect keys and TTLs: no origins, certificates or functions.
-fn build_offline_site(config: &SiteConfig) -> Site {
-    let normalize = |text: &str| normalize_path(text).into_owned();
-    let access_rules = site::build_access_rules(config, None);
-    Site {
-        name: config.name.to_string(),
-        config: Box::new(config.clone()),
-        fingerprint: Box::default(),
-        policy: site::build_policy(config),
-        https: config.https,
-        hsts: None,
-        stage: None,
-        retired: std::sync::OnceLock::new(),
-        client_roots: None,
-        preserve_host: config.preserves_host(),
-        default_host: None,
-        forwards_interims: false,
-        upgrade: Vec::new(),
-        expose_surrogate_headers: false,
-        tag_headers: Box::default(),
-        query: config.query.clone(),
-        languages: SiteLanguages::default(),
-        ranges: RangeRules::from_config(config, u64::MAX),
-        compression: None,
-        rules: SiteRules::new(&config.rule, &config.ordered_origins(), normalize),
-        access_control_rules: site::list_access_control_rules(config, &access_rules),
-        access_rules,
-        security_headers: Box::default(),
-        function: None,
-        external: Box::default(),
-        control: None,
-        shows_cache_status: false,
-        shows_key: false,
-        shielded: false,
-        auth: SiteAuth::default(),
-        routes: Default::default(),
-        origins: Vec::new(),
-        resilience: SiteResilience::from_config(config),
-        counters: Arc::default(),
-        traffic: Arc::default(),
-    }
 }
 
 #[cfg(test)]

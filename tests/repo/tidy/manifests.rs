@@ -11,7 +11,7 @@ use crate::source::Package;
 pub(crate) type Restraint = (&'static str, &'static [&'static str], &'static str);
 
 /// The rules that are the purpose of these packages.
-pub(crate) const RESTRAINTS: [Restraint; 22] = [
+pub(crate) const RESTRAINTS: [Restraint; 23] = [
     (
         "meridian-edge-http2",
         &["tokio", "hyper", "h2", "meridian-config"],
@@ -79,6 +79,11 @@ pub(crate) const RESTRAINTS: [Restraint; 22] = [
         "meridian-edge-upstream",
         &["meridian-edge-function"],
         "upstreams do not run the code of sites",
+    ),
+    (
+        "meridian-edge-site",
+        &["meridian-edge-function"],
+        "a cache key does not depend on running code",
     ),
     ("meridian-control-steering", &["openraft", "redb"], "front doors steer without replication"),
     (

@@ -8,13 +8,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_edits::AccessEffects;
 use meridian_edge_http::forwarded::find_client_address;
+use meridian_edge_site::visitor::Visitor;
 
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
 use crate::site::function::SiteFunction;
 use crate::site::protection::find_function;
-use crate::site::visitor::Visitor;
 use crate::state::Core;
 
 thread_local! {

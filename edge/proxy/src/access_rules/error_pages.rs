@@ -12,6 +12,10 @@ use meridian_config::site_rule::error_pages::find_page;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_site::access_rules::AccessRules;
+use meridian_edge_site::plan::match_rules;
+use meridian_edge_site::rules::RuleSet;
+use meridian_edge_site::visitor::Visitor;
 
 use crate::access_rules::progress::AccessProgress;
 use crate::downstream::body::Body;
@@ -19,12 +23,8 @@ use crate::downstream::client_request::Recipient;
 use crate::respond;
 use crate::seeding::error_page::PageRequest;
 use crate::site::Site;
-use crate::site::access_rules::AccessRules;
 use crate::site::function::SiteFunction;
-use crate::site::plan::match_rules;
 use crate::site::protection::find_function;
-use crate::site::rules::RuleSet;
-use crate::site::visitor::Visitor;
 use crate::state::Core;
 
 /// Headers that describe the body, and are replaced with it.

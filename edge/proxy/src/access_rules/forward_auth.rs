@@ -26,6 +26,8 @@ use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_semantics::dictionary::is_dictionary_header;
 use meridian_edge_semantics::hop_by_hop::is_hop_by_hop;
+use meridian_edge_site::access_rules::AuthAliases;
+use meridian_edge_site::forward_auth::AuthService;
 use meridian_edge_upstream::request::OriginRequest;
 use meridian_edge_upstream::request_headers::RequestHeaderLines;
 use meridian_edge_upstream::shield_protocol::is_internal;
@@ -39,8 +41,6 @@ use crate::downstream::client_request::is_range_or_condition;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
-use crate::site::access_rules::AuthAliases;
-use crate::site::forward_auth::AuthService;
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 

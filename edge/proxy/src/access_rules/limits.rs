@@ -12,13 +12,13 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_edits::{AccessEffects, HeaderAction};
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_site::rules::RuleSet;
 
 use crate::access_rules::decision::client_address;
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
-use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 

@@ -12,14 +12,15 @@ use meridian_edge_access::target::RequestUrl;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::links::{LINK_HEADERS, Link, normalise_target, split_link};
 use meridian_edge_base::message::proxy_headers::PublicUrl;
+use meridian_edge_site::evaluate;
+use meridian_edge_site::origin_links::is_site_host;
+use meridian_edge_site::plan::match_rules;
+use meridian_edge_site::rules::RuleSet;
+use meridian_edge_site::visitor::Visitor;
 
 use crate::access_rules::progress::AccessProgress;
 use crate::downstream::request_state::RequestState;
-use crate::site::origin_links::is_site_host;
-use crate::site::plan::match_rules;
-use crate::site::rules::RuleSet;
-use crate::site::visitor::Visitor;
-use crate::site::{Site, evaluate};
+use crate::site::Site;
 
 /// A request as it was before its rewrite.
 pub(crate) struct LinkMap {

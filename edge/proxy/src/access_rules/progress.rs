@@ -2,12 +2,12 @@
 
 use http::Uri;
 use meridian_edge_base::message::header_edits::AccessEffects;
+use meridian_edge_site::access_rules::{AccessRules, AuthAliases};
+use meridian_edge_site::plan::Plan;
+use meridian_edge_site::rules::RuleSet;
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::signed_link::SignedLink;
-use crate::site::access_rules::{AccessRules, AuthAliases};
-use crate::site::plan::Plan;
-use crate::site::rules::RuleSet;
 
 /// Which URL of a request is being checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use http::{Request, StatusCode, header};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_site::evaluate;
+use meridian_edge_site::rules::RuleSet;
 
 use crate::access_rules::decision::AccessDecision;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
-use crate::site::rules::RuleSet;
-use crate::site::{Site, evaluate};
+use crate::site::Site;
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 

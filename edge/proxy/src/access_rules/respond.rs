@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode, header};
 use meridian_edge_access::respond::FixedResponse;
+use meridian_edge_site::rules::RuleSet;
 
 use crate::access_rules::decision::AccessDecision;
 use crate::access_rules::error_pages::HasCustomBody;
 use crate::downstream::body::Body;
 use crate::site::Site;
-use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 

@@ -5,12 +5,12 @@ use std::mem;
 use http::Request;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_site::plan::PlanInput;
 
 use crate::access_rules::decision::select_function;
 use crate::access_rules::progress::{AccessProgress, Stage};
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
-use crate::site::plan::PlanInput;
 
 /// Rewrites the target if a rule says so, and returns whether it did.
 pub(super) fn apply_rewrite(

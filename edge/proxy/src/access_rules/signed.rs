@@ -13,6 +13,7 @@ use meridian_edge_access::signature::{
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::unkeyed_input::{OverriddenParts, remove_path_overrides};
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_site::signatures::replace_target;
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::decision::{AccessDecision, client_address};
@@ -20,7 +21,6 @@ use crate::access_rules::progress::AccessProgress;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
-use crate::site::signatures::replace_target;
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 

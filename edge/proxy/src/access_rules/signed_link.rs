@@ -15,11 +15,11 @@ use meridian_edge_access::target::split_query;
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::links::Link;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
+use meridian_edge_site::origin_links::is_site_host;
+use meridian_edge_site::signatures::replace_target;
 
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
-use crate::site::origin_links::is_site_host;
-use crate::site::signatures::replace_target;
 
 /// A request that had a signature in its path.
 pub(crate) struct SignedLink {

@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use http::HeaderName;
 
-use crate::functions::cache_options::CacheOptions;
-use crate::functions::cache_sources::CacheSources;
-use crate::functions::runtime::MAX_FETCHES;
+use crate::function_runtime::cache_options::CacheOptions;
+use crate::function_runtime::cache_sources::CacheSources;
+use crate::function_runtime::runtime::MAX_FETCHES;
 
 #[derive(Debug, Clone)]
 pub(crate) struct FunctionSubrequest {

@@ -8,16 +8,16 @@ use http::{HeaderMap, HeaderName, Uri};
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
 use meridian_edge_http::interim::Interims;
+use meridian_edge_site::plan::Plan;
+use meridian_edge_site::rules::{RuleSet, VariableValues};
+use meridian_edge_site::visitor::Visitor;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::downstream::connection::Connection;
 use crate::downstream::function_subrequest::FunctionSubrequest;
 use crate::downstream::login::SenderKind;
-use crate::functions::cache_sources::CacheSources;
-use crate::site::plan::Plan;
-use crate::site::rules::{RuleSet, VariableValues};
+use crate::function_runtime::cache_sources::CacheSources;
 use crate::site::settings::EdgeSettings;
-use crate::site::visitor::Visitor;
 
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 

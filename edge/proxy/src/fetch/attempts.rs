@@ -31,6 +31,7 @@ use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::unsized_body::{Buffering, buffer_unsized, choose_wait};
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::time::Now;
+use meridian_edge_site::try_files::{Candidate, list_candidates};
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::resilience::deadline::Deadline;
 use meridian_edge_upstream::resilience::guard::UpstreamCall;
@@ -42,7 +43,6 @@ use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
 use crate::fetch::upstream_order::{UpstreamOrder, explain_empty_order, order_upstreams};
 use crate::site::Site;
-use crate::site::try_files::{Candidate, list_candidates};
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 

@@ -20,12 +20,12 @@ use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::partial::if_range;
 use meridian_edge_semantics::ranges::RangeSelection;
 use meridian_edge_semantics::validate::Precondition;
+use meridian_edge_site::rules::RuleSet;
 use tokio::time::{timeout, timeout_at};
 
 use crate::downstream::client_request::Recipient;
 use crate::respond::{self, negotiate};
 use crate::site::Site;
-use crate::site::rules::RuleSet;
 use crate::state::Core;
 
 /// How long a request waits for the disk: about as long as for its origin, within these limits. A busy disk

@@ -6,12 +6,12 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_site::evaluate;
+use meridian_edge_site::identity::Requester;
+use meridian_edge_site::rules::RuleSet;
 
 use crate::fetch::sibling::is_absent;
-use crate::site::evaluate;
 use crate::site::fallback::{Fallback, remove_cookies, select_fallback};
-use crate::site::identity::Requester;
-use crate::site::rules::RuleSet;
 use crate::state::request_context::RequestContext;
 
 /// The response that may replace `failure` now: the client's own variant, or else the copy that anonymous clients get.

@@ -14,7 +14,7 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::fetch::request_head::Purpose;
 use crate::fetch::storing::list_surrogate_headers;
-use crate::functions::cache_sources::{CacheSources, STALE, SourceReport};
+use crate::function_runtime::cache_sources::{CacheSources, STALE, SourceReport};
 use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;
 

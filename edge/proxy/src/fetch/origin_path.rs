@@ -12,13 +12,13 @@ use meridian_edge_access::target::split_query;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::links::{LINK_HEADERS, Link, normalise_target, split_link};
 use meridian_edge_base::message::unkeyed_input::is_ambiguous;
+use meridian_edge_site::origin_links::{is_origin_host, is_site_host};
+use meridian_edge_site::routes::{Route, route_target, split_url};
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::server::Upstream;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
-use crate::site::origin_links::{is_origin_host, is_site_host};
-use crate::site::routes::{Route, route_target, split_url};
 
 const HOST_PREFIX: &[u8] = b"__Host-";
 

@@ -18,12 +18,12 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::{Decision, Forward};
+use meridian_edge_site::plan::{Plan, match_rules};
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
 use crate::collapse::{CollapseRole, FetchPurpose};
 use crate::fetch;
 use crate::fetch::task::Fetch;
-use crate::site::plan::{Plan, match_rules};
 use crate::state::request_context::RequestContext;
 
 /// Refreshes `stale`, which the client of `visit` has just got.

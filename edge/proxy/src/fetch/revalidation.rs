@@ -18,6 +18,7 @@ use meridian_edge_semantics::stored::{HeadMut, StoredHead};
 use meridian_edge_semantics::update::Update;
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_site::rules::RuleSet;
 use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
@@ -27,7 +28,6 @@ use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::task::{Fetch, may_confirm};
 use crate::fetch::{diagnosis, not_storable};
 use crate::respond::negotiate::init_encodings;
-use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;
 

@@ -24,22 +24,24 @@ use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::Source;
+use meridian_edge_site::identity::Requester;
+use meridian_edge_site::plan::{KeyInput, Plan, PlanInput, match_rules_by_url};
+use meridian_edge_site::rules::{RuleSet, VariableValues};
+use meridian_edge_site::visitor::Visitor;
 
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Recipient;
 use crate::fetch::storing::{build_entry, prepare_head};
 use crate::function_call::decode::decode_bytes;
 use crate::function_call::headers::hash_parts;
-use crate::functions::cache_entry::{explain_rejection, filter_entry_headers, remove_encodings};
-use crate::functions::cache_sources::CacheSources;
+use crate::function_runtime::cache_entry::{
+    explain_rejection, filter_entry_headers, remove_encodings,
+};
+use crate::function_runtime::cache_sources::CacheSources;
 use crate::respond;
 use crate::site::Site;
-use crate::site::identity::Requester;
-use crate::site::plan::{KeyInput, Plan, PlanInput, match_rules_by_url};
-use crate::site::rules::{RuleSet, VariableValues};
 use crate::site::sources::{UrlRules, report_vary};
 use crate::site::verdict::SiteRequest;
-use crate::site::visitor::Visitor;
 use crate::state::Core;
 
 /// One URL in one cache, for one client.

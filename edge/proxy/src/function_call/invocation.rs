@@ -14,6 +14,7 @@ use meridian_edge_function::call::{
 };
 use meridian_edge_function::stream::BodyStream;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_site::plan::{FunctionUrl, PlanInput, Via};
 use meridian_edge_upstream::shield_protocol::remove_internal;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -28,12 +29,11 @@ use crate::function_call::cache_api::{CacheClient, CacheSlot};
 use crate::function_call::headers::ClientHeaders;
 use crate::function_call::subrequest::SubrequestHandler;
 use crate::function_call::subrequest_plan::{Caller, SubrequestPlan};
-use crate::functions::cache_entry::format_put_warning;
-use crate::functions::last_fetches::FetchRecord;
-use crate::functions::runtime::MAX_FETCHES;
-use crate::functions::version::FunctionVersion;
+use crate::function_runtime::cache_entry::format_put_warning;
+use crate::function_runtime::last_fetches::FetchRecord;
+use crate::function_runtime::runtime::MAX_FETCHES;
+use crate::function_runtime::version::FunctionVersion;
 use crate::site::Site;
-use crate::site::plan::{FunctionUrl, PlanInput, Via};
 use crate::site::sources::UrlRules;
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;

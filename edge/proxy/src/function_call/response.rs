@@ -20,13 +20,13 @@ use meridian_edge_semantics::validate::{
     Precondition, Validators, fails_range_condition, has_range_condition, not_modified_headers,
     precondition_at_cache,
 };
+use meridian_edge_site::identity::Requester;
 use meridian_edge_upstream::shield_protocol::{is_internal, remove_internal};
 
 use crate::downstream::body::Body;
 use crate::function_call::bodies::TakenBody;
 use crate::function_call::invocation::Invocation;
 use crate::respond::{self, gzip};
-use crate::site::identity::Requester;
 
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 

@@ -13,8 +13,8 @@ use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use url::Url;
 
 use crate::function_call::headers::{ClientHeaders, hash_parts};
-use crate::functions::cache_options::CacheOptions;
-use crate::functions::external::{is_at_origin, remove_client_headers};
+use crate::function_runtime::cache_options::CacheOptions;
+use crate::function_runtime::external::{is_at_origin, remove_client_headers};
 use crate::site::Site;
 use crate::state::Edge;
 

@@ -30,13 +30,13 @@ use meridian_edge_semantics::dictionary::{
     accepts_delta, is_readable, read_hash, read_id, read_pattern,
 };
 use meridian_edge_semantics::validate::Precondition;
+use meridian_edge_site::plan::{EffectiveRequest, Plan, PlanInput, match_rules};
+use meridian_edge_site::visitor::Visitor;
 
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::request::session::CacheLookup;
 use crate::site::Site;
-use crate::site::plan::{EffectiveRequest, Plan, PlanInput, match_rules};
 use crate::site::protection::{Protection, find_protection};
-use crate::site::visitor::Visitor;
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 

@@ -19,6 +19,7 @@ use meridian_edge_http::http1::writer::{MAX_COPY, write_header};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::Decision;
 use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_site::origin_links::restore_query;
 
 use crate::downstream::body::Body;
 use crate::downstream::disk_body::DiskSendfile;
@@ -31,7 +32,6 @@ use crate::request::session::{CacheLookup, Hit};
 use crate::respond::from_store::{self, CacheHit, hit_outcome};
 use crate::respond::negotiate::{self, Representation};
 use crate::site::Site;
-use crate::site::origin_links::restore_query;
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 

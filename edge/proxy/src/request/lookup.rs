@@ -21,6 +21,10 @@ use meridian_edge_semantics::cache_control::RequestDirectives;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::time::Now;
+use meridian_edge_site::evaluate;
+use meridian_edge_site::identity::Requester;
+use meridian_edge_site::plan::KeyInput;
+use meridian_edge_site::rules::VariableValues;
 
 use crate::downstream::client_request::{ClientRequest, Recipient};
 use crate::downstream::request_state::RequestState;
@@ -28,7 +32,7 @@ use crate::downstream::tunnel::find_upgrade_protocol;
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::refresh::start_refresh;
 use crate::fetch::sibling;
-use crate::functions::cache_sources::{STALE, SourceReport};
+use crate::function_runtime::cache_sources::{STALE, SourceReport};
 use crate::range::slices;
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{
@@ -38,11 +42,8 @@ use crate::request::upgrade::{self, IgnoreReason};
 use crate::request::{delta, hit, trial};
 use crate::respond;
 use crate::respond::from_store::{CacheHit, forward_for_missing, only_if_cached_error};
-use crate::site::identity::Requester;
-use crate::site::plan::KeyInput;
-use crate::site::rules::VariableValues;
+use crate::site::Site;
 use crate::site::sources::report_vary;
-use crate::site::{Site, evaluate};
 use crate::state::request_context::RequestContext;
 
 #[inline]

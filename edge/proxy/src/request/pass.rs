@@ -7,6 +7,7 @@ use http::{Method, Response, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_semantics::decide::Fwd;
+use meridian_edge_site::rules::RuleSet;
 
 use crate::collapse::flight::Hop;
 use crate::downstream::body::Body;
@@ -23,7 +24,6 @@ use crate::request::side_effects::{self, SendSnapshot};
 use crate::request::unchanged_request::{must_pass_unchanged, record_shareability};
 use crate::respond::control_lag_policy::FailClosed;
 use crate::site::Site;
-use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::traffic::outcome::Outcome;

@@ -4,6 +4,7 @@ use http::{HeaderName, Request, Response};
 use meridian_control_wire::outage::REHEARSAL_PATH;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::withheld_headers::remove_connection_options;
+use meridian_edge_site::plan::PlanInput;
 
 use crate::access_rules;
 use crate::access_rules::decision::find_visitor;
@@ -16,7 +17,6 @@ use crate::request::route::decline_request;
 use crate::request::session::{Phase, Session, Step};
 use crate::request::{https, markers, purge_method, trial};
 use crate::site::Site;
-use crate::site::plan::PlanInput;
 use crate::site::protection::{Protection, find_protection};
 use crate::traffic::outcome::Outcome;
 

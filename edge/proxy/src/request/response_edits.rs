@@ -9,6 +9,8 @@ use http::{HeaderName, Method, Response, header};
 use meridian_edge_access::limit::in_flight::InFlightPermits;
 use meridian_edge_base::message::header_edits::{self, AccessEffects, HeaderEdits};
 use meridian_edge_semantics::dictionary::remove_if_id_is_path;
+use meridian_edge_site::rules::RuleSet;
+use meridian_edge_site::visitor::Visitor;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::access_rules::error_pages::ErrorPages;
@@ -20,8 +22,6 @@ use crate::request::https;
 use crate::request::response_future::ResponseFuture;
 use crate::respond;
 use crate::site::Site;
-use crate::site::rules::RuleSet;
-use crate::site::visitor::Visitor;
 use crate::state::{Core, owner};
 use crate::traffic::outcome::Outcome;
 

@@ -10,6 +10,7 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::message::host;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_site::plan::Plan;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 use meridian_edge_upstream::shield_protocol::{ChildEdge, ShieldProtocol, has_front_claim};
 
@@ -18,7 +19,6 @@ use crate::downstream::problem_tracker::SITE_REJECTED;
 use crate::downstream::request_state::{Peer, RequestState};
 use crate::request::session::MissingPurges;
 use crate::respond;
-use crate::site::plan::Plan;
 use crate::site::settings::EdgeSettings;
 use crate::site::{Site, Sites};
 use crate::state::{Core, Edge};

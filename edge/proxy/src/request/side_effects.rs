@@ -21,6 +21,8 @@ use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView
 use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates, is_cacheable_as_get};
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_site::plan::Plan;
+use meridian_edge_site::rules::RuleSet;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_response::ShieldFill;
@@ -37,8 +39,6 @@ use crate::request::parent_invalidation::invalidate_at_parents;
 use crate::respond::from_store::forward_for_missing;
 use crate::respond::shield_headers::add_for_fetched;
 use crate::site::Site;
-use crate::site::plan::Plan;
-use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::state::Core;
 use crate::state::owner::find_owner;

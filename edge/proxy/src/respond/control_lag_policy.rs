@@ -15,12 +15,12 @@ use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::{Forward, Fwd};
+use meridian_edge_site::rules::RuleSet;
 
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::respond;
 use crate::site::Site;
-use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::traffic::counters::LagAction;
 

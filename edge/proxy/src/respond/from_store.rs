@@ -11,14 +11,14 @@ use meridian_edge_cache::store::key::{CacheKey, resource, scheme};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
 use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_site::origin_links::rewrite_origin_links;
+use meridian_edge_site::rules::RuleSet;
 
 use crate::collapse::shared_fetch::LookupResult;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Recipient;
 use crate::respond::{self, shield_headers};
 use crate::site::Site;
-use crate::site::origin_links::rewrite_origin_links;
-use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::traffic::counters::LagAction;

@@ -13,6 +13,8 @@ use http_body_util::{BodyExt as _, Limited};
 use meridian_control_wire::seed::SeedUrl;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_site::plan::match_rules;
+use meridian_edge_site::visitor::Visitor;
 use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use tokio::time::timeout;
 
@@ -21,9 +23,7 @@ use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
 use crate::seeding::prefetch::{Prefetcher, resolve_seed_url};
 use crate::site::Site;
-use crate::site::plan::match_rules;
 use crate::site::protection::{Protection, find_protection};
-use crate::site::visitor::Visitor;
 use crate::state::Core;
 use crate::trials::shadow::is_private;
 

@@ -16,9 +16,9 @@ use meridian_edge_semantics::fallback::{
 };
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::time::Now;
+use meridian_edge_site::rules::RuleSet;
 
 use crate::site::Site;
-use crate::site::rules::RuleSet;
 
 /// A cached response that may be served in place of a failure.
 #[derive(Debug)]

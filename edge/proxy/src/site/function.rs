@@ -10,13 +10,13 @@ use meridian_config::units::{CodeName, Ratio, Region};
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 use meridian_edge_function::call::LogLevel;
 use meridian_edge_semantics::time::Now;
+use meridian_edge_site::rules::{RuleInput, When};
 use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::functions::activity::{FunctionActivity, mask_secrets};
-use crate::functions::code_store::{CodeStore, WatchedFile};
-use crate::functions::version::FunctionVersion;
-use crate::site::rules::{RuleInput, When};
+use crate::function_runtime::activity::{FunctionActivity, mask_secrets};
+use crate::function_runtime::code_store::{CodeStore, WatchedFile};
+use crate::function_runtime::version::FunctionVersion;
 
 /// Warnings are truncated, because they quote names that a script chooses.
 const MAX_WARNING_LEN: usize = 512;
@@ -220,7 +220,7 @@ fn canary_position(site: &str, client: IpAddr) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::functions::version::SourceCode;
+    use crate::function_runtime::version::SourceCode;
 
     const CODES: [&str; 3] = ["export default 0", "export default 1", "export default 2"];
 

@@ -2,15 +2,15 @@
 
 use http::{HeaderMap, Method, Uri};
 use meridian_edge_base::message::destination::Destination;
+use meridian_edge_site::access_rules::AccessRules;
+use meridian_edge_site::evaluate::{has_files, rule_input};
+use meridian_edge_site::plan::match_rules;
+use meridian_edge_site::resolved::{Alias, Resolved};
+use meridian_edge_site::rules::RuleSet;
+use meridian_edge_site::visitor::Visitor;
 
 use crate::site::Site;
-use crate::site::access_rules::AccessRules;
-use crate::site::evaluate::{has_files, rule_input};
 use crate::site::function::SiteFunction;
-use crate::site::plan::match_rules;
-use crate::site::resolved::{Alias, Resolved};
-use crate::site::rules::RuleSet;
-use crate::site::visitor::Visitor;
 
 /// Which requests for a URL are restricted to some clients. Rate limits do not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

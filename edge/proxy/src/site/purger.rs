@@ -32,19 +32,21 @@ use meridian_edge_cache::purge::epochs::Epochs;
 use meridian_edge_cache::purge::journal::PurgeJournal;
 use meridian_edge_cache::purge::selector::{PurgeStrength, Resource, Selector, fold_prefix};
 use meridian_edge_cache::store::key;
+use meridian_edge_site::evaluate;
+use meridian_edge_site::plan::match_rules_by_url;
+use meridian_edge_site::purge_keys::list_purge_keys;
+use meridian_edge_site::resolved::find_index;
+use meridian_edge_site::rules::RuleSet;
+use meridian_edge_site::signatures::without_signature;
+use meridian_edge_site::try_files;
+use meridian_edge_site::try_suffixes::{list_purged_paths, shorten_prefix};
 use meridian_edge_upstream::s3::object_path::fold_path;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tracing::warn;
 
-use crate::site::plan::match_rules_by_url;
-use crate::site::purge_keys::list_purge_keys;
 use crate::site::purged_hosts::PurgedHosts;
-use crate::site::resolved::find_index;
-use crate::site::rules::RuleSet;
-use crate::site::signatures::without_signature;
-use crate::site::try_suffixes::{list_purged_paths, shorten_prefix};
-use crate::site::{Site, Sites, evaluate, try_files};
+use crate::site::{Site, Sites};
 
 /// A purge, by the way it has reached this edge.
 #[derive(Debug, Clone, Copy)]
@@ -476,49 +478,19 @@ mod tests {
     use meridian_edge_cache::purge::epochs::EpochLimits;
     use meridian_edge_cache::purge::selector_table::NewestEpochs;
     use meridian_edge_cache::store::key::{KeyParts, write_key};
+    use meridian_edge_site::compiled::CompiledSite;
 
     use super::*;
-    use crate::site::languages::SiteLanguages;
-    use crate::site::resilience::SiteResilience;
-    use crate::site::rules::SiteRules;
-    use crate::site::{RangeRules, build_policy};
 
     fn site(text: &str) -> Arc<Site> {
         let config: SiteConfig = toml::from_str(text).unwrap();
         let site = Site {
-            name: config.name.to_string(),
-            config: Box::new(config.clone()),
-            fingerprint: Box::default(),
-            policy: build_policy(&config),
-            https: config.https,
-            hsts: None,
+            compiled: CompiledSite::without_origins(&config),
             stage: None,
             retired: std::sync::OnceLock::new(),
             client_roots: None,
-            preserve_host: config.preserves_host(),
-            default_host: None,
-            routes: Default::default(),
-            upgrade: Vec::new(),
-            forwards_interims: false,
-            auth: crate::site::forward_auth::SiteAuth::default(),
-            access_control_rules: RuleSet::NONE,
-            tag_headers: Box::default(),
-            expose_surrogate_headers: false,
-            query: config.query.clone(),
-            languages: SiteLanguages::default(),
-            ranges: RangeRules::from_config(&config, u64::MAX),
-            compression: None,
-            rules: SiteRules::new(&config.rule, &[], str::to_owned),
-            access_rules: Box::default(),
-            security_headers: Box::default(),
             function: None,
             external: Box::default(),
-            control: None,
-            shows_cache_status: true,
-            shows_key: false,
-            shielded: false,
-            origins: Vec::new(),
-            resilience: SiteResilience::from_config(&config),
             counters: Arc::default(),
             traffic: Arc::default(),
         };

@@ -14,18 +14,18 @@ use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::{Source, varies_by_edge};
+use meridian_edge_site::compiled::CompiledSite;
+use meridian_edge_site::evaluate::rule_input;
+use meridian_edge_site::resolved::Resolved;
+use meridian_edge_site::rules::{RuleInput, RuleSet};
+use meridian_edge_site::visitor::Visitor;
 
-use crate::functions::cache_sources::{CacheSources, PERSONAL, STALE, SourceReport};
-use crate::site::Site;
-use crate::site::evaluate::rule_input;
-use crate::site::resolved::Resolved;
-use crate::site::rules::{RuleInput, RuleSet};
+use crate::function_runtime::cache_sources::{CacheSources, PERSONAL, STALE, SourceReport};
 use crate::site::verdict::SiteRequest;
-use crate::site::visitor::Visitor;
 
 /// The rules for a URL, including those that match only other clients.
 pub(crate) struct UrlRules<'a> {
-    pub(crate) site: &'a Site,
+    pub(crate) site: &'a CompiledSite,
     /// The rules that match this client.
     pub(crate) matched: RuleSet,
     pub(crate) method: &'a Method,
@@ -92,7 +92,7 @@ fn may_refuse(layers: &Layers) -> bool {
 /// Records the `Vary` of the response to a request with these rules and `headers`.
 pub(crate) fn report_vary(
     sources: &CacheSources,
-    site: &Site,
+    site: &CompiledSite,
     matched: RuleSet,
     headers: &HeaderMap,
     vary: &Vary,

@@ -11,17 +11,18 @@ use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::verdict::{self, Request, Source, Storable, Verdict};
+use meridian_edge_site::compiled::CompiledSite;
+use meridian_edge_site::identity::Requester;
+use meridian_edge_site::rules::{ResponseEffects, RuleSet};
 
-use crate::functions::cache_entry::build_entry_policy;
-use crate::functions::cache_options::CacheOptions;
+use crate::function_runtime::cache_entry::build_entry_policy;
+use crate::function_runtime::cache_options::CacheOptions;
 use crate::site::Site;
-use crate::site::identity::Requester;
-use crate::site::rules::{ResponseEffects, RuleSet};
 
 /// The request and site against which a response's cacheability is decided.
 #[derive(Clone, Copy)]
 pub(crate) struct SiteRequest<'a> {
-    pub(crate) site: &'a Site,
+    pub(crate) site: &'a CompiledSite,
     pub(crate) matched: RuleSet,
     /// The request headers after the site's rules were applied.
     pub(crate) headers: &'a HeaderMap,
@@ -116,7 +117,7 @@ impl RecordSite for Site {
 
 /// The head that the site would cache for a GET with these `headers`. For reports, which cache nothing.
 pub fn predict_head(
-    site: &Site,
+    site: &CompiledSite,
     matched: RuleSet,
     headers: &HeaderMap,
     response: &ResponseView<'_>,

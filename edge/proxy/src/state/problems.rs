@@ -16,8 +16,8 @@ use meridian_edge_upstream::resilience::breaker::{BreakerPhase, ForcedState};
 
 use crate::downstream::error_window::ErrorCounts;
 use crate::downstream::problem_tracker::{ProblemHistory, SiteWindows};
-use crate::functions::activity::FunctionOutcome;
-use crate::functions::version::short_name;
+use crate::function_runtime::activity::FunctionOutcome;
+use crate::function_runtime::version::short_name;
 use crate::site::Site;
 use crate::site::function::SiteFunction;
 use crate::state::Edge;

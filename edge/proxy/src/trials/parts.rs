@@ -4,8 +4,7 @@ use http::HeaderMap;
 use meridian_config::edge::RangeFill;
 use meridian_edge_semantics::partial::{ContentRange, PartContent, PartLimits, Parts};
 use meridian_edge_semantics::ranges::{ByteRange, requested_ranges};
-
-use crate::site::RangeRules;
+use meridian_edge_site::compiled::RangeRules;
 
 const LIMITS: PartLimits = PartLimits { parts: 32, bytes: u64::MAX };
 

@@ -14,10 +14,9 @@ use meridian_edge_semantics::exchange::ResponseView;
 use meridian_edge_semantics::partial::ContentRange;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
+use meridian_edge_site::visitor::Visitor;
 use meridian_edge_upstream::body::UpstreamBody;
 use parking_lot::Mutex;
-
-use crate::site::visitor::Visitor;
 
 /// Max memory for requests that are queued for a trial. Further ones are counted as skipped.
 const MAX_QUEUED_BYTES: usize = 16 << 20;

@@ -10,8 +10,8 @@ use meridian_edge_cache::store::key::resource;
 use meridian_edge_cache::store::{CacheObject, MAX_LAST_RESORT_SIZE};
 use meridian_edge_proxy::function_call::decode::decode_bytes;
 use meridian_edge_proxy::site::Site;
-use meridian_edge_proxy::site::origin_links::is_origin_host;
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_site::origin_links::is_origin_host;
 use url::{Position, Url};
 
 const MAX_ASSETS: usize = 200;

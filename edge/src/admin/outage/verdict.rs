@@ -20,8 +20,7 @@ use meridian_edge_proxy::site::fallback::{
     Fallback, find_current_stale_limit, find_last_resort_time, follows_last_resort_rules,
     remove_cookies, select_fallback,
 };
-use meridian_edge_proxy::site::identity::Requester;
-use meridian_edge_proxy::site::{Site, Sites, evaluate};
+use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::negotiation::NEGOTIATION_HEADERS;
 use meridian_edge_proxy::traffic::targets::is_html_page;
@@ -30,6 +29,8 @@ use meridian_edge_semantics::decide::{Decision, Lookup};
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::last_resort::{is_last_resort_status, is_redirect};
 use meridian_edge_semantics::time::Now;
+use meridian_edge_site::evaluate;
+use meridian_edge_site::identity::Requester;
 
 use crate::admin::outage::assets::resolve_location;
 use crate::admin::outage::tiers::{add_tiers, find_failure_cause};

@@ -26,8 +26,8 @@ use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_purge::{find_host, read_hosts};
 use meridian_edge_proxy::downstream::problem_tracker::SITE_REJECTED;
 use meridian_edge_proxy::site::Sites;
-use meridian_edge_proxy::site::fingerprint::{Depth, EdgeOrigins, Outdated, compare_sites};
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_site::fingerprint::{Depth, EdgeOrigins, Outdated, compare_sites};
 use serde_json::Value;
 use tracing::info;
 

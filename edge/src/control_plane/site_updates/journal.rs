@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_edge_proxy::site::Site;
-use meridian_edge_proxy::site::fingerprint::{Outdated, SiteDigest};
-use meridian_edge_proxy::site::rules::labels::OldKeys;
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_site::fingerprint::{Outdated, SiteDigest};
+use meridian_edge_site::rules::labels::OldKeys;
 use tracing::info;
 
 use crate::control_plane::site_updates::old_journal;

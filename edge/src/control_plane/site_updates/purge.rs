@@ -2,8 +2,8 @@
 
 use meridian_control_wire::site_change::DroppedPaths;
 use meridian_edge_cache::purge::selector::{PurgeStrength, Selector, fold_prefix};
-use meridian_edge_proxy::site::fingerprint::ALL_PATHS;
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_site::fingerprint::ALL_PATHS;
 
 pub(super) fn purge_paths(edge: &Edge, dropped: &DroppedPaths) {
     let DroppedPaths { site, prefixes, .. } = dropped;

@@ -9,6 +9,9 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_kinds::{HeaderKinds, SURROGATE_SOURCE};
 use meridian_edge_semantics::identity::is_credential_header;
 use meridian_edge_semantics::targeted::SURROGATE_CONTROL;
+use meridian_edge_site::plan::{PlanInput, Via};
+use meridian_edge_site::try_files::list_tags;
+use meridian_edge_site::try_suffixes::SURROGATE_FILES;
 use meridian_edge_upstream::server::Upstream;
 
 use crate::fetch::attempts::{Attempts, UpstreamResponse};
@@ -19,8 +22,6 @@ use crate::fetch::source_rank::{
 use crate::fetch::storing::list_surrogate_headers;
 use crate::fetch::upstream_order::{UpstreamOrder, is_read, select_fallback_origin};
 use crate::site::Site;
-use crate::site::plan::{PlanInput, Via};
-use crate::site::try_files::{SURROGATE_FILES, list_tags};
 use crate::state::request_context::RequestContext;
 
 impl Attempts<'_> {

@@ -9,6 +9,8 @@ use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::store::key::strip_unkeyed;
+use meridian_edge_site::evaluate;
+use meridian_edge_site::plan::match_rules;
 use meridian_edge_upstream::request::OriginRequest;
 use meridian_edge_upstream::s3::filter_request_headers;
 use meridian_edge_upstream::server::Upstream;
@@ -17,8 +19,6 @@ use crate::fetch::attempts::Attempts;
 use crate::fetch::origin_path::OriginPath;
 use crate::fetch::request_head::{ProxyIdentity, Purpose, build_request_head};
 use crate::fetch::upstream_order::{UpstreamOrder, is_read, pin_key};
-use crate::site::evaluate;
-use crate::site::plan::match_rules;
 
 impl<'a> Attempts<'a> {
     pub(super) fn build_request(

@@ -31,6 +31,7 @@ use meridian_edge_semantics::ranges::ByteRange;
 use meridian_edge_semantics::reusable::may_serve_fresh;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_site::rules::RuleSet;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::hop_request::{HopKind, HopRequest};
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
@@ -43,7 +44,6 @@ use crate::fetch::sibling::copy::{BodyLayout, COPY, CopyHead};
 use crate::fetch::sibling::message::{CopyRequest, Message, MoveResult, send_message};
 use crate::fetch::storing::{build_entry, prepare_head, strip_slice_head};
 use crate::site::Site;
-use crate::site::rules::RuleSet;
 use crate::state::Core;
 
 /// Max time for one response.

@@ -6,8 +6,8 @@ use meridian_config::reload::diff_config;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_tls::redacted_sites::restore;
 use meridian_control_wire::site_change::SitePreview;
-use meridian_edge_proxy::site::fingerprint::{Depth, Outdated};
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_site::fingerprint::{Depth, Outdated};
 use serde_json::Value;
 
 use crate::control_plane::site_updates::draft::Draft;

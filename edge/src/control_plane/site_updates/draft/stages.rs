@@ -13,8 +13,8 @@ use meridian_config::edge::Site as SiteConfig;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::rollout::{RolloutState, StoredRollout};
 use meridian_edge_proxy::downstream::problem_tracker::SITE_REJECTED;
-use meridian_edge_proxy::site::fingerprint::Depth;
 use meridian_edge_proxy::site::stage::RolloutStage;
+use meridian_edge_site::fingerprint::Depth;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! What a change of a site does to the cache of an edge, after a restart, and to hops.
 
 use meridian_config::edge::Upstream;
-use meridian_edge_proxy::site::fingerprint::{Fingerprint, SiteDigest};
+use meridian_edge_site::fingerprint::{Fingerprint, SiteDigest};
 
 use crate::control_plane::site_updates::tests::site;
 
