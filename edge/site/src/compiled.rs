@@ -170,10 +170,12 @@ impl CompiledSite {
         let access_rules = build_access_rules(site, previous);
         let mut rules = SiteRules::new(&site.rule, &site.ordered_origins(), normalize);
         rules.old_keys = previous.map(|old| old.rules.old_keys.clone()).unwrap_or_default();
+        let routes = build_routes(site, &origins);
+        let fingerprint = Fingerprint::new(site, edge_origins).with_aliases(routes.aliases.clone());
         Self {
             name: site.name.to_string(),
             config: Box::new(site.clone()),
-            fingerprint: Box::new(Fingerprint::new(site, edge_origins)),
+            fingerprint: Box::new(fingerprint),
             policy: build_policy(site),
             https: site.https,
             hsts: build_hsts(site),
@@ -196,7 +198,7 @@ impl CompiledSite {
             shows_key: site.cache_status_key,
             shielded: site.shielded,
             auth: SiteAuth::new(site, &origins),
-            routes: build_routes(site, &origins),
+            routes,
             origins,
             resilience: SiteResilience::from_config(site),
         }

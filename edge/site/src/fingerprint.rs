@@ -7,11 +7,12 @@
 //! - Only a change that purges can make a parent of this release decline a child.
 //! - Hashes leave the edge only keyed with the node secret, because `request_set` has secrets.
 
+pub(crate) mod aliases;
 mod change;
 mod classes;
 mod digest;
 mod encoder;
-mod paths;
+pub(crate) mod paths;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +21,7 @@ use arc_swap::ArcSwapOption;
 use http::HeaderValue;
 use meridian_config::edge::Site as SiteConfig;
 
+use crate::fingerprint::aliases::PathAliases;
 use crate::fingerprint::change::ClassifiedSite;
 use crate::fingerprint::classes::{Classifier, Scope};
 
@@ -32,7 +34,8 @@ pub use self::paths::ALL_PATHS;
 /// that, so they decline: they may have cached a response for a login without a stated TTL.
 const FOR_CACHE: &str = "2:";
 
-/// Like [`Fingerprint::find_outdated`], for sites that are not built.
+/// Like [`Fingerprint::find_outdated`], for sites that are not built. It lacks what routes read,
+/// which depends on the addresses of origins.
 pub fn compare_sites(
     old: &SiteConfig,
     new: &SiteConfig,
@@ -71,6 +74,16 @@ impl Fingerprint {
             shared: classify(Scope::Cluster).digest,
             ..Self::default()
         }
+    }
+
+    pub(crate) fn with_aliases(mut self, aliases: PathAliases) -> Self {
+        self.local.digest.aliases = aliases;
+        self
+    }
+
+    /// Completes the result of [`compare_sites`] for a change to this version.
+    pub fn add_routes(&self, outdated: &mut Outdated) {
+        self.local.digest.aliases.add_readers(&mut outdated.prefixes);
     }
 
     pub const fn local(&self) -> &SiteDigest {

@@ -4,13 +4,18 @@ use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{self, Path};
 
+use meridian_config::edge::Site as SiteConfig;
 use meridian_edge_access::aliases::list_roots;
 use meridian_edge_access::interpretations::decode_lowercase;
 use meridian_edge_access::rewrite::Rewrite;
 use meridian_edge_access::target::PrefixMap;
 use meridian_edge_base::message::destination::normalize_path;
+use meridian_edge_cache::store::key::normalize_prefix;
 use meridian_edge_upstream::server::Upstream;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+
+use crate::fingerprint::aliases::{PathAliases, intersect_prefixes};
+use crate::fingerprint::paths::{ALL_PATHS, list_prefixes};
 
 /// What the name of a directory may have, but not the path of a URL.
 const NAME_ESCAPES: &AsciiSet =
@@ -81,6 +86,30 @@ impl<'a> Mount<'a> {
             }
         }
         overlaps.into_iter().collect()
+    }
+
+    /// Adds the same overlaps by prefix, for changes of the site.
+    pub(crate) fn add_aliases(&self, site: &SiteConfig, all: &[Self], aliases: &mut PathAliases) {
+        if self.origin.has_only_files() {
+            return; // they are the same for all clients
+        }
+        let list_paths = |rule: Option<usize>| match rule.and_then(|index| site.rule.get(index)) {
+            Some(rule) => list_prefixes(&rule.when),
+            None => [ALL_PATHS.to_owned()].into(),
+        };
+        let own_paths = list_paths(self.rule);
+        for Overlap { root, prefixes, rule, .. } in self.list_overlaps(all) {
+            let start = format!("{root}{}", self.start);
+            let rest = start.strip_prefix(&prefixes.origin).unwrap_or_default();
+            let read = normalize_prefix(&format!("{}{rest}", prefixes.client));
+            // Without a route, only the paths below the other origin's root lead there.
+            let entry = normalize_prefix(if self.is_route { ALL_PATHS } else { &prefixes.origin });
+            for page in list_paths(rule).iter().filter_map(|path| intersect_prefixes(path, &read)) {
+                for reader in own_paths.iter().filter_map(|path| intersect_prefixes(path, &entry)) {
+                    aliases.insert(reader, page);
+                }
+            }
+        }
     }
 
     fn add_overlaps(&self, other: &Self, overlaps: &mut BTreeSet<Overlap>) {

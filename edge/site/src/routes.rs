@@ -10,6 +10,7 @@ use meridian_edge_access::target::{RequestUrl, split_query};
 use meridian_edge_base::message::destination::normalize_path;
 use meridian_edge_upstream::server::Upstream;
 
+use crate::fingerprint::aliases::PathAliases;
 use crate::overlaps::{Mount, Overlap};
 
 /// The route of one rule.
@@ -28,6 +29,7 @@ pub struct Routes {
     /// The overlaps of requests without a route, by the name of their origin, if it has any.
     direct: Box<[(String, Box<[Overlap]>)]>,
     has_overlaps: bool,
+    pub(crate) aliases: PathAliases,
 }
 
 impl Routes {
@@ -50,7 +52,7 @@ impl Routes {
 }
 
 /// `origins` are those of [`SiteConfig::ordered_origins`]. Blocks if one is a directory.
-pub fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Routes {
+pub(crate) fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Routes {
     let names = site.ordered_origins();
     let find = |name| origins.get(names.iter().position(|candidate| *candidate == name)?);
     let general = site.primary_origins().chain(&site.backup_origins).chain(&site.fallback_origin);
@@ -74,7 +76,11 @@ pub fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Routes {
     let direct: Box<[_]> = direct.filter(|(_, overlaps)| !overlaps.is_empty()).collect();
     let has_overlaps =
         !direct.is_empty() || by_rule.iter().flatten().any(|route| !route.overlaps.is_empty());
-    Routes { by_rule, direct, has_overlaps }
+    let mut aliases = PathAliases::default();
+    for mount in mounts.iter().filter(|_| has_overlaps) {
+        mount.add_aliases(site, &mounts, &mut aliases);
+    }
+    Routes { by_rule, direct, has_overlaps, aliases }
 }
 
 fn compile_route(rule: &SiteRule) -> Option<Rewrite> {

@@ -236,6 +236,49 @@ async fn site_put_does_what_its_dry_run_says() {
 }
 
 #[tokio::test]
+async fn a_rule_for_a_page_drops_what_routes_and_rewrites_to_it_have_cached() {
+    let origin = ScriptedOrigin::start().await;
+    for path in ["/me/page", "/public/page"] {
+        origin.script_fn(path, |seen| {
+            let cookie = seen.header("cookie").unwrap_or("none").to_owned();
+            ok(cookie).header("cache-control", "public, max-age=3600")
+        });
+    }
+    let cluster = Cluster::start(&SMALL).await;
+    let file = cluster.home().join("site.toml");
+    let put = ["site", "put", "default", file.to_str().unwrap()];
+    let server = format!("origin = '{}'", origin.url());
+    let rows = [
+        ("route", format!("{server}\nrewrite = '/me/$1'"), "none"),
+        ("rewrite", "rewrite = '/me/$1'".to_owned(), "none"),
+        ("both", "rewrite = '/route/$1'".to_owned(), "none"),
+        ("unrelated", format!("{server}\nrewrite = '/public/$1'"), "sid=anna"),
+    ];
+    let mut site = format!("{server}\n");
+    for (name, setting, _) in &rows {
+        site += &format!("[[rule]]\nwhen.path = ['/{name}/*']\n{setting}\n");
+    }
+    save(&file, &site);
+    cluster.run_ok(&put).await;
+    let url = |name: &str| format!("{}/{name}/page", cluster.edge("fra").url);
+    for (name, ..) in &rows {
+        Client::get_with(&url(name), &[("cookie", "sid=anna")]).await;
+        assert_eq!(Client::get(&url(name)).await.text(), "sid=anna", "{name}");
+    }
+
+    save(&file, &format!("{site}[[rule]]\nwhen.path = ['/me/*']\nrequest_remove = ['Cookie']\n"));
+    let planned = cluster.run_ok(&[&put[..], &["--dry-run"]].concat()).await;
+    let done = cluster.run_ok(&put).await;
+    for (name, _, want) in rows {
+        assert_eq!(Client::get(&url(name)).await.text(), want, "{name}");
+    }
+    assert_eq!(
+        planned.split_once("would drop ").unwrap().1,
+        done.split_once("dropped ").unwrap().1
+    );
+}
+
+#[tokio::test]
 async fn the_first_put_over_the_site_of_up_keeps_every_page() {
     for (is_url, hosts) in [(true, ""), (false, ""), (false, "hosts = ['a.example']\n")] {
         let origin = start_origin().await;

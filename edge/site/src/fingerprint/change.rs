@@ -14,7 +14,7 @@ const MAX_PREFIXES: usize = 256;
 /// The cached responses that another version of their site must not use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outdated {
-    prefixes: BTreeSet<String>,
+    pub(super) prefixes: BTreeSet<String>,
     keys: BTreeSet<String>,
 }
 

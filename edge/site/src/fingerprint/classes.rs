@@ -11,7 +11,7 @@
 //! | none | nothing that is cached | applies from the next request |
 //!
 //! The keys of a rule purge only the paths that it can match, and those that have them as
-//! candidates of `try_files`.
+//! candidates of `try_files` or read them through a route.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -177,6 +177,7 @@ impl Classifier<'_> {
             members: members.keys().copied().collect(),
             origins,
             rule_ttls: rule_ttls.keys().cloned().collect(),
+            aliases: Default::default(),
         };
         ClassifiedSite { digest, keys, members, rules, rule_ttls }
     }

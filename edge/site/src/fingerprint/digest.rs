@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use http::HeaderValue;
 
+use crate::fingerprint::aliases::PathAliases;
 use crate::fingerprint::encoder::{Encoder, hash_with_key};
 use crate::fingerprint::paths::{ALL_PATHS, PathHashes, find_hash};
 
@@ -22,6 +23,7 @@ pub struct SiteDigest {
     pub(super) origins: BTreeMap<u64, OriginDigest>,
     /// These may be added, but removing one purges its prefix: it may have shared a login's page.
     pub(super) rule_ttls: BTreeSet<RuleTtl>,
+    pub(super) aliases: PathAliases,
 }
 
 /// Where a rule states a TTL.
@@ -52,7 +54,9 @@ impl SiteDigest {
             |path: &&String| find_hash(&self.paths, path) != find_hash(&new.paths, path);
         let changed = self.paths.keys().chain(new.paths.keys()).filter(has_changed);
         let lost = self.rule_ttls.difference(&new.rule_ttls).map(|ttl| &ttl.prefix);
-        changed.chain(lost).cloned().collect()
+        let mut prefixes = changed.chain(lost).cloned().collect();
+        new.aliases.add_readers(&mut prefixes);
+        prefixes
     }
 
     pub fn is_compatible(&self, new: &Self) -> bool {
@@ -129,6 +133,7 @@ impl SiteDigest {
             paths: PathHashes::new(),
             members: BTreeSet::new(),
             rule_ttls: BTreeSet::new(),
+            aliases: PathAliases::default(),
             origins: origins.collect(),
         }
     }

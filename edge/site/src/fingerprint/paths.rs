@@ -39,7 +39,7 @@ pub(super) struct RuleDigest {
 }
 
 /// Each path that `when` matches starts with one of these.
-pub(super) fn list_prefixes(when: &When) -> BTreeSet<String> {
+pub(crate) fn list_prefixes(when: &When) -> BTreeSet<String> {
     let globs = when.path.iter().map(|pattern| normalize_path(pattern.as_str()));
     let regexes = when.path_regex.iter().map(|regex| regex.literal_prefix().into());
     let is_variable = |ch: char| ch == '*' || when.ignore_case && ch.is_ascii_alphabetic();

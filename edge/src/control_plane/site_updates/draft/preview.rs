@@ -10,6 +10,7 @@ use meridian_edge_proxy::state::Edge;
 use meridian_edge_site::fingerprint::{Depth, Outdated};
 use serde_json::Value;
 
+use crate::control_plane::site_builder::build_proposed_site;
 use crate::control_plane::site_updates::draft::Draft;
 use crate::control_plane::site_updates::{SITE_PREFIX, SiteRegistry, SiteUpdateError};
 
@@ -44,6 +45,11 @@ impl Draft<'_> {
         if self.live.by_name(name).is_some() && self.edge.purger.hosts.is_outdated(&site, self.live)
         {
             outdated.merge(Outdated::for_moved_host());
+        }
+        if site.rule.iter().any(|rule| rule.origin.is_some())
+            && let Ok(built) = build_proposed_site(self.edge, self.file.clone(), name, &value)
+        {
+            built.fingerprint.add_routes(&mut outdated);
         }
         let dropped = outdated.into_paths(name);
         Ok(SitePreview { changed: self.list_changed_keys(name, site), dropped })
