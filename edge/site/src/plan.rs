@@ -36,6 +36,9 @@
 //! A response can narrow this further, as with `private`, `Vary`, or no TTL for a client with
 //! credentials: see [`meridian_edge_semantics::verdict`] and [`meridian_edge_semantics::audience`].
 
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
 use http::header::COOKIE;
