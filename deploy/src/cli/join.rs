@@ -138,7 +138,8 @@ Examples:
   meridian node list
   meridian node drain fra-1
   meridian node undrain fra-1
-  meridian node remove control-2")]
+  meridian node remove control-2
+  meridian node wait-to-stop a:8082 --all a:8082,b:8082,c:8082")]
 pub(crate) struct NodesArgs {
     #[command(subcommand)]
     pub(crate) command: NodeCommand,
