@@ -26,7 +26,7 @@ use tokio::time::{timeout, timeout_at};
 use crate::downstream::client_request::Recipient;
 use crate::respond::{self, negotiate};
 use crate::site::Site;
-use crate::state::Core;
+use crate::state::{Core, Edge};
 
 /// How long a request waits for the disk: about as long as for its origin, within these limits. A busy disk
 /// takes some milliseconds.
@@ -51,6 +51,13 @@ pub(crate) fn find_disk<'c>(core: &'c Core, site: &Site, key: &str) -> Option<&'
     let disk = core.edge.disk.as_ref()?;
     let may_help = site.may_use_disk() && disk.may_contain(key);
     (may_help && !core.edge.store.contains(key)).then_some(disk)
+}
+
+/// Waits while `key` has left a full memory cache, but cannot be read from disk yet.
+pub(crate) async fn wait_for_write(edge: &Edge, key: &str) {
+    if let Some(disk) = &edge.disk {
+        disk.wait_for_writer(|| edge.store.contains(key) || !disk.is_writing(key)).await;
+    }
 }
 
 /// The result of a disk lookup.
@@ -158,6 +165,7 @@ pub(crate) async fn read_after_failure(
     key: &CacheKey,
     since: Instant,
 ) {
+    wait_for_write(&core.edge, key.as_str()).await;
     if find_disk(core, site, key.as_str()).is_none() {
         return;
     }

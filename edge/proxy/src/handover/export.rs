@@ -9,6 +9,7 @@ use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 
 use crate::downstream::body::Body;
 use crate::downstream::disk_body::full_disk_body;
+use crate::fetch::disk_read::wait_for_write;
 use crate::fetch::sibling::copy::{COPY, CopyHead};
 use crate::fetch::sibling::message::CopyRequest;
 use crate::site::Site;
@@ -25,6 +26,7 @@ pub fn may_move(stored: &CacheObject) -> bool {
 
 /// The variants in memory or on disk, with purges applied. They do not enter memory.
 pub(super) async fn load_variants(edge: &Edge, site: &Site, key: &CacheKey) -> Vec<CacheObject> {
+    wait_for_write(edge, key.as_str()).await;
     let is_in_memory = edge.store.contains(key.as_str());
     let disk = edge
         .disk

@@ -13,7 +13,7 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{is_subkey, resource};
 use meridian_edge_upstream::siblings::{Role, Sibling, SiblingView};
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::fetch::sibling::message::{Message, MoveResult, OfferedKey, Report, call_edge};
 use crate::handover::export::may_move;
@@ -22,6 +22,8 @@ use crate::state::{Core, Edge};
 const MAX_BATCH: usize = 256;
 /// A batch may have large files. A sibling that hangs leaves the list long before.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(600);
+/// The write queue of a busy edge may never be empty.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
 const LOADING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct Recipient<'a> {
@@ -88,6 +90,8 @@ pub(super) async fn offer_cache(
     while disk.is_loading() {
         sleep(LOADING_POLL_INTERVAL).await;
     }
+    // Responses that have just left memory are in neither list until they are written.
+    drop(timeout(WRITER_TIMEOUT, disk.wait_for_writer(|| disk.queued_bytes() == 0)).await);
     for shard in 0..=u8::MAX {
         let disk = Arc::clone(disk);
         let listing = sys::blocking(move || disk.list_keys(shard));
