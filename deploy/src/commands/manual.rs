@@ -76,7 +76,7 @@ fn look_up(manual: Manual, query: &str) -> Result<Help, CommandError> {
     let name = words.join("-");
     let (topic, anchor) = name.split_once('#').unwrap_or((&name, ""));
     if let Some(page) = manual.find_page(topic) {
-        return select_section(manual.find_section_page(page, anchor), anchor);
+        return Ok(select_section(manual.find_section_page(page, anchor), anchor));
     }
     let all_keys = manual.find_page(REFERENCE).map(parse_keys).unwrap_or_default();
     let keys = find_keys(&all_keys, &words.join("_"));
@@ -112,18 +112,11 @@ fn find_command(words: &[&str]) -> Option<Help> {
 }
 
 /// An entire page or, with an anchor, one section and its subsections.
-fn select_section(page: &Page, anchor: &str) -> Result<Help, CommandError> {
-    let topic = page.topic();
-    let text = if anchor.is_empty() { Some(page.text) } else { page.find_section(anchor) };
-    let text = text.ok_or_else(|| {
-        let sections = page.split_sections().into_iter().filter(|section| section.level == 2);
-        let listing: String =
-            sections.map(|item| format!("\n  meridian help {topic}#{}", item.anchor)).collect();
-        CommandError::Usage(format!(
-            "{topic} has no section {anchor:?}; its sections are:{listing}"
-        ))
-    })?;
-    Ok(Help::Page { topic, title: page.title(), markdown: strip_comments(text) })
+fn select_section(page: &Page, anchor: &str) -> Help {
+    // A section may have been renamed since a message or script named it.
+    let section = if anchor.is_empty() { None } else { page.find_section(anchor) };
+    let markdown = strip_comments(section.unwrap_or(page.text));
+    Help::Page { topic: page.topic(), title: page.title(), markdown }
 }
 
 /// The commands, topics and keys that are spelled most like `query`.
@@ -167,7 +160,7 @@ fn render_topics(topics: &[Topic], terminal: &Terminal) -> String {
             text += &format!("{directory}/\n");
         }
         for Topic { topic, title } in group {
-            text += &format!("  {:<18}{title}\n", terminal.shorten_topic(topic));
+            text += &format!("  {:<19} {title}\n", terminal.shorten_topic(topic));
         }
     }
     text

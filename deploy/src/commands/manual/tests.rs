@@ -170,8 +170,7 @@ fn an_anchor_selects_a_section_with_its_subsections() {
     let text = render(SAMPLE, "caching#ignore-tracking-parameters", 80);
     assert!(text.starts_with("Ignore") && text.contains("Details"), "{text}");
     assert!(!text.contains("Limits"), "{text}");
-    let error = look_up(SAMPLE, "caching#other").unwrap_err().to_string();
-    assert!(error.contains("meridian help guides/caching#limits"), "{error}");
+    assert_eq!(render(SAMPLE, "caching#renamed", 80), render(SAMPLE, "caching", 80));
 }
 
 #[test]
