@@ -23,9 +23,9 @@ pub struct ForwardAuth {
     /// Example: `"http://127.0.0.1:9091/api/authz/forward-auth"`
     pub url: Option<AuthUrl>,
     /// The one header from which the service reads the request's URL. A long URL then takes a third
-    /// of the space.
-    /// Default: the one that Authelia reads if the path of `url` ends in `/api/authz/forward-auth` or
-    /// `/api/authz/auth-request`, otherwise all three.
+    /// of the space. Authelia is recognised by a `url` that ends in `/api/authz/forward-auth` or
+    /// `/api/authz/auth-request`.
+    /// Default: the one that Authelia reads, or all three for another service.
     /// Example: `"X-Forwarded-Uri"`
     pub url_header: Option<UrlHeader>,
     /// Identity headers, which are copied from the service's response to the request. Those of
