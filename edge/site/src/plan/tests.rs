@@ -1,18 +1,26 @@
 //! The bytes of keys, and what each way to another URL inherits.
 
 use http::HeaderValue;
+use meridian_config::edge::Site as SiteConfig;
+use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
+use meridian_edge_upstream::server::Upstream;
 
 use super::*;
+use crate::fingerprint::EdgeOrigins;
 
 /// `/a` has the settings `first`, and `/b` has `second`.
 fn compile_site(first: &str, second: &str) -> CompiledSite {
     let text = format!(
-        "name = 'shop'\nhosts = ['shop.example']\norigins = []\npreserve_host = true\n\
-         function.file = 'f.js'\n\
+        "name = 'shop'\nhosts = ['shop.example']\norigin = 'http://127.0.0.1:1'\n\
+         preserve_host = true\nfunction.file = 'f.js'\n\
          [[rule]]\nname = 'a'\nwhen.path = ['/a']\n{first}\n\
          [[rule]]\nname = 'b'\nwhen.path = ['/b']\n{second}"
     );
-    CompiledSite::without_origins(&toml::from_str(&text).unwrap())
+    let site: SiteConfig = toml::from_str(&text).unwrap();
+    let upstream = site.find_upstream(site.origin.as_ref().unwrap()).unwrap();
+    let clock: SharedClock = Arc::new(SystemClock);
+    let origin = Upstream::for_site("shop", "web", &upstream, None, 1, &clock, None).unwrap();
+    CompiledSite::new(&site, vec![origin], &EdgeOrigins::new(), u64::MAX, None)
 }
 
 fn build_headers() -> HeaderMap {
