@@ -6,8 +6,7 @@ use crate::document::{Document, Section};
 use crate::format::{format_bytes, format_count, format_share, format_thousands};
 use crate::page::plot::{Colour, Curve, Plot};
 use crate::page::scale::{Scale, format_number};
-use crate::plan::grid::Column;
-use crate::plan::results::{Misses, Plan, Point, Recommendation, Unit};
+use crate::plan::results::{Column, Misses, Plan, Point, Recommendation, Unit};
 use crate::plan::tables::{build_table, list_policy_tables, list_region_tables, list_tier_tables};
 
 /// The report of a plan. Without `shows_policies`, eviction policies are among its details.

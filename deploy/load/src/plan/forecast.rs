@@ -9,8 +9,7 @@ use meridian_origin_trace::summary::Summary;
 
 use crate::expiry::{CacheOutcome, Freshness};
 use crate::format::format_share;
-use crate::plan::grid::{Column, Grid};
-use crate::plan::results::{Forecast, HitRatios, Misses, Point, TtlCurve, TtlPoint};
+use crate::plan::results::{Column, Forecast, Grid, HitRatios, Misses, Point, TtlCurve, TtlPoint};
 use crate::plan::simulation::{Simulation, parallel_map};
 use crate::policies::Policy;
 use crate::requests::Traffic;

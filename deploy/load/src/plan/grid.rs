@@ -3,7 +3,7 @@
 //! # Invariants
 //! - The sentences, the table and the chart of a plan all read this grid, so they agree.
 
-use crate::plan::results::{Point, Recommendation};
+use crate::plan::results::{Column, Grid, Point, Recommendation};
 
 /// The hit ratio that a shorter TTL may cost. It is worth more than memory: changes show sooner.
 const TTL_TOLERANCE: f64 = 0.03;
@@ -13,21 +13,6 @@ const MEMORY_TOLERANCE: f64 = 0.01;
 
 /// The smallest cache that is recommended.
 pub(super) const MIN_BYTES: u64 = 1 << 20;
-
-/// Hit ratios by TTL and memory.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Grid {
-    /// In ascending order of TTL.
-    pub(super) columns: Vec<Column>,
-}
-
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct Column {
-    /// `None`: the TTLs of the input, or no expiry if it has none.
-    pub(super) ttl_seconds: Option<u64>,
-    /// In ascending order of memory.
-    pub(super) points: Vec<Point>,
-}
 
 /// Up to eight powers of two, the last of which holds all objects.
 pub(super) fn list_round_sizes(total_size: u64, is_sized: bool) -> Vec<u64> {

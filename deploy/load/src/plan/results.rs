@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::format::{format_bytes, format_count};
-use crate::plan::grid::Grid;
 
 /// The result of a plan.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -61,6 +60,21 @@ pub(crate) struct PlanView {
     pub(crate) edges: u8,
     /// Weaknesses of the input that can change the recommendation.
     pub(crate) doubts: Vec<String>,
+}
+
+/// Hit ratios by TTL and memory.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Grid {
+    /// In ascending order of TTL.
+    pub(super) columns: Vec<Column>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Column {
+    /// `None`: the TTLs of the input, or no expiry if it has none.
+    pub(super) ttl_seconds: Option<u64>,
+    /// In ascending order of memory.
+    pub(super) points: Vec<Point>,
 }
 
 /// The shortest TTL and the smallest cache that come close to the best hit ratio.
