@@ -320,18 +320,20 @@ impl Import<'_> {
         if new.head().is_hot_copy {
             return false;
         }
-        // Times shift in transit, so they cannot decide between two copies of one response.
         let old_age = old.head().current_age(now);
         let new_age = new.head().current_age(now);
-        if new_age.abs_diff(old_age) <= AGE_TOLERANCE && !old.head().is_superseded {
-            let order = self.rank_copy(new, now).cmp(&self.rank_copy(old, now));
-            if order.is_ne() {
-                return order.is_gt();
-            }
-        }
-        // A hot copy arrives later than its original, so only their ages can be compared.
+        let old_rank = self.rank_copy(old, now);
+        let new_rank = self.rank_copy(new, now);
+        // A hot copy is not on disk, so it yields unless only it is usable. It arrives later than
+        // its original, so only their ages can be compared.
         if old.head().is_hot_copy {
-            return new_age <= old_age + AGE_TOLERANCE;
+            let is_only_usable = old_rank == CopyRank::Fresh && new_rank != CopyRank::Fresh;
+            return !is_only_usable && new_age <= old_age + AGE_TOLERANCE;
+        }
+        // Times shift in transit, so they cannot decide between two copies of one response.
+        let may_be_same = new_age.abs_diff(old_age) <= AGE_TOLERANCE;
+        if may_be_same && new_rank != old_rank && !old.head().is_superseded {
+            return new_rank > old_rank;
         }
         new.head().arrived > old.head().arrived
     }
