@@ -30,6 +30,7 @@ use crate::state::handover::Search;
 use crate::state::owner::find_owner;
 use crate::state::request_context::RequestContext;
 use crate::state::{Core, Edge};
+use crate::traffic::outcome::Outcome;
 
 /// How long a search after a failure is not repeated.
 const SEARCH_TTL: Duration = Duration::from_secs(1);
@@ -56,9 +57,17 @@ pub fn uses_siblings(edge: &Edge, site: &Site) -> bool {
 }
 
 /// Whether upstream has failed, and no owner has called [`load_fallbacks`] already.
-pub(crate) fn needs_search(reply: &Result<UpstreamResponse, FetchError>) -> bool {
+pub(crate) fn needs_search(
+    context: &RequestContext,
+    reply: &Result<UpstreamResponse, FetchError>,
+) -> bool {
     match reply {
-        Ok(reply) => reply.response.status().is_server_error() && !reply.upstream.is_peer(),
+        Ok(reply) if !reply.response.status().is_server_error() => false,
+        // An owner that lacks purges bypasses all caches.
+        Ok(reply) if reply.upstream.is_peer() => {
+            *context.client.owner_outcome.lock() == Some(Outcome::Forwarded(Fwd::Bypass))
+        }
+        Ok(_) => true,
         Err(error) => !error.is_client_error() && !matches!(error, FetchError::Cancelled),
     }
 }

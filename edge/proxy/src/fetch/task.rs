@@ -87,7 +87,7 @@ impl Fetch {
             reply = send(purpose(None)).await;
         }
         // Before the verdict, so that a 5xx is not cached over a sibling's copy.
-        if needs_search(&reply) {
+        if needs_search(&self.context, &reply) {
             let is_missing = lacks_fallback(&self.context, &self.key, &self.forward);
             // Boxed, so that the future of every fetch stays small.
             Box::pin(load_fallbacks(&self.context, &self.key, is_missing)).await;

@@ -140,7 +140,7 @@ async fn send_or_serve_stale(
         Err(error) => Failure::from_error(error),
     };
     // Also without `has_fallback`, which does not count a last-resort copy.
-    Box::pin(recover(waiter, failure, needs_search(&reply))).await.map_or(Ok(reply), Err)
+    Box::pin(recover(waiter, failure, needs_search(context, &reply))).await.map_or(Ok(reply), Err)
 }
 
 /// Records for later requests that the URL fails, or that they may share a fetch after all.
