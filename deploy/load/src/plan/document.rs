@@ -22,7 +22,7 @@ pub fn describe_plan(plan: &Plan, shows_policies: bool) -> Document {
         if columns.len() > 1 { "Hit ratio by memory and TTL" } else { "Hit ratio by memory" };
     let mut sections =
         vec![build_table(title, plan.unit, &columns, |ratios| format_share(ratios.hit_ratio))];
-    sections.extend(list_tier_tables(plan));
+    sections.extend(list_tier_tables(plan, shows_policies));
     let mut details = vec![Section::from_lines("Misses and bytes", describe_traffic(plan))];
     if shows_policies {
         sections.extend(list_policy_tables(plan));

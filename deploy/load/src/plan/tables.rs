@@ -75,11 +75,14 @@ pub(super) fn list_region_tables(plan: &Plan) -> Vec<Section> {
 }
 
 /// The results of `--shield` and `--disk`.
-pub(super) fn list_tier_tables(plan: &Plan) -> Vec<Section> {
+pub(super) fn list_tier_tables(plan: &Plan, shows_policies: bool) -> Vec<Section> {
     let mut tables = Vec::new();
     if let Some(shield) = &plan.shield {
         let mut rows = Vec::new();
         for curve in &shield.curves {
+            if !shows_policies && curve.policy != plan.forecast.policy {
+                continue;
+            }
             for point in &curve.points {
                 let bytes = point.edges.byte_hit_ratio.zip(point.shield.byte_hit_ratio);
                 rows.push(vec![
