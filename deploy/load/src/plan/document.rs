@@ -173,6 +173,8 @@ fn describe_recommendation(plan: &Plan, best: Recommendation) -> Vec<String> {
     let mut steps = Vec::new();
     if plan.unit == Unit::Bytes {
         steps.push(format!("Set `cache.capacity = \"{}\"`.", size.replace(' ', "")));
+    } else {
+        steps.push("The log has no sizes: for memory in bytes, add `--size 20KiB`.".to_owned());
     }
     if let Some(seconds) = best.ttl_seconds {
         steps.push(format!("Give public pages `s-maxage={seconds}`, and purge what changes."));

@@ -80,7 +80,7 @@ fn format_headline(report: &Report, args: &OutageArgs) -> String {
     }
     let pages = format_count(report.pages.checked as u64, "page");
     let has_several = report.pages.regions.iter().filter(|row| row.share.is_some()).count() > 1;
-    let place = if has_several { " in all regions" } else { "" };
+    let place = if has_several { " by every region" } else { "" };
     let incomplete = match report.incomplete_pages.len() {
         0 => String::new(),
         count => format!(", {count} without a style or script"),
