@@ -96,7 +96,8 @@ def check_manifests():
 
 def check_old_selector():
     chart = release.extract_chart("00dd6080")
-    values = VALUES | {"regions": [IAD, VALUES["regions"][0]]}
+    # The default size of the disk cache differs between the charts.
+    values = VALUES | {"regions": [IAD, VALUES["regions"][0]], "edge": {"diskCacheGiB": 10}}
     label_node("iad")
     release.install(VALUES | {"regions": [IAD]}, chart)
     # The name of the second region is not the label of its node, so its pods multiply up to the quota.
