@@ -169,7 +169,7 @@ run_release_part() { # PART
             ;;
         kubernetes)
             step 'Kubernetes' tests/packaging/kubernetes/run --install install sites image image-without-dns-cache \
-                origin-down empty-region lost-replica backup slow-downloads
+                origin-down empty-region lost-replica replica-down backup slow-downloads
             ;;
         kubernetes-upgrades) step 'Kubernetes from 0.4.0' upgrade_chart ;;
         kubernetes-options)
