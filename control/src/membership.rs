@@ -42,7 +42,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
                 tracing::error!(%error, "cannot update the list of replicas");
                 sleep(RETRY_INTERVAL).await;
             }
-            sleep(FOLLOW_INTERVAL).await;
+            sleep(sys::align_period(FOLLOW_INTERVAL)).await;
         }
     };
     let renew = async {

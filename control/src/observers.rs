@@ -75,7 +75,7 @@ async fn poll_replica(context: Arc<Context>, name: NodeName) {
                 }
             }
         }
-        tokio::time::sleep(sys::jittered(interval)).await;
+        tokio::time::sleep(sys::align_period(interval)).await;
     }
 }
 

@@ -488,7 +488,7 @@ async fn run_maintenance(context: Arc<Context>, stop: CancellationToken) {
     let mut histories = HistoryWriter::default();
     let forever = async {
         loop {
-            tokio::time::sleep(period).await;
+            tokio::time::sleep(sys::align_period(period)).await;
             context.stores.check_disk_space(sys::now());
             context.identity.refresh();
             let current_term = context.store(DataClass::Config).leader_term();

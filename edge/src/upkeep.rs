@@ -62,7 +62,7 @@ pub(crate) async fn run_maintenance(
     }
     let mut is_watching = false;
     health_checks.sync_with(&edge, &edge.list_upstreams());
-    while stop.run_until_cancelled(sleep(TICK_INTERVAL)).await.is_some() {
+    while stop.run_until_cancelled(sleep(sys::align_period(TICK_INTERVAL))).await.is_some() {
         let now = edge.clock.mono();
         edge.store.expire_pins(now);
         edge.cursors.expire_interim(now);
@@ -142,7 +142,7 @@ pub(crate) async fn try_acquire_disk(edge: &Arc<Edge>) {
 /// Periodically writes the tombstones, so that a crash loses only the last ones.
 async fn save_tombstones(edge: Arc<Edge>) -> Option<Infallible> {
     loop {
-        sleep(TICK_INTERVAL).await;
+        sleep(sys::align_period(TICK_INTERVAL)).await;
         let disk = Arc::clone(edge.disk.as_ref()?);
         if let Err(error) = sys::blocking(move || disk.save_tombstones()).await {
             tracing::error!(%error, "cannot write the list of withdrawn pages");

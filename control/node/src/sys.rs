@@ -13,6 +13,7 @@ pub mod platform;
 #[cfg(not(feature = "simulation"))]
 mod resolver;
 pub mod socket_passing;
+mod ticks;
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,6 +26,7 @@ use crate::sys::datagrams::DatagramSocket;
 #[cfg(not(feature = "simulation"))]
 use crate::sys::handover::{SocketOffer, Step};
 
+pub use self::ticks::align_period;
 #[cfg(not(feature = "simulation"))]
 pub use tokio::net::TcpStream;
 #[cfg(feature = "simulation")]

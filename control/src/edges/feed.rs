@@ -503,7 +503,8 @@ impl StreamWriter {
         }
         let seq = self.sent_seq;
         let idle_for = sys::now().duration_since(self.last_sent_at);
-        let heartbeat = self.broadcaster.limits.heartbeat.get().saturating_sub(idle_for);
+        let period = self.broadcaster.limits.heartbeat.get();
+        let heartbeat = period.saturating_sub(idle_for).min(sys::align_period(period));
         let has_changes = tokio::select! {
             has_changes = tokio::time::timeout(heartbeat, last.wait_for(|last| *last > seq)) => has_changes.is_ok(),
             () = wait_for_sites(&mut self.sites) => true,

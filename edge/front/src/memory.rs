@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use meridian_config::edge::memory::Memory;
 use meridian_control_node::capacity::set_memory_limit;
 use meridian_control_node::memory::{INTERVAL, MemoryMeter};
+use meridian_control_node::sys::align_period;
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::problem::ErrorCode;
@@ -124,7 +125,7 @@ impl FrontMemory {
         if cfg!(feature = "simulation") {
             stop.cancelled().await; // real memory usage would make simulations nondeterministic
         }
-        while stop.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
+        while stop.run_until_cancelled(sleep(align_period(INTERVAL))).await.is_some() {
             self.apply();
         }
     }

@@ -85,7 +85,7 @@ pub(crate) async fn poll_control_plane(
             }
             poller.poll(&front, &replicas).await;
             front.identity.refresh();
-            tokio::time::sleep(sys::jittered(front.config.poll.get())).await;
+            tokio::time::sleep(sys::align_period(front.config.poll.get())).await;
         }
     };
     drained.run_until_cancelled(forever).await;

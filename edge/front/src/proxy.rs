@@ -127,7 +127,11 @@ impl Proxy {
 
     /// Retries failed connections to edges until `stop`.
     pub(crate) async fn retry_failed(self, stop: CancellationToken) {
-        while stop.run_until_cancelled(sleep(Duration::from_secs(1))).await.is_some() {
+        while stop
+            .run_until_cancelled(sleep(sys::align_period(Duration::from_secs(1))))
+            .await
+            .is_some()
+        {
             stop.run_until_cancelled(self.0.failover.edges.retry_failed()).await;
         }
     }
@@ -143,7 +147,11 @@ impl Proxy {
 
     /// Closes idle connections to edges until `stop`, then waits for the purges in progress.
     pub(crate) async fn close_idle(self, stop: CancellationToken) {
-        while stop.run_until_cancelled(sleep(Duration::from_secs(1))).await.is_some() {
+        while stop
+            .run_until_cancelled(sleep(sys::align_period(Duration::from_secs(1))))
+            .await
+            .is_some()
+        {
             self.0.failover.edges.close_idle();
         }
         self.0.purges.close();

@@ -179,7 +179,7 @@ impl Heartbeats {
             due = due.max(self.contact(replica).covered_until.unwrap_or(due));
             if now >= due || (was_catching_up && !is_catching_up(&self.edge)) {
                 was_catching_up = is_catching_up(&self.edge);
-                due = now + interval;
+                due = now + sys::align_period(interval);
                 count += 1;
                 let sent = self.send_heartbeat(replica, &identity, &mut connection, count).await;
                 self.set_contact(

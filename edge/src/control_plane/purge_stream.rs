@@ -348,7 +348,7 @@ impl ChangeStream {
     /// Waits until the stream has lagged for too long without progress.
     async fn wait_until_lagging(&self) {
         loop {
-            sleep(self.lag_timeout / 4).await;
+            sleep(sys::align_period(self.lag_timeout / 4)).await;
             let now = self.edge.clock.mono();
             let last_progress = self.progress().last_progress;
             let Some(missing_since) = self.edge.staleness().missing_since() else { continue };

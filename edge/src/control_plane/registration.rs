@@ -476,7 +476,7 @@ impl Registrar {
         let mut needs_peers = self.edge.handover.needs_peers.subscribe();
         let urgent = async {
             loop {
-                sleep(QUICK_INTERVAL).await;
+                sleep(sys::align_period(QUICK_INTERVAL)).await;
                 let is_behind = self.edge.staleness().missing_since().is_some();
                 if is_behind || self.stream.next_declaration() != declaration {
                     return;
@@ -488,7 +488,7 @@ impl Registrar {
             // A notification between two pings is kept for the next wait.
             () = self.identity_rejected.notified() => {}
             _ = needs_peers.wait_for(|is_needed| *is_needed) => {}
-            () = sleep(interval) => {}
+            () = sleep(sys::align_period(interval)) => {}
             () = urgent => {}
         }
     }

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use meridian_control_node::sys::align_period;
 use meridian_control_wire::seed::SeedOutcome;
 use meridian_edge_proxy::seeding::error_page::PageRequest;
 use meridian_edge_proxy::site::{Site, Sites};
@@ -136,7 +137,7 @@ pub(super) async fn refresh_error_pages(edge: Arc<Edge>) -> Option<Infallible> {
             biased;
             Some(done) = fetches.join_next() => Some(done),
             () = edge.purger.changed.notified() => None,
-            () = sleep(CHECK_INTERVAL) => None,
+            () = sleep(align_period(CHECK_INTERVAL)) => None,
         };
         for (name, outcome) in
             first.into_iter().chain(std::iter::from_fn(|| fetches.try_join_next())).flatten()

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_node::memory::{INTERVAL, MemoryMeter, SLOW_EVERY};
+use meridian_control_node::sys::align_period;
 use meridian_control_node::sys::platform::HeapReader;
 use meridian_control_wire::edge_status::{MemoryPressure, MemoryStatus};
 use meridian_edge_base::error::RunError;
@@ -70,7 +71,7 @@ impl MemoryMonitor {
             stop.cancelled().await; // real memory usage would make simulations nondeterministic
         }
         let mut round = 0;
-        while stop.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
+        while stop.run_until_cancelled(sleep(align_period(INTERVAL))).await.is_some() {
             round = (round + 1) % SLOW_EVERY;
             self.meter.refresh();
             if round == 0 {

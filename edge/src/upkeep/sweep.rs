@@ -36,7 +36,7 @@ impl Sweeper {
     /// Removes invalidations before they fill their table, forever.
     async fn sweep_invalidations(&self, stop: &CancellationToken) -> Result<(), RunError> {
         loop {
-            sleep(CHECK_INTERVAL).await;
+            sleep(sys::align_period(CHECK_INTERVAL)).await;
             if self.0.epochs.selector_count() == 0 {
                 continue;
             }

@@ -109,7 +109,9 @@ impl Stalls {
             if acked.is_some_and(|at| openraft::Instant::elapsed(&at) < self.election_max) {
                 self.record_contact();
             }
-            tokio::time::sleep(TICK).await;
+            // After a stall, a tick must stand for a whole `TICK` in which the process ran.
+            let delay = if self.is_busy(sys::now()) { TICK } else { sys::align_period(TICK) };
+            tokio::time::sleep(delay).await;
         }
     }
 }

@@ -14,7 +14,9 @@ use bytes::BytesMut;
 use meridian_config::edge::Accept;
 use meridian_config::network::ProxyProtocol;
 use meridian_control_node::sys::handover::RequestGuard;
-use meridian_control_node::sys::{ReservedListener, TcpStream, handover, millis};
+use meridian_control_node::sys::{
+    ReservedListener, TcpStream, align_period, handover, millis, now,
+};
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::idle_sockets::IdleSockets;
@@ -23,7 +25,7 @@ use meridian_edge_http::listener::slots::ConnectionSlots;
 use meridian_edge_http::rate_meter::MinRate;
 use parking_lot::Mutex;
 use tokio::task::{JoinError, JoinSet, yield_now};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -86,8 +88,8 @@ impl<H: Handler> Listener<H> {
         let open: OpenConnections = Arc::default();
         let mut tasks = JoinSet::new();
         let mut idle = IdleSockets::new()?;
-        let mut sweep = interval(SWEEP_INTERVAL);
-        sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut sweep = interval_at((now() + align_period(SWEEP_INTERVAL)).into(), SWEEP_INTERVAL);
+        sweep.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut id = 0_u64;
         let mut outcome = Ok(());
         loop {

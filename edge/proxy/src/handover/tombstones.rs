@@ -78,7 +78,7 @@ pub(super) async fn poll_shields(core: &Core) {
     let edge = &core.edge;
     let mut states = HashMap::<String, PollState>::new();
     loop {
-        sleep(POLL_INTERVAL).await;
+        sleep(sys::align_period(POLL_INTERVAL)).await;
         let shields = edge.peers.load().select_shields(&edge.settings().shields).all().to_vec();
         let mut polls = Vec::new();
         for shield in &shields {

@@ -42,7 +42,7 @@ pub(in crate::api) struct RolloutDriver<'c> {
 pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     let forever = async {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(sys::align_period(INTERVAL)).await;
             let sites = context
                 .store(DataClass::Config)
                 .leader_term()
