@@ -39,7 +39,7 @@ use crate::try_suffixes::find_tag_header;
 pub struct CompiledSite {
     pub name: String,
     /// The configuration that the site was built from, for operators.
-    pub config: Box<SiteConfig>,
+    pub config: Arc<SiteConfig>,
     pub fingerprint: Box<Fingerprint>,
     pub policy: Policy,
     /// How plaintext requests are handled.
@@ -158,7 +158,7 @@ impl CompiledSite {
     /// `origins` are those of [`SiteConfig::ordered_origins`]. Blocks if one is a directory.
     /// `max_body` is `cache.max_body`, and `previous` the running version.
     pub fn new(
-        site: &SiteConfig,
+        site: &Arc<SiteConfig>,
         origins: Vec<Arc<Upstream>>,
         edge_origins: &EdgeOrigins<'_>,
         max_body: u64,
@@ -174,7 +174,7 @@ impl CompiledSite {
         let fingerprint = Fingerprint::new(site, edge_origins).with_aliases(routes.aliases.clone());
         Self {
             name: site.name.to_string(),
-            config: Box::new(site.clone()),
+            config: Arc::clone(site),
             fingerprint: Box::new(fingerprint),
             policy: build_policy(site),
             https: site.https,
@@ -206,7 +206,7 @@ impl CompiledSite {
 
     /// For predictions: without its origins, a site has no routes and no auth services.
     pub fn without_origins(site: &SiteConfig) -> Self {
-        Self::new(site, Vec::new(), &EdgeOrigins::new(), u64::MAX, None)
+        Self::new(&Arc::new(site.clone()), Vec::new(), &EdgeOrigins::new(), u64::MAX, None)
     }
 
     /// The route for requests that match these rules: the route of the last rule with an origin,

@@ -32,10 +32,14 @@ use tracing::warn;
 /// config file.
 pub(super) type Stages = BTreeMap<String, RolloutStage<SiteConfig>>;
 
+/// The sites of the control plane, by name. Each takes several kilobytes, so the running site shares it.
+pub(super) type ManagedSites = BTreeMap<String, Arc<SiteConfig>>;
+
 /// The inputs for building sites.
 pub(super) struct SiteBuilder<'b> {
     /// The edge's own configuration, without the sites of the control plane.
     pub(super) file: &'b EdgeConfig,
+    pub(super) managed: &'b ManagedSites,
     pub(super) upstreams: &'b [Arc<Upstream>],
     pub(super) cores: usize,
     pub(super) clock: &'b SharedClock,
@@ -195,8 +199,10 @@ impl SiteBuilder<'_> {
         if old_site.is_none_or(|existing| *existing.config != *site) {
             log_warnings(site);
         }
+        let shared =
+            self.managed.get(site.name.as_str()).filter(|managed| managed.as_ref() == site);
         let mut compiled = CompiledSite::new(
-            site,
+            &shared.map_or_else(|| Arc::new(site.clone()), Arc::clone),
             origins,
             edge_origins,
             config.cache.max_body.get(),
@@ -246,6 +252,7 @@ pub(crate) fn build_proposed_site(
     let stages = &Stages::new();
     let builder = SiteBuilder {
         file,
+        managed: &ManagedSites::new(),
         upstreams,
         cores: 1,
         clock,

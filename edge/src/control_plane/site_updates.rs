@@ -52,7 +52,7 @@ use tracing::{info, warn};
 
 use crate::control_plane::function_updates::{self, FunctionNotReady};
 use crate::control_plane::rollout_reports::RolloutReports;
-use crate::control_plane::site_builder::{SiteBuilder, Stages};
+use crate::control_plane::site_builder::{ManagedSites, SiteBuilder, Stages};
 use crate::control_plane::site_decryption::SiteDecryptor;
 use crate::control_plane::stored_code::StoredCode;
 use crate::control_plane::stored_sites::{self, SITES_FILE, StoredSites, StoredSitesError};
@@ -70,7 +70,7 @@ pub(crate) struct SiteRegistry {
     /// `file` without sites and origins, for validating a single site.
     stripped: Mutex<EdgeConfig>,
     cores: usize,
-    managed: Mutex<BTreeMap<String, SiteConfig>>,
+    managed: Mutex<ManagedSites>,
     /// Persists the sites of the control plane.
     persisted: Option<Mutex<StoredSites>>,
     /// The running rollout stages by site. Changes only while `managed`, which has the staged
@@ -148,7 +148,9 @@ impl SiteRegistry {
             decryptor: SiteDecryptor::new(keyring.as_ref()),
         };
         let Some(path) = sites_path else { return registry };
-        match stored_sites::read_sites(&path, keyring.as_ref()).map(|managed| {
+        match stored_sites::read_sites(&path, keyring.as_ref()).map(|sites| {
+            let managed: ManagedSites =
+                sites.into_iter().map(|(name, site)| (name, Arc::new(site))).collect();
             (load::check_with_stored_sites(&registry.merged_config(&managed), SITES_FILE), managed)
         }) {
             Ok((Ok(()), managed)) => {
@@ -178,7 +180,7 @@ impl SiteRegistry {
         let managed = self.managed.lock();
         let config = self.merged_config(&managed);
         self.declaration.lock().fail_closed = classify_fail_closed(&config.site);
-        self.build_sites(&config, upstreams, clock, None, false)
+        self.build_sites(&config, &managed, upstreams, clock, None, false)
     }
 
     /// The `fail_closed` state of the routes, to report in the next ping.
@@ -201,6 +203,7 @@ impl SiteRegistry {
         let config = self.merged_config(&managed);
         match self.build_sites(
             &config,
+            &managed,
             &edge.settings().upstreams,
             &edge.clock,
             Some(&edge.sites.load()),
@@ -217,6 +220,7 @@ impl SiteRegistry {
     fn build_sites(
         &self,
         config: &EdgeConfig,
+        managed: &ManagedSites,
         upstreams: &[Arc<Upstream>],
         clock: &SharedClock,
         previous: Option<&Sites>,
@@ -229,6 +233,7 @@ impl SiteRegistry {
         let stages = &*self.stages.load_full();
         SiteBuilder {
             file,
+            managed,
             upstreams,
             cores: self.cores,
             clock,
@@ -247,14 +252,14 @@ impl SiteRegistry {
     /// Applies all keys received before a restart in one change, because they may only be valid
     /// together.
     pub(crate) fn apply_all(&self, edge: &Edge, registers: &BTreeMap<String, Value>) {
-        let change = |managed: &mut BTreeMap<String, SiteConfig>| {
+        let change = |managed: &mut ManagedSites| {
             managed.retain(|name, _| registers.contains_key(&format!("{SITE_PREFIX}{name}")));
             for (key, value) in registers {
                 if let Some(name) = key.strip_prefix(SITE_PREFIX) {
-                    managed.insert(name.to_owned(), self.decode_site(edge, name, value)?);
+                    managed.insert(name.to_owned(), Arc::new(self.decode_site(edge, name, value)?));
                 }
             }
-            self.check_origin_count(count_origins(managed.values()))
+            self.check_origin_count(count_origins(managed.values().map(Arc::as_ref)))
         };
         if self.update_sites(edge, "site/*", change).is_err() {
             // Some site conflicts with the current configuration: apply them one by one, so that
@@ -322,7 +327,7 @@ impl SiteRegistry {
         let is_retained = |name: &String| {
             keys.contains(&format!("{SITE_PREFIX}{name}")) || stages.contains_key(name)
         };
-        let retain = |managed: &mut BTreeMap<String, SiteConfig>| {
+        let retain = |managed: &mut ManagedSites| {
             managed.retain(|name, _| is_retained(name));
             Ok(())
         };
@@ -340,7 +345,7 @@ impl SiteRegistry {
         &self,
         edge: &Edge,
         key: &str,
-        change: impl FnOnce(&mut BTreeMap<String, SiteConfig>) -> Result<(), SiteUpdateError>,
+        change: impl FnOnce(&mut ManagedSites) -> Result<(), SiteUpdateError>,
     ) -> Result<(), SiteUpdateError> {
         let mut managed = self.managed.lock();
         let mut next = managed.clone();
@@ -351,9 +356,9 @@ impl SiteRegistry {
         }
         let after = self.merged_config(&next);
         let settings = edge.settings.load_full();
-        match changed
-            .and_then(|()| self.replace_sites(edge, &before, &after, &settings.upstreams, key))
-        {
+        match changed.and_then(|()| {
+            self.replace_sites(edge, &before, &after, &next, &settings.upstreams, key)
+        }) {
             Ok(_) => {
                 *managed = next;
                 edge.counters.site_changes.fetch_add(1, Ordering::Relaxed);
@@ -375,6 +380,7 @@ impl SiteRegistry {
         edge: &Edge,
         before: &EdgeConfig,
         after: &EdgeConfig,
+        managed: &ManagedSites,
         upstreams: &[Arc<Upstream>],
         cause: &str,
     ) -> Result<Vec<DroppedPaths>, SiteUpdateError> {
@@ -382,7 +388,7 @@ impl SiteRegistry {
         function_updates::check_functions(&self.code_store, before, after)?;
         let live = edge.sites.load_full();
         let build = |force_fail_closed| {
-            self.build_sites(after, upstreams, &edge.clock, Some(&live), force_fail_closed)
+            self.build_sites(after, managed, upstreams, &edge.clock, Some(&live), force_fail_closed)
         };
         let dropped =
             self.swap_sites(edge, classify_fail_closed(&after.site), OutdatedSites::new(), build)?;
@@ -512,20 +518,15 @@ impl SiteRegistry {
     }
 
     /// The configuration file with the sites in `managed` overriding its own.
-    fn merged_config(&self, managed: &BTreeMap<String, SiteConfig>) -> EdgeConfig {
+    fn merged_config(&self, managed: &ManagedSites) -> EdgeConfig {
         let mut config = EdgeConfig::clone(&self.file.load());
         config.site.retain(|site| !managed.contains_key(site.name.as_str()));
-        config.site.extend(managed.values().cloned());
+        config.site.extend(managed.values().map(|site| SiteConfig::clone(site)));
         config
     }
 
     /// Stores the sites. `changed` names the only ones that differ from the last call, if known.
-    fn persist(
-        &self,
-        managed: &BTreeMap<String, SiteConfig>,
-        changed: Option<&[&str]>,
-        keyring: Option<&Keyring>,
-    ) {
+    fn persist(&self, managed: &ManagedSites, changed: Option<&[&str]>, keyring: Option<&Keyring>) {
         let Some(mut persisted) = self.persisted.as_ref().map(Mutex::lock) else { return };
         if let Err(error) = persisted.save(&self.undo_stages(managed), changed, keyring) {
             warn!(path = %persisted.path.display(), %error, "cannot store the sites");

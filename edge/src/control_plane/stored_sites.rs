@@ -8,6 +8,7 @@
 //! line is the hash of the `sites.json` that it continues, so it is ignored once any release has
 //! replaced that file. Each further line is one batch: sites by name, `null` for a removed one.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -45,7 +46,7 @@ impl StoredSites {
     /// Stores `sites`. `changed` names the only ones that differ from the last call, if known.
     pub(super) fn save(
         &mut self,
-        sites: &BTreeMap<String, Site>,
+        sites: &BTreeMap<String, impl Borrow<Site>>,
         changed: Option<&[&str]>,
         keyring: Option<&Keyring>,
     ) -> io::Result<()> {
@@ -56,7 +57,8 @@ impl StoredSites {
                 if sites.len() > FEW_SITES && count + changed.len() <= sites.len() =>
             {
                 let mut text = if count == 0 { format_header(hash) } else { Vec::new() };
-                let changes = changed.iter().map(|name| (*name, sites.get(*name)));
+                let changes =
+                    changed.iter().map(|name| (*name, sites.get(*name).map(Borrow::borrow)));
                 write_object(&mut text, changes, b"", keyring)?;
                 append_log(&self.path, &text, count == 0)?;
                 (hash, count + changed.len())
@@ -120,11 +122,11 @@ pub(super) fn read_sites(
 /// Replaces the file and removes its log. Returns its hash.
 pub(super) fn write_sites(
     path: &Path,
-    sites: &BTreeMap<String, Site>,
+    sites: &BTreeMap<String, impl Borrow<Site>>,
     keyring: Option<&Keyring>,
 ) -> io::Result<u64> {
     let mut text = Vec::new();
-    let all = sites.iter().map(|(name, site)| (name.as_str(), Some(site)));
+    let all = sites.iter().map(|(name, site)| (name.as_str(), Some(site.borrow())));
     write_object(&mut text, all, b"\n", keyring)?;
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir)?;

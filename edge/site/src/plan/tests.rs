@@ -20,7 +20,7 @@ fn compile_site(first: &str, second: &str) -> CompiledSite {
     let upstream = site.find_upstream(site.origin.as_ref().unwrap()).unwrap();
     let clock: SharedClock = Arc::new(SystemClock);
     let origin = Upstream::for_site("shop", "web", &upstream, None, 1, &clock, None).unwrap();
-    CompiledSite::new(&site, vec![origin], &EdgeOrigins::new(), u64::MAX, None)
+    CompiledSite::new(&Arc::new(site), vec![origin], &EdgeOrigins::new(), u64::MAX, None)
 }
 
 fn build_headers() -> HeaderMap {

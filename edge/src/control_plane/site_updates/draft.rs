@@ -32,7 +32,7 @@ use serde_json::Value;
 use tracing::info;
 
 use crate::control_plane::function_updates::{self, FunctionNotReady};
-use crate::control_plane::site_builder::{SiteBuilder, Stages, index_origins};
+use crate::control_plane::site_builder::{ManagedSites, SiteBuilder, Stages, index_origins};
 use crate::control_plane::site_updates::{
     OutdatedSites, SITE_PREFIX, SiteRegistry, SiteUpdateError, classify_fail_closed, count_origins,
     report_rejection,
@@ -50,10 +50,10 @@ pub(super) struct Draft<'d> {
     origins: EdgeOrigins<'d>,
     live: &'d Sites,
     /// The sites of the control plane, with the accepted changes.
-    managed: &'d mut BTreeMap<String, SiteConfig>,
+    managed: &'d mut ManagedSites,
     stages: Stages,
     /// The previous entry in `managed` of each changed site.
-    replaced: BTreeMap<String, Option<SiteConfig>>,
+    replaced: BTreeMap<String, Option<Arc<SiteConfig>>>,
     /// For each host, the name of the changed site that last claimed it.
     claims: HashMap<String, String>,
     /// The hosts that the purges among the frames so far have selected.
@@ -126,8 +126,12 @@ fn list_hosts(site: &SiteConfig) -> impl Iterator<Item = &str> {
 }
 
 impl Draft<'_> {
+    fn find_managed(&self, name: &str) -> Option<&SiteConfig> {
+        self.managed.get(name).map(Arc::as_ref)
+    }
+
     fn find_site(&self, name: &str) -> Option<&SiteConfig> {
-        self.managed.get(name).or_else(|| self.file_sites.get(name).copied())
+        self.find_managed(name).or_else(|| self.file_sites.get(name).copied())
     }
 
     fn add_frame(&mut self, frame: &Frame) -> ControlFlow<()> {
@@ -218,14 +222,15 @@ impl Draft<'_> {
         name: &str,
         site: Option<SiteConfig>,
     ) -> Result<(), SiteUpdateError> {
-        if self.managed.get(name) == site.as_ref() {
+        if self.find_managed(name) == site.as_ref() {
             return Ok(());
         }
-        let removed = count_origins(self.managed.get(name));
+        let removed = count_origins(self.find_managed(name));
         let added = count_origins(&site);
         if added > removed {
-            let all =
-                *self.origin_count.get_or_insert_with(|| count_origins(self.managed.values()));
+            let all = *self
+                .origin_count
+                .get_or_insert_with(|| count_origins(self.managed.values().map(Arc::as_ref)));
             self.registry.check_origin_count(all + added - removed)?;
         }
         let before = self.find_site(name);
@@ -243,7 +248,7 @@ impl Draft<'_> {
             self.claims.insert(host.to_owned(), name.to_owned());
         }
         let old = match site {
-            Some(site) => self.managed.insert(name.to_owned(), site),
+            Some(site) => self.managed.insert(name.to_owned(), Arc::new(site)),
             None => self.managed.remove(name),
         };
         self.replaced.entry(name.to_owned()).or_insert(old);
@@ -310,7 +315,7 @@ impl Draft<'_> {
         let edge = self.edge;
         let file_sites = self.file.site.iter();
         let file_sites = file_sites.filter(|site| !self.managed.contains_key(site.name.as_str()));
-        let all = file_sites.chain(self.managed.values());
+        let all = file_sites.chain(self.managed.values().map(Arc::as_ref));
         let settings = edge.settings.load_full();
         let was_forced = registry.next_declaration().force_fail_closed;
         let routes = classify_fail_closed(all.clone());
@@ -325,6 +330,7 @@ impl Draft<'_> {
             let code_store = &registry.code_store;
             SiteBuilder {
                 file,
+                managed: self.managed,
                 upstreams,
                 cores: registry.cores,
                 clock: &edge.clock,
@@ -352,7 +358,7 @@ impl Draft<'_> {
         let registry = self.registry;
         let edge = self.edge;
         let before = self.replaced.iter().filter_map(|(name, old)| {
-            old.as_ref().or_else(|| self.file_sites.get(name.as_str()).copied())
+            old.as_deref().or_else(|| self.file_sites.get(name.as_str()).copied())
         });
         let after = self.replaced.keys().filter_map(|name| self.find_site(name));
         let mut both = before.chain(after);

@@ -56,7 +56,8 @@ impl SiteRegistry {
         self.code_store.set_files(function_files(file));
         self.file.store(Arc::new(file.clone()));
         let after = self.merged_config(&managed);
-        let dropped = self.replace_sites(edge, &before, &after, &next.upstreams, MERGED_SOURCE);
+        let dropped =
+            self.replace_sites(edge, &before, &after, &managed, &next.upstreams, MERGED_SOURCE);
         if dropped.is_err() {
             self.code_store.set_files(function_files(&previous));
             self.file.store(Arc::clone(&previous)); // first, because the next step may fail

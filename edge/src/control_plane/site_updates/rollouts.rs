@@ -2,14 +2,15 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use meridian_config::edge::Site as SiteConfig;
 use meridian_control_wire::frame::Frame;
 use meridian_control_wire::rollout::{ROLLOUT_PREFIX, StoredRollout};
 use meridian_edge_proxy::state::Edge;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::control_plane::site_builder::ManagedSites;
 use crate::control_plane::site_updates::{SITE_PREFIX, SiteRegistry};
 
 impl SiteRegistry {
@@ -48,14 +49,11 @@ impl SiteRegistry {
 
     /// The sites for `sites.json`, with staged versions replaced by their base. An edge that starts
     /// from that file knows of no rollout, and so could not roll one back.
-    pub(super) fn undo_stages<'n>(
-        &self,
-        named: &'n BTreeMap<String, SiteConfig>,
-    ) -> Cow<'n, BTreeMap<String, SiteConfig>> {
+    pub(super) fn undo_stages<'n>(&self, named: &'n ManagedSites) -> Cow<'n, ManagedSites> {
         let mut sites = Cow::Borrowed(named);
         for (name, stage) in self.stages.load().iter() {
             sites.to_mut().remove(name);
-            sites.to_mut().extend(stage.base.clone().map(|base| (name.clone(), base)));
+            sites.to_mut().extend(stage.base.clone().map(|base| (name.clone(), Arc::new(base))));
         }
         sites
     }

@@ -86,7 +86,7 @@ impl Draft<'_> {
         let base = self
             .stages
             .get(name)
-            .map_or(self.managed.get(name), |stage| stage.base.as_ref())
+            .map_or(self.find_managed(name), |stage| stage.base.as_ref())
             .cloned();
         if base.as_ref() == Some(&site) {
             return Ok(()); // the rollout is finishing
@@ -106,7 +106,7 @@ impl Draft<'_> {
         name: &str,
         site: Option<SiteConfig>,
     ) -> Result<(), SiteUpdateError> {
-        let has_passed = self.managed.get(name) == site.as_ref();
+        let has_passed = self.find_managed(name) == site.as_ref();
         let found = self.find_outdated(name, site.as_ref(), Depth::All);
         self.set_site(key, name, site)?;
         let stage = self.stages.remove(name);
