@@ -53,6 +53,7 @@ use meridian_edge_proxy::request::handler::ClientHandler;
 use meridian_edge_proxy::site::purger::Purger;
 use meridian_edge_proxy::site::settings::EdgeSettings;
 use meridian_edge_proxy::state::handover::HandoverState;
+use meridian_edge_proxy::state::keep_alive::KeepAlive;
 use meridian_edge_proxy::state::limit_log::LimitLog;
 use meridian_edge_proxy::state::password_checks::PasswordChecks;
 use meridian_edge_proxy::state::seed_queue::SeedQueue;
@@ -65,6 +66,7 @@ use meridian_edge_upstream::shield_protocol::ShieldProtocol;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -265,6 +267,7 @@ pub(crate) fn build_edge(
     Ok(Arc::new(Edge {
         peers: PeerTable::new(config, &certificate, cores, &clock),
         handover: HandoverState::new(shield),
+        keep_alive: KeepAlive::default(),
         via: build_via(&name)?,
         cdn_loop: CdnLoop::new(&name, rand::random()),
         name,
@@ -459,8 +462,8 @@ impl BoundEdge {
     }
 }
 
-/// Passes `signal` on to `stop` once the cache has moved to other edges. Until then everything runs
-/// as usual, above all the purge stream.
+/// Passes `signal` on to `stop` once the cache has moved to other edges, and front doors no longer
+/// rely on their connections. Until then everything runs as usual, above all the purge stream.
 async fn stop_after_handover(
     edge: Arc<Edge>,
     signal: CancellationToken,
@@ -468,9 +471,11 @@ async fn stop_after_handover(
 ) -> Result<(), RunError> {
     let leaving = async {
         signal.cancelled().await;
+        let announced = sleep(edge.keep_alive.stop(edge.clock.millis()));
         if !handover::is_replaced() {
             leave(&edge).await;
         }
+        announced.await;
     };
     stop.run_until_cancelled(leaving).await;
     signal.cancel(); // a failed task may have stopped the edge

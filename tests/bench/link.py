@@ -194,8 +194,8 @@ site = [{{ name = "default", default = true, origins = ["origin-1"] }}]
             )
 
         inner = next(PORTS)
+        secret = 'shield.secret_file = "../secret"'
         if case.hop == "edge-shield":
-            secret = 'shield.secret_file = "../secret"'
             launch_edge("fra-2", inner, secret)
             return launch_edge(
                 "fra-1",
@@ -203,7 +203,7 @@ site = [{{ name = "default", default = true, origins = ["origin-1"] }}]
                 f'{secret}\nshield.nodes = ["fra-2"]\npeers.fra-2 = "{far}:{inner}"',
                 '{ name = "fra-2" }',
             )
-        edge = launch_edge("fra-1", inner)
+        edge = launch_edge("fra-1", inner, secret if "front" in case.hop else "")
         if "front" not in case.hop:
             return edge
         return self.launch_node(
@@ -213,6 +213,7 @@ site = [{{ name = "default", default = true, origins = ["origin-1"] }}]
 name = "front-1"
 listen = "{LOCAL}:0"
 site = "0.0.0.0:{next(PORTS)}"
+secret_file = "../secret"
 replicas = ["control-1"]
 peers = {{ control-1 = "{LOCAL}:8000", fra-1 = "{find_host("front-edge")}:{inner}" }}
 """,

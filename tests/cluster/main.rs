@@ -24,6 +24,7 @@ mod external_origin;
 mod fail_closed;
 mod front_door;
 mod front_downloads;
+mod front_posts;
 mod frozen_nodes;
 mod functions;
 mod http2_pings;

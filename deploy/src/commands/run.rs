@@ -159,7 +159,8 @@ node!(
 );
 
 pub(crate) fn find_handover_timeout(edge: &Edge) -> Duration {
-    edge.shield.as_ref().map_or(Duration::ZERO, |shield| shield.effective_handover_timeout().get())
+    let Some(shield) = &edge.shield else { return Duration::ZERO };
+    shield.effective_handover_timeout().get().max(meridian_edge::KEEP_ALIVE_TIMEOUT)
 }
 
 /// Runs a node until a stop signal. `run` is the entry point of its role.

@@ -2,6 +2,7 @@
 
 pub(crate) mod announcements;
 pub mod handover;
+pub mod keep_alive;
 pub mod limit_log;
 pub mod miss_count;
 pub mod owner;
@@ -71,6 +72,7 @@ use crate::site::purger::{IncomingPurge, Purger};
 use crate::site::settings::{EdgeSettings, SharedSettings};
 use crate::site::{Site, Sites};
 use crate::state::handover::HandoverState;
+use crate::state::keep_alive::KeepAlive;
 use crate::state::limit_log::LimitLog;
 use crate::state::password_checks::PasswordChecks;
 use crate::state::purge_relay::PurgeRelay;
@@ -110,6 +112,7 @@ pub struct Edge {
     /// The members of the region cache, and announced shields.
     pub peers: PeerTable,
     pub handover: HandoverState,
+    pub keep_alive: KeepAlive,
     /// The edge's position in the change stream.
     pub cursors: Arc<Cursors>,
     pub epochs: Arc<Epochs>,

@@ -27,9 +27,12 @@ pub(super) struct ActiveConnection {
 #[derive(Debug)]
 pub(super) enum Reuse {
     Pool,
+    /// For requests that cannot be repeated, as long as the edge has announced.
+    Announced(Duration),
     /// Reserved for a client that authenticates with NTLM or Negotiate. The edge pins an origin
     /// connection to this connection, so it never enters the pool.
     Dedicated(Arc<Connection>),
+    /// Unless the response makes it [`Self::Announced`].
     Close,
 }
 
@@ -45,6 +48,7 @@ impl ActiveConnection {
         let Some(conn) = conn.into_idle() else { return };
         match reuse {
             Reuse::Pool => edge.pool.put(0, conn, Duration::MAX, sys::now()),
+            Reuse::Announced(timeout) => edge.announced.put(0, conn, timeout, sys::now()),
             Reuse::Dedicated(client) => client.attach(Dedicated { conn, edge }),
             Reuse::Close => {}
         }

@@ -69,6 +69,8 @@ pub(super) struct UpstreamEdge {
     pub(super) authority: String,
     pub(super) liveness: Liveness,
     pub(super) pool: Pools<AttemptBody>,
+    /// Connections that the edge has promised to keep open, even if it is asked to stop.
+    pub(super) announced: Pools<AttemptBody>,
     /// Since when no connection has succeeded, and the first error.
     failure: Mutex<Option<(Instant, String)>>,
     /// When it last refused a request, by `Host`.
@@ -123,7 +125,10 @@ impl EdgePool {
 
     /// Closes connections that were idle for too long, or that their edge has closed.
     pub(super) fn close_idle(&self) {
-        self.edges.read().values().for_each(|edge| edge.pool.reap(sys::now()));
+        for edge in self.edges.read().values() {
+            edge.pool.reap(sys::now());
+            edge.announced.reap(sys::now());
+        }
     }
 
     /// Connects to the edges whose last connection failed, so that their problems clear without
@@ -202,6 +207,7 @@ impl EdgePool {
                 authority: authority.to_owned(),
                 liveness: Liveness::new(self.describe_peer(name, authority)),
                 pool: Pools::new(1, MAX_IDLE, IDLE_TIMEOUT),
+                announced: Pools::new(1, MAX_IDLE, IDLE_TIMEOUT),
                 failure: Mutex::default(),
                 refusals: Mutex::default(),
             });

@@ -7,8 +7,8 @@
 //!   tried twice only if no other is left: an idle connection may have closed just as it was
 //!   reused.
 //! - A request to a hung edge fails over immediately if it can, and fails later otherwise.
-//! - A request that cannot be retried uses a new connection: an idle one may close just as it is
-//!   reused.
+//! - A request that cannot be retried reuses a connection only within the time that the edge has
+//!   announced for it: any other may close just as it is reused.
 
 use std::io;
 use std::pin::pin;
@@ -25,6 +25,7 @@ use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::connection_auth::{DEDICATED, has_connection_auth};
 use meridian_edge_http::http1::client::ClientError;
+use meridian_edge_http::http1::pool::parse_keep_alive;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::listener::connection::Connection;
 use meridian_edge_http::overrides::overrides_method;
@@ -195,8 +196,11 @@ impl Failover {
             }
             join_batch().await;
             let is_pooled = request.is_replayable() && failure.is_none();
-            let idle = is_pooled.then(|| edge.pool.take(0, sys::now())).flatten();
-            let reuse = if is_pooled { Reuse::Pool } else { Reuse::Close };
+            let (idle, reuse) = if is_pooled {
+                (edge.pool.take(0, sys::now()), Reuse::Pool)
+            } else {
+                (edge.announced.take_safe(0, sys::now()), Reuse::Close)
+            };
             let error = match self.try_edge(request, &edge, idle, reuse).await {
                 Ok(response) if is_refusal(&response) => {
                     edge.record_refusal(request.host());
@@ -258,7 +262,14 @@ impl Failover {
             let response =
                 conn.read_head(&forward_interim).await.map_err(AttemptError::Exchange)?;
             edge.liveness.record_response();
+            conn.mark_answered(sys::now());
             let conn = conn.spawn_upload(&self.uploads, self.choose_timeout(request));
+            let reuse = match reuse {
+                Reuse::Close => {
+                    parse_keep_alive(response.headers()).map_or(reuse, Reuse::Announced)
+                }
+                reuse => reuse,
+            };
             Ok(response.map(|()| ActiveConnection { conn, edge: Arc::clone(edge), reuse }))
         });
         let can_fail_over = || self.can_fail_over(request, edge);

@@ -28,6 +28,8 @@ pub(crate) struct Peer<'c> {
     pub(crate) address: SocketAddr,
     /// Whether the edge trusts the peer's forwarding headers (`accept.trusted_proxies`).
     pub(crate) trusted: bool,
+    /// The request comes through a front door of this CDN.
+    pub(crate) is_front: bool,
     /// The HTTPS port of the front door, if the client came through one.
     pub(crate) https_port: Option<u16>,
     /// Where interim responses go. `None`: to the current request of the HTTP/1 connection.
@@ -71,7 +73,14 @@ impl<'c> RequestState<'c> {
     pub(crate) const fn new(connection: &'c Arc<Connection>, address: SocketAddr) -> Self {
         let connection = Cow::Borrowed(connection);
         Self {
-            peer: Peer { connection, address, trusted: false, https_port: None, interims: None },
+            peer: Peer {
+                connection,
+                address,
+                trusted: false,
+                is_front: false,
+                https_port: None,
+                interims: None,
+            },
             plan: Plan::EMPTY,
             limited_by: RuleSet::NONE,
             miss_auth: None,
@@ -88,6 +97,7 @@ impl<'c> RequestState<'c> {
             connection: Cow::Owned(Arc::clone(&self.peer.connection)),
             address: self.peer.address,
             trusted: self.peer.trusted,
+            is_front: self.peer.is_front,
             https_port: self.peer.https_port,
             // Opened now: a function may fetch after its response, when the connection serves another request.
             interims: Some(Cow::Owned(self.peer.open_interims())),

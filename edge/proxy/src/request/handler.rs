@@ -34,6 +34,7 @@ use crate::request::response_future::ResponseFuture;
 use crate::request::session::HitFormat;
 use crate::request::{markers, span};
 use crate::site::settings::EdgeSettings;
+use crate::state::keep_alive::KEEP_ALIVE_TIMEOUT;
 use crate::state::{Core, RequestSource};
 
 /// Serves clients on one core.
@@ -60,6 +61,7 @@ impl ClientHandler {
         }
         peer.address = SocketAddr::new(client.address, 0);
         peer.trusted = true;
+        peer.is_front = true;
         peer.https_port = client.https_port;
     }
 
@@ -102,7 +104,16 @@ impl ClientHandler {
         state.is_plain = is_plain && !has_condition_or_range(request.headers());
         record.span = span;
         let hit_format = if is_plain { HitFormat::Http2 } else { HitFormat::Response };
+        let wants_keep_alive = state.peer.is_front
+            && !request.method().is_safe()
+            && settings.accept.idle_timeout.get() >= KEEP_ALIVE_TIMEOUT;
         let mut future = handle_request(core, settings, request, state, hit_format).into_response();
+        if wants_keep_alive {
+            let edge = Arc::clone(&core.edge);
+            future = future.map_response(move |response| {
+                edge.keep_alive.announce(response.headers_mut(), edge.clock.millis());
+            });
+        }
         if core.is_rehearsal() {
             future = future.map_response(markers::label_rehearsal);
         }
