@@ -12,6 +12,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use meridian_edge_http::file_server::{FilePart, FileReader};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::open_file::{OpenFile, ReadError};
@@ -20,6 +21,11 @@ use crate::synthetic::Generator;
 
 /// Bytes read or generated per chunk.
 const CHUNK_SIZE: u64 = 64 << 10;
+/// Bytes of a file that the kernel sends at a time.
+const PART_SIZE: u64 = 1 << 20;
+/// The end of a file is always read, which checks its version. The kernel sends pages as they are
+/// then, not as they were queued, so this covers the largest send buffer of Linux's defaults.
+const COPIED_TAIL: u64 = 4 << 20;
 
 /// Source of a representation's bytes.
 #[derive(Debug, Clone)]
@@ -124,9 +130,27 @@ impl Body {
             _ => None,
         }
     }
+}
 
-    /// The next chunk of the first segment, with at most `max_size` bytes of the source.
-    pub(crate) fn poll_chunk(
+impl FileReader for Body {
+    fn take_part(&mut self) -> Option<FilePart> {
+        let Source::File(file) = &self.source else { return None };
+        let Some(Segment::Range { offset, length }) = self.segments.front_mut() else {
+            return None;
+        };
+        if self.reading.is_some() || *length < PART_SIZE + COPIED_TAIL {
+            return None;
+        }
+        let range = *offset..*offset + PART_SIZE;
+        // `sendfile` would wait for the disk. Files are read in order, so the last byte stands for all.
+        file.read_cached(range.end - 1, 1)?;
+        *offset += PART_SIZE;
+        *length -= PART_SIZE;
+        Some(FilePart { file: Arc::<OpenFile>::clone(file), range })
+    }
+
+    /// Reads only from the first segment.
+    fn poll_chunk(
         &mut self,
         context: &mut Context<'_>,
         max_size: u64,

@@ -6,11 +6,8 @@
 //! - Nothing is read ahead of the caller.
 //! - The directory's `404.html` is not sent for other paths, because an access rule may protect it.
 
-use std::io;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -19,6 +16,7 @@ use http::{HeaderMap, Method, Response, StatusCode};
 use http_body::Body as _;
 use meridian_config::origin::Limits;
 use meridian_control_node::problem::Problem;
+use meridian_edge_http::file_server::{FileReader, FileResponse, FileServer};
 use tokio_util::either::Either;
 
 use crate::body::Body;
@@ -31,15 +29,6 @@ use crate::request_limits::to_usize;
 use crate::response::ContentRequest;
 use crate::serve::lookup_response;
 use crate::target::Target;
-
-/// Answers a method, a target and headers.
-pub type FileServer = Box<dyn Fn(Method, &str, HeaderMap) -> FileFuture + Send + Sync>;
-pub type FileFuture = Pin<Box<dyn Future<Output = FileResponse> + Send>>;
-/// Has a complete body, or a reader for `Content-Length` bytes.
-pub type FileResponse = Response<Either<Bytes, ChunkReader>>;
-/// Reads the next chunk, of about the given size at most.
-pub type ChunkReader =
-    Box<dyn FnMut(&mut Context<'_>, u64) -> Poll<Option<io::Result<Bytes>>> + Send + Sync>;
 
 struct Files {
     directory: Directory,
@@ -93,14 +82,14 @@ fn frame_response(method: &Method, mut response: Response<Body>) -> FileResponse
         let length = response.body().size_hint().lower();
         response.headers_mut().entry(CONTENT_LENGTH).or_insert_with(|| length.into());
     }
-    response.map(|mut body| {
+    response.map(|body| {
         if *method == Method::HEAD {
             return Either::Left(Bytes::new());
         }
         if let Some(bytes) = body.to_bytes() {
             return Either::Left(bytes);
         }
-        let reader: ChunkReader = Box::new(move |context, size| body.poll_chunk(context, size));
+        let reader: Box<dyn FileReader> = Box::new(body);
         Either::Right(reader)
     })
 }

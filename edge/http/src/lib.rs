@@ -9,20 +9,22 @@
 //! - [`forwarded`] the client behind trusted proxies; [`connection_auth`] NTLM and Negotiate
 //! - [`loopback`] protects local listeners from requests of web pages
 //! - [`linger`] closes a connection without losing its last response; [`early_response`] announces that
-//! - [`close_delimited`] shows HTTP/1.0 clients that a body is incomplete
+//! - [`close_delimited`] shows HTTP/1.0 clients that a body is incomplete; [`client_speed`] finds fast clients
 //!
 //! Proxying:
 //! - [`http1`] the HTTP/1.1 client, with its connection pool; [`overrides`] headers that replace a method
-//! - [`http2::client`] the HTTP/2 client
+//! - [`http2::client`] the HTTP/2 client; [`file_server`] how an edge calls a directory
 //! - [`flow`] sizes the windows of HTTP/2 and HTTP/3; [`rate_meter`] finds slow peers
 //! - [`batch`] lets busy tasks take each step together; [`header_pool`] reuses header maps
 
 pub mod ambiguous_request;
 pub mod batch;
 pub mod client_body;
+pub mod client_speed;
 pub mod close_delimited;
 pub mod connection_auth;
 pub mod early_response;
+pub mod file_server;
 pub mod flow;
 pub mod forwarded;
 pub mod head;

@@ -21,6 +21,7 @@ use meridian_edge_base::error::BodyError;
 use meridian_edge_base::message::digest::{BodyTap, Digest, HeadDigest};
 use meridian_edge_base::message::event_stream::is_event_stream;
 use meridian_edge_cache::store::body_copy::BodyCopy;
+use meridian_edge_http::file_server::FilePart;
 use meridian_edge_http::trailers::{remove_announcement, unpack};
 use meridian_edge_semantics::trailers::remove_forbidden;
 use tokio::time::{Sleep, sleep};
@@ -170,6 +171,21 @@ impl UpstreamBody {
         } else if let Self::Arriving(transfer) = self {
             transfer.length_mark = Some((Arc::clone(counter), length));
         }
+    }
+
+    /// Takes the next bytes, if they are in a file that the kernel may send, and nothing needs to
+    /// see them.
+    pub fn take_file_part(&mut self) -> Option<FilePart> {
+        let Self::Arriving(transfer) = self else { return None };
+        if transfer.tap.is_some() || transfer.copy.is_some() {
+            return None;
+        }
+        let lease = transfer.lease.as_mut()?;
+        let part = lease.take_file_part()?;
+        lease.count_bytes(part.length());
+        lease.mark_waiting_for_client();
+        transfer.count_for_site(part.length());
+        Some(part)
     }
 
     /// Reports the progress to `call`, now or at the end.

@@ -2,15 +2,15 @@
 //! connection, and whose responses it treats like those of any other origin.
 
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::OnceLock;
 use std::task::{Context, Poll, ready};
 use std::{fmt, io};
 
 use bytes::Bytes;
+use http::Response;
 use http::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
-use http::{Method, Response};
 use meridian_edge_base::error::RunError;
+use meridian_edge_http::file_server::{FileFuture, FilePart, FileReader, FileResponse, FileServer};
 use tokio_util::either::Either;
 
 use crate::request::OriginRequest;
@@ -18,15 +18,6 @@ use crate::request::OriginRequest;
 const READ_SIZE: u64 = 128 << 10;
 /// While many clients are slow, each of which keeps some chunks in memory.
 const SMALL_READ_SIZE: u64 = 16 << 10;
-
-/// Answers a method, a target and headers from one directory.
-pub type FileServer = Box<dyn Fn(Method, &str, HeaderMap) -> FileFuture + Send + Sync>;
-pub type FileFuture = Pin<Box<dyn Future<Output = FileResponse> + Send>>;
-/// Has a complete body, or a reader for `Content-Length` bytes.
-pub type FileResponse = Response<Either<Bytes, ChunkReader>>;
-/// Reads the next chunk, of about the given size at most.
-pub type ChunkReader =
-    Box<dyn FnMut(&mut Context<'_>, u64) -> Poll<Option<io::Result<Bytes>>> + Send + Sync>;
 
 static FILE_SERVER: OnceLock<fn(&Path) -> FileServer> = OnceLock::new();
 
@@ -59,7 +50,7 @@ pub(crate) fn request_file(server: &FileServer, request: &OriginRequest<'_>) -> 
 
 /// The unread part of a response from a directory.
 pub(crate) struct FileBody {
-    content: Either<Bytes, ChunkReader>,
+    content: Either<Bytes, Box<dyn FileReader>>,
     pub(crate) remaining: u64,
     /// Starts small, so that the first byte of a large file is as early as that of a small one.
     read_size: u64,
@@ -89,6 +80,13 @@ impl FileBody {
         Some(std::mem::take(bytes))
     }
 
+    pub(crate) fn take_part(&mut self) -> Option<FilePart> {
+        let Either::Right(reader) = &mut self.content else { return None };
+        let part = reader.take_part()?;
+        self.remaining -= part.length();
+        Some(part)
+    }
+
     pub(crate) fn shrink_reads(&mut self) {
         self.read_size = SMALL_READ_SIZE;
     }
@@ -100,10 +98,10 @@ impl FileBody {
         if self.remaining == 0 {
             return Poll::Ready(None);
         }
-        let Either::Right(read) = &mut self.content else {
+        let Either::Right(reader) = &mut self.content else {
             return Poll::Ready(self.take_complete().map(Ok));
         };
-        let chunk = ready!(read(context, self.read_size))
+        let chunk = ready!(reader.poll_chunk(context, self.read_size))
             .unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))?;
         self.remaining = self.remaining.saturating_sub(chunk.len() as u64);
         self.read_size = READ_SIZE.min(self.read_size * 2);

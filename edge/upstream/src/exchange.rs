@@ -15,6 +15,7 @@ use meridian_control_tls::handshake::HandshakeError;
 use meridian_edge_base::error::{BodyError, FetchError};
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_http::batch::join_batch;
+use meridian_edge_http::file_server::{FileFuture, FilePart};
 use meridian_edge_http::http1::client::OnInterim;
 use meridian_edge_http::http1::limits::{HeadLimits, ParseError};
 use meridian_edge_http::http1::pool::parse_keep_alive;
@@ -25,7 +26,7 @@ use tokio_util::task::TaskTracker;
 use crate::connect::{
     AcquiredConnection, AlpnOffer, acquire_connection, choose_offer, connect_http1, open_unshared,
 };
-use crate::directory::{FileBody, FileFuture, request_file};
+use crate::directory::{FileBody, request_file};
 use crate::http1::{ExchangeError, Http1Connection};
 use crate::http2::head::may_end_connection;
 use crate::http2::pool::Http2Pool;
@@ -129,6 +130,12 @@ impl ConnectionLease {
             UpstreamConnection::Http2(stream) => stream.take_complete_body(),
             UpstreamConnection::File(body) => body.take_complete(),
         }
+    }
+
+    /// Takes the next bytes, if they are in a file that the kernel may send.
+    pub(crate) fn take_file_part(&mut self) -> Option<FilePart> {
+        let UpstreamConnection::File(body) = &mut self.connection else { return None };
+        body.take_part()
     }
 
     /// Whether the response was read completely.

@@ -20,13 +20,14 @@ use meridian_edge_base::message::host::without_port;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::default_limits::MIN_REQUESTS;
+use meridian_edge_http::file_server::FileServer;
 use meridian_edge_http::http1::limits::HeadLimits;
 use meridian_edge_http::http1::pool::Pools;
 use meridian_edge_http::rate_meter::MinRate;
 use tracing::{info, warn};
 
 use crate::bypasses::Bypasses;
-use crate::directory::{FileServer, open_directory};
+use crate::directory::open_directory;
 use crate::http1_support::Http1Support;
 use crate::http2::pool::Http2Pool;
 use crate::networks::AllowedNetworks;

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use meridian_tests::client::Client;
+use http_body_util::BodyExt;
+use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::edge::EdgeProcess;
@@ -108,6 +109,43 @@ async fn a_growing_file_is_served_up_to_its_length_and_not_cached() {
         drop(stop);
         writer.join().unwrap();
         assert!(edge.get(&target).await.body == fs::read(&path).unwrap());
+    }
+}
+
+/// An edge that sends the file `/large` without its cache, and the content of that file.
+async fn serve_large_file(home: &TempDir, app: &ScriptedOrigin) -> (EdgeProcess, Vec<u8>) {
+    let content = (0..251).collect::<Vec<u8>>().repeat(200_000);
+    fs::write(home.path().join("large"), &content).unwrap();
+    (start_edge(home.path(), app, "[[rule]]\nbypass = true").await, content)
+}
+
+#[tokio::test]
+async fn a_large_file_and_its_ranges_arrive_intact_on_one_connection() {
+    let (home, app) = (create_files(&[]), start_app().await);
+    let (edge, content) = serve_large_file(&home, &app).await;
+    let mut client = Client::http1(edge.url()).await.unwrap();
+    assert!(client.get_path("/large").await.body == content);
+    for (first, length) in [(1, 5 << 20), (999, (5 << 20) - 1), (3 << 20, 20_000_001)] {
+        let mut request = get("/large");
+        let range = format!("bytes={first}-{}", first + length - 1);
+        request.headers_mut().insert("range", range.parse().unwrap());
+        let reply = client.send(request).await.unwrap();
+        assert!(reply.body == content[first..first + length], "{range}");
+    }
+}
+
+#[tokio::test]
+async fn a_large_file_that_changes_never_looks_complete() {
+    let (home, app) = (create_files(&[]), start_app().await);
+    for truncates in [false, true] {
+        let (edge, content) = serve_large_file(&home, &app).await;
+        let mut client = Client::http1(edge.url()).await.unwrap();
+        // The file is larger than all buffers, so its end waits until the client reads.
+        let response = client.send_streaming(get("/large")).await.unwrap();
+        let path = home.path().join("large");
+        let mut file = fs::File::options().write(true).truncate(truncates).open(path).unwrap();
+        file.write_all(&vec![0; content.len()]).unwrap();
+        assert!(response.into_body().collect().await.is_err(), "truncates: {truncates}");
     }
 }
 

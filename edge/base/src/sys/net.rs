@@ -6,12 +6,12 @@
 use std::io;
 use std::ops::Range;
 #[cfg(not(feature = "simulation"))]
-use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::fd::AsFd as _;
+use std::os::fd::BorrowedFd;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use meridian_control_node::sys::{self, TcpStream, platform};
-use meridian_edge_disk::FileRange;
 use meridian_edge_http::http2::service::Transport;
 use tokio::sync::oneshot;
 
@@ -57,13 +57,13 @@ pub trait Socket: Transport {
         part: Range<u64>,
     ) -> Poll<io::Result<usize>>;
 
-    /// Sends `heads`, and then this part of a body on disk, which must be in the page cache. Only
+    /// Sends `heads`, and then this part of a file on disk, which must be in the page cache. Only
     /// supported with [`HAS_SENDFILE`].
     fn poll_send_disk(
         &mut self,
         _context: &mut Context<'_>,
         _heads: &[u8],
-        _file: &FileRange,
+        _file: BorrowedFd<'_>,
         _part: Range<u64>,
     ) -> Poll<io::Result<usize>> {
         Poll::Ready(Err(io::ErrorKind::Unsupported.into()))
@@ -103,11 +103,10 @@ impl Socket for TcpStream {
         &mut self,
         context: &mut Context<'_>,
         heads: &[u8],
-        file: &FileRange,
+        file: BorrowedFd<'_>,
         part: Range<u64>,
     ) -> Poll<io::Result<usize>> {
-        let part = file.offset() + part.start..file.offset() + part.end;
-        poll_send_file(self, context, heads, file.as_fd(), part)
+        poll_send_file(self, context, heads, file, part)
     }
 
     fn take_socket_error(&self) -> Option<io::Result<()>> {

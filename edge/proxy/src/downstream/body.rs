@@ -24,6 +24,7 @@ use meridian_edge_base::message::min_rate::ClientWaitGuard;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::head_contains;
 use meridian_edge_function::stream::BodyStream;
+use meridian_edge_http::file_server::FilePart;
 use meridian_edge_semantics::ranges::{BodySegment, ByteRange};
 use meridian_edge_upstream::body::UpstreamBody;
 
@@ -159,6 +160,16 @@ impl Body {
             Kind::Cached(stored) => stored.body().chunks().first().map(|bytes| &**bytes),
             _ => None,
         }
+    }
+
+    /// Takes the next bytes, if they are in a file that the kernel may send.
+    pub(crate) fn take_file_part(&mut self) -> Option<FilePart> {
+        let Kind::Upstream(body) = &mut self.kind else { return None };
+        let part = body.take_file_part()?;
+        if let Some(record) = &mut self.record {
+            record.bytes_sent += part.length();
+        }
+        Some(part)
     }
 
     /// Whether the already serialized head has this header.

@@ -3,16 +3,18 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::mem::take;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::UNIX_EPOCH;
 
 use http::Response;
 use meridian_edge_base::message::header_value_cache;
-use meridian_edge_base::sys::net::Socket;
+use meridian_edge_base::sys::net::{HAS_SENDFILE, Socket};
 use meridian_edge_http::http1::writer::{MAX_COPY, MessageWriter, SendError};
 use meridian_edge_http::plain_response::{begin_head, find_length, finish_head, has_close};
 use tokio::io::AsyncWrite;
+use tokio::task::yield_now;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
@@ -55,7 +57,16 @@ pub(crate) async fn send_response<S: Socket, A: FastPathHandler>(
     mut response: Box<Response<Body>>,
 ) -> io::Result<bool> {
     let is_last = ends_connection(&response, connection);
-    let (head, length) = write_head(&mut response, connection, is_last);
+    let (mut head, mut length) = write_head(&mut response, connection, is_last);
+    if HAS_SENDFILE && !connection.is_tls() && socket.can_send_direct() {
+        while let Some(rest) = &mut length
+            && let Some(part) = response.body_mut().take_file_part()
+        {
+            *rest -= part.length();
+            socket.send_file_part(take(&mut head), part).await?;
+            yield_now().await; // a fast client never blocks
+        }
+    }
     let length = length.map(|length| length + head.len() as u64);
     let mut writer =
         MessageWriter::new(head, response.into_body(), length.is_none().then(Vec::new));

@@ -13,6 +13,7 @@ use std::future::poll_fn;
 use std::io::{self, Cursor, IoSlice};
 use std::mem::MaybeUninit;
 use std::ops::Range;
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,9 +26,12 @@ use meridian_edge_access::limit::in_flight::InFlightPermits;
 use meridian_edge_base::sys::memory_file::MemoryFile;
 use meridian_edge_base::sys::net::Socket;
 use meridian_edge_http::batch::{JoinBatch, join_batch};
+use meridian_edge_http::client_speed::SpeedMeter;
+use meridian_edge_http::file_server::FilePart;
 use meridian_edge_http::http1_framing::{BodyFraming, Framing};
 use meridian_edge_http::http2_frames::IoProgress;
 use meridian_edge_http::linger::{Linger, LingerLimits};
+use meridian_edge_http::listener::slots::ConnectionSlots;
 use meridian_edge_http::plain_request::READ_SIZE;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
@@ -75,6 +79,8 @@ pub(crate) enum UnsentBody {
     },
     /// A body that is sent from disk with `sendfile`.
     Disk(DiskSendfile),
+    /// A part of a file in a directory, also sent with `sendfile`.
+    Directory(FilePart),
 }
 
 /// Handles requests that arrive in one read, without hyper.
@@ -120,6 +126,8 @@ pub(crate) struct Http1Socket<S, A> {
     batch: JoinBatch,
     handler: A,
     connection: Arc<Connection>,
+    slots: Arc<ConnectionSlots>,
+    speed: SpeedMeter,
     /// Part of the response to the last request has been sent.
     response_started: bool,
     /// Only [`FIRST_BYTE`] has been sent so far.
@@ -134,8 +142,14 @@ pub(crate) struct Http1Socket<S, A> {
     linger: Option<Box<Linger>>,
 }
 
-impl<S, A: FastPathHandler> Http1Socket<S, A> {
-    pub(crate) fn new(socket: S, buffered: Bytes, connection: Arc<Connection>, handler: A) -> Self {
+impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
+    pub(crate) fn new(
+        socket: S,
+        buffered: Bytes,
+        connection: Arc<Connection>,
+        slots: Arc<ConnectionSlots>,
+        handler: A,
+    ) -> Self {
         Self {
             socket,
             buffered,
@@ -145,6 +159,8 @@ impl<S, A: FastPathHandler> Http1Socket<S, A> {
             batch: JoinBatch::default(),
             handler,
             connection,
+            slots,
+            speed: SpeedMeter::default(),
             response_started: false,
             sent_first_byte: false,
             needs_flush: false,
@@ -155,13 +171,30 @@ impl<S, A: FastPathHandler> Http1Socket<S, A> {
     }
 
     /// Records the result of a write.
-    fn record_write(&self, written: &Poll<io::Result<usize>>) {
+    fn record_write(&mut self, written: &Poll<io::Result<usize>>) {
+        // The buffer of TLS hides when the kernel accepts bytes.
+        if !S::NEEDS_FLUSH && written.is_pending() != self.speed.is_blocked() {
+            self.update_speed();
+        }
         self.connection.record_write(match written {
             Poll::Pending => Poll::Pending,
             Poll::Ready(written) => {
                 Poll::Ready(IoProgress::from_len(written.as_ref().map_or(0, |bytes| *bytes)))
             }
         });
+    }
+
+    /// Records that writes have started or stopped to block.
+    fn update_speed(&mut self) {
+        let now = self.connection.now();
+        if !self.speed.is_blocked() {
+            return self.speed.record_blocked(now);
+        }
+        if let Some(speed) = self.speed.record_unblocked(now)
+            && let Some(stream) = self.socket.tcp()
+        {
+            self.slots.limit_unsent_for(stream, speed);
+        }
     }
 
     /// Applies the body framing of the last head. `false`: not known yet.
@@ -263,7 +296,7 @@ impl DirectWrite {
             let body: &[u8] = match &self.body {
                 UnsentBody::Bytes(bytes) => bytes,
                 UnsentBody::File { file, part } => file.rest_of_chunk(part.clone()),
-                UnsentBody::Disk(_) => &[],
+                UnsentBody::Disk(_) | UnsentBody::Directory(_) => &[],
             };
             let next = [self.heads.chunk(), body].concat();
             if next.is_empty() {
@@ -279,6 +312,7 @@ impl DirectWrite {
             UnsentBody::Bytes(bytes) => bytes.is_empty(),
             UnsentBody::File { part, .. } => part.is_empty(),
             UnsentBody::Disk(rest) => rest.is_done(),
+            UnsentBody::Directory(part) => part.range.is_empty(),
         };
         is_sent && !self.heads.has_remaining()
     }
@@ -293,7 +327,11 @@ impl DirectWrite {
             UnsentBody::File { file, part } => socket.poll_send(context, heads, file, part.clone()),
             UnsentBody::Disk(rest) => {
                 let (file, part) = ready!(rest.poll_ready(context))?;
-                socket.poll_send_disk(context, heads, file, part)
+                let part = file.offset() + part.start..file.offset() + part.end;
+                socket.poll_send_disk(context, heads, file.as_fd(), part)
+            }
+            UnsentBody::Directory(part) => {
+                socket.poll_send_disk(context, heads, part.file.as_fd(), part.range.clone())
             }
             UnsentBody::Bytes(bytes) if bytes.is_empty() => {
                 Pin::new(socket).poll_write(context, heads)
@@ -316,6 +354,7 @@ impl DirectWrite {
             UnsentBody::Bytes(bytes) => bytes.advance(body_bytes),
             UnsentBody::File { part, .. } => part.start += body_bytes as u64,
             UnsentBody::Disk(rest) => rest.advance(body_bytes as u64),
+            UnsentBody::Directory(part) => part.range.start += body_bytes as u64,
         }
         if let Some(record) = &mut self.record {
             record.bytes_sent += body_bytes as u64;
@@ -372,6 +411,13 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
     /// Queues a response, which [`Self::poll_fast_path`] then sends like a hit.
     pub(crate) fn send_direct(&mut self, output: DirectWrite) {
         self.direct = output;
+    }
+
+    /// Sends `head`, and then a part of the response's body.
+    pub(crate) async fn send_file_part(&mut self, head: Vec<u8>, part: FilePart) -> io::Result<()> {
+        self.response_started = true;
+        self.direct = DirectWrite::new(head, UnsentBody::Directory(part));
+        poll_fn(|context| self.poll_direct(context)).await
     }
 
     pub(crate) fn into_socket(self) -> S {
