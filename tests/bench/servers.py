@@ -294,7 +294,7 @@ name = "measured"
 to = "{log}"
 format = "combined"
 """
-    origin_tls = origin_kind == "https" and f'tls = {{ name = "localhost", roots = "{origin.certificate.chain}", http2 = true }}'
+    origin_tls = origin_kind == "https" and f'tls = {{ name = "localhost", roots = "{origin.certificate.chain}" }}'
     source = f'origin = "{origin.folder}"' if origin_kind == "directory" else 'origins = ["origin-1"]'
     write_files(folder, decides)
     config.write_text(f"""

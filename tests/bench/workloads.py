@@ -72,6 +72,7 @@ USUAL = Workload("the usual request", "tls-preset", browser.PATH, 4 * KIB, 20_00
 NOT_MODIFIED = USUAL._replace(title="304 to a browser", status=304, part=slice(0), is_compressed=False)
 WORKLOADS = {
     "usual": USUAL,
+    "usual-15kB": USUAL._replace(title="the usual request, 15 kB", path="/blog/long-page/", size=60_000),
     "304": NOT_MODIFIED,
     "304-http1": NOT_MODIFIED._replace(title="304 to a browser, HTTP/1.1", headers=browser.HTTP1_HEADERS, http2=False),
     "range": Workload("range of 1 MiB from the cache", "tls-downloads", "/video.bin", 8 * MIB, 1500,
@@ -84,6 +85,8 @@ WORKLOADS = {
                             source="origin"),
     "https-8MiB": Workload("uncacheable 8 MiB, HTTPS origin", "https-origin", "/private/large.bin", 8 * MIB, 48,
                            source="origin"),
+    "http-8MiB": Workload("uncacheable 8 MiB, clear text", "tls-downloads", "/private/large.bin", 8 * MIB, 96,
+                          source="origin"),
     "http2-8MiB": Workload("uncacheable 8 MiB, HTTP/2 client", "tls-downloads", "/private/large.bin", 8 * MIB, 48,
                            http2=True, source="origin"),
     "file-4KiB": Workload("directory, uncached 4 KiB", "directory", "/private/small.bin", 4 * KIB, 15_000,
