@@ -83,7 +83,7 @@ fn format_headline(report: &Report, args: &OutageArgs) -> String {
     let place = if has_several { " by every region" } else { "" };
     let incomplete = match report.incomplete_pages.len() {
         0 => String::new(),
-        count => format!(", {count} without a style or script"),
+        count => format!(", {count} of them without style or script"),
     };
     format!("{start}: {} of {pages} still served{time}{place}{incomplete}.", report.pages.surviving)
 }
