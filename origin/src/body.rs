@@ -266,3 +266,32 @@ impl http_body::Body for Body {
         SizeHint::with_exact(self.remaining)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::iter::from_fn;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_kernel_gets_all_but_the_tail_of_an_unchanged_file() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("large");
+        fs::write(&path, vec![1; 7 << 20]).unwrap();
+        let file = Arc::new(OpenFile::open(path.clone()).unwrap());
+        let list_parts = || {
+            let range = Segment::Range { offset: 5, length: 7 * MIB - 5 };
+            let mut body = Body::from_segments(Source::File(Arc::clone(&file)), [range]);
+            from_fn(|| body.take_part()).map(|part| part.range).collect::<Vec<_>>()
+        };
+        // Some file systems cannot tell what is in the page cache, so their files are copied.
+        let has_parts = file.read_cached(0, 1).is_some();
+        let want = if has_parts { vec![5..MIB + 5, MIB + 5..2 * MIB + 5] } else { Vec::new() };
+        assert_eq!(list_parts(), want);
+        fs::write(&path, vec![2; 8 << 20]).unwrap();
+        assert_eq!(list_parts(), []);
+    }
+}
