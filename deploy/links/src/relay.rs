@@ -140,6 +140,7 @@ async fn copy_bidirectional(
         half_closes: *state.half_closes.get(direction),
         is_reading: true,
         is_discarding: false,
+        is_broken: false,
         buffer: vec![0; CHUNK_SIZE],
         budget,
         queued: 0,
@@ -148,8 +149,10 @@ async fn copy_bidirectional(
         forward: forwarder(Direction::Forward, client_rx, server_tx),
         reverse: forwarder(Direction::Reverse, server_rx, client_tx),
     };
-    let (_, _) = tokio::try_join!(both.forward.run(), both.reverse.run())?;
-    Ok(())
+    match tokio::try_join!(both.forward.run(), both.reverse.run())? {
+        (End::Close, End::Close) => Ok(()),
+        (End::Reset, _) | (_, End::Reset) => Err(Aborted),
+    }
 }
 
 /// Forwards one direction of a connection.
@@ -166,6 +169,8 @@ struct Forwarder<'c> {
     is_reading: bool,
     /// The receiver is gone: data is read and dropped.
     is_discarding: bool,
+    /// A write has failed, and the sender is to notice.
+    is_broken: bool,
     buffer: Vec<u8>,
     budget: &'c MemoryBudget,
     /// The queued bytes that are currently included in the shared counters.
@@ -180,13 +185,17 @@ impl Drop for Forwarder<'_> {
 }
 
 impl Forwarder<'_> {
-    /// Relays until the sender has ended and everything is delivered.
-    async fn run(mut self) -> Result<(), Aborted> {
+    /// Relays until the sender has ended and everything is delivered, or until a write fails. The
+    /// reset then waits for the other direction, which may have an early response to an upload.
+    async fn run(mut self) -> Result<End, Aborted> {
         loop {
             self.apply_state()?;
             self.update_queued();
+            if self.is_broken {
+                return Ok(End::Reset);
+            }
             if self.queue.is_empty() && !self.is_reading {
-                return Ok(());
+                return Ok(End::Close);
             }
             let is_unshaped =
                 self.queue.shape().is_unshaped() && self.queue.is_empty() && !self.is_discarding;
@@ -267,7 +276,7 @@ impl Forwarder<'_> {
                     }
                 }
                 Err(_broken) => {
-                    self.on_write_error()?;
+                    self.on_write_error();
                     return Ok(Some(()));
                 }
             }
@@ -303,10 +312,10 @@ impl Forwarder<'_> {
                     Ok(count) => {
                         self.queue.consume(count, now);
                         self.count_delivered(count);
-                        Ok(())
                     }
                     Err(_broken) => self.on_write_error(),
                 }
+                Ok(())
             }
             () = sleep_until(due.unwrap_or(now)), if due.is_some() && !is_due => Ok(()),
             read = read(&mut self.from, buffer), if self.is_reading && capacity > 0 => match read {
@@ -353,17 +362,17 @@ impl Forwarder<'_> {
         }
     }
 
-    /// Handles a failed write: resets the connection, unless the link is cut and the sender must
-    /// not notice.
-    fn on_write_error(&mut self) -> Result<(), Aborted> {
+    /// Handles a failed write: ends this direction, unless the link is cut and the sender must not
+    /// notice.
+    fn on_write_error(&mut self) {
         if !self.states.borrow().is_cut() {
-            return Err(Aborted);
+            self.is_broken = true;
+            return;
         }
         self.is_discarding = true;
         let cut = crate::shape::Shape { cut: true, ..*self.queue.shape() };
         let lost = self.queue.set_shape(cut, Instant::now());
         self.count_lost(lost);
-        Ok(())
     }
 
     fn count_lost(&self, count: usize) {

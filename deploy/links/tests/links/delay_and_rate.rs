@@ -36,6 +36,23 @@ async fn delays_apply_to_both_directions() {
 }
 
 #[tokio::test]
+async fn an_early_response_arrives_before_the_reset_of_its_upload() {
+    let reverse = Shape::with_delay(ms(150));
+    let rig = Rig::with(PerDirection { forward: Shape::default(), reverse }).await;
+    let (client, mut server) = rig.connect().await;
+    let (mut response, mut upload) = client.into_split();
+    upload.write_all(b"POST").await.unwrap();
+    assert_eq!(read(&mut server, 2).await, b"PO");
+    server.write_all(b"401").await.unwrap();
+    drop(server); // with unread data, so it resets the connection
+    let send_until_reset = async { while upload.write_all(&[0; 1024]).await.is_ok() {} };
+    let mut status = [0; 3];
+    let both = async { tokio::join!(send_until_reset, response.read_exact(&mut status)) };
+    timeout(PATIENCE, both).await.unwrap().1.unwrap();
+    assert_eq!(&status, b"401");
+}
+
+#[tokio::test]
 async fn new_connections_take_one_more_round_trip() {
     let half = Shape::with_delay(ms(60));
     let rig = Rig::with(PerDirection { forward: half, reverse: half }).await;
