@@ -44,6 +44,20 @@ pub fn rewrite_origin_links(
             !origin.is_shield && (is_forwarded_https || origin.tls.is_some() == is_https)
         };
         let mut origins = site.origins.iter().filter(has_scheme).peekable();
+        // nginx combines the host that it received with the port that it listens on.
+        let has_origin_port = |host: &str| {
+            let ports = origins.clone().flat_map(|origin| origin_authorities(origin));
+            let name = split_port(host).0;
+            ports.map(|own| split_port(own).1).any(|port| is_same(&format!("{name}{port}")))
+        };
+        let is_right = is_https == (scheme == "https") && client_host.is_some_and(is_same);
+        let is_upgrade = is_https && scheme != "https";
+        if !is_right
+            && !is_upgrade
+            && site.default_host.as_deref().into_iter().chain(client_host).any(has_origin_port)
+        {
+            return true;
+        }
         // The host that the origin received. An origin with TLS assumes that its clients use TLS
         // too, but the port of a plaintext client has none.
         let client_host = client_host.filter(|host| {

@@ -192,6 +192,16 @@ async fn up_follows_redirects_and_notices_links_out_of_the_cdn() {
     wait_for_advice(&cluster, &[&cause, &remedy, "$wgUseCdn"]).await;
 }
 
+/// The preset `spa` would answer for a missing package of a registry with another one.
+#[tokio::test]
+async fn up_suggests_no_preset_for_a_server_with_a_single_page_app() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script(PROBE, ok("<div id=\"root\"></div>").header("content-type", "text/html"));
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    wait_for_advice(&cluster, &["last_resort"]).await; // it takes the place of a preset
+    assert!(!cluster.up().stderr().contains("--preset"));
+}
+
 #[tokio::test]
 async fn up_prints_the_site_first_and_logs_its_requests() {
     let cluster = Cluster::start(&[]).await;

@@ -444,6 +444,32 @@ async fn links_to_the_origin_lead_to_where_the_client_came_in() {
     }
 }
 
+/// As nginx redirects a directory.
+#[tokio::test]
+async fn links_with_the_clients_host_and_the_origins_port_stay_in_the_cdn() {
+    keep_origins_direct();
+    keep_clients_on_http();
+    let origin = ScriptedOrigin::start().await;
+    let port = origin.address().rsplit_once(':').unwrap().1.to_owned();
+    let edge = EdgeProcess::start(&origin, |edge| edge.site[0].preserve_host = true).await;
+    let rows = [
+        (format!("http://shop.example:{port}/dir/"), Some("/dir/")),
+        (format!("https://shop.example:{port}/dir/"), None),
+        (format!("http://other.example:{port}/dir/"), None),
+        ("http://shop.example:1/dir/".to_owned(), None),
+        ("http://shop.example/dir/".to_owned(), None),
+    ];
+    for (n, (link, want)) in rows.iter().enumerate() {
+        let path = format!("/{n}");
+        let answer = status(301).header("location", link);
+        origin.script(&path, answer.header("cache-control", "max-age=60"));
+        for from in ["fetched", "stored"] {
+            let reply = edge.get_with(&path, &[("host", "shop.example")]).await;
+            assert_eq!(reply.header("location"), Some(want.unwrap_or(link)), "{from} {link}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn an_origin_that_insists_on_its_own_host_sends_no_client_in_a_circle() {
     let origin = ScriptedOrigin::start().await;

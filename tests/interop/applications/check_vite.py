@@ -25,7 +25,7 @@ def check(stage):
         pages = Visitor(stage).visit_all(target)
         holds = all(page.status == 200 and low <= page.ttl <= high for page in pages)
         claim(f"{target} has a TTL of {low} to {high} s", holds, pages)
-    stage.check_preset("spa")
+    stage.run_preset_tests("spa")
 
     stage.stop(sys.executable)
     stage.run(stage.meridian, "purge", "--all", "--wait", "effective", "--timeout", "60s")

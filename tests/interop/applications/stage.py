@@ -169,10 +169,13 @@ class Stage(contextlib.ExitStack):
         pages = Visitor(self).visit_all(other)
         claim(f"{other} stays a hit", all(page.is_hit for page in pages), pages)
 
-    def check_preset(self, preset):
-        """The tests that ship with the preset, and the advice of `up` without it."""
+    def run_preset_tests(self, preset):
         self.run(self.meridian, "site", "test", "--preset", preset, "--origin", self.origin, "--host", self.site)
         claim("the tests of the preset pass", True)
+
+    def check_preset(self, preset):
+        """The tests that ship with the preset, and the advice of `up` without it."""
+        self.run_preset_tests(preset)
         small = ["--regions", "fra", "--replicas", "1", "--port", "0", "--dir", "plain"]
         log = self.start(self.meridian, "up", self.origin, *small)
         self.wait_until("up suggests the preset", lambda: f"--preset {preset}" in log.read_text())

@@ -15,7 +15,6 @@ use meridian_console::traffic::wording::COMPRESSION_REMEDY;
 use meridian_control_wire::traffic::LARGE_TEXT;
 
 use crate::client::Client;
-use crate::commands::up::build_hint::APP_PATTERNS;
 use crate::commands::up::options::Options;
 use crate::commands::up::report;
 use crate::commands::up::web_server::WebServer;
@@ -35,8 +34,9 @@ struct Application {
 
 const MEDIAWIKI: &str = "MediaWiki";
 
-/// The first match counts.
-const APPLICATIONS: [Application; 6] = [
+/// The first match counts. Single-page apps are absent: a server does its own routing, and the
+/// preset would replace the 404s of its API.
+const APPLICATIONS: [Application; 5] = [
     Application {
         name: "WordPress",
         patterns: &["api.w.org", "x-redirect-by: wordpress", "/wp-includes/"],
@@ -68,12 +68,6 @@ const APPLICATIONS: [Application; 6] = [
         name: "Django",
         patterns: &["set-cookie: csrftoken=", "csrfmiddlewaretoken", "server: wsgiserver/"],
         preset: Some(Preset::Django),
-        address_setting: None,
-    },
-    Application {
-        name: "a single-page app",
-        patterns: APP_PATTERNS,
-        preset: Some(Preset::Spa),
         address_setting: None,
     },
 ];
@@ -226,8 +220,11 @@ impl Advisor {
         let Some(host) = location.authority().map(|host| host.as_str()) else { return true };
         let is_at =
             |own: &str| [host, &format!("{host}:80"), &format!("{host}:443")].contains(&own);
-        let is_origin =
-            is_at(self.server.address.as_str()) || self.host.as_deref().is_some_and(is_at);
+        let own = self.server.address.as_str();
+        let with_own_port =
+            |sent: &str| Some(format!("{}:{}", sent.rsplit_once(':')?.0, own.rsplit_once(':')?.1));
+        let is_sent = |sent: &str| is_at(sent) || with_own_port(sent).is_some_and(|it| is_at(&it));
+        let is_origin = is_at(own) || self.host.as_deref().is_some_and(is_sent);
         // Edges map a redirect to the origin back to their own address, unless that would loop.
         let would_loop = location.path_and_query().is_some_and(|to| to.as_str() == page.target)
             && !page.headers.contains_key(SET_COOKIE);

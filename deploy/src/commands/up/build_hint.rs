@@ -8,8 +8,7 @@ use std::path::Path;
 use crate::commands::up::options::{Options, SiteSource};
 
 /// The element that an app mounts into, in lower case.
-pub(super) const APP_PATTERNS: &[&str] =
-    &["<div id=\"root\"></div>", "<div id=\"app\"></div>", "<app-root>"];
+const APP_PATTERNS: &[&str] = &["<div id=\"root\"></div>", "<div id=\"app\"></div>", "<app-root>"];
 
 /// How much of `index.html` is searched.
 const MAX_PAGE_SIZE: u64 = 256 << 10;
