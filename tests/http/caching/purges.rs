@@ -79,7 +79,7 @@ fn counted(origin: &ScriptedOrigin, path: &str, tags: &'static str) -> Arc<Atomi
 #[tokio::test]
 async fn selectors_remove_only_matching_responses() {
     let Followed { origin, replica, edge, .. } = followed(|_| {}).await;
-    let paths = ["/img/a?x=1", "/img/b", "/c"];
+    let paths = ["/img/a?x=1", "/img/b", "/c/"];
     for (path, tags) in paths.into_iter().zip(["red blue", "blue", "green"]) {
         counted(&origin, path, tags);
     }
@@ -89,6 +89,7 @@ async fn selectors_remove_only_matching_responses() {
         (r#"{"url":"/img/a?x=1"}"#, [true, false, false]),
         (r#"{"url":"https://any.example/img/%61?x=1"}"#, [true, false, false]),
         (r#"{"url":"/img/a"}"#, [false, false, false]),
+        (r#"{"url":"/c/index.html"}"#, [false, false, true]),
         (r#"{"prefix":"/im"}"#, [true, true, false]),
         (r#"{"prefix":"http://any.example/img/b"}"#, [false, true, false]),
         (r#"{"tag":"blue"}"#, [true, true, false]),

@@ -447,7 +447,8 @@ fn find_directory<'p>(
 ) -> Option<&'p str> {
     let slash = path.rfind('/').filter(|_| !path.ends_with('/'))?;
     let name = fold_prefix(path.get(slash..)?);
-    let mut indexes = site.origins.iter().filter_map(|origin| find_index(origin, "/"));
+    let of_files = site.origins.iter().filter_map(|origin| find_index(origin, "/"));
+    let mut indexes = of_files.chain(["/index.html".to_owned()]); // the default of web servers
     path.get(..=slash).filter(|_| indexes.any(|index| matches(&fold_prefix(&index), &name)))
 }
 
