@@ -361,6 +361,19 @@ async fn requests_the_sitemap_if_nothing_is_cached() {
     assert_eq!((report.total.served, report.total.origin_requests), (200, Some(0)), "{report:?}");
 }
 
+/// Applications write the host of the request into their sitemap.
+#[tokio::test]
+async fn a_sitemap_fills_the_cache_that_visitors_use() {
+    let (origin, cluster, _home) = start_own_server("preserve_host = true").await;
+    origin.script_fn("/sitemap.xml", |seen| {
+        let host = seen.header("host").unwrap();
+        ok(format!("<urlset><url><loc>http://{host}/a</loc></url></urlset>"))
+    });
+    assert_eq!(load(&cluster, &["--requests", "9"]).await.total.served, 9);
+    assert_eq!(Client::get(&format!("{}/a", cluster.file().site)).await.status, 200);
+    assert_eq!(origin.count("/a"), 1);
+}
+
 /// Writes `text` to a file in `home`, and returns its path.
 fn write_input(home: &tempfile::TempDir, name: &str, text: &str) -> String {
     let file = home.path().join(name);

@@ -209,7 +209,8 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         (regions, origins.into_iter().map(OriginStatsUrl::for_origin).collect(), listing, admins)
     };
     let shares = args.regions.as_deref().map(parse_region_shares).transpose();
-    let (workload, host) = build_workload(args, listing.as_ref(), &admins, &regions).await?;
+    let (workload, host) =
+        build_workload(args, listing.as_ref(), &admins, &regions, site_host.as_deref()).await?;
     Ok(Options {
         regions,
         workload,
@@ -344,6 +345,7 @@ async fn build_workload(
     origin: Option<&Endpoint>,
     admins: &[Client],
     regions: &[RegionTarget],
+    site_host: Option<&str>,
 ) -> Result<(Workload, Option<String>), CommandError> {
     if let Some(file) = &args.trace {
         let is_pipe = |found: Metadata| !found.is_file() && !found.is_dir();
@@ -363,7 +365,7 @@ async fn build_workload(
         (None, None, None, None) => {
             let edge = regions.iter().flat_map(|region| &region.edges).next();
             let edge = edge.ok_or_else(|| CommandError::Failed("there is no edge".to_owned()))?;
-            with_host(discover_paths(args, admins, &edge.url.to_string()).await?)
+            with_host(discover_paths(args, admins, &edge.url.to_string(), site_host).await?)
         }
     };
     Ok((Workload::Zipf { objects, alpha: args.alpha.unwrap_or_default() }, host))

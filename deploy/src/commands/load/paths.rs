@@ -29,11 +29,13 @@ pub(super) struct HostPaths {
 }
 
 /// Finds paths in the caches of the edges, or else in the site's sitemap. `admins` are the edges'
-/// admin listeners, and `cache_url` is the client URL of one edge.
+/// admin listeners, `cache_url` is the client URL of one edge, and `site_host` the host that
+/// visitors use.
 pub(super) async fn discover_paths(
     args: &LoadRunArgs,
     admins: &[Client],
     cache_url: &str,
+    site_host: Option<&str>,
 ) -> Result<HostPaths, CommandError> {
     let host = args.foreign.host.as_deref();
     let mut tried = Vec::new();
@@ -50,7 +52,7 @@ pub(super) async fn discover_paths(
         tried.push(format!("the edges list no cached URL{for_host}"));
     }
     let mut cache = Client::for_site(cache_url, args.foreign.ca.as_deref())?;
-    if let Some(host) = host {
+    if let Some(host) = host.or(site_host) {
         cache = cache.with_host(host);
     }
     for path in list_sitemap_paths(&cache).await {
