@@ -277,8 +277,7 @@ fn build_notes(
         ),
         (
             measured.was_warm,
-            "the caches were not empty at the start, so this run had more hits than a cold one"
-                .to_owned(),
+            "the caches were not empty at the start, so a cold run may have fewer hits".to_owned(),
         ),
         (
             unanswered > 0,

@@ -83,7 +83,7 @@ pub(crate) struct PurgeRequestArgs {
     /// Purge everything
     #[arg(long)]
     pub(crate) all: bool,
-    /// Soft purge: revalidate the responses before use; they can still be served stale on errors
+    /// Soft purge: the responses expire, and can still be served stale
     #[arg(long)]
     pub(crate) soft: bool,
     /// Report how many responses were purged; each edge scans its whole cache twice

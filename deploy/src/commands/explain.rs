@@ -400,7 +400,7 @@ fn format_purge_state(purges: &ExplainedPurges) -> String {
         None if purges.control.is_none() => String::new(),
         None => "; some may be missing: no contact with the control plane".to_owned(),
     };
-    format!("{} applied{freshness}", purges.epoch)
+    format!("applied up to number {}{freshness}", purges.epoch)
 }
 
 /// Replaces the control characters that separate the parts of a cache key with `|`.
@@ -591,7 +591,7 @@ mod tests {
         for (standing, effect, want) in rows {
             let text = format_explanation(&answer(standing, effect));
             assert!(text.contains(want), "{text}");
-            assert!(text.contains("8 applied; up to date as of 0.3 s ago"), "{text}");
+            assert!(text.contains("number 8; up to date as of 0.3 s ago"), "{text}");
         }
     }
 

@@ -379,10 +379,12 @@ fn format_headline(status: &Status) -> String {
     let nodes = format!("{ready} of {} ready", format_count(checked.count() as u64, "node"));
     let Some(first) = status.problems.first() else { return format!("No problems, {nodes}.") };
     let Some(down) = status.problems.iter().find(|it| it.problem.code == "node_down") else {
-        return format!(
-            "{} reports a problem.\nFor what to do: meridian help problems",
-            first.node
-        );
+        let who = if status.problems.iter().all(|it| it.node == first.node) {
+            format!("{} reports a problem", first.node)
+        } else {
+            "Several nodes report problems".to_owned()
+        };
+        return format!("{who}.\nFor what to do: meridian help problems");
     };
     let name = &down.node;
     let log = if status.front.is_some() { &format!(": meridian logs {name}") } else { "." };

@@ -203,6 +203,19 @@ async fn advice_for_a_site_removes_its_cause() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
+/// devpi sends both at one URL, without `Vary`.
+#[tokio::test]
+async fn the_advised_default_ttl_gives_no_page_to_an_api_client() {
+    let cluster = Cluster::start(&[]).await;
+    let site = Site::add(&cluster, "only-etag").await;
+    site.check_advice("").await.unwrap();
+    site.origin.script_fn("/project", |seen| ok(seen.header("accept").unwrap().to_owned()));
+    for format in ["text/html", "application/json"].repeat(2) {
+        assert_eq!(site.get(&format!("/project accept: {format}")).await.text(), format);
+    }
+    assert_eq!(site.origin.count("/project"), 2);
+}
+
 #[tokio::test]
 async fn broken_advice_is_caught() {
     let cluster = Cluster::start(&[]).await;

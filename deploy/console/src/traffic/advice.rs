@@ -67,13 +67,17 @@ const BYPASS_STREAMS: &str = r#"when.response_header = [
 ]
 bypass = true # keeps event streams out of the cache"#;
 
+/// Goes with advice for `default_ttl`: applications send JSON at the URL of a page, without `Vary`.
+const SEPARATE_JSON: &str = r#"when.header = [{ name = "Accept", regex = "json" }]
+key_headers = ["Accept"] # keeps API responses apart from pages"#;
+
 const VARY_COOKIE: &str = "vary-cookie";
 
 /// Max cookies in a hint.
 const MAX_COOKIES: usize = 10;
 
 const ORIGIN_TTL: &str = "For pages that are the same for all clients, make the origin send:
-    Cache-Control: max-age=60
+    Cache-Control: public, max-age=60
 Remove its other caching headers, Set-Cookie and Vary: Cookie. Earlier misses stay in this report.";
 
 /// Max entries that `cookies.remove` accepts.
@@ -270,9 +274,11 @@ impl<'t> Advisor<'t> {
              Anonymous clients then share each page, even one that is translated without Vary. \
              Prefer preset = \"NAME\" for {presets}."
         );
-        let has_streams = self.count_misses("event-stream", ROOT) > 0;
-        let toml = has_streams.then(|| format!("[[rule]]\n{BYPASS_STREAMS}"));
-        Advice::Change { remedy: Remedy::DefaultTtl, toml, hint }
+        let mut rules = format!("[[rule]]\n{SEPARATE_JSON}");
+        if self.count_misses("event-stream", ROOT) > 0 {
+            rules = format!("{rules}\n[[rule]]\n{BYPASS_STREAMS}");
+        }
+        Advice::Change { remedy: Remedy::DefaultTtl, toml: Some(rules), hint }
     }
 
     fn advise_on_expiry(&self, row: &Detail) -> Advice {

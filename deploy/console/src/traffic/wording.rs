@@ -103,7 +103,7 @@ pub fn explain_reason(reason: &str) -> String {
         "cookie" => "the request had a cookie that is not in harmless_cookies",
         "credentials" => "it has no TTL, and the request had a cookie",
         "vary-cookie" => "it has Vary: Cookie, and the request had a cookie",
-        "identity-header" => "the request had a header, such as X-Api-Key, outside key_headers",
+        "identity-header" => "the request had a header such as X-Api-Key, or a token in its URL",
         "analytics-cookies" => "the origin forbids that if the request has analytics cookies",
         "event-stream" => "it is an event stream",
         "site-changed" => "its request began under an earlier version of the site",

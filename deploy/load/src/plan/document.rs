@@ -177,7 +177,9 @@ fn describe_recommendation(plan: &Plan, best: Recommendation) -> Vec<String> {
         steps.push("The log has no sizes: for memory in bytes, add `--size 20KiB`.".to_owned());
     }
     if let Some(seconds) = best.ttl_seconds {
-        steps.push(format!("Give public pages `s-maxage={seconds}`, and purge what changes."));
+        // `s-maxage` would forbid stale responses in an outage.
+        let header = format!("CDN-Cache-Control: max-age={seconds}");
+        steps.push(format!("Give public pages `{header}`, and purge what changes."));
     }
     if !steps.is_empty() {
         lines.push(steps.join(" "));

@@ -80,7 +80,12 @@ fn format_headline(report: &Report, args: &OutageArgs) -> String {
     }
     let pages = format_count(report.pages.checked as u64, "page");
     let has_several = report.pages.regions.iter().filter(|row| row.share.is_some()).count() > 1;
-    let place = if has_several { " by every region" } else { "" };
+    let has_top_lists = args.sitemap.is_none() && args.trace.is_none() && args.urls.is_empty();
+    let place = match (has_several, has_top_lists) {
+        (false, _) => "",
+        (true, false) => " by every region",
+        (true, true) => " where they are requested",
+    };
     let incomplete = match report.incomplete_pages.len() {
         0 => String::new(),
         count => format!(", {count} of them without style or script"),
