@@ -130,7 +130,7 @@ async fn rules_add_to_the_key_and_change_its_query() {
                 key_headers = ['X-Device']\nwhen = { path = ['/img/*'] }";
     let edge = EdgeProcess::start(&origin, rules(text)).await;
     for path in ["/img/a?w=1", "/img/a?w=2", "/b?x=1", "/b?x=2"] {
-        origin.script(path, ok(path).header("cache-control", "max-age=60"));
+        origin.script(path, ok(path).header("cache-control", "public, max-age=60"));
     }
     let first = |path: &str| edge.url().to_owned() + path;
     type Row = (&'static str, &'static [(&'static str, &'static str)], bool);

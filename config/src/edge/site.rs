@@ -167,7 +167,8 @@ pub struct Site {
     pub default_ttl: Option<HumanDuration>,
     /// Cookies that do not change responses, at most 64. `*` matches any characters. Those of
     /// analytics services need no entry. Any other cookie may be a login, unless a rule has it in
-    /// `key_cookies`: the response to it is cached only if the origin or a rule states a TTL.
+    /// `key_cookies`: the response to it is cached only with `public, max-age=N`, `s-maxage` or a
+    /// rule's `ttl`.
     /// Example: `["consent*", "theme"]`
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub harmless_cookies: Vec<String>,

@@ -6,6 +6,7 @@
 //!   headers that no origin gets
 //! - [`proxy_headers`] port, path prefix and client address from a trusted proxy
 //! - [`request_body`], [`request_body_memory`], [`unsized_body`], [`min_rate`] request bodies
+//! - [`secret_parameters`] credentials in queries
 //! - [`digest`] hashes that compare responses
 //! - [`header_value_cache`] formatted header values · [`header_kinds`] which headers a message has
 
@@ -22,6 +23,7 @@ pub mod min_rate;
 pub mod proxy_headers;
 pub mod request_body;
 pub mod request_body_memory;
+pub mod secret_parameters;
 pub mod signed;
 pub mod unkeyed_input;
 pub mod unsized_body;

@@ -71,10 +71,11 @@ pub trait Credentials {
 pub enum Credential {
     /// A header that is not in the cache key: the response may be personal, and others would get it.
     Unkeyed(HeaderName),
-    /// A cookie that is not in the cache key, and is named like a session.
-    Session,
     /// A cookie or header in the cache key: the entry belongs to one client.
     Keyed,
+    /// A query parameter such as `access_token`. Only those who have it get the entry, but the
+    /// origin may revoke it at any time.
+    InUrl,
     /// The user identified by an auth service. It is always in the cache key.
     AuthUser,
 }
@@ -83,8 +84,8 @@ pub enum Credential {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     unkeyed: Vec<HeaderName>,
-    has_session: bool,
     is_in_key: bool,
+    is_in_url: bool,
     has_auth_user: bool,
 }
 
@@ -94,8 +95,8 @@ impl Extend<Credential> for Identity {
             match credential {
                 Credential::Unkeyed(name) if self.unkeyed.contains(&name) => {}
                 Credential::Unkeyed(name) => self.unkeyed.push(name),
-                Credential::Session => self.has_session = true,
                 Credential::Keyed => self.is_in_key = true,
+                Credential::InUrl => self.is_in_url = true,
                 Credential::AuthUser => {
                     self.is_in_key = true;
                     self.has_auth_user = true;
@@ -126,15 +127,19 @@ impl Identity {
         self.is_anonymous() && !self.is_in_key
     }
 
-    /// Whether it has a session or a header such as `X-Api-Key` outside the cache key.
+    /// Whether it has a cookie or a header such as `X-Api-Key` outside the cache key.
     /// `Authorization` has its own rule (§3.5).
     pub(crate) fn has_login(&self) -> bool {
-        self.has_session || self.unkeyed.iter().any(|name| ![COOKIE, AUTHORIZATION].contains(name))
+        self.unkeyed.iter().any(|name| *name != AUTHORIZATION)
     }
 
     /// Whether the cache key contains a credential.
     pub(crate) fn is_in_key(&self) -> bool {
         self.is_in_key
+    }
+
+    pub(crate) fn is_in_url(&self) -> bool {
+        self.is_in_url
     }
 
     /// Whether an auth service has identified the user.

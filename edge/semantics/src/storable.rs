@@ -36,7 +36,7 @@ pub enum NotStorable {
     Authorization,
     /// The request had a cookie that may make the response personal, and no TTL is stated.
     Cookie,
-    /// Like `Cookie`, for another header with credentials, such as `X-Api-Key`.
+    /// Like `Cookie`, for another header with credentials, such as `X-Api-Key`, or a token in the URL.
     IdentityHeader,
     /// A coding that the cache key does not distinguish.
     Coding,

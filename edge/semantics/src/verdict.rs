@@ -200,6 +200,9 @@ impl Candidate<'_> {
             Some(_) if policy.store_with_identity && self.has_consent(&head) => Audience::Anyone,
             Some(reason) => return Err(reason),
         };
+        if request.identity.is_in_url() && !head.has_stated_ttl() {
+            return Err(NotStorable::IdentityHeader);
+        }
         let is_fresh = || !head.no_cache && head.ttl(times.received) > 0;
         let is_useful = match source {
             Source::Post => head.lifetime_source.is_explicit() && is_fresh(),

@@ -264,6 +264,13 @@ impl CompiledSite {
         self.origins.iter().any(is_bucket) && self.list_reachable_origins(matched).all(is_bucket)
     }
 
+    /// Whether only buckets and directories serve these requests. Their responses are the same for
+    /// all clients.
+    pub(crate) fn is_for_files(&self, matched: RuleSet) -> bool {
+        let has_files = |origin: &Arc<Upstream>| origin.has_only_files();
+        self.origins.iter().any(has_files) && self.list_reachable_origins(matched).all(has_files)
+    }
+
     /// The origin's URL, if this site is only for one of a function's `fetch_origins`.
     #[inline]
     pub fn external_url(&self) -> Option<&OriginUrl> {

@@ -2,7 +2,6 @@
 //! here.
 
 use http::header::{COOKIE, HeaderMap, HeaderName};
-use meridian_config::tracking::is_session_cookie;
 use meridian_edge_base::message::cookies::{Cookie, list_cookies};
 use meridian_edge_semantics::identity::{Credential, Credentials, Identity, is_credential_header};
 
@@ -33,12 +32,7 @@ impl<'a> Requester<'a> {
             if self.site.auth.is_identity_header(name) {
                 identity.extend([Credential::AuthUser]);
             } else if *name == COOKIE {
-                for (cookie, credential) in self.classify_cookies() {
-                    let is_session = credential != Credential::Keyed
-                        && is_session_cookie(&String::from_utf8_lossy(cookie.name));
-                    identity.extend(is_session.then_some(Credential::Session));
-                    identity.extend([credential]);
-                }
+                identity.extend(self.classify_cookies().map(|(_, credential)| credential));
                 let is_from_function = self.function_credentials.contains(name);
                 identity.extend(is_from_function.then_some(Credential::Keyed));
             } else if is_credential_header(name) {
@@ -74,8 +68,7 @@ impl<'a> Requester<'a> {
         if site.rules.is_key_header(matched, name) || function_credentials.contains(name) {
             return Some(Credential::Keyed);
         }
-        // Unkeyed credentials are never sent to a bucket.
-        (!site.is_for_bucket(matched)).then(|| Credential::Unkeyed(name.clone()))
+        (!site.is_for_files(matched)).then(|| Credential::Unkeyed(name.clone()))
     }
 
     fn classify_cookies(&self) -> impl Iterator<Item = (Cookie<'a>, Credential)> {
@@ -94,7 +87,7 @@ impl<'a> Requester<'a> {
             if cookie.value.is_some() && site.rules.is_key_cookie(matched, cookie.name) {
                 return Some((cookie, Credential::Keyed));
             }
-            (!site.is_for_bucket(matched)).then_some((cookie, Credential::Unkeyed(COOKIE)))
+            (!site.is_for_files(matched)).then_some((cookie, Credential::Unkeyed(COOKIE)))
         })
     }
 }

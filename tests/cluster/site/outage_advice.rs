@@ -495,7 +495,7 @@ async fn hits_count_under_the_key_that_their_cookies_select() {
 #[tokio::test]
 async fn the_advice_replaces_a_fresh_response_that_is_no_copy() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    origin.script_default(ok("page").header("cdn-cache-control", "max-age=600"));
     let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
     append_to_site(&cluster, &format!("default = true\norigin = '{}'", origin.url())).await;
     let url = format!("{}/page", cluster.file().site);

@@ -373,7 +373,8 @@ async fn raised_limits_apply_to_cached_pages_unless_personal_or_withdrawn() {
     ];
     for (path, request, directives) in rows {
         let page = ok(path).header("etag", "\"a\"").header("age", "5");
-        origin.script(path, page.header("cache-control", directives));
+        let header = if path == "/shared" { "cdn-cache-control" } else { "cache-control" };
+        origin.script(path, page.header(header, directives));
         edge.get_with(path, request).await;
         if path.starts_with("/withdrawn") {
             origin.script(path, status(403));

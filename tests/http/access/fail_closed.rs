@@ -137,7 +137,8 @@ async fn the_longest_ttls_are_not_shortened() {
     let text = format!("stale_max = '1y'\n{}", rule("/a", times));
     let edge = EdgeProcess::start(&origin, site(&text)).await;
     let reply = get(&edge, "/a", &[]).await;
-    let max_age = reply.header("cache-control").unwrap().strip_prefix("max-age=").unwrap();
+    let directives = reply.header("cache-control").unwrap();
+    let max_age = directives.split(", ").find_map(|one| one.strip_prefix("max-age=")).unwrap();
     let ttl = reply.cache_status().split("ttl=").nth(1).unwrap().split(';').next().unwrap();
     for seconds in [max_age, ttl] {
         assert!(seconds.parse::<u64>().unwrap().abs_diff(365 * 86_400) < 3_600, "{reply:?}");

@@ -58,7 +58,7 @@ pub(crate) fn function(body: &str) -> (NamedTempFile, String) {
 }
 
 pub(crate) fn cacheable(body: impl Into<String>) -> Script {
-    ok(body.into()).header("cache-control", "max-age=3600")
+    ok(body.into()).header("cache-control", "public, max-age=3600")
 }
 
 /// Answers requests for `path` with the value of a header, or `none`.

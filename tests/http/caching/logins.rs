@@ -141,6 +141,51 @@ async fn a_users_page_with_a_plain_max_age_reaches_no_other_client() {
     }
 }
 
+/// DokuWiki names its login `DW` and a hash, and others `user` or `jwt`.
+#[tokio::test]
+async fn any_cookie_may_be_a_login() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", |seen: &ReceivedRequest| match seen.header("cookie") {
+        Some(_) => ok("anna").header("cache-control", "max-age=600"),
+        None => status(403),
+    });
+    let edge = start_edge(&origin, "").await;
+    for cookie in ["DW68700bfd=anna", "user=anna", "jwt=anna"] {
+        let path = format!("/{cookie}");
+        assert_eq!(edge.get_with(&path, &[("cookie", cookie)]).await.text(), "anna");
+        assert_eq!(edge.get(&path).await.status, 403, "{cookie}");
+    }
+}
+
+#[tokio::test]
+async fn a_revoked_token_in_the_url_stops_working() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "default_ttl = '1h'").await;
+    let rows: [(&str, &[Header], u16); 5] = [
+        ("/flows?access_token=1", &[], 401),
+        ("/file?X-Amz-Expires=5&X-Amz-Signature=1", &[MODIFIED], 401),
+        ("/asset?token=1", &[("content-type", "image/png")], 401),
+        ("/stated?token=1", &[("cache-control", "max-age=600")], 200),
+        ("/search?keyword=token", &[], 200),
+    ];
+    for (target, headers, want) in rows {
+        origin.script(target, add_headers(ok("anna"), headers));
+        assert_eq!(edge.get(target).await.text(), "anna");
+        origin.script(target, status(401));
+        assert_eq!(edge.get(target).await.status, want, "{target}");
+    }
+}
+
+#[tokio::test]
+async fn a_directory_is_cached_for_clients_with_cookies() {
+    let (origin, files) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    fs::write(files.path().join("a.html"), "page").unwrap();
+    let edge = start_edge(&origin, &format!("[[rule]]\norigin = {:?}", files.path())).await;
+    edge.get_with("/a.html", &[COOKIE]).await;
+    let reply = edge.get_with("/a.html", &[OTHER_USER]).await;
+    assert!(reply.cache_status().contains("; hit"), "{reply:?}");
+}
+
 /// A date is no proof that two users have the same file.
 #[tokio::test]
 async fn a_304_for_one_user_does_not_confirm_the_file_of_another() {

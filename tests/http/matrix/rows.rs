@@ -49,6 +49,12 @@ fn cached(status: &str) -> Message {
     Message::new(status).header("cache-control", "max-age=3600").header("etag", "\"v1\"")
 }
 
+/// A page that is also cached if its request has cookies.
+fn public_page() -> Message {
+    let head = Message::new("200").header("cache-control", "public, max-age=3600");
+    head.header("etag", "\"v1\"").sized("page")
+}
+
 fn ok() -> Message {
     uncached("200").sized("ok")
 }
@@ -125,7 +131,7 @@ fn list_deltas() -> Vec<Row> {
 }
 
 fn list_rule_actions() -> Vec<Row> {
-    let page = || cached("200").sized("page");
+    let page = public_page;
     let route = || Message::new("GET /route/$ID/x");
     let routed = [
         Exchange::forward(route(), page()).origin_gets(Message::new("GET /routed/$ID/x")),
@@ -180,7 +186,7 @@ fn list_media() -> Vec<Row> {
     vec![Row::new("signed path and image types", exchanges)]
 }
 
-/// Responses with only `Last-Modified`, whose TTL is a guess.
+/// Responses that do not say whether they are for all clients.
 fn list_logins() -> Vec<Row> {
     let user = || get().header("cookie", "session=anna");
     let file = |content_type, body: &'static str| {
@@ -195,7 +201,22 @@ fn list_logins() -> Vec<Row> {
     ];
     let image = || file("image/png", "logo");
     let asset = [Exchange::forward(get(), image()), Exchange::hit(user(), image())];
-    vec![Row::new("guessed TTL of a page", page), Row::new("guessed TTL of an asset", asset)]
+    let plain = |body: &'static str| cached("200").sized(body);
+    let for_browser = [
+        Exchange::forward(get().header("cookie", "user=anna"), plain("anna")),
+        Exchange::forward(get(), plain("guest")),
+    ];
+    let with_token = || Message::new("GET /$ID/x?token=1");
+    let revoked = [
+        Exchange::forward(with_token(), image()),
+        Exchange::forward(with_token(), uncached("401").sized("revoked")),
+    ];
+    vec![
+        Row::new("guessed TTL of a page", page),
+        Row::new("guessed TTL of an asset", asset),
+        Row::new("plain max-age for a cookie", for_browser),
+        Row::new("token in the URL", revoked),
+    ]
 }
 
 fn list_outages() -> Vec<Row> {
@@ -224,7 +245,7 @@ fn list_outages() -> Vec<Row> {
 }
 
 fn list_applications() -> Vec<Row> {
-    let page = || cached("200").sized("page");
+    let page = public_page;
     let visit = |path: &str, user: &str| {
         Message::new(&format!("GET /{path}/$ID/x")).header("cookie", &format!("sso={user}"))
     };

@@ -84,6 +84,11 @@ impl History {
 }
 
 impl Fetch {
+    /// A signature that no rule has checked may be the origin's own (cache-behaviour.md).
+    pub(super) fn has_token_in_url(&self) -> bool {
+        self.target.contains("signature=")
+    }
+
     pub(super) fn is_for(&self, request: &Request) -> bool {
         self.headers.get("x-request").is_some_and(|id| Some(id) == request.headers.get("x-request"))
     }

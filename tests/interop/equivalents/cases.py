@@ -28,7 +28,7 @@ CASES = {
         get("/assets"),
         get("/assets/"),
         get("/robots.txt/a"),
-        get("/users/a%2Fb?c=1", cookie="session=1"),
+        get("/users/a%2Fb?c=1"),
         get("/private", cookie="session=1"),
         post("/form", 100_000),
         get("/media/a.png", cookie="session=1"),

@@ -6,6 +6,7 @@ use http::Response;
 use http::header::{AUTHORIZATION, COOKIE};
 use meridian_control_wire::traffic::{Cause, SERVED_STALE};
 use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::secret_parameters::has_secret_parameter;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
 use meridian_edge_cache::store::CacheObject;
@@ -249,6 +250,8 @@ impl RequestContext {
             let mut identity = self.requester().identify();
             // NTLM and Negotiate authenticate the connection, so later requests have no header.
             identity.extend(client.login.as_ref().map(|_| Credential::Unkeyed(AUTHORIZATION)));
+            let has_token = client.query().is_some_and(has_secret_parameter);
+            identity.extend(has_token.then_some(Credential::InUrl));
             // A shield knows that the other edge's function has set headers, but not which.
             let may_be_from_function = |name| is_credential_header(name) && *name != COOKIE;
             if client.child.is_some()

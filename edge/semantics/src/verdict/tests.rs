@@ -125,7 +125,8 @@ fn a_304_to_a_logged_in_client_needs_caching_headers_of_its_own() {
     let rows = [
         ("", "X-Token: 1", true),
         ("Cookie: a=1", "X-Token: 1", false),
-        ("Cookie: a=1", "Cache-Control: max-age=10", true),
+        ("Cookie: a=1", "Cache-Control: max-age=10", false),
+        ("Cookie: a=1", "Cache-Control: public, max-age=10", true),
     ];
     for (request, not_modified, is_stored) in rows {
         let (request, policy) = (headers(request), Policy::cdn());
@@ -187,11 +188,13 @@ fn a_response_to_credentials_needs_a_stated_ttl() {
 #[test]
 fn a_plain_max_age_does_not_share_the_response_to_a_login() {
     let rows = [
-        // for another cookie, for a key
-        ("Cache-Control: max-age=60", [true, false]),
-        ("Cache-Control: max-age=60, must-revalidate", [true, false]),
-        ("Expires: @60", [true, false]),
-        ("Cache-Control: max-age=60\nVary: X-Api-Key", [true, true]),
+        // for a cookie, for a key
+        ("Cache-Control: max-age=60", [false, false]),
+        ("Cache-Control: max-age=60, must-revalidate", [false, false]),
+        ("Expires: @60", [false, false]),
+        ("Cache-Control: max-age=60\nVary: Cookie", [true, false]),
+        ("Cache-Control: max-age=60\nVary: X-Api-Key", [false, true]),
+        ("Cache-Control: public, max-age=60", [true, true]),
         ("Cache-Control: s-maxage=60", [true, true]),
         ("CDN-Cache-Control: max-age=60", [true, true]),
     ];

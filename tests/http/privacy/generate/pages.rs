@@ -35,6 +35,8 @@ fn may_omit_protection(site: &Site, header: &str, cache_control: &str) -> bool {
     site.preset.is_some()
         // caching.md: a response to credentials is shared only with a stated TTL above zero.
         || (cache_control.is_empty() || cache_control.contains("max-age=0")) && !site.has_ttl_rule()
+        // caching.md: a plain `max-age` is for the user's browser.
+        || header != "authorization" && cache_control.starts_with("max-age") && !site.has_ttl_rule()
         // RFC 9111 §5.2.2.4.
         || cache_control == "no-cache" && !site.has_ttl_rule()
         // RFC 9111 §3.5.

@@ -222,6 +222,7 @@ fn find_copy<'a>(visit: &Visit<'a>, other: &Visit<'a>) -> Option<&'a Fetch> {
         && other.response.status == 200
         && other.request.headers.is_anonymous(None)
         && fetch.headers.is_anonymous(None)
+        && !fetch.has_token_in_url()
         && history.pages[fetch.step].answer(&headers).content == fetch.answer.content
         // A refusal also cancels the fetches that are running.
         && !history.fetches.iter().any(|one| one.is_refusal() && overlaps(one));

@@ -217,6 +217,10 @@ fn compare_answer(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Opti
     } else if fetch.method == "POST" || fetch.status == 412 {
         return Some("that is for one request".to_owned());
     }
+    let has_stated_ttl = answer.states_ttl() || visit.site.has_ttl_rule();
+    if fetch.has_token_in_url() && !has_stated_ttl && visit.site.function.is_none() {
+        return Some("for a token in the URL, without a stated TTL".to_owned());
+    }
     let is_same = |headers: &Headers| page.answer(headers).content == answer.content;
     if is_same(&own.headers) {
         return None;

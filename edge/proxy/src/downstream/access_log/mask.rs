@@ -6,17 +6,13 @@
 use std::borrow::Cow;
 
 use memchr::memchr2;
+use meridian_edge_base::message::secret_parameters::is_secret_parameter;
 use percent_encoding::percent_decode;
 
 use crate::downstream::access_log::escape;
 
 /// Replaces a secret, following OpenTelemetry's conventions.
 const MASK: &[u8] = b"REDACTED";
-
-/// Names of secret parameters, in lower case and without punctuation, and substrings of such names.
-const SECRET_NAMES: [&str; 6] = ["sig", "auth", "key", "code", "jwt", "hmac"];
-const SECRET_SUBSTRINGS: [&str; 8] =
-    ["signature", "token", "secret", "password", "passwd", "credential", "session", "apikey"];
 
 /// Precedes the last part of a Meridian signature ([`meridian_edge_access::signature`]).
 const MAC_MARKER: &[u8] = b"~mac=";
@@ -67,14 +63,9 @@ pub(super) fn mask_url<'u>(url: &'u [u8], signature_names: Option<&[String]>) ->
 }
 
 fn is_secret(name: &[u8], signature_names: &[String]) -> bool {
-    let name: Cow<'_, [u8]> = percent_decode(name).into();
-    if signature_names.binary_search_by(|candidate| candidate.as_bytes().cmp(&name)).is_ok() {
-        return true;
-    }
-    let letters = name.iter().filter(|byte| byte.is_ascii_alphanumeric());
-    let plain: String = letters.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
-    SECRET_NAMES.contains(&plain.as_str())
-        || SECRET_SUBSTRINGS.iter().any(|part| plain.contains(part))
+    let decoded: Cow<'_, [u8]> = percent_decode(name).into();
+    signature_names.binary_search_by(|candidate| candidate.as_bytes().cmp(&decoded)).is_ok()
+        || is_secret_parameter(name)
 }
 
 fn is_signature(value: &[u8]) -> bool {
