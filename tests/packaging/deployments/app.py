@@ -77,8 +77,9 @@ def check_trial(compose):
     for domain in ["localhost", "shop.example"]:
         write_settings(DOMAIN=domain, CERTIFICATE="local", ORIGIN="http://host.docker.internal:8000")
         run(*compose, "up", "--detach")
-        wait_until(domain, lambda domain=domain: visit("/", site=f"https://{domain}:{HTTPS}").status == 200)
-    assert json.loads(visit("/").body)["x-forwarded-proto"] == "https"
+        # Each front door polls for new hosts, so a second request may meet one that lacks it.
+        echoed = wait_until(domain, lambda domain=domain: visit("/", site=f"https://{domain}:{HTTPS}").body)
+        assert json.loads(echoed)["x-forwarded-proto"] == "https", echoed
     redirect = fetch(f"http://127.0.0.1:{HTTP}/a", "--header", "Host: shop.example")
     assert redirect.headers["location"] == f"{SITE}/a", redirect
     write_settings(ORIGIN="ftp://web")
