@@ -70,6 +70,12 @@ def visit(path, *options, site=SITE):
     return fetch(site + path, "--cacert", "roots.pem", "--connect-to", "::127.0.0.1:", *options)
 
 
+def fetch_home_page(domain):
+    """None unless the status is 200."""
+    response = visit("/", site=f"https://{domain}:{HTTPS}")
+    return response if response.status == 200 else None
+
+
 def check_trial(compose):
     write_settings(DOMAIN="")
     expect_failure("DOMAIN", *compose, "up", "--detach")
@@ -78,8 +84,8 @@ def check_trial(compose):
         write_settings(DOMAIN=domain, CERTIFICATE="local", ORIGIN="http://host.docker.internal:8000")
         run(*compose, "up", "--detach")
         # Each front door polls for new hosts, so a second request may meet one that lacks it.
-        echoed = wait_until(domain, lambda domain=domain: visit("/", site=f"https://{domain}:{HTTPS}").body)
-        assert json.loads(echoed)["x-forwarded-proto"] == "https", echoed
+        echoed = wait_until(domain, lambda domain=domain: fetch_home_page(domain))
+        assert json.loads(echoed.body)["x-forwarded-proto"] == "https", echoed
     redirect = fetch(f"http://127.0.0.1:{HTTP}/a", "--header", "Host: shop.example")
     assert redirect.headers["location"] == f"{SITE}/a", redirect
     write_settings(ORIGIN="ftp://web")
