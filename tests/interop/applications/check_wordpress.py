@@ -1,41 +1,23 @@
 """WordPress from Debian, with MariaDB and the web server of PHP."""
 
-import getpass
 import html
 import json
 import os
 import re
 import shutil
-import socket
 
 from stage import Visitor, claim
 from support import is_listening
+from wordpress import install_wordpress
 
-CONFIG = """<?php
-define('DB_NAME', 'wordpress'); define('DB_USER', 'root'); define('DB_PASSWORD', '');
-define('DB_HOST', 'localhost:{folder}/db.sock');
-define('WP_HOME', 'http://{site}'); define('WP_SITEURL', WP_HOME);
-define('VHP_VARNISH_IP', '{site}');
-define('DISABLE_WP_CRON', true); define('WP_HTTP_BLOCK_EXTERNAL', true);
-$table_prefix = 'wp_';
-defined('ABSPATH') || define('ABSPATH', __DIR__ . '/');
-require_once ABSPATH . 'wp-settings.php';
-"""
-INSTALL = """
-define('WP_INSTALLING', true);
-function wp_new_blog_notification() {}
-require 'wordpress/wp-load.php';
-require ABSPATH . 'wp-admin/includes/upgrade.php';
-wp_install('Blog', 'anna', 'anna@example.com', false, '', 'secret');
+SETUP = """
 wp_create_user('ben', 'secret', 'ben@example.com');
 foreach (['comments_notify', 'moderation_notify'] as $option) { update_option($option, 0); }
-$wp_rewrite->set_permalink_structure('/%postname%/');
-$wp_rewrite->flush_rules(false);
 wp_insert_post(['post_title' => 'Other', 'post_status' => 'publish', 'post_type' => 'page']);
 wp_insert_post(['post_title' => 'Locked', 'post_status' => 'publish', 'post_content' => 'The treasure',
                 'post_password' => 'sesame']);
-if (is_dir(WP_PLUGIN_DIR . '/purge')) { update_option('active_plugins', ['purge/varnish-http-purge.php']); }
 """
+ACTIVATE_PLUGIN = "update_option('active_plugins', ['purge/varnish-http-purge.php']);"
 POST = "/hello-world/"
 # RFC 9111 forbids serving this page stale, so only the preset's last_resort keeps it.
 STRICT = "/sample-page/"
@@ -47,20 +29,11 @@ add_action('template_redirect', function () {
 
 
 def start(stage, plugin):
-    data, user, path = f"--datadir={stage.folder}/db", f"--user={getpass.getuser()}", f"{stage.folder}/db.sock"
-    stage.run("mariadb-install-db", "--no-defaults", data, user, "--skip-test-db")
-    stage.start("mariadbd", "--no-defaults", data, user, f"--socket={path}", "--skip-networking", "--skip-grant-tables")
-    stage.wait_until("MariaDB runs", lambda: is_listening(path, socket.AF_UNIX))
-    stage.run("mariadb", "--no-defaults", f"--socket={path}", "-e", "create database wordpress")
     stage.start_cdn("wordpress")
-    root = stage.folder / "wordpress"
-    stage.run("cp", "-rL", "/usr/share/wordpress", root)
-    (root / "wp-config.php").write_text(CONFIG.format(folder=stage.folder, site=stage.site))
+    settings = f"define('WP_HOME', 'http://{stage.site}'); define('VHP_VARNISH_IP', '{stage.site}');"
+    root = install_wordpress(stage, settings, STRICT_PLUGIN, SETUP + (ACTIVATE_PLUGIN if plugin else ""))
     if plugin:
         shutil.copytree(plugin, root / "wp-content/plugins/purge")
-    (root / "wp-content/mu-plugins").mkdir(exist_ok=True)
-    (root / "wp-content/mu-plugins/strict.php").write_text(STRICT_PLUGIN)
-    stage.run("php", "-r", INSTALL)
     start_php(stage)
 
 
