@@ -15,6 +15,8 @@ class Application:
     host = "127.0.0.1"
     public_pages = ["/login"]  # the assets are those of the first
     private_pages = []  # lists and files of both users; every client requests all of them
+    more_pages = []  # public pages that only the browser opens
+    token_pattern = None  # finds the CSRF token in a page, if the scripts send it
 
     def list_pages(self):
         return self.public_pages + self.private_pages

@@ -7,6 +7,7 @@ import json
 import os
 import sqlite3
 
+from apache import serve_php
 from application import Application, write_old_file
 from client import PASSWORD, USERS, Client, make_secret
 
@@ -79,6 +80,7 @@ class DokuWiki(Application):
     """Each user has a namespace with a page and an attachment."""
 
     public_pages = ["/doku.php?id=start"]
+    more_pages = ["/doku.php?id=start&do=recent", "/doku.php?id=start&do=login"]
     private_pages = ["/doku.php?id=start&do=index", *(f"/doku.php?id={user}:note" for user in USERS),
                      *(f"/lib/exe/fetch.php?media={user}:scan.pdf" for user in USERS)]
 
@@ -98,8 +100,7 @@ class DokuWiki(Application):
             write_old_file(stage.folder / name, text)
         for name in ["attic", "cache", "index", "locks", "log", "media_attic", "media_meta", "meta", "tmp"]:
             (stage.folder / "data" / name).mkdir()
-        stage.serve("php", "-d", f"auto_prepend_file={stage.folder}/prepend.php", "-d",
-                    f"session.save_path={stage.folder}", "-S", f"127.0.0.1:{stage.port}", "-t", "/usr/share/dokuwiki")
+        serve_php(stage, "/usr/share/dokuwiki", f"php_admin_value auto_prepend_file {stage.folder}/prepend.php")
 
     def log_in(self, client):
         client.submit_form("/doku.php?id=start&do=login", {"do": "login", "u": client.name, "p": PASSWORD})
@@ -124,6 +125,9 @@ OFFLINE_MODE = true
 DB_TYPE = sqlite3
 [security]
 INSTALL_LOCK = true
+[ui.notification]
+; The relay forwards only responses that end.
+EVENT_SOURCE_UPDATE_TIME = -1
 [cron.update_checker]
 ENABLED = false
 """
@@ -133,6 +137,7 @@ class Gitea(Application):
     """Each user has a private repository."""
 
     public_pages = ["/user/login", "/"]
+    more_pages = ["/explore/users"]
     private_pages = ["/explore/repos", *(f"/{user}/notes/{route}/branch/main/note.txt" for route in ["src", "raw"]
                                          for user in USERS)]
 

@@ -1,6 +1,7 @@
 """A client with a cookie jar, which records what it sees. It has no cache, and follows no redirect."""
 
 import dataclasses
+import functools
 import gzip
 import hashlib
 import html
@@ -11,16 +12,35 @@ import time
 import urllib.parse
 import urllib.request
 
+import brotli
+import zstandard
 from relay import SENT_HEADER
 from stage import TIMEOUT, Page
 
 USERS = ["alice", "bruno"]
 PASSWORD = "correct-horse"
 PERSONAL_WORD = re.compile(rf"\b(?:{'|'.join(USERS)})(?:-secret-\d)?\b")
+DECODERS = {
+    "identity": bytes,
+    "gzip": gzip.decompress,
+    "br": brotli.decompress,
+    "zstd": lambda body: zstandard.ZstdDecompressor().decompressobj().decompress(body),
+}
 
 
 def make_secret(user, version=1):
     return f"{user}-secret-{version}"
+
+
+# Every visitor loads the same megabytes of scripts, so these two functions remember their results.
+@functools.lru_cache(maxsize=1024)
+def decode_body(body: bytes, encoding: str) -> str:
+    return DECODERS[encoding](body).decode(errors="backslashreplace") if body else ""
+
+
+@functools.lru_cache(maxsize=1024)
+def summarize_asset(text: str) -> tuple[str, frozenset[str]]:
+    return hashlib.sha256(text.encode()).hexdigest()[:12], frozenset(PERSONAL_WORD.findall(text))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -52,7 +72,8 @@ class Client:
         self.name = name
         self.site = site
         self.user = None
-        self.headers = {}
+        self.browser_headers = {"Accept": "text/html,*/*", "Accept-Encoding": "gzip", "Referer": f"{site}/"}
+        self.headers = {}  # of a login
         self.phase = ""
         self.visits = {}
         policy = http.cookiejar.DefaultCookiePolicy(allowed_domains=None if keeps_cookies else [])
@@ -63,8 +84,7 @@ class Client:
 
     def send(self, target, body=None, method=None, headers=(), is_asset=False):
         """A `body` that is a dict is sent as a form."""
-        browser = {"Accept": "text/html,*/*", "Accept-Encoding": "gzip", "Referer": f"{self.site}/"}
-        headers = browser | self.headers | dict(headers)
+        headers = self.browser_headers | self.headers | dict(headers)
         if body is not None:
             headers["Origin"] = self.site
             body = (urllib.parse.urlencode(body) if isinstance(body, dict) else body).encode()
@@ -77,7 +97,7 @@ class Client:
             target = target.partition("?")[0]
         method = request.get_method()
         visit = Visit(self.user, method, target, page, self.make_view(page, is_asset), is_hit)
-        step = f"{self.phase}: {self.name}: {method} {target}"
+        step = f"{self.phase}: {self.name}: {method} {self.normalize_text(target)}"
         while step in self.visits:
             step += " again"
         self.visits[step] = visit
@@ -89,16 +109,22 @@ class Client:
                 body = response.read()
         except (OSError, http.client.HTTPException) as error:
             return Page(0, http.client.HTTPMessage(), str(error))
-        if response.headers.get("content-encoding") == "gzip":
-            body = gzip.decompress(body)
-        return Page(response.status, response.headers, body.decode(errors="backslashreplace"))
+        text = decode_body(body, response.headers.get("content-encoding", "identity"))
+        return Page(response.status, response.headers, text)
+
+    def normalize_text(self, text: str) -> str:
+        """Removes what differs between two plays: the address of the site, and tokens."""
+        address = self.site.removeprefix("http://")
+        for form in [self.site, address, urllib.parse.quote(address)]:
+            text = text.replace(form, "")
+        return re.sub(r"(?<=token=)\w+", "", text)
 
     def make_view(self, page, is_asset):
-        location = page.headers.get("location", "").removeprefix(self.site)
+        location = self.normalize_text(page.headers.get("location", ""))
         if is_asset:
-            return View(page.status, location, hashlib.sha256(page.text.encode()).hexdigest()[:12], frozenset())
+            return View(page.status, location, *summarize_asset(page.text))
         title = re.search(r"<title>(.*?)</title>", page.text, re.DOTALL)
-        title = " ".join(title[1].split()) if title else ""
+        title = self.normalize_text(" ".join(title[1].split())) if title else ""
         return View(page.status, location, title, frozenset(PERSONAL_WORD.findall(page.text)))
 
     def submit_form(self, target, fields, action=None):
@@ -111,12 +137,17 @@ class Client:
 
     def list_assets(self, target):
         """The scripts, style sheets and images that a page loads from its own site."""
-        text = self.send(target).page.text
+        text = self.send(target).page.text.replace("'", '"')
         links = re.findall(r'<(?:script|img)\b[^>]*\bsrc="([^"]+)"', text)
         for tag in re.findall(r'<link\b[^>]*\brel="[^"]*(?:stylesheet|icon)"[^>]*>', text):
             links += re.findall(r'\bhref="([^"]+)"', tag)
         urls = {urllib.parse.urljoin(self.site + target, html.unescape(link)) for link in links}
         return sorted(url.removeprefix(self.site) for url in urls if url.startswith(f"{self.site}/"))
+
+    def find_latest(self, pattern: str) -> str:
+        """Returns the first group of `pattern` in the latest response that has it."""
+        matches = (re.search(pattern, visit.page.text) for visit in reversed(self.visits.values()))
+        return next((match[1] for match in matches if match), "")
 
     def get_cookie(self, name):
         return next((cookie.value for cookie in self.jar if cookie.name == name), "")

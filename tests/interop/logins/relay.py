@@ -1,11 +1,13 @@
-"""A relay in front of an application, which makes it slow or unreachable and shows which responses are cached."""
+"""A relay in front of an application. It records requests, and can delay them, refuse them or shorten TTLs."""
 
 import contextlib
+import dataclasses
 import http.client
 import http.server
 import threading
 import time
 
+from freshness import shorten_ttl
 from stage import TIMEOUT
 from support import free_port
 
@@ -14,11 +16,28 @@ SENT_HEADER = "X-Relayed-At"
 HOP_HEADERS = {"connection", "keep-alive", "transfer-encoding"}
 
 
+@dataclasses.dataclass
+class Request:
+    method: str
+    target: str
+    headers: dict[str, str]  # names in lower case
+    body: bytes
+    ended: float | None = None
+
+
 class Forwarder(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
-    def forward_request(self):
+    def record_request(self) -> None:
         upload = self.rfile.read(int(self.headers.get("content-length", 0)))
+        request = Request(self.command, self.path, {name.lower(): text for name, text in self.headers.items()}, upload)
+        self.server.requests.append(request)
+        try:
+            self.forward_request(upload)
+        finally:
+            request.ended = time.monotonic()
+
+    def forward_request(self, upload):
         time.sleep(self.server.delay)
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.target, TIMEOUT)) as application:
             application.putrequest(self.command, self.path, skip_host=True, skip_accept_encoding=True)
@@ -27,6 +46,8 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
             application.endheaders(upload)
             response = application.getresponse()
             body = response.read()
+        if self.server.max_ttl:
+            shorten_ttl(response.headers, self.server.max_ttl)
         self.send_response_only(response.status)
         for name, value in response.getheaders():
             if name.lower() not in HOP_HEADERS:
@@ -40,7 +61,7 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
         with contextlib.suppress(ConnectionError):
             self.wfile.write(body)
 
-    do_GET = do_HEAD = do_POST = do_PUT = do_PROPFIND = forward_request
+    do_GET = do_HEAD = do_POST = do_PUT = do_PROPFIND = record_request
 
 
 class Relay(http.server.ThreadingHTTPServer):
@@ -50,7 +71,14 @@ class Relay(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", free_port()), Forwarder)
         self.target = target
         self.delay = 0
+        self.max_ttl = None
+        self.requests = []
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+
+    def is_idle(self, seconds: float = 0) -> bool:
+        """Whether no request has been in flight for so long."""
+        limit = time.monotonic() - seconds
+        return all(request.ended and request.ended <= limit for request in self.requests)
 
     def refuse_connections(self):
         self.shutdown()
