@@ -19,6 +19,10 @@ pub(crate) const SURROGATE_KEY: HeaderName = HeaderName::from_static("surrogate-
 /// The default `Cache-Control`.
 pub(crate) const DEFAULT_CACHE_CONTROL: HeaderValue = HeaderValue::from_static("max-age=60");
 
+/// Edges trust a TTL in this header also for requests with cookies, and do not pass it on. `public`
+/// would also let other caches share the files behind an edge's password.
+const SURROGATE_CONTROL: HeaderName = HeaderName::from_static("surrogate-control");
+
 /// `Cache-Control` for versioned names, whose content never changes (RFC 8246).
 const IMMUTABLE: HeaderValue = HeaderValue::from_static("public, max-age=31536000, immutable");
 
@@ -36,6 +40,9 @@ const NOT_FOUND_TTL: HeaderValue = HeaderValue::from_static("max-age=5");
 /// `Cache-Control` for live playlists and for segments that do not exist yet. A stale one would
 /// stall the player.
 const LIVE_TTL: HeaderValue = HeaderValue::from_static("max-age=1, must-revalidate");
+
+/// `Surrogate-Control` has no `must-revalidate`, which allows all that `public` adds (RFC 9111 §3.5).
+const SHARED_LIVE_TTL: HeaderValue = HeaderValue::from_static("public, max-age=1, must-revalidate");
 
 /// The origin's rules for cache headers, in order.
 #[derive(Debug)]
@@ -122,6 +129,17 @@ impl CacheHeaders {
         if let Some(tags) = { matching }.find_map(|rule| rule.surrogate_key.as_ref()) {
             headers.insert(SURROGATE_KEY, tags.clone());
         }
+    }
+}
+
+/// Declares that a file with a default TTL is the same for all clients, so that edges also cache it
+/// for those with cookies.
+pub(crate) fn declare_shared(headers: &mut HeaderMap) {
+    let Some(ttl) = headers.get(CACHE_CONTROL) else { return };
+    if *ttl == DEFAULT_CACHE_CONTROL {
+        headers.insert(SURROGATE_CONTROL, DEFAULT_CACHE_CONTROL);
+    } else if *ttl == LIVE_TTL {
+        headers.insert(CACHE_CONTROL, SHARED_LIVE_TTL);
     }
 }
 

@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::body::Body;
-use crate::caching::{CacheHeaders, add_tags};
+use crate::caching::{CacheHeaders, add_tags, declare_shared};
 use crate::counts::RequestCounts;
 use crate::faults::{Fault, Faults};
 use crate::metrics::{FaultEffect, Metrics};
@@ -239,12 +239,13 @@ impl OriginState {
         };
         match release {
             Some(release) => release_response(&settings.caching, &content_request, target, release),
-            None => lookup_response(
-                &settings.caching,
-                &content_request,
-                target,
-                settings.content.find(target, &head.headers).await,
-            ),
+            None => {
+                let found = settings.content.find(target, &head.headers).await;
+                let mut response =
+                    lookup_response(&settings.caching, &content_request, target, found);
+                declare_shared(response.headers_mut());
+                response
+            }
         }
     }
 }

@@ -133,7 +133,7 @@ async fn follows_a_switched_link_to_the_folder() {
 #[tokio::test]
 async fn only_live_playlists_and_missing_segments_expire_in_a_second() {
     let origin = Running::folder(&[]).await;
-    let live = "max-age=1, must-revalidate";
+    let live = "public, max-age=1, must-revalidate";
     let rows = [
         ("a.m3u8", "", live),
         ("a.m3u8", "#EXTM3U\n#EXTINF:1,\n0.ts\n", live),
