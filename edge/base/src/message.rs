@@ -7,9 +7,10 @@
 //! - [`proxy_headers`] port, path prefix and client address from a trusted proxy
 //! - [`request_body`], [`request_body_memory`], [`unsized_body`], [`min_rate`] request bodies
 //! - [`secret_parameters`] credentials in queries
-//! - [`digest`] hashes that compare responses
+//! - [`digest`] hashes that compare responses for reports · [`body_sample`] for the cache
 //! - [`header_value_cache`] formatted header values · [`header_kinds`] which headers a message has
 
+pub mod body_sample;
 pub mod cookies;
 pub mod destination;
 pub mod digest;

@@ -4,7 +4,8 @@
 //! follow. When the response head arrives, followers that match its `Vary` read the body as it
 //! arrives. A response that may not be shared goes only to the leader. The others send their own
 //! requests, and for a while this key is not collapsed ([`Collapser::mark_uncacheable`]), so that
-//! requests for uncacheable pages do not queue.
+//! requests for uncacheable pages do not queue. A response without a TTL is cached, but not shared
+//! either: its clients revalidate it in parallel ([`JoinFilter`]).
 //!
 //! # Invariants
 //! - A `Flight` always completes: however its task ends, all waiting requests get a result.
@@ -29,7 +30,9 @@ use std::time::{Duration, Instant};
 use foldhash::fast::RandomState;
 use http::HeaderMap;
 use meridian_edge_cache::purge::epochs::{Epochs, RequiredEpoch, Stamp, Tags};
+use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::decide::Forward;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
@@ -53,6 +56,29 @@ pub(crate) enum FetchPurpose {
     Clients,
     /// A background fill: the store needs the complete body.
     Background,
+    /// Like `Background`, to find out whether a guest gets what a client with cookies got. It goes
+    /// straight to the origin, and a refusal is no failure.
+    GuestCheck,
+}
+
+/// Which fetches a request may join.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct JoinFilter<'a> {
+    /// The IDs of fetches whose responses did not match.
+    pub(crate) tried: &'a [u64],
+    /// The URL's last response had no TTL, so the next one will not be shared either.
+    pub(crate) needs_own_fetch: bool,
+}
+
+impl JoinFilter<'_> {
+    pub(crate) const ANY: Self = Self { tried: &[], needs_own_fetch: false };
+
+    /// Adds what the cached response shows.
+    pub(crate) fn with_cached(mut self, forward: &Forward<CacheObject>) -> Self {
+        let cached = forward.validate.as_ref().or(forward.stale.as_ref());
+        self.needs_own_fetch |= cached.is_some_and(|cached| cached.head().needs_own_fetch());
+        self
+    }
 }
 
 /// The leader's handle to a `Flight`. Dropping it completes the `Flight` and removes it from the
@@ -60,6 +86,8 @@ pub(crate) enum FetchPurpose {
 pub(crate) struct LeaderGuard {
     pub(crate) flight: Arc<Flight>,
     pub(crate) purpose: FetchPurpose,
+    /// Other requests do not wait for it, but may share its failure.
+    pub(crate) is_parallel: bool,
     key: CacheKey,
     collapse: Arc<Collapser>,
 }
@@ -159,14 +187,13 @@ impl Collapser {
         shard.expect("there is at least one shard").lock()
     }
 
-    /// Joins a fetch for `key` that matches `request`, or starts one. `tried` lists the IDs of
-    /// fetches whose responses did not match. A fetch cannot be joined if a purge was applied after
-    /// it started and before this request arrived (`required`).
+    /// Joins a fetch for `key` that matches `request`, or starts one. A fetch cannot be joined if a
+    /// purge was applied after it started and before this request arrived (`required`).
     pub(crate) fn join(
         self: &Arc<Self>,
         key: &CacheKey,
         request: &HeaderMap,
-        tried: &[u64],
+        filter: JoinFilter<'_>,
         required: RequiredEpoch,
         hop: Hop,
         now: Instant,
@@ -176,8 +203,8 @@ impl Collapser {
         let is_uncacheable = shard.uncacheable.get(key).is_some_and(|until| now < *until);
         let is_from_edge = matches!(hop, Hop::FromEdge);
         let is_joinable = |flight: &&Arc<Flight>| {
-            // Requests for an uncacheable URL share only failures, which need no wait.
-            if is_uncacheable && flight.failure_expiry().is_none() {
+            // Such requests share only failures, which need no wait.
+            if (is_uncacheable || filter.needs_own_fetch) && flight.failure_expiry().is_none() {
                 return false;
             }
             // The peer of that fetch may be the edge that is waiting for this request.
@@ -186,7 +213,7 @@ impl Collapser {
             }
             // The tags are not known yet, so a follower checks the purges again with the response.
             let tags = &Tags::default();
-            !tried.contains(&flight.id())
+            !filter.tried.contains(&flight.id())
                 && self.epochs.may_share(required, flight.stamp(), &key.resource(), tags)
                 && flight.is_joinable(request, now)
         };
@@ -199,9 +226,13 @@ impl Collapser {
             drop(shard);
             return CollapseRole::Uncollapsed(self.new_leader(key, &flight));
         }
-        shard.flights.entry(key.clone()).or_default().push(Arc::clone(&flight));
+        if !filter.needs_own_fetch {
+            shard.flights.entry(key.clone()).or_default().push(Arc::clone(&flight));
+        }
         drop(shard);
-        CollapseRole::Leader(self.new_leader(key, &flight))
+        let mut leader = self.new_leader(key, &flight);
+        leader.is_parallel = filter.needs_own_fetch;
+        CollapseRole::Leader(leader)
     }
 
     /// Leads a fetch that no other request may follow.
@@ -228,7 +259,7 @@ impl Collapser {
         let flight = Arc::clone(flight);
         let key = key.clone();
         let collapse = Arc::clone(self);
-        LeaderGuard { flight, purpose: FetchPurpose::Clients, key, collapse }
+        LeaderGuard { flight, purpose: FetchPurpose::Clients, is_parallel: false, key, collapse }
     }
 
     fn remove(&self, key: &CacheKey, flight: &Arc<Flight>) {
@@ -350,7 +381,14 @@ mod tests {
     fn join(collapse: &Arc<Collapser>, tried: &[u64]) -> CollapseRole {
         let key = CacheKey::from("s http  /k");
         let demand = collapse.epochs.required_epoch();
-        collapse.join(&key, &HeaderMap::new(), tried, demand, Hop::Direct, now())
+        collapse.join(
+            &key,
+            &HeaderMap::new(),
+            JoinFilter { tried, ..JoinFilter::ANY },
+            demand,
+            Hop::Direct,
+            now(),
+        )
     }
 
     fn collapse() -> Arc<Collapser> {
@@ -402,7 +440,8 @@ mod tests {
         let demand = collapse.epochs.required_epoch();
         let began = now();
         let at = |millis| began + Duration::from_millis(millis);
-        let ask = |now| collapse.join(&key, &HeaderMap::new(), &[], demand, Hop::Direct, now);
+        let ask =
+            |now| collapse.join(&key, &HeaderMap::new(), JoinFilter::ANY, demand, Hop::Direct, now);
         let refused =
             || FetchResult::ServerError { upstream: "o".into(), status: StatusCode::BAD_GATEWAY };
         let first = lead(ask(began));

@@ -20,6 +20,8 @@ pub(crate) mod disk_read;
 mod failure_ttl;
 pub(crate) mod fallback;
 mod for_function;
+pub(crate) mod guest_check;
+mod guest_request;
 pub(crate) mod last_resort;
 mod not_storable;
 mod origin_path;
@@ -62,6 +64,7 @@ use crate::collapse::flight::FetchResult;
 use crate::downstream::client_request::{ClientRequest, Recipient};
 use crate::fetch::apply::{Uncacheable, apply_uncached};
 use crate::fetch::attempts::UpstreamResponse;
+use crate::fetch::body::check_size;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::list_surrogate_headers;
@@ -69,7 +72,6 @@ use crate::fetch::task::{Fetch, ReceivedHead};
 use crate::respond::negotiate::vary_if_compressible;
 use crate::respond::{forbid_caching, shield_headers};
 use crate::site::Site;
-use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
 /// The recipients of a response.
@@ -117,7 +119,7 @@ pub(crate) async fn handle_response(task: &Fetch, received: ReceivedHead<'_>) {
         let Some(stored) = validated else { return fail_unexpected_304(task, &upstream) };
         return task.apply_not_modified(stored, response.headers(), fill, &times);
     }
-    let verdict = task.judge(Source::Get, &response_view(&response), &times);
+    let verdict = task.judge(Source::Get, &response_view(&response), fill, &times);
     let delivery = apply_verdict(task, verdict, &mut response, fill, &times);
     if let Some((head, body)) = deliver(task, delivery, &upstream, response, &times) {
         task.store_body(&upstream, head, body, &times).await;
@@ -224,24 +226,6 @@ fn has_older_response(task: &Fetch) -> bool {
     task.forward.stale.iter().chain(&store.variants(key)).any(is_good)
         || disk_read::find_disk(core, site, key).is_some()
         || core.edge.disk.as_ref().is_some_and(|disk| disk.is_loading())
-}
-
-/// Checks that a body of the announced length may be stored, and that there is memory for it.
-///
-/// # Errors
-/// Why it is passed through instead.
-pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), NotStoredReason> {
-    let settings = core.edge.settings();
-    let limits = &settings.cache;
-    let length = body.size_hint().lower();
-    if length > limits.max_body.get().min(limits.in_flight.get()) {
-        return Err(NotStoredReason::MAX_BODY);
-    }
-    if length > 0 && !core.edge.memory.can_reserve(length) {
-        Err(NotStoredReason::NO_MEMORY)
-    } else {
-        Ok(())
-    }
 }
 
 /// Prepares a response that this edge does not cache for its only recipient.

@@ -4,43 +4,42 @@
 //! Applications send personal pages without any caching header, so only a TTL that the origin or a
 //! rule has stated shows that clients with and without credentials see the same.
 
-use http::header::{CONTENT_TYPE, HeaderMap};
+use http::HeaderMap;
 
+use crate::cache_control::CacheControl;
 use crate::cache_meta::Audience;
+use crate::content_kind::ContentKind;
+use crate::freshness::LifetimeSource;
 use crate::identity::Credentials;
 use crate::policy::Policy;
 use crate::stored::StoredHead;
 
-/// The types of scripts, style sheets, fonts, images, audio and video start with one of these.
-const ASSET_TYPES: [&str; 12] = [
-    "application/ecmascript",
-    "application/font-",
-    "application/javascript",
-    "application/vnd.ms-fontobject",
-    "application/x-font-",
-    "application/x-javascript",
-    "audio/",
-    "font/",
-    "image/",
-    "text/css",
-    "text/javascript",
-    "video/",
-];
-
 impl Audience {
     /// The audience of a response to an anonymous request, whose origin sent `headers`.
     pub fn for_anonymous<F>(head: &StoredHead<F>, headers: &HeaderMap) -> Self {
+        let is_asset =
+            || head.status.is_success() && ContentKind::from_headers(headers).is_static_asset();
         if !head.has_ttl() && head.stale_while_revalidate.get().is_zero() {
-            return Self::AfterRevalidation;
+            // A file from this very second, such as the segment of a live stream, has no age yet
+            // from which to guess a TTL. Its viewers all request it now.
+            let is_new = head.lifetime_source == LifetimeSource::Heuristic && !head.no_cache;
+            return if is_new && is_asset() { Self::Anonymous } else { Self::AfterRevalidation };
         }
         if head.is_error() {
             return Self::Anonymous;
         }
-        if head.has_stated_ttl() || head.status.is_success() && is_asset(headers) {
+        if head.has_stated_ttl() || is_asset() {
             return Self::Anyone;
         }
         Self::Anonymous
     }
+}
+
+/// Whether a TTL is stated for shared caches. Applications send a plain `max-age` with private
+/// data too, for the user's browser.
+pub fn has_public_ttl<F>(head: &StoredHead<F>, directives: &CacheControl) -> bool {
+    let is_plain = matches!(head.lifetime_source, LifetimeSource::MaxAge | LifetimeSource::Expires);
+    head.has_stated_ttl() && (directives.public || !is_plain)
 }
 
 /// What a client would get a cached response for.
@@ -67,14 +66,6 @@ pub fn admits<F>(
     match head.audience {
         Audience::Anyone => true,
         Audience::Anonymous => client.is_guest(policy),
-        Audience::AfterRevalidation => !client.has_unkeyed_header() && !client.has_unkeyed_cookie(),
+        Audience::AfterRevalidation => client.is_anonymous(),
     }
-}
-
-fn is_asset(headers: &HeaderMap) -> bool {
-    let Some(value) = headers.get(CONTENT_TYPE) else { return false };
-    ASSET_TYPES.iter().any(|prefix| {
-        let start = value.as_bytes().get(..prefix.len());
-        start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
-    })
 }

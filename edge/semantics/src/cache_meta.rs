@@ -18,7 +18,7 @@ use crate::vary::Vary;
 pub enum Audience {
     /// It has a stated TTL, or is a static asset that an anonymous request fetched.
     Anyone,
-    /// A page with a guessed TTL, or an error, that an anonymous request fetched.
+    /// A page with a guessed TTL that an anonymous request fetched, or an error.
     /// `serve_with_cookies` admits clients with cookies too.
     Anonymous,
     /// It has no TTL, so the origin expects to see each request. Only for anonymous clients.
@@ -74,6 +74,11 @@ impl CacheMeta {
     /// other than codings are rarely equal.
     pub fn is_common(&self) -> bool {
         self.vary.selects_by_coding_alone()
+    }
+
+    /// Whether it answers a request only if the origin has sent or confirmed it for that request.
+    pub fn needs_own_fetch(&self) -> bool {
+        self.audience == Audience::AfterRevalidation
     }
 
     /// Whether the status is 4xx or 5xx.

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use http::HeaderMap;
 
-use crate::freshness::LifetimeSource;
+use crate::exchange::ResponseView;
+use crate::freshness::Lifetime;
 use crate::policy::Policy;
 use crate::reusable::may_serve_fresh;
-use crate::stale_limits::StaleLimits;
+use crate::stale_limits::{StaleLimits, may_stand_in};
 use crate::stored::{StoredHead, requires_revalidation};
 use crate::targeted::EffectiveDirectives;
 use crate::time::{CompactDuration, Now};
@@ -19,6 +20,8 @@ pub enum FallbackCause {
     /// Upstream is slow, and a client with a stale alternative has waited long enough. This is not
     /// a failure, so no last-resort copy applies.
     Slow,
+    /// The body broke off before any of it was sent to the client.
+    Incomplete,
     /// Upstream responded with a 5xx.
     ServerError,
     /// Upstream did not respond.
@@ -29,6 +32,14 @@ pub enum FallbackCause {
     /// The response would be an error, and the cached one is the site's error page, which has no
     /// max age.
     NeedsErrorPage,
+}
+
+impl FallbackCause {
+    /// Whether the origin may well answer the next request, so that only the client's own stale
+    /// response will do.
+    pub fn is_transient(self) -> bool {
+        matches!(self, Self::Slow | Self::Incomplete)
+    }
 }
 
 /// The site's current fallback conditions for one request.
@@ -69,9 +80,13 @@ pub fn permit_fallback<F>(
                     || is_within((conditions.stale_limit)()))
     };
     let is_allowed = match cause {
-        // The origin has not failed, and the edge knows that it sends something else by now.
-        FallbackCause::Slow if head.is_superseded => false,
-        FallbackCause::Slow | FallbackCause::ServerError => may_be_stale(head.stale_if_error),
+        // The edge knows that the origin sends something else by now.
+        FallbackCause::Slow | FallbackCause::Incomplete if head.is_superseded => false,
+        // The origin has not failed, and expects to see each request.
+        FallbackCause::Slow if head.needs_own_fetch() => false,
+        FallbackCause::Slow | FallbackCause::Incomplete | FallbackCause::ServerError => {
+            may_be_stale(head.stale_if_error)
+        }
         FallbackCause::Disconnected => {
             may_be_stale(head.stale_if_error.max(head.stale_if_disconnected))
         }
@@ -81,7 +96,7 @@ pub fn permit_fallback<F>(
     if is_allowed {
         return Some(FallbackPermit::Stale);
     }
-    let is_copy = cause != FallbackCause::Slow && head.may_be_last_resort();
+    let is_copy = !cause.is_transient() && head.may_be_last_resort();
     (is_copy && is_within((conditions.last_resort)())).then_some(FallbackPermit::LastResort)
 }
 
@@ -98,10 +113,22 @@ pub fn compute_stale_limit<F>(
     if head.no_cache || has_lost_directives {
         return Duration::ZERO;
     }
-    let is_failure =
-        head.status.is_server_error() || head.lifetime_source == LifetimeSource::Negative;
-    let limits = StaleLimits::new(is_failure, &directives, policy);
+    let response = ResponseView { status: head.status, headers };
+    let lifetime = Lifetime { length: head.lifetime.get(), source: head.lifetime_source };
+    let limits = StaleLimits::new(&response, lifetime, &directives, policy);
     if cause == FallbackCause::Disconnected { limits.if_disconnected } else { limits.if_error }
+}
+
+/// Removes the default limits that releases before 0.7.0 gave to every response without a TTL.
+pub fn remove_old_defaults<F>(head: &mut StoredHead<F>, headers: &HeaderMap, policy: &Policy) {
+    let directives = EffectiveDirectives::from_headers(headers, policy).directives;
+    if may_stand_in(&ResponseView { status: head.status, headers }, &directives) {
+        return;
+    }
+    let if_error = compute_stale_limit(head, headers, FallbackCause::ServerError, policy);
+    let if_disconnected = compute_stale_limit(head, headers, FallbackCause::Disconnected, policy);
+    head.stale_if_error = head.stale_if_error.min(if_error.into());
+    head.stale_if_disconnected = head.stale_if_disconnected.min(if_disconnected.into());
 }
 
 #[cfg(test)]

@@ -22,6 +22,10 @@ const CREDENTIAL_WORDS: [&str; 12] = [
     "user",
 ];
 
+/// Headers with such a word that players and package managers send for everyone.
+const HARMLESS_HEADERS: [&str; 5] =
+    ["cmcd-session", "npm-auth-type", "npm-session", "x-nuget-session-id", "x-playback-session-id"];
+
 /// Whether a request header may identify its client.
 #[inline]
 pub fn is_credential_header(name: &HeaderName) -> bool {
@@ -48,7 +52,14 @@ pub fn is_credential_header(name: &HeaderName) -> bool {
 }
 
 fn has_credential_word(name: &str) -> bool {
-    !name.starts_with("meridian-") && CREDENTIAL_WORDS.iter().any(|word| name.contains(word))
+    if name.starts_with("meridian-")
+        || name.ends_with("-user-agent")
+        || HARMLESS_HEADERS.contains(&name)
+    {
+        return false;
+    }
+    // As in `X-JFrog-Art-Api`. Elsewhere in a name it is no key, as in `X-Api-Version`.
+    name.ends_with("-api") || CREDENTIAL_WORDS.iter().any(|word| name.contains(word))
 }
 
 /// The credentials of a request that are not in its cache key. A hit reads them from the request
@@ -58,6 +69,12 @@ pub trait Credentials {
     fn has_unkeyed_header(&self) -> bool;
 
     fn has_unkeyed_cookie(&self) -> bool;
+
+    /// Whether every client with the same cache key presents the same credentials.
+    #[inline]
+    fn is_anonymous(&self) -> bool {
+        !self.has_unkeyed_header() && !self.has_unkeyed_cookie()
+    }
 
     /// Whether the site lets the client share what anonymous clients get.
     #[inline]
@@ -117,7 +134,7 @@ impl Credentials for Identity {
 }
 
 impl Identity {
-    /// Whether every client with the same cache key presents the same credentials.
+    /// See [`Credentials::is_anonymous`].
     pub fn is_anonymous(&self) -> bool {
         self.unkeyed.is_empty()
     }
@@ -133,9 +150,25 @@ impl Identity {
         self.unkeyed.iter().any(|name| *name != AUTHORIZATION)
     }
 
-    /// Whether the cache key contains a credential.
-    pub(crate) fn is_in_key(&self) -> bool {
-        self.is_in_key
+    /// Whether cookies alone set the client apart from a guest, as those of any visitor may.
+    pub fn has_only_cookies(&self) -> bool {
+        self.unkeyed == [COOKIE] && !self.is_in_url && !self.has_auth_user
+    }
+
+    /// The same client without the credentials that are not in the cache key.
+    #[must_use]
+    pub fn to_guest(&self) -> Self {
+        Self { unkeyed: Vec::new(), ..*self }
+    }
+
+    /// Whether a response that is made for this request may contain a secret.
+    pub fn may_get_secrets(&self) -> bool {
+        !self.is_empty() || self.is_in_url
+    }
+
+    /// A record on disk contains its cache key, so that must have no credential.
+    pub(crate) fn may_go_to_disk(&self) -> bool {
+        !self.is_in_key
     }
 
     pub(crate) fn is_in_url(&self) -> bool {

@@ -7,6 +7,7 @@
 //! | [`fallback`] | whether a cached response may replace a failure |
 //! | [`audience`] | which clients a cached response is for |
 //! | [`identity`] | the credentials of a request |
+//! | [`content_kind`] | whether a response is a page or a static asset |
 //! | [`update`] | a cached head merged with a 304 |
 //! | [`stored`] | the head of a stored response, and its age |
 //! | [`cache_meta`] | the metadata that many stored responses share |
@@ -42,6 +43,7 @@ pub mod fallback;
 pub mod verdict;
 
 pub mod audience;
+pub mod content_kind;
 pub mod identity;
 pub mod update;
 

@@ -2,7 +2,13 @@
 
 use std::time::Duration;
 
+use http::StatusCode;
+use http::header::CONTENT_TYPE;
+
 use crate::cache_control::CacheControl;
+use crate::content_kind::ContentKind;
+use crate::exchange::ResponseView;
+use crate::freshness::{Lifetime, LifetimeSource};
 use crate::policy::Policy;
 
 /// How long after its lifetime a response may be used, by reason.
@@ -13,8 +19,21 @@ pub(crate) struct StaleLimits {
 }
 
 impl StaleLimits {
-    pub(crate) fn new(is_failure: bool, directives: &CacheControl, policy: &Policy) -> Self {
-        let default = |limit| if is_failure { Duration::ZERO } else { limit };
+    pub(crate) fn new(
+        response: &ResponseView<'_>,
+        lifetime: Lifetime,
+        directives: &CacheControl,
+        policy: &Policy,
+    ) -> Self {
+        // A stale error is no better than a new one.
+        let is_failure =
+            response.status.is_server_error() || lifetime.source == LifetimeSource::Negative;
+        let while_revalidate =
+            policy.overrides.stale_while_revalidate.or(directives.stale_while_revalidate);
+        let is_reusable =
+            !lifetime.length.is_zero() || while_revalidate.is_some_and(|limit| !limit.is_zero());
+        let has_defaults = !is_failure && (is_reusable || may_stand_in(response, directives));
+        let default = |limit| if has_defaults { limit } else { Duration::ZERO };
         let forbidden = directives.no_cache.is_unqualified()
             || directives.must_revalidate
             || directives.proxy_revalidate;
@@ -48,4 +67,16 @@ impl StaleLimits {
             ),
         }
     }
+}
+
+/// Whether a response without a TTL replaces an error by default. An old page is of use to a
+/// reader, but a program would take old data for the current state.
+pub(crate) fn may_stand_in(response: &ResponseView<'_>, directives: &CacheControl) -> bool {
+    if directives.public {
+        return true;
+    }
+    if !response.headers.contains_key(CONTENT_TYPE) {
+        return response.status != StatusCode::NO_CONTENT; // browsers display it as a page
+    }
+    ContentKind::from_headers(response.headers) != ContentKind::Other
 }

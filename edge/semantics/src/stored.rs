@@ -169,10 +169,7 @@ impl DraftHead {
             | LifetimeSource::Default
             | LifetimeSource::Unspecified => Duration::ZERO,
         };
-        // A stale error is no better than a new one, so errors get no default stale limits.
-        let is_failure =
-            response.status.is_server_error() || lifetime.source == LifetimeSource::Negative;
-        let stale = StaleLimits::new(is_failure, directives, policy);
+        let stale = StaleLimits::new(response, lifetime, directives, policy);
         let changed = headers_to_store(response.headers, directives, date);
         let headers = changed.as_ref().unwrap_or(response.headers);
         let is_personal =

@@ -10,6 +10,7 @@ mod tests;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, SET_COOKIE, VARY};
 
+use crate::audience::has_public_ttl;
 use crate::cache_control::CacheControl;
 use crate::cache_meta::Audience;
 use crate::coding::has_keyed_codings;
@@ -197,8 +198,14 @@ impl Candidate<'_> {
         let Self { request, source, response, policy, times, .. } = *self;
         head.audience = match request.identity.find_rejection() {
             None => Audience::for_anonymous(&head, response.headers),
-            Some(_) if policy.store_with_identity && self.has_consent(&head) => Audience::Anyone,
-            Some(reason) => return Err(reason),
+            Some(reason) if !policy.store_with_identity || !self.has_consent(&head) => {
+                return Err(reason);
+            }
+            // One client's error says nothing about the page of a user with other credentials.
+            Some(_) if head.is_error() && !head.vary.covers(request.identity) => {
+                Audience::Anonymous
+            }
+            Some(_) => Audience::Anyone,
         };
         if request.identity.is_in_url() && !head.has_stated_ttl() {
             return Err(NotStorable::IdentityHeader);
@@ -216,8 +223,8 @@ impl Candidate<'_> {
             return Err(NotStorable::VaryByEdge);
         }
         self.allow_last_resort(&mut head);
-        if request.identity.is_in_key() {
-            head.memory_only = true; // a record on disk contains its key
+        if !request.identity.may_go_to_disk() {
+            head.memory_only = true;
             head.is_personal = true;
         }
         Ok(Storable(head))
@@ -237,12 +244,9 @@ impl Candidate<'_> {
         if matches!(self.source, Source::Update(update) if update.inherits_ttl) {
             return false;
         }
-        // Applications send a plain `max-age` with private data, for the user's browser.
-        let is_plain =
-            matches!(head.lifetime_source, LifetimeSource::MaxAge | LifetimeSource::Expires)
-                && !self.effective.directives.public;
-        // A function writes its TTL for this cache.
-        !(is_plain && identity.has_login()) || matches!(self.source, Source::CacheApi)
+        has_public_ttl(head, &self.effective.directives)
+            || !identity.has_login()
+            || matches!(self.source, Source::CacheApi) // a function writes its TTL for this cache
     }
 
     /// Marks a public response, and makes it a last-resort copy if a rule enables `last_resort`.

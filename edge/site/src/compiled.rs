@@ -258,6 +258,13 @@ impl CompiledSite {
         self.origins_for(matched).iter().chain(self.find_fallback_origin(matched))
     }
 
+    /// The query parameters that are part of the key.
+    #[inline]
+    pub fn query_policy(&self, matched: RuleSet) -> &Query {
+        let from_rule = if matched.is_empty() { None } else { self.rules.query(matched) };
+        from_rule.unwrap_or(&self.query)
+    }
+
     /// Whether only buckets serve these requests. They get neither queries nor cookies.
     pub(crate) fn is_for_bucket(&self, matched: RuleSet) -> bool {
         let is_bucket = |origin: &Arc<Upstream>| origin.bucket.is_some();

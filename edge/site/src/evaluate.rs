@@ -4,7 +4,6 @@
 use http::{HeaderMap, Method, Uri};
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::loopback::is_address;
-use meridian_config::query::Query;
 use meridian_edge_access::target::RequestUrl;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
@@ -45,13 +44,6 @@ pub(crate) fn has_bucket(site: &CompiledSite) -> bool {
 #[inline]
 pub fn has_files(site: &CompiledSite) -> bool {
     site.origins.iter().any(|origin| origin.has_only_files())
-}
-
-/// The query parameters that are part of the key.
-#[inline]
-pub fn query_policy(site: &CompiledSite, matched: RuleSet) -> &Query {
-    let from_rule = if matched.is_empty() { None } else { site.rules.query(matched) };
-    from_rule.unwrap_or(&site.query)
 }
 
 /// The URL parts that redirects and rewrites can use.

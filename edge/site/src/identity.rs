@@ -1,8 +1,10 @@
 //! Finds the credentials of a request. Every decision that depends on the client's identity starts
 //! here.
 
-use http::header::{COOKIE, HeaderMap, HeaderName};
+use http::header::{AUTHORIZATION, COOKIE, HeaderMap, HeaderName};
 use meridian_edge_base::message::cookies::{Cookie, list_cookies};
+use meridian_edge_base::message::secret_parameters::has_secret_parameter;
+use meridian_edge_cache::store::key::strip_unkeyed;
 use meridian_edge_semantics::identity::{Credential, Credentials, Identity, is_credential_header};
 
 use crate::compiled::CompiledSite;
@@ -13,20 +15,43 @@ use crate::rules::RuleSet;
 pub struct Requester<'a> {
     pub site: &'a CompiledSite,
     pub matched: RuleSet,
-    /// The headers after the site's rules.
+    /// The headers as `reader` gets them: for an upstream, after the site's rules.
     pub headers: &'a HeaderMap,
-    /// The credentials among them that the site's function has set.
+    pub reader: Reader,
+    /// The credentials among the headers that the site's function has set.
     pub function_credentials: &'a [HeaderName],
+    /// The function of another edge has set headers, and this edge does not know which.
+    pub has_remote_function: bool,
+    /// NTLM and Negotiate authenticate the connection, so later requests have no header.
+    pub has_connection_login: bool,
+}
+
+/// What makes the response to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reader {
+    /// The origins that the rules select.
+    Upstream,
+    /// The site's function. It sees the credentials, whatever the origin is.
+    Function,
 }
 
 impl<'a> Requester<'a> {
-    /// For a request that no function has changed.
+    /// For a request to an upstream that no function has changed.
     #[inline]
     pub fn new(site: &'a CompiledSite, matched: RuleSet, headers: &'a HeaderMap) -> Self {
-        Self { site, matched, headers, function_credentials: &[] }
+        Self {
+            site,
+            matched,
+            headers,
+            reader: Reader::Upstream,
+            function_credentials: &[],
+            has_remote_function: false,
+            has_connection_login: false,
+        }
     }
 
-    pub fn identify(&self) -> Identity {
+    /// The only source of an [`Identity`] with credentials. `target`: the request's path and query.
+    pub fn identify(&self, target: &str) -> Identity {
         let mut identity = Identity::default();
         for name in self.headers.keys() {
             if self.site.auth.is_identity_header(name) {
@@ -37,9 +62,38 @@ impl<'a> Requester<'a> {
                 identity.extend(is_from_function.then_some(Credential::Keyed));
             } else if is_credential_header(name) {
                 identity.extend(self.classify_header(name));
+                identity.extend(self.has_remote_function.then_some(Credential::Keyed));
             }
         }
+        if self.has_connection_login {
+            identity.extend([Credential::Unkeyed(AUTHORIZATION)]);
+        }
+        if self.has_token(target) {
+            identity.extend([Credential::InUrl]);
+        }
         identity
+    }
+
+    fn has_token(&self, target: &str) -> bool {
+        if !has_secret_parameter(target) || self.reads_only_files() {
+            return false;
+        }
+        if self.reader == Reader::Function {
+            return true;
+        }
+        // A fetch for the cache has no dropped parameters.
+        let sent = strip_unkeyed(target, self.site.query_policy(self.matched));
+        sent.is_none_or(|sent| has_secret_parameter(&sent))
+    }
+
+    /// A function runs before the rules replace the client's value.
+    fn is_set_by_rule(&self, name: &HeaderName) -> bool {
+        self.reader == Reader::Upstream && self.site.rules.sets_header(self.matched, name)
+    }
+
+    /// Directories and buckets send the same to all clients.
+    fn reads_only_files(&self) -> bool {
+        self.reader == Reader::Upstream && self.site.is_for_files(self.matched)
     }
 
     /// The headers other than `Cookie` that are credentials outside the cache key.
@@ -62,19 +116,19 @@ impl<'a> Requester<'a> {
     /// `None`: this credential header does not identify a client at this site.
     fn classify_header(&self, name: &HeaderName) -> Option<Credential> {
         let Self { site, matched, function_credentials, .. } = *self;
-        if site.rules.sets_header(matched, name) {
+        if self.is_set_by_rule(name) {
             return None;
         }
         if site.rules.is_key_header(matched, name) || function_credentials.contains(name) {
             return Some(Credential::Keyed);
         }
-        (!site.is_for_files(matched)).then(|| Credential::Unkeyed(name.clone()))
+        (!self.reads_only_files()).then(|| Credential::Unkeyed(name.clone()))
     }
 
     fn classify_cookies(&self) -> impl Iterator<Item = (Cookie<'a>, Credential)> {
         let Self { site, matched, headers, .. } = *self;
         list_cookies(headers).filter_map(move |cookie| {
-            if site.rules.sets_header(matched, &COOKIE) {
+            if self.is_set_by_rule(&COOKIE) {
                 return None;
             }
             if site.rules.is_key_header(matched, &COOKIE) {
@@ -87,7 +141,7 @@ impl<'a> Requester<'a> {
             if cookie.value.is_some() && site.rules.is_key_cookie(matched, cookie.name) {
                 return Some((cookie, Credential::Keyed));
             }
-            (!site.is_for_files(matched)).then_some((cookie, Credential::Unkeyed(COOKIE)))
+            (!self.reads_only_files()).then_some((cookie, Credential::Unkeyed(COOKIE)))
         })
     }
 }

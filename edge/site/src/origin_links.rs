@@ -18,7 +18,6 @@ use meridian_edge_cache::store::key::list_dropped;
 use meridian_edge_upstream::server::Upstream;
 
 use crate::compiled::CompiledSite;
-use crate::evaluate;
 use crate::rules::RuleSet;
 
 /// Rewrites the links that name an origin of `site` in the response to `request_target`. `scheme`:
@@ -105,7 +104,7 @@ pub fn restore_query<B>(
     let restored = response.headers().get(header::LOCATION).and_then(|value| {
         let link = Link::parse(str::from_utf8(value.as_bytes()).ok()?)?;
         let present = link.query.unwrap_or_default();
-        let dropped = list_dropped(query, evaluate::query_policy(site, matched), present);
+        let dropped = list_dropped(query, site.query_policy(matched), present);
         if dropped.is_empty() || !link.authority.is_none_or(is_internal) {
             return None;
         }

@@ -54,12 +54,12 @@ use meridian_edge_cache::store::key::{
     CacheKey, KeyParts, add_client_targets, add_function_key, add_public_url, resource,
     widen_to_path, write_key_with,
 };
-use meridian_edge_semantics::identity::is_credential_header;
+use meridian_edge_semantics::identity::{Credentials as _, is_credential_header};
 use meridian_edge_upstream::s3::object_path::fold_path;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::compiled::CompiledSite;
-use crate::evaluate::{find_rewrite, has_files, query_policy, rule_input};
+use crate::evaluate::{find_rewrite, has_files, rule_input};
 use crate::identity::Requester;
 use crate::resolved::{Alias, Resolved};
 use crate::rules::{RuleInput, RuleSet, Separation, SiteRules, VariableValues};
@@ -459,7 +459,7 @@ fn exposes_credentials(
     }
     let mut sent = headers.clone();
     rules.edit_request_headers(own, &mut sent, None);
-    if Requester::new(site, own, &sent).identify().is_anonymous() {
+    if Requester::new(site, own, &sent).is_anonymous() {
         return false;
     }
     let mut allowed = sent.clone();
@@ -570,7 +570,7 @@ pub(crate) fn write_parts(
     headers: &HeaderMap,
     matched: RuleSet,
 ) {
-    write_key_with(out, parts, query_policy(site, matched), |out| {
+    write_key_with(out, parts, site.query_policy(matched), |out| {
         if let Some(literal_path) = literal_path {
             out.push_str(";path=");
             out.extend(utf8_percent_encode(literal_path, NON_ALPHANUMERIC));

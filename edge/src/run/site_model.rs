@@ -59,10 +59,12 @@ impl SiteModel {
 
         let times = ExchangeTimes { sent: self.now, received: self.now, is_age_reliable: true };
         let is_bypassed = site.rules.bypasses(matched) || Destination::resolve(url).is_ambiguous();
+        let target = &Destination::resolve(url).format_target();
         let judge = |directives: Option<&str>| {
             let response =
                 ResponseView { status: StatusCode::OK, headers: &build_headers(directives) };
-            predict_head(site, matched, headers, &response, &times).ok().filter(|_| !is_bypassed)
+            let head = predict_head(site, matched, target, headers, &response, &times);
+            head.ok().filter(|_| !is_bypassed)
         };
         let mut head = judge(max_age.map(|age| format!("max-age={}", age.as_secs())).as_deref());
         if max_age.is_none() && head.as_ref().is_some_and(|head| !head.has_ttl()) {

@@ -18,6 +18,7 @@ use meridian_control_client::liveness::Liveness;
 use meridian_control_client::liveness::body::{BodyWatch, Refetch};
 use meridian_control_client::liveness::resume::Remainder;
 use meridian_edge_base::error::BodyError;
+use meridian_edge_base::message::body_sample::BodySample;
 use meridian_edge_base::message::digest::{BodyTap, Digest, HeadDigest};
 use meridian_edge_base::message::event_stream::is_event_stream;
 use meridian_edge_cache::store::body_copy::BodyCopy;
@@ -60,6 +61,8 @@ pub struct Transfer {
     watch: Option<Box<BodyWatch<UpstreamBody>>>,
     /// Computes the body's digest, if a traffic report needs it.
     tap: Option<Box<BodyTap>>,
+    /// Compares the body with another client's.
+    sample: Option<Box<BodySample>>,
     /// Collects a last-resort copy of the body.
     copy: Option<Box<BodyCopy>>,
     /// The site's count of bytes from origins.
@@ -96,6 +99,7 @@ impl UpstreamBody {
             idle_timer: None,
             watch: None,
             tap: None,
+            sample: None,
             copy: None,
             site_bytes: None,
             length_mark: None,
@@ -129,6 +133,17 @@ impl UpstreamBody {
                 let tap = transfer.tap.get_or_insert_with(|| Box::new(BodyTap::new(head)));
                 tap.add_callback(Box::new(done));
             }
+        }
+    }
+
+    /// Adds the body to `sample`, now or as it is read. Call it before any of the body is read.
+    pub fn take_sample(&mut self, mut sample: BodySample) {
+        match self {
+            Self::Complete(bytes) => {
+                sample.add_data(bytes);
+                sample.finish();
+            }
+            Self::Arriving(transfer) => transfer.sample = Some(Box::new(sample)),
         }
     }
 
@@ -177,7 +192,7 @@ impl UpstreamBody {
     /// see them.
     pub fn take_file_part(&mut self) -> Option<FilePart> {
         let Self::Arriving(transfer) = self else { return None };
-        if transfer.tap.is_some() || transfer.copy.is_some() {
+        if transfer.tap.is_some() || transfer.sample.is_some() || transfer.copy.is_some() {
             return None;
         }
         let lease = transfer.lease.as_mut()?;
@@ -270,6 +285,9 @@ impl Transfer {
         if let Some(tap) = self.tap.take() {
             tap.finish();
         }
+        if let Some(mut sample) = self.sample.take() {
+            sample.finish();
+        }
         if let Some(copy) = self.copy.take() {
             copy.finish();
         }
@@ -315,6 +333,7 @@ impl HttpBody for UpstreamBody {
                 this.idle_timer = None;
                 if let Some(data) = frame.data_ref() {
                     this.tap.iter_mut().for_each(|tap| tap.add_data(data));
+                    this.sample.iter_mut().for_each(|sample| sample.add_data(data));
                     this.copy.take_if(|copy| !copy.add_data(data));
                 }
                 if let Some(watch) = &mut this.watch {

@@ -10,6 +10,7 @@ const VERDICT: HeaderName = HeaderName::from_static("meridian-verdict");
 pub const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-cursor");
 const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
 const RULE_TTL: HeaderName = HeaderName::from_static("meridian-rule-ttl");
+const FOR_ANYONE: HeaderName = HeaderName::from_static("meridian-for-anyone");
 const AFFINITY: HeaderName = HeaderName::from_static("meridian-affinity");
 const BEHIND: HeaderName = HeaderName::from_static("meridian-behind");
 const WITHDRAWN: HeaderName = HeaderName::from_static("meridian-withdrawn");
@@ -58,6 +59,8 @@ pub struct HopResponse {
     pub lifetime: Option<Duration>,
     /// A rule of the parent has stated that TTL, so the response may have been made for a login.
     pub has_rule_ttl: bool,
+    /// It is the parent's public copy, so it was not made for the cookies of this request.
+    pub is_for_anyone: bool,
     /// The `Set-Cookie` for session affinity, if the response is not cached.
     pub affinity_cookie: Option<HeaderValue>,
     /// The parent has bypassed its cache, because it lacks the required purges.
@@ -73,6 +76,7 @@ impl HopResponse {
             fill_cursor: None,
             lifetime: None,
             has_rule_ttl: false,
+            is_for_anyone: false,
             affinity_cookie: None,
             is_behind: false,
             withdrawn: None,
@@ -94,6 +98,7 @@ impl HopResponse {
             fill_cursor,
             lifetime,
             has_rule_ttl,
+            is_for_anyone,
             affinity_cookie,
             is_behind,
             withdrawn,
@@ -104,6 +109,7 @@ impl HopResponse {
             (FILL_CURSOR, fill_cursor),
             (LIFETIME, lifetime.map(|lifetime| lifetime.as_secs().into())),
             (RULE_TTL, has_rule_ttl.then_some(YES)),
+            (FOR_ANYONE, is_for_anyone.then_some(YES)),
             (AFFINITY, affinity_cookie),
             (BEHIND, is_behind.then_some(YES)),
             (WITHDRAWN, withdrawn.map(|age| u64::try_from(age.as_millis()).unwrap_or(0).into())),
@@ -130,6 +136,7 @@ impl HopResponse {
             fill_cursor: headers.get(FILL_CURSOR).cloned(),
             lifetime: text(LIFETIME).and_then(|text| text.parse().ok()).map(Duration::from_secs),
             has_rule_ttl: headers.contains_key(RULE_TTL),
+            is_for_anyone: headers.contains_key(FOR_ANYONE),
             affinity_cookie: headers.get(AFFINITY).cloned(),
             is_behind: headers.contains_key(BEHIND),
             withdrawn: text(WITHDRAWN).map(|text| Duration::from_millis(text.parse().unwrap_or(0))),
@@ -155,6 +162,7 @@ mod tests {
                 fill_cursor: Some(HeaderValue::from_static("c7")),
                 lifetime: Some(Duration::from_secs(60)),
                 has_rule_ttl: true,
+                is_for_anyone: true,
                 affinity_cookie: Some(HeaderValue::from_static("server=1")),
                 is_behind: verdict == Shared,
                 withdrawn: (verdict == Error).then_some(Duration::from_millis(1_500)),

@@ -30,6 +30,8 @@ pub struct ShieldFill {
     pub verdict: HopVerdict,
     /// See [`HopResponse::has_rule_ttl`].
     pub has_rule_ttl: bool,
+    /// See [`HopResponse::is_for_anyone`].
+    pub is_for_anyone: bool,
 }
 
 impl ShieldFill {
@@ -40,9 +42,9 @@ impl ShieldFill {
         cursors: &Cursors,
         counters: &ShieldCounters,
     ) -> Self {
-        let &HopResponse { verdict, lifetime, has_rule_ttl, .. } = hop;
+        let &HopResponse { verdict, lifetime, has_rule_ttl, is_for_anyone, .. } = hop;
         if verdict == HopVerdict::LastResort {
-            return Self { stamp: None, lifetime, verdict, has_rule_ttl };
+            return Self { stamp: None, lifetime, verdict, has_rule_ttl, is_for_anyone };
         }
         let cursor = hop.fill_cursor.as_ref().and_then(|value| value.to_str().ok());
         let (stamp, counter) = match (cursor, required) {
@@ -61,7 +63,7 @@ impl ShieldFill {
             }
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        Self { stamp, lifetime, verdict, has_rule_ttl }
+        Self { stamp, lifetime, verdict, has_rule_ttl, is_for_anyone }
     }
 
     /// The information from a shield, if the response came through one.

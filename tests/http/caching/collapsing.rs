@@ -139,7 +139,7 @@ async fn private_answers_are_not_shared_and_do_not_queue() {
 }
 
 #[tokio::test]
-async fn pages_without_a_ttl_are_not_shared_between_users() {
+async fn pages_without_a_ttl_are_not_shared() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let policies = ["no-cache", "public, no-cache, max-age=60", "max-age=0, must-revalidate"];
@@ -170,16 +170,15 @@ async fn pages_without_a_ttl_are_not_shared_between_users() {
                 eventually("the first fetch", WAIT_TIMEOUT, has_leader).await;
             }
             waits_for_origin(&edge, 2.0).await;
-            if state == "cached" && users[1] == "bert" {
+            if state == "cached" {
                 let is_parallel = async || (origin.count(&path) == before + 2).then_some(());
-                eventually("a user does not wait for others", WAIT_TIMEOUT, is_parallel).await;
+                eventually("no client waits for another", WAIT_TIMEOUT, is_parallel).await;
             }
             gate.open();
             for (user, reply) in visits.join_all().await {
                 assert_eq!(reply.text(), user, "{policy}, {state}, {users:?}");
             }
-            let fetches = if users == ["", ""] { 1 } else { 2 };
-            assert_eq!(origin.count(&path) - before, fetches, "{policy}, {state}, {users:?}");
+            assert_eq!(origin.count(&path) - before, 2, "{policy}, {state}, {users:?}");
             let is_idle =
                 async || (edge.metric("edge_requests_in_flight").await == 0.0).then_some(());
             eventually("all have ended", WAIT_TIMEOUT, is_idle).await;

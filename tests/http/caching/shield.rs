@@ -169,6 +169,7 @@ async fn only_edges_get_internal_fields() {
     let reply = ask(&tiers.shield, "/a", &claims).await;
     let want = [
         "meridian-fill-cursor",
+        "meridian-for-anyone",
         "meridian-lifetime",
         "meridian-node",
         "meridian-verdict",

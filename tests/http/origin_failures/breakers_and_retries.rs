@@ -288,7 +288,8 @@ async fn a_hanging_origin_does_not_block_stored_responses() {
         edge.site[0].serve_stale_after = Some(HumanDuration::millis(50));
     })
     .await;
-    let old = ok("old").header("cache-control", "max-age=0").header("etag", "\"1\"");
+    let old =
+        ok("old").header("cache-control", "max-age=1").header("age", "1").header("etag", "\"1\"");
     let strict = ok("old").header("cache-control", "max-age=0, must-revalidate");
     origin.script("/a", old);
     origin.script("/strict", strict);

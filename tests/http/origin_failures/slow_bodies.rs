@@ -102,7 +102,7 @@ async fn ends_slow_bodies_and_serves_the_stale_response() {
 #[tokio::test]
 async fn clients_get_the_stale_response_during_a_slow_body() {
     let origin = ScriptedOrigin::start().await;
-    origin.script("/a", ok("kept").header("cache-control", "max-age=0"));
+    origin.script("/a", ok("kept").header("cache-control", "max-age=1").header("age", "1"));
     let edge = edge(&origin, false).await;
     assert_eq!(edge.get("/a").await.text(), "kept");
     origin.script("/a", drip());

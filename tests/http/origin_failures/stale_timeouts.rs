@@ -29,7 +29,7 @@ async fn hanging(origin: &ScriptedOrigin, change: impl FnOnce(&mut Edge)) -> (Ed
     let gate = Gate::closed();
     for n in 0..CROWD {
         let path = format!("/{n}");
-        origin.script(&path, ok("old").header("cache-control", "max-age=0"));
+        origin.script(&path, ok("old").header("cache-control", "max-age=1").header("age", "1"));
         assert_eq!(edge.get(&path).await.text(), "old");
         origin.script(&path, ok("new").header("cache-control", "max-age=600").wait_for(&gate));
     }
@@ -59,7 +59,7 @@ async fn many_timeouts_shorten_the_wait_for_others() {
     })
     .await;
     let get_other = async || Client::get_with(&format!("{}/b", edge.url()), &[("host", "b")]).await;
-    origin.script("/b", ok("old").header("cache-control", "max-age=0"));
+    origin.script("/b", ok("old").header("cache-control", "max-age=1").header("age", "1"));
     assert_eq!(get_other().await.text(), "old");
     origin.script("/b", ok("new").wait_for(&gate));
     let mut replies: Vec<_> = ask(&edge, CROWD).await.into_iter().map(|(reply, _)| reply).collect();
@@ -120,7 +120,8 @@ async fn stale_slices_replace_a_hanging_origin() {
     let origin = ScriptedOrigin::start().await;
     let content = bytes(SLICE * 2 + 100, 1);
     let file = File::at(&origin, "/a", content.clone(), "\"v1\"");
-    file.says("cache-control", "max-age=0");
+    file.says("cache-control", "max-age=1");
+    file.says("age", "1");
     let edge = EdgeProcess::start(&origin, |edge| {
         slices(edge);
         edge.site[0].serve_stale_after = Some(HumanDuration::millis(200));

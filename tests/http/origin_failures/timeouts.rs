@@ -16,7 +16,8 @@ use meridian_tests::variant::keep_origins_direct;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled, timer};
 use tokio::task::JoinSet;
 
-const STALE: &str = "max-age=0";
+/// With `Age: 1`.
+const STALE: &str = "max-age=1";
 
 /// Requests `/hangs` from the site `b`, and other paths from the default site.
 async fn send(edge: &EdgeProcess, method: Method, path: &str) -> Reply {
@@ -36,7 +37,9 @@ async fn head_requests_get_stale_responses_on_failure() {
         edge.site.push(toml::from_str(other).unwrap());
     })
     .await;
-    let kept = |extra: &str| ok("kept").header("cache-control", &format!("{STALE}{extra}"));
+    let kept = |extra: &str| {
+        ok("kept").header("cache-control", &format!("{STALE}{extra}")).header("age", "1")
+    };
     let gate = Gate::closed();
     for path in ["/fails", "/hangs", "/gone", "/strict"] {
         let extra = if path == "/strict" { ", must-revalidate" } else { "" };
@@ -71,7 +74,7 @@ async fn unusable_stale_responses_do_not_prevent_retries() {
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     for (path, extra, retried) in [("/may", "", false), ("/may-not", ", must-revalidate", true)] {
         let field = format!("{STALE}{extra}");
-        origin.script(path, ok("old").header("cache-control", &field));
+        origin.script(path, ok("old").header("cache-control", &field).header("age", "1"));
         assert_eq!(edge.get(path).await.text(), "old");
         let asked = AtomicUsize::new(0);
         origin.script_fn(path, move |_| match asked.fetch_add(1, Ordering::SeqCst) {

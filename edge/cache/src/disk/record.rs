@@ -19,6 +19,7 @@ use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
 use meridian_edge_disk::{FileRange, RecordBody};
 use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::coding::Coding;
+use meridian_edge_semantics::fallback::remove_old_defaults;
 use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::groups::CACHE_GROUPS;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits};
@@ -124,8 +125,8 @@ struct UsageRecord {
 pub trait RecordSite: Sync {
     fn policy(&self) -> &Policy;
 
-    /// Whether a current rule states a TTL for the response under `key`.
-    fn has_rule_ttl(&self, key: &str, status: StatusCode, headers: &HeaderMap) -> bool;
+    /// The policy that the current rules give the response under `key`.
+    fn apply_rules(&self, key: &str, status: StatusCode, headers: &HeaderMap) -> Policy;
 }
 
 /// A site without rules.
@@ -134,8 +135,8 @@ impl RecordSite for Policy {
         self
     }
 
-    fn has_rule_ttl(&self, _key: &str, _status: StatusCode, _headers: &HeaderMap) -> bool {
-        false
+    fn apply_rules(&self, _key: &str, _status: StatusCode, _headers: &HeaderMap) -> Policy {
+        self.clone()
     }
 }
 
@@ -299,12 +300,25 @@ impl RecordDecoder<'_> {
     fn infer_audience(&self, head: &StoredHead<HeaderLines>) -> Option<Audience> {
         let headers = unpack_head(head).original_headers();
         // Those releases kept a response after the rule with its TTL was removed.
+        let rules = self.site.apply_rules(self.key.as_str(), head.status, &headers).overrides;
         let has_lost_rule = head.lifetime_source == LifetimeSource::Rule
-            && !self.site.has_rule_ttl(self.key.as_str(), head.status, &headers);
+            && rules.lifetime.is_none_or(|ttl| ttl.is_zero());
         if self.site.policy().store_with_identity && (!head.has_stated_ttl() || has_lost_rule) {
             return None;
         }
         Some(Audience::for_anonymous(head, &headers))
+    }
+
+    /// Ends the uses that releases before 0.7.0 allowed. Newer records stay as they are.
+    fn restrict_old_use(&self, head: &mut StoredHead<HeaderLines>) {
+        if head.is_error() {
+            head.audience = head.audience.max(Audience::Anonymous);
+        }
+        if head.needs_own_fetch() {
+            let headers = unpack_head(head).original_headers();
+            let policy = self.site.apply_rules(self.key.as_str(), head.status, &headers);
+            remove_old_defaults(head, &headers, &policy);
+        }
     }
 
     fn hash_tags(&self, head: &StoredHead<HeaderLines>) -> Tags {
@@ -333,6 +347,7 @@ impl RecordDecoder<'_> {
         head.is_public = usage.last_resort.is_public;
         head.audience = usage.audience.or_else(|| self.infer_audience(&head))?;
         head.is_superseded = usage.is_superseded;
+        self.restrict_old_use(&mut head);
         let body = self.decode_body(&record.shape, bodies).await?;
         let mark = PurgeMark::new(self.stamp, tags);
         let encodings = record.has_forms.then(|| Encodings::new(self.key.clone(), body.clone()));

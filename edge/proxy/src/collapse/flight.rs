@@ -224,9 +224,9 @@ impl Flight {
         self.owner.get()
     }
 
-    /// Keeps the body out of the cache.
-    pub(crate) fn set_transient(&self) {
-        self.is_transient.store(true, Ordering::Relaxed);
+    /// Sets whether the body stays out of the cache.
+    pub(crate) fn set_transient(&self, is_transient: bool) {
+        self.is_transient.store(is_transient, Ordering::Relaxed);
     }
 
     pub(crate) fn is_transient(&self) -> bool {
@@ -354,7 +354,9 @@ impl Flight {
         }
         match &*self.result() {
             None => true,
-            Some(FetchResult::Shared(partial)) => partial.head.vary.matches(request),
+            Some(FetchResult::Shared(partial)) => {
+                partial.head.vary.matches(request) && !partial.head.needs_own_fetch()
+            }
             Some(FetchResult::ServerError { .. } | FetchResult::Failed(_)) => {
                 self.fails_until.get().is_some_and(|until| now < *until)
             }
@@ -367,6 +369,19 @@ impl Flight {
                 | FetchResult::Sliced { .. }
                 | FetchResult::Private,
             ) => false,
+        }
+    }
+
+    /// Whether the response has no TTL, so that each follower needs its own.
+    pub(crate) fn needs_own_fetch(&self) -> bool {
+        match &*self.result() {
+            Some(FetchResult::Shared(arriving)) => arriving.head.needs_own_fetch(),
+            Some(
+                FetchResult::Complete(object)
+                | FetchResult::Validated(object)
+                | FetchResult::Sliced { object, .. },
+            ) => object.head().needs_own_fetch(),
+            _ => false,
         }
     }
 

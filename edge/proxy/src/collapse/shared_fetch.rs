@@ -4,7 +4,7 @@
 use std::future::ready;
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
-use crate::collapse::{CollapseRole, LeaderGuard};
+use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 
 /// Result of a cache lookup.
 #[derive(Debug)]
@@ -37,8 +37,8 @@ pub(crate) trait SharedFetch {
         ready(LookupResult::Miss)
     }
 
-    /// Joins a fetch that is not in `tried`, or starts one. `None` if the request must not share.
-    fn join(&self, tried: &[u64]) -> Option<CollapseRole>;
+    /// Joins a fetch that passes `filter`, or starts one. `None` if the request must not share.
+    fn join(&self, filter: JoinFilter<'_>) -> Option<CollapseRole>;
 
     /// Repeats the cache lookup before leading a fetch.
     fn lookup_again(&mut self) -> LookupResult<Self::Output>;
@@ -58,38 +58,42 @@ pub(crate) trait SharedFetch {
 /// upstream request.
 pub(crate) async fn join_or_lead<F: SharedFetch>(request: &mut F) -> Option<F::Output> {
     let mut tried = Vec::new();
+    let mut needs_own_fetch = false;
     for _ in 0..F::MAX_FETCHES {
         match request.lookup().await {
             LookupResult::Hit(response) => return Some(response),
             LookupResult::Outdated => continue,
             LookupResult::Miss => {}
         }
-        let (guard, is_leader) = match request.join(&tried)? {
-            CollapseRole::Follower(guard) => (guard, false),
-            CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => {
-                // Another fetch may have ended since the last lookup.
-                let found = request.lookup_again();
-                if !matches!(found, LookupResult::Miss) {
-                    // Followers may have joined already, and a dropped leader would fail them.
-                    leader.flight.complete(FetchResult::AlreadyCached);
+        let (guard, is_leader) =
+            match request.join(JoinFilter { tried: &tried, needs_own_fetch })? {
+                CollapseRole::Follower(guard) => (guard, false),
+                CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => {
+                    // Another fetch may have ended since the last lookup.
+                    let found = request.lookup_again();
+                    if !matches!(found, LookupResult::Miss) {
+                        // Followers may have joined already, and a dropped leader would fail them.
+                        leader.flight.complete(FetchResult::AlreadyCached);
+                    }
+                    match found {
+                        LookupResult::Hit(response) => return Some(response),
+                        LookupResult::Outdated => continue,
+                        LookupResult::Miss => {}
+                    }
+                    // Before the start, or the fetch could see no client and give up.
+                    let guard = leader.add_waiter();
+                    request.start(leader);
+                    (guard, true)
                 }
-                match found {
-                    LookupResult::Hit(response) => return Some(response),
-                    LookupResult::Outdated => continue,
-                    LookupResult::Miss => {}
-                }
-                // Before the start, or the fetch could see no client and give up.
-                let guard = leader.add_waiter();
-                request.start(leader);
-                (guard, true)
-            }
-        };
+            };
         let id = guard.id();
+        let followed = (!is_leader).then(|| guard.share_flight());
         if let Some(response) = request.wait_for_response(guard, is_leader).await {
             return Some(response);
         }
-        // The response was private, another variant, or purged meanwhile.
+        // The response was private, without a TTL, another variant, or purged meanwhile.
         tried.push(id);
+        needs_own_fetch |= followed.is_some_and(|flight| flight.needs_own_fetch());
     }
     None
 }
@@ -124,11 +128,11 @@ mod tests {
         type Output = ();
 
         #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
-        fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
+        fn join(&self, filter: JoinFilter<'_>) -> Option<CollapseRole> {
             let key = CacheKey::from("s http  /k");
             let demand = self.collapse.epochs.required_epoch();
             let hop = crate::collapse::flight::Hop::Direct;
-            Some(self.collapse.join(&key, &HeaderMap::new(), tried, demand, hop, Instant::now()))
+            Some(self.collapse.join(&key, &HeaderMap::new(), filter, demand, hop, Instant::now()))
         }
 
         fn lookup_again(&mut self) -> LookupResult<()> {
@@ -163,7 +167,7 @@ mod tests {
     async fn requests_give_up_after_three_fetches() {
         let collapse = collapse();
         let mut request = Request::new(&collapse, LookupResult::Miss);
-        let Some(CollapseRole::Leader(other)) = request.join(&[]) else {
+        let Some(CollapseRole::Leader(other)) = request.join(JoinFilter::ANY) else {
             panic!("nothing is under way")
         };
         assert_eq!(join_or_lead(&mut request).await, None);

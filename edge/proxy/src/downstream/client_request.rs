@@ -24,7 +24,6 @@ use meridian_edge_semantics::authority::is_authority;
 use meridian_edge_semantics::coding::has_only_known_codings;
 use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_semantics::identity::Identity;
-use meridian_edge_site::evaluate;
 use meridian_edge_site::plan::{KeyInput, Plan};
 use meridian_edge_site::rules::VariableValues;
 use meridian_edge_site::visitor::Visitor;
@@ -308,7 +307,7 @@ impl ClientRequest {
 
     pub(crate) fn has_unkeyed_url(&self, site: &Site) -> bool {
         self.has_override()
-            || strip_unkeyed(&self.target, evaluate::query_policy(site, self.plan.rules()))
+            || strip_unkeyed(&self.target, site.query_policy(self.plan.rules()))
                 .is_some_and(|keyed| keyed != self.target)
     }
 

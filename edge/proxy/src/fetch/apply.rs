@@ -16,6 +16,7 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::fetch::recheck::start_recheck;
 use crate::fetch::task::Fetch;
+use crate::site::verdict::SiteRequest;
 use crate::state::RequestSource;
 use crate::state::request_context::{CookielessKey, RequestContext};
 
@@ -33,9 +34,10 @@ impl Fetch {
         &self,
         source: Source<'_>,
         response: &ResponseView<'_>,
+        fill: Option<ShieldFill>,
         times: &ExchangeTimes,
     ) -> Verdict {
-        self.context.site_request().judge(source, response, times)
+        self.context.judge(source, response, fill, times)
     }
 
     /// Outdates or withdraws older responses, and returns the head to cache. `fill`: set if the response came
@@ -105,7 +107,7 @@ impl Fetch {
         if outcome.is_hit() && edge.peers.admit_copy() {
             return;
         }
-        leader.flight.set_transient();
+        leader.flight.set_transient(true);
     }
 }
 
@@ -120,11 +122,28 @@ pub(crate) fn apply_uncached(
     fill: Option<ShieldFill>,
     times: &ExchangeTimes,
 ) {
-    let verdict = context.site_request().judge(source, response, times);
+    let verdict = context.judge(source, response, fill, times);
     context.apply_finding(key, ticket, &verdict.old, fill, None);
 }
 
 impl RequestContext {
+    /// Judges an upstream's response to this request. `fill`: set if it came from a parent.
+    #[inline]
+    pub(super) fn judge(
+        &self,
+        source: Source<'_>,
+        response: &ResponseView<'_>,
+        fill: Option<ShieldFill>,
+        times: &ExchangeTimes,
+    ) -> Verdict {
+        let request = self.site_request();
+        if fill.is_some_and(|fill| fill.is_for_anyone) && request.identity.has_only_cookies() {
+            let identity = &request.identity.to_guest();
+            return SiteRequest { identity, ..request }.judge(source, response, times);
+        }
+        request.judge(source, response, times)
+    }
+
     /// Outdates or withdraws the cached responses of `key`. `replaced_for`: the request, if the new response is about to
     /// replace the variant that it selects.
     pub(super) fn apply_finding(

@@ -140,7 +140,11 @@ async fn try_upstreams(
     } else {
         Vec::new()
     };
-    let order = order_upstreams(core, options.owner, shields, site, client, withheld, purpose);
+    let mut order = order_upstreams(core, options.owner, shields, site, client, withheld, purpose);
+    // Another edge would cache the response without comparing it.
+    if options.is_guest_check() {
+        order.retain(|upstream| !upstream.is_shield);
+    }
     *client.owner_outcome.lock() = None; // of an earlier fetch
     let mut attempts =
         Attempts { core, site, client, context, purpose, options, is_timed, order, candidates };
@@ -297,8 +301,8 @@ impl<'a> Attempts<'a> {
             }
             let network = client.client_network(|address| core.edge.is_trusted_proxy(address));
             let key = guard.call_key(network, &client.target);
-            // A rehearsal must not open a breaker for real clients.
-            let admitted = if core.is_rehearsal() {
+            // These must not open a breaker for real clients.
+            let admitted = if core.is_rehearsal() || self.options.is_guest_check() {
                 Ok(guard.admit_unreported(key))
             } else {
                 guard.admit(key, site.resilience.is_enabled, is_timed, now)

@@ -171,6 +171,24 @@ impl Fetch {
     }
 }
 
+/// Checks that a body of the announced length may be stored, and that there is memory for it.
+///
+/// # Errors
+/// Why it is passed through instead.
+pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), NotStoredReason> {
+    let settings = core.edge.settings();
+    let limits = &settings.cache;
+    let length = body.size_hint().lower();
+    if length > limits.max_body.get().min(limits.in_flight.get()) {
+        return Err(NotStoredReason::MAX_BODY);
+    }
+    if length > 0 && !core.edge.memory.can_reserve(length) {
+        Err(NotStoredReason::NO_MEMORY)
+    } else {
+        Ok(())
+    }
+}
+
 /// Moves a body into `shared`. After its last client has left, only `cache.finish_abandoned` more is received.
 pub(crate) async fn pump_body(
     core: &Core,
@@ -205,7 +223,7 @@ pub(crate) async fn pump_body(
                 return Err(BodyError::Abandoned);
             }
         }
-        if leader.purpose == FetchPurpose::Background
+        if leader.purpose != FetchPurpose::Clients
             || leader.flight.has_waiters()
             || shared.reader_count() > 0
         {

@@ -17,7 +17,6 @@ use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
-use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::freshness::LifetimeSource;
@@ -325,7 +324,8 @@ pub(super) fn examine_unstored(
     let mut headers = response.headers().clone();
     headers.remove(header::SET_COOKIE);
     let view = ResponseView { status: response.status(), headers: &headers };
-    let head = predict_head(site, client.plan.rules(), &client.headers, &view, times);
+    let head =
+        predict_head(site, client.plan.rules(), &client.target, &client.headers, &view, times);
     let Some(head) = head.ok().filter(|head| head.ttl(times.received) > 0) else { return };
     let digest = HeadDigest::new(head.status, &head.headers);
     let Some((entry, previous)) = record_fetch(context, key, &head, digest) else { return };
@@ -342,9 +342,9 @@ fn has_ttl_for_guests(
 ) -> bool {
     let RequestContext { site, client, .. } = context;
     let view = ResponseView { status: response.status(), headers: response.headers() };
-    let head =
-        predict_head(site, client.plan.rules(), &remove_cookies(&client.headers), &view, times);
-    !head.is_ok_and(|head| head.audience == Audience::AfterRevalidation)
+    let guest = &remove_cookies(&client.headers);
+    let head = predict_head(site, client.plan.rules(), &client.target, guest, &view, times);
+    !head.is_ok_and(|head| head.needs_own_fetch())
 }
 
 /// Whether the origin forbids caching a public URL for a visitor with only analytics cookies. Some

@@ -26,7 +26,7 @@ pub(crate) fn find_fallback(
         return Some(own);
     }
     // A sibling may have supplied one since the lookup, or another encoding may fit.
-    if failure != FallbackCause::Slow
+    if !failure.is_transient()
         && is_absent_or_stale(forward)
         && let Some(moved) = look_up(context, key, client.plan.rules(), &client.headers, failure)
         && let Some(own) = check_fallback(context, &moved, failure)
@@ -34,7 +34,7 @@ pub(crate) fn find_fallback(
         return Some(own);
     }
     // The anonymous page is better than an error, but worse than a wait for the client's own.
-    if failure == FallbackCause::Slow {
+    if failure.is_transient() {
         return None;
     }
     if client.headers.contains_key(COOKIE)
@@ -105,7 +105,7 @@ fn find_own_variant(
     let is_superseded = |current: &CacheObject| {
         current.head().is_superseded && current.head().vary == found_before.head().vary
     };
-    if failure == FallbackCause::Slow
+    if failure.is_transient()
         && context.core.edge.store.variants(key.as_str()).iter().any(is_superseded)
     {
         return None;
@@ -114,7 +114,7 @@ fn find_own_variant(
 }
 
 fn select_stale(forward: &Forward<CacheObject>, failure: FallbackCause) -> Option<&CacheObject> {
-    if failure == FallbackCause::Slow { forward.find_own_stale() } else { forward.stale.as_ref() }
+    if failure.is_transient() { forward.find_own_stale() } else { forward.stale.as_ref() }
 }
 
 fn look_up(

@@ -17,6 +17,7 @@ use meridian_edge_upstream::server::Upstream;
 
 use crate::collapse::flight::FetchResult;
 use crate::fetch::diagnosis::{judge_set_cookies, record_not_stored, refine_reason};
+use crate::fetch::guest_check::follow_uncached;
 use crate::fetch::task::Fetch;
 
 /// Max length of a redirect's target that is recorded for outage reports.
@@ -37,7 +38,7 @@ pub(crate) fn deliver_unknown_age(task: &Fetch, response: Response<UpstreamBody>
 pub(crate) fn deliver_to_leader(
     task: &Fetch,
     upstream: &Upstream,
-    response: Response<UpstreamBody>,
+    mut response: Response<UpstreamBody>,
     reason: NotStoredReason,
     received: Now,
 ) {
@@ -45,6 +46,7 @@ pub(crate) fn deliver_to_leader(
     let status = response.status();
     record_reason(task, reason, status, response.headers(), received);
     task.remember_server_error(&response);
+    follow_uncached(context, key, forward, &mut response);
     leader.flight.set_private_response(response);
     // An error does not stop collapsing: a failing origin would get all requests at once.
     if status.is_server_error() {

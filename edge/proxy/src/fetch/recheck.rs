@@ -22,7 +22,7 @@ use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 
-use crate::collapse::{CollapseRole, FetchPurpose, LeaderGuard};
+use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter, LeaderGuard};
 use crate::downstream::counters::RecheckResult;
 use crate::fetch::attempts::send_upstream;
 use crate::fetch::request_head::Purpose;
@@ -61,7 +61,7 @@ pub(super) fn start_recheck(rejected: &RequestContext, key: &CacheKey) {
 fn lead_recheck(context: &RequestContext, key: &CacheKey) -> Option<LeaderGuard> {
     let required = context.core.edge.epochs.required_epoch();
     let CollapseRole::Leader(mut leader) =
-        context.join_fetch(&key.subkey("recheck"), &[], required)
+        context.join_fetch(&key.subkey("recheck"), JoinFilter::ANY, required)
     else {
         return None;
     };

@@ -1,7 +1,7 @@
 //! Refreshes a stale response in the background (RFC 5861 §3).
 //!
 //! The response to a client with credentials is rarely cached, so it would never replace the stale
-//! one. The edge therefore repeats that client's request without its credentials.
+//! one. The edge therefore repeats that client's request [as a guest](super::guest_request).
 //!
 //! # Invariants
 //! - Only a URL with a cached response is refreshed: private ones would fill the origin's log with
@@ -10,19 +10,17 @@
 
 use std::sync::Arc;
 
-use http::header::COOKIE;
-use http::{HeaderValue, Method};
-use meridian_edge_base::message::cookies::list_cookies;
+use http::Method;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::{Decision, Forward};
-use meridian_edge_site::plan::{Plan, match_rules};
+use meridian_edge_site::plan::Plan;
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
-use crate::collapse::{CollapseRole, FetchPurpose};
+use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
 use crate::fetch;
+use crate::fetch::guest_request::{Renewal, build_guest_context, choose_renewal};
 use crate::fetch::task::Fetch;
 use crate::state::request_context::RequestContext;
 
@@ -67,20 +65,11 @@ pub(crate) fn refresh_after_fetch(
     }));
 }
 
-/// A response without a TTL is always stale, and a superseded one has had its refresh. Refreshing
-/// those would double the requests of logged-in users.
 fn find_expired<'f>(
     visit: &RequestContext,
     forward: &'f Forward<CacheObject>,
 ) -> Option<&'f CacheObject> {
-    let stale = forward.stale.as_ref()?;
-    let head = stale.head();
-    let has_expired = head.audience != Audience::AfterRevalidation
-        && !head.is_superseded
-        && !head.is_error()
-        && !visit.identity().is_anonymous()
-        && head.ttl(visit.core.now()) <= 0;
-    has_expired.then_some(stale)
+    forward.stale.as_ref().filter(|stale| choose_renewal(visit, stale) == Some(Renewal::Refresh))
 }
 
 fn spawn_fetch(
@@ -98,7 +87,7 @@ fn spawn_fetch(
     // Private responses to logged-in clients turn collapsing off, but must not stop the refresh of the public page.
     let is_uncollapsed = core.edge.collapse.is_uncacheable(key, core.mono());
     let flight_key = if is_uncollapsed { key.subkey("refresh") } else { key.clone() };
-    let role = context.join_fetch(&flight_key, &[], required);
+    let role = context.join_fetch(&flight_key, JoinFilter::ANY, required);
     let CollapseRole::Leader(mut leader) = role else { return };
     // The response may have been refreshed, withdrawn or purged since the last lookup.
     let forward = match context.decide_cache(key, core.now()) {
@@ -115,6 +104,18 @@ fn spawn_fetch(
     }));
 }
 
+/// `None`: the client has no credentials, or needs them to get a new version of `stale`.
+fn build_anonymous_context(
+    visit: &RequestContext,
+    key: &CacheKey,
+    stale: &CacheObject,
+) -> Option<RequestContext> {
+    if stale.head().authorized {
+        return None;
+    }
+    build_guest_context(visit, key, &stale.head().vary)
+}
+
 /// The request of `visit` as a GET. `None`: it cannot be repeated.
 fn build_own_context(visit: &RequestContext) -> Option<RequestContext> {
     let RequestContext { core, site, client, withheld } = visit;
@@ -127,52 +128,6 @@ fn build_own_context(visit: &RequestContext) -> Option<RequestContext> {
     }
     let request = client.to_background(client.headers.clone(), core.mono());
     Some(RequestContext::new(core, site, request, withheld.clone()))
-}
-
-/// The request of `visit` as a GET without the credentials that are not in `key`. `None`: it has
-/// none, or needs them to get the response that `stale` is a version of.
-fn build_anonymous_context(
-    visit: &RequestContext,
-    key: &CacheKey,
-    stale: &CacheObject,
-) -> Option<RequestContext> {
-    let RequestContext { core, site, client, withheld } = visit;
-    // A parent does not know which credentials the child's function has set.
-    let may_be_from_function = client.child.is_some() && client.function_key.is_some();
-    if visit.identity().is_anonymous()
-        || stale.head().authorized
-        || may_be_from_function
-        || !has_rules_of_get(visit)
-    {
-        return None;
-    }
-    // From the headers before the rules, because a shield gets those.
-    let mut headers = withheld.restore(&client.headers).into_owned();
-    let requester = visit.requester();
-    for name in requester.list_unkeyed_headers() {
-        headers.remove(name);
-    }
-    let unkeyed: Vec<_> = requester.list_unkeyed_cookies().map(|cookie| cookie.name).collect();
-    let kept = list_cookies(&headers).filter(|cookie| !unkeyed.contains(&cookie.name));
-    let line = kept.map(|cookie| cookie.text).collect::<Vec<_>>().join(&b"; "[..]);
-    headers.remove(COOKIE);
-    if !line.is_empty() {
-        headers.insert(COOKIE, HeaderValue::try_from(line).ok()?);
-    }
-
-    let uri = client.to_uri()?;
-    let target = &Destination::resolve(&uri);
-    let matched = match_rules(site, &Method::GET, target, &headers, &client.visitor);
-    if matched != visit.plan_get(target, Plan::EMPTY).rules() {
-        return None;
-    }
-    let values = client.variable_values();
-    let withheld = client.plan.edit_headers(site, &mut headers, Some(&values));
-    let request = client.to_background(headers, core.mono());
-    if !stale.head().vary.matches(&request.headers) || request.build_key(site)? != *key {
-        return None;
-    }
-    Some(RequestContext::new(core, site, request, withheld))
 }
 
 /// Whether a GET would have gone upstream under the same rules as the client's request.

@@ -26,7 +26,7 @@ use crate::collapse::flight::FetchResult;
 use crate::fetch::source_rank::has_other_source;
 use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::task::{Fetch, may_confirm};
-use crate::fetch::{diagnosis, not_storable};
+use crate::fetch::{diagnosis, guest_check, not_storable};
 use crate::respond::negotiate::init_encodings;
 use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;
@@ -55,7 +55,7 @@ impl Fetch {
         let Self { context, key, forward, leader } = self;
         let RequestContext { core, client, .. } = context;
         let update = merge_headers(context, stored, headers);
-        let verdict = self.judge(Source::Update(&update), &update.view(), times);
+        let verdict = self.judge(Source::Update(&update), &update.view(), fill, times);
         let head = match self.apply(verdict, fill) {
             Ok(draft) => draft.finish(|| update.view().headers.clone()),
             Err(uncacheable) => {
@@ -77,6 +77,9 @@ impl Fetch {
                     parts.mark,
                 );
                 let reason = NotStoredReason(uncacheable.reason.token());
+                if fill.is_none() {
+                    guest_check::revalidate_expired(context, key, stored, true);
+                }
                 return not_storable::deliver_validated(
                     self,
                     personal.with_encodings(parts.encodings),
@@ -116,7 +119,7 @@ impl Fetch {
                 continue;
             }
             let update = merge_headers(context, &other, headers);
-            let verdict = self.judge(Source::Update(&update), &update.view(), times);
+            let verdict = self.judge(Source::Update(&update), &update.view(), fill, times);
             if let Ok(draft) = self.apply(verdict, fill) {
                 let head = draft.finish(|| update.view().headers.clone());
                 let entry =

@@ -50,7 +50,7 @@ impl<'a> SendOptions<'a> {
     /// For a shared fetch, on behalf of all requests that wait for it.
     pub(crate) fn for_flight(leader: &'a LeaderGuard, has_fallback: bool) -> Self {
         let urgency = match leader.purpose {
-            FetchPurpose::Background => Urgency::Background,
+            FetchPurpose::Background | FetchPurpose::GuestCheck => Urgency::Background,
             FetchPurpose::Clients if has_fallback => Urgency::HasFallback,
             FetchPurpose::Clients => Urgency::Client,
         };
@@ -61,6 +61,10 @@ impl<'a> SendOptions<'a> {
             owner: leader.flight.owner(),
             leader: Some(leader),
         }
+    }
+
+    pub(super) fn is_guest_check(&self) -> bool {
+        self.leader.is_some_and(|leader| leader.purpose == FetchPurpose::GuestCheck)
     }
 
     /// The ticket with which the response will be cached.

@@ -12,6 +12,7 @@ use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::cache_control::RequestDirectives;
 use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 
@@ -112,6 +113,13 @@ impl Fetch {
         if client.method != Method::GET || client.is_signed() {
             return None;
         }
+        // Servers confirm every date that is not before their file's, so a reload would never get
+        // an older file that was put back.
+        if stored.head().validators.etag.is_none()
+            && RequestDirectives::from_headers(&client.headers).no_cache
+        {
+            return None;
+        }
         // A 304 would restore a response that was purged since the lookup.
         if core.edge.store.purge_state(self.key.as_str(), stored) == PurgeState::Purged {
             return None;
@@ -170,8 +178,8 @@ fn remember_failure(context: &RequestContext, leader: &LeaderGuard, max_ttl: Dur
     let collapse = &core.edge.collapse;
     let now = core.mono();
     leader.flight.set_failure_expiry(now + site.resilience.failure_ttl.min(max_ttl));
-    // The fetch of an uncacheable URL is not in the table, where others would find its failure.
-    if collapse.is_uncacheable(leader.key(), now)
+    // Such a fetch is not in the table, where others would find its failure.
+    if (leader.is_parallel || collapse.is_uncacheable(leader.key(), now))
         && context.identity().is_anonymous()
         && !core.is_rehearsal()
     {

@@ -49,9 +49,15 @@ impl Failure {
     pub(crate) const HUNG: Self =
         Self { cause: FallbackCause::Disconnected, status: None, detail: Some("slow-upstream") };
 
-    pub(crate) const fn slow(reason: &'static str) -> Self {
-        Self { cause: FallbackCause::Slow, status: None, detail: Some(reason) }
-    }
+    /// The origin takes too long.
+    pub(crate) const SLOW: Self =
+        Self { cause: FallbackCause::Slow, status: None, detail: Some("slow-upstream") };
+    /// The origin's response started but was incomplete.
+    pub(crate) const INCOMPLETE: Self = Self {
+        cause: FallbackCause::Incomplete,
+        status: None,
+        detail: Some("http_response_incomplete"),
+    };
 
     pub(crate) fn from_error(error: &FetchError) -> Self {
         let is_open = matches!(*error, FetchError::DestinationUnavailable { .. });
@@ -268,9 +274,7 @@ impl Waiter<'_> {
         if client.child.is_some() || !negotiate::accepts_gzip_stream(site, &self.context.view()) {
             return false; // another edge caches the original, and compresses for its own client
         }
-        // Without a TTL, a page for a user is made for each request, like a private one (BREACH).
-        let is_for_user = client.headers.contains_key(header::COOKIE) || client.has_http_auth();
-        ttl > 0 || !is_for_user || site.config.compression.uncacheable
+        !gzip::may_reveal_secret(site, self.context.identity(), ttl > 0)
     }
 
     /// Whether the fetch started after every matching purge that was applied before this request
@@ -282,7 +286,10 @@ impl Waiter<'_> {
         // The leader arrived before its fetch started, so only a follower can be too late.
         if !self.is_leader {
             let is_purged = !epochs.may_share(self.required, flight.stamp(), &resource(), tags);
-            if is_purged || !self.context.admits(head) || flight.ticket().is_void() {
+            if is_purged || flight.ticket().is_void() {
+                return false;
+            }
+            if head.needs_own_fetch() || !self.context.admits(head) {
                 return false;
             }
         }

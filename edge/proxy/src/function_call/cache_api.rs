@@ -24,7 +24,7 @@ use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::Source;
-use meridian_edge_site::identity::Requester;
+use meridian_edge_site::identity::{Reader, Requester};
 use meridian_edge_site::plan::{KeyInput, Plan, PlanInput, match_rules_by_url};
 use meridian_edge_site::rules::{RuleSet, VariableValues};
 use meridian_edge_site::visitor::Visitor;
@@ -59,6 +59,8 @@ pub(super) struct CacheSlot<'a> {
 
 /// The client attributes that partition cache entries.
 pub(super) struct CacheClient<'a> {
+    /// The path and query of its request.
+    pub(super) target: &'a str,
     pub(super) headers: &'a HeaderMap,
     pub(super) visitor: &'a Visitor,
     /// The access rules that the client has passed.
@@ -98,6 +100,11 @@ impl CacheSlot<'_> {
             ..KeyInput::new(site, scheme, &destination, client.headers)
         };
         (plan.build_key(site, &input), plan.rules())
+    }
+
+    fn describe_requester(&self, matched: RuleSet) -> Requester<'_> {
+        let headers = self.client.headers;
+        Requester { reader: Reader::Function, ..Requester::new(self.site, matched, headers) }
     }
 
     fn read_rules<T>(&self, matched: RuleSet, read: impl FnOnce(&UrlRules<'_>) -> T) -> T {
@@ -140,7 +147,7 @@ impl CacheSlot<'_> {
             return None;
         };
         let ttl = stored.head().ttl(now);
-        let client = &Requester::new(site, matched, self.client.headers);
+        let client = &self.describe_requester(matched);
         if ttl <= 0
             || !admits(stored.head(), client, Usage::Reuse, &site.policy)
             || may_miss_purges
@@ -200,7 +207,7 @@ impl CacheSlot<'_> {
         let response = ResponseView { status: reply.status, headers: &headers };
         let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
         // `Vary` compares the headers of the key, but the body was made for the client.
-        let identity = &Requester::new(site, matched, self.client.headers).identify();
+        let identity = &self.describe_requester(matched).identify(self.client.target);
         let site_request =
             SiteRequest { site, matched, headers: &request, identity, options: None };
         let verdict = site_request.judge(Source::CacheApi, &response, &times);
@@ -236,6 +243,7 @@ impl CacheSlot<'_> {
         // The entry may have been put at its own URL, or at one without access rules.
         let exemptions = [self.read_rules(matched, |rules| rules.name_exemptions()), None];
         let public = exemptions.map(|exemptions| CacheClient {
+            target: "",
             headers,
             exemptions,
             visitor: &Visitor::UNKNOWN,

@@ -334,6 +334,7 @@ impl Invocation {
         }
         .name_exemptions();
         let client = CacheClient {
+            target: &self.target,
             headers: &self.headers.visible,
             visitor: &self.state.visitor,
             guards: self.access.guards,

@@ -13,6 +13,7 @@ use http::{Method, Response, StatusCode};
 use http_body::Body as _;
 use meridian_edge_function::call::{FunctionBody, FunctionError, FunctionResponse};
 use meridian_edge_http::http1::writer::set_content_length;
+use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::derived::vary_by_coding;
 use meridian_edge_semantics::hop_by_hop::{is_hop_by_hop, remove_hop_by_hop};
 use meridian_edge_semantics::ranges::{RangeSelection, select_ranges, unsatisfied_range};
@@ -20,7 +21,7 @@ use meridian_edge_semantics::validate::{
     Precondition, Validators, fails_range_condition, has_range_condition, not_modified_headers,
     precondition_at_cache,
 };
-use meridian_edge_site::identity::Requester;
+use meridian_edge_site::identity::{Reader, Requester};
 use meridian_edge_upstream::shield_protocol::{is_internal, remove_internal};
 
 use crate::downstream::body::Body;
@@ -116,25 +117,23 @@ fn may_compress(visit: &Invocation, response: &Response<Body>) -> bool {
     let length = response.body().size_hint().exact();
     let settings = visit.site.compression.as_ref();
     settings.is_some_and(|settings| settings.applies_to(response.status(), headers, length))
-        && (visit.site.config.compression.uncacheable || !is_private(visit, headers))
+        && !may_reveal_secret(visit, headers)
 }
 
-/// Whether a response may contain a secret, which its compressed length could reveal (BREACH).
-fn is_private(visit: &Invocation, response: &HeaderMap) -> bool {
-    let lines = response.get_all(header::CACHE_CONTROL).iter();
-    let directives = lines.flat_map(|line| line.to_str().unwrap_or("private").split(','));
-    let mut is_shared =
-        Requester::new(&visit.site, visit.state.plan.rules(), &visit.headers.visible)
-            .identify()
-            .is_empty();
-    for directive in directives.map(|directive| directive.trim().to_ascii_lowercase()) {
-        match directive.split_once('=').unwrap_or((&directive, "")) {
-            ("private" | "no-store", _) => return true,
-            ("public" | "max-age" | "s-maxage", value) => is_shared |= value != "0",
-            _ => {}
-        }
+fn may_reveal_secret(visit: &Invocation, response: &HeaderMap) -> bool {
+    let Invocation { site, state, headers, target, .. } = visit;
+    let directives = CacheControl::from_headers(response);
+    if directives.no_store
+        || directives.private.is_unqualified()
+        || response.contains_key(header::SET_COOKIE)
+    {
+        return !site.config.compression.uncacheable;
     }
-    !is_shared || response.contains_key(header::SET_COOKIE)
+    let ttl = directives.s_maxage.max(directives.max_age);
+    let is_shared = directives.public || ttl.is_some_and(|ttl| !ttl.is_zero());
+    let upstream = Requester::new(site, state.plan.rules(), &headers.visible);
+    let identity = Requester { reader: Reader::Function, ..upstream }.identify(target);
+    gzip::may_reveal_secret(site, &identity, is_shared)
 }
 
 /// Sets `Content-Length` from the body, overriding the function's header. For HEAD the length is

@@ -10,7 +10,7 @@ use meridian_edge_semantics::ranges::{RangeSpec, requested_ranges};
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
 use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
-use crate::collapse::{CollapseRole, LeaderGuard};
+use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
 use crate::range::recovery::wait_for_response;
@@ -80,9 +80,9 @@ impl SharedFetch for HeadFetch<'_> {
         LookupResult::Miss
     }
 
-    fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
+    fn join(&self, filter: JoinFilter<'_>) -> Option<CollapseRole> {
         let SlicedRequest { context, key, required } = self.request;
-        Some(context.join_fetch(&key.subkey("head"), tried, required))
+        Some(context.join_fetch(&key.subkey("head"), filter.with_cached(&self.forward), required))
     }
 
     fn lookup_again(&mut self) -> LookupResult<RangeOutcome> {

@@ -34,10 +34,11 @@ use tracing::debug;
 use crate::collapse::flight::{ArrivingResponse, FetchResult, WaiterGuard};
 use crate::collapse::shared_body::{EndGuard, SharedBody};
 use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
-use crate::collapse::{CollapseRole, LeaderGuard};
+use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::fetch;
 use crate::fetch::attempts::UpstreamResponse;
-use crate::fetch::body::pump_body;
+use crate::fetch::body::{check_size, pump_body};
+use crate::fetch::guest_check::follow_uncached;
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::revalidation::merge_headers;
 use crate::fetch::slice_run::SlicedBody;
@@ -91,8 +92,12 @@ impl SharedFetch for RangeRequest<'_> {
         LookupResult::Miss
     }
 
-    fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
-        Some(self.context.join_fetch(&self.flight_key, tried, self.required))
+    fn join(&self, filter: JoinFilter<'_>) -> Option<CollapseRole> {
+        Some(self.context.join_fetch(
+            &self.flight_key,
+            filter.with_cached(&self.forward),
+            self.required,
+        ))
     }
 
     fn lookup_again(&mut self) -> LookupResult<RangeOutcome> {
@@ -152,16 +157,16 @@ impl RangeFetch {
     }
 
     async fn receive_and_store(&self, reply: UpstreamResponse, times: &ExchangeTimes) {
-        let Fetch { context, key, .. } = &self.0;
+        let Fetch { context, key, forward, .. } = &self.0;
         let RequestContext { core, .. } = context;
-        let UpstreamResponse { response, upstream } = reply;
+        let UpstreamResponse { mut response, upstream } = reply;
         let fill = ShieldFill::from_response(&response);
         let Some(content_range) = ContentRange::from_headers(response.headers()) else {
             return self.deliver_to_leader(response);
         };
         let headers = complete_headers(response.headers(), content_range.complete_length);
         let view = ResponseView { status: StatusCode::OK, headers: &headers };
-        let verdict = self.0.judge(Source::Get, &view, times);
+        let verdict = self.0.judge(Source::Get, &view, fill, times);
         let head = match self.0.apply(verdict, fill) {
             Ok(_) if fill.is_some_and(|fill| !fill.may_be_stored()) => {
                 return self.deliver_to_leader(response);
@@ -169,6 +174,7 @@ impl RangeFetch {
             Ok(draft) => draft.finish(|| headers.clone()),
             Err(_) => {
                 core.edge.collapse.mark_uncacheable(key, times.received.mono);
+                follow_uncached(context, key, forward, &mut response);
                 return self.deliver_to_leader(response);
             }
         };
@@ -179,9 +185,7 @@ impl RangeFetch {
             return self.0.store_sliced(head, content_range.complete_length, none, times);
         }
         let max_body = core.edge.settings().cache.max_body.get();
-        if fetch::check_size(core, response.body()).is_err()
-            || content_range.range.length() > max_body
-        {
+        if check_size(core, response.body()).is_err() || content_range.range.length() > max_body {
             return self.deliver_to_leader(response);
         }
         let body = response.into_body();

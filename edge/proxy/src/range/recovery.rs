@@ -26,11 +26,6 @@ use crate::respond::can_satisfy;
 use crate::respond::from_store::repeat_lookup;
 use crate::site::fallback::Fallback;
 
-/// The origin takes too long.
-const SLOW: Failure = Failure::slow("slow-upstream");
-/// The origin's response started but was incomplete.
-const INCOMPLETE: Failure = Failure::slow("http_response_incomplete");
-
 /// A response replaces a stale one only after this much of its body has arrived, or all of it: an
 /// origin that sends its head immediately and then stalls is slow, too. A distant origin sends this
 /// much together with the head (RFC 6928: initially ten segments).
@@ -99,12 +94,12 @@ async fn wait_for_result(
     waiter: &Waiter<'_>,
     flight: &Flight,
 ) -> Result<FetchResult, Response<Body>> {
-    if has_slow_fallback(waiter) {
+    if has_early_fallback(waiter) {
         let waiting = wait_for_first_bytes(flight);
         match wait_or_recover(waiter, flight.started_at(), waiting).await? {
             Some(Some(result)) => return Ok(result),
             Some(None) => {
-                if let Some(stale) = Box::pin(recover(waiter, INCOMPLETE, false)).await {
+                if let Some(stale) = Box::pin(recover(waiter, Failure::INCOMPLETE, false)).await {
                     return Err(stale);
                 }
             }
@@ -166,10 +161,10 @@ fn is_hung(waiter: &Waiter<'_>, since: Instant) -> bool {
         && origins.iter().any(|origin| origin.guard.is_unresponsive(now))
 }
 
-/// Whether a cached response would replace a slow one now.
-fn has_slow_fallback(waiter: &Waiter<'_>) -> bool {
+/// Whether a cached response would replace an incomplete one now. Most replace a slow one too.
+fn has_early_fallback(waiter: &Waiter<'_>) -> bool {
     waiter.context.site.resilience.serve_stale_after.is_some()
-        && find_complete_fallback(waiter, FallbackCause::Slow).is_some()
+        && find_complete_fallback(waiter, FallbackCause::Incomplete).is_some()
 }
 
 /// Awaits `waiting`, for a request that was sent at `since`, until the client should get a cached
@@ -196,7 +191,7 @@ pub(crate) async fn wait_or_recover<T>(
         return Ok(Some(done));
     }
     stale_timeout.record_timeout(since);
-    Box::pin(recover(waiter, SLOW, false)).await.map_or(Ok(None), Err)
+    Box::pin(recover(waiter, Failure::SLOW, false)).await.map_or(Ok(None), Err)
 }
 
 /// The cached response that replaces `failure`. `may_search`: look on the disk and at siblings too.
@@ -209,7 +204,7 @@ pub(crate) async fn recover(
     if may_search {
         sibling::load_fallbacks(context, key, lacks_fallback(context, key, forward)).await;
     }
-    if failure.cause != FallbackCause::Slow {
+    if !failure.cause.is_transient() {
         let found = find_fallback(context, key, forward, failure.cause)?;
         slices::search_slices(context, found.stored()).await;
     }

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body::Body as _;
 use meridian_edge_base::error::FetchError;
@@ -114,8 +115,9 @@ pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
 }
 
 /// Fetches the slices of a `SliceRun`. Mirrors may have different validators for one file, so the
-/// file has changed only if no origin has the version of its head.
-pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
+/// file has changed only if no origin has the version of its head. `is_for_guest`: the edge sends
+/// the request as a guest, in place of its client.
+pub(super) async fn fetch_run(fetch: Fetch, task: RunTask, is_for_guest: bool) {
     let RequestContext { core, site, client, .. } = &fetch.context;
     let run = Arc::clone(&task.run);
     let validators = &run.object.head().validators;
@@ -146,6 +148,9 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
                 }
                 Err(_) => break,
             };
+        if is_for_guest {
+            received.reply.response.headers_mut().remove(SET_COOKIE);
+        }
         let response = &received.reply.response;
         let is_part = response.status() == StatusCode::PARTIAL_CONTENT;
         if is_part
@@ -307,7 +312,7 @@ fn check_part(
         fill.verdict = HopVerdict::Shared;
     }
     let head = fetch
-        .apply(fetch.judge(Source::Get, &view, &received.times), fill)
+        .apply(fetch.judge(Source::Get, &view, fill, &received.times), fill)
         .map(|draft| draft.finish(|| headers.clone()))
         .map_err(|uncacheable| uncacheable.reason);
     if let UpstreamBody::Arriving(transfer) = response.body_mut() {

@@ -23,8 +23,9 @@ use tokio::time::timeout;
 use crate::collapse::flight::WaiterGuard;
 use crate::collapse::shared_body::SharedBodyReader;
 use crate::collapse::slice_runs::{RunClient, SliceError, SliceResult, SliceRun};
-use crate::collapse::{CollapseRole, LeaderGuard};
+use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::fetch::disk_read::{self, DiskLookup};
+use crate::fetch::guest_check::build_slice_context;
 use crate::fetch::sibling;
 use crate::fetch::slice_run::RunTask;
 use crate::fetch::task::Fetch;
@@ -340,14 +341,13 @@ impl SliceSource {
         });
         if let Some((leader, run)) = started {
             self.has_started_run.store(true, Relaxed);
-            let task = RunTask { context: context.clone(), key: key.clone(), run };
-            let fetch = Fetch {
-                context: context.clone(),
-                key: key.clone(),
-                forward: forward_for_missing(None),
-                leader,
-            };
-            drop(context.core.tasks.spawn(fetch_run(fetch, task)));
+            let guest = build_slice_context(context, key, &self.object);
+            let is_for_guest = guest.is_some();
+            let sender = guest.unwrap_or_else(|| context.clone());
+            let task = RunTask { context: sender.clone(), key: key.clone(), run };
+            let forward = forward_for_missing(None);
+            let fetch = Fetch { context: sender, key: key.clone(), forward, leader };
+            drop(context.core.tasks.spawn(fetch_run(fetch, task, is_for_guest)));
         }
         registered
     }
@@ -372,7 +372,7 @@ impl SliceSource {
     /// `Collapser` only shares such failures here; slices are shared through `SliceRuns`.
     fn lead_fetch(&self, index: u64) -> Result<LeaderGuard, SliceError> {
         let key = self.key.for_slice(self.size, index);
-        match self.context.join_fetch(&key, &[], self.required) {
+        match self.context.join_fetch(&key, JoinFilter::ANY, self.required) {
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => Ok(leader),
             CollapseRole::Follower(guard) => {
                 match guard.failure_expiry().and_then(|_| guard.error()) {

@@ -289,7 +289,7 @@ fn describe_requester<'a>(
 ) -> Requester<'a> {
     let function_credentials =
         state.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
-    Requester { site, matched: state.plan.rules(), headers, function_credentials }
+    Requester { function_credentials, ..Requester::new(site, state.plan.rules(), headers) }
 }
 
 /// Reports a hit to the Cache API of the function that has sent the request.

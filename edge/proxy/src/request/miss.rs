@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::collapse::flight::WaiterGuard;
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
-use crate::collapse::{CollapseRole, LeaderGuard};
+use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::fetch::diagnosis::record_not_stored;
 use crate::fetch::task::Fetch;
@@ -161,12 +161,12 @@ impl SharedFetch for FullFetch<'_> {
         LookupResult::Miss
     }
 
-    fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
+    fn join(&self, filter: JoinFilter<'_>) -> Option<CollapseRole> {
         // Waiting for the fetch of another client would be in vain.
         let role = if self.forward.is_for_others() {
             CollapseRole::Uncollapsed(self.context.lead_alone(self.key))
         } else {
-            self.context.join_fetch(self.key, tried, self.required)
+            self.context.join_fetch(self.key, filter.with_cached(&self.forward), self.required)
         };
         // The response is not shared, so the client's own range or condition may go upstream.
         if matches!(role, CollapseRole::Uncollapsed(_))

@@ -13,6 +13,7 @@ use crate::collapse::flight::Hop;
 use crate::downstream::body::Body;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::fallback::has_stale_fallback;
+use crate::fetch::guest_check::follow_uncached;
 use crate::fetch::refresh::{refresh_expired, start_refresh};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
@@ -123,15 +124,16 @@ async fn send_or_serve_stale(
             waiter.forward.stale.iter().for_each(|stale| start_refresh(context, waiter.key, stale));
         })?;
     }
-    let reply = match reply {
+    let mut reply = match reply {
         Some(reply) => reply,
         None => wait_unless_hung(waiter, context.client.received_at, sending).await?,
     };
-    let failure = match &reply {
+    let failure = match &mut reply {
         Ok(received) => {
             remember_response(waiter, received);
             let status = received.response.status();
             if !status.is_server_error() {
+                follow_uncached(context, waiter.key, waiter.forward, &mut received.response);
                 refresh_expired(context, waiter.key, waiter.forward);
                 return Ok(reply);
             }

@@ -258,7 +258,7 @@ fn build_post_entry(
         }
         fill.limit_lifetime(&mut head);
     }
-    if site.rules.bypasses(matched) || fetch::check_size(core, response.body()).is_err() {
+    if site.rules.bypasses(matched) || fetch::body::check_size(core, response.body()).is_err() {
         return None;
     }
     let tags = hash_received_labels(&core.edge.epochs, || key.resource(), headers, headers);

@@ -5,6 +5,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version, header
 use http_body::Body as _;
 use meridian_edge_semantics::coding::{AcceptEncoding, Coding};
 use meridian_edge_semantics::derived::{derive_encoded_tag, forbids_transformation};
+use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::validate::{EntityTag, Validators};
 
 use crate::downstream::body::Body;
@@ -22,6 +23,12 @@ pub(crate) fn must_keep_length(client: &ClientRequest, response: &Response<Body>
     let is_http10 = client.version == Version::HTTP_10
         || last_hop.is_some_and(|hop| hop.trim_ascii().starts_with(b"1.0 "));
     is_http10 && response.body().size_hint().exact().is_some()
+}
+
+/// Whether the compressed length of a response could reveal a secret of its client (BREACH). One
+/// that `is_shared` has none.
+pub(crate) fn may_reveal_secret(site: &Site, client: &Identity, is_shared: bool) -> bool {
+    !is_shared && client.may_get_secrets() && !site.config.compression.uncacheable
 }
 
 /// Gzips a response for which [`crate::respond::negotiate`] has selected a stream.

@@ -14,6 +14,7 @@ use http::Response;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict, UNKNOWN_CURSOR};
@@ -38,6 +39,7 @@ pub(crate) fn add_for_origin<B>(
         fill_cursor: if is_current { child.cursor_header.clone() } else { Some(UNKNOWN_CURSOR) },
         lifetime: fill.and_then(ShieldFill::lifetime),
         has_rule_ttl: fill.is_some_and(|fill| fill.has_rule_ttl),
+        is_for_anyone: fill.is_some_and(|fill| fill.is_for_anyone),
         affinity_cookie,
         is_behind: false,
         withdrawn: None,
@@ -116,6 +118,7 @@ fn mark_shared<B, F>(
         fill_cursor,
         lifetime: Some(head.lifetime.get()),
         has_rule_ttl: head.lifetime_source == LifetimeSource::Rule && head.has_ttl(),
+        is_for_anyone: head.audience == Audience::Anyone && head.is_public && !head.is_personal,
         affinity_cookie: None,
         is_behind: false,
         withdrawn: None,

@@ -34,7 +34,7 @@ use sha2::Digest as _;
 use tokio::time::{sleep, timeout};
 
 use crate::collapse::flight::{FetchResult, Hop};
-use crate::collapse::{CollapseRole, FetchPurpose};
+use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::connection::Connection;
 use crate::downstream::request_state::RequestState;
@@ -361,7 +361,7 @@ impl Prefetcher<'_> {
         let context = self.build_context(client);
         // An owner would answer a forced fetch from its cache.
         let hop = if self.force { Hop::Direct } else { context.choose_hop(key) };
-        let role = core.edge.collapse.join(key, &client.headers, &[], demand, hop, now);
+        let role = core.edge.collapse.join(key, &client.headers, JoinFilter::ANY, demand, hop, now);
         let mut leader = match role {
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => leader,
             CollapseRole::Follower(guard) => {

@@ -43,7 +43,7 @@ impl Fallback {
         if stored.is_withdrawn()
             || loss == Some(ControlLoss::FailClosed)
             // A slow origin has not failed, and may be about to replace a purged response.
-            || failure == FallbackCause::Slow && site.is_unconfirmed(stored)
+            || failure.is_transient() && site.is_unconfirmed(stored)
             || store.purge_state(stored.key(), stored) == PurgeState::Purged
             || store.tombstones.has_notice(stored.key(), stored.head())
         {

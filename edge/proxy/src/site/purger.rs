@@ -456,9 +456,8 @@ fn find_directory<'p>(
 /// rewritten URL lacks the parameters that they drop. A purge has no headers and no client, so every
 /// rule for its path may apply.
 fn list_query_rewrites(site: &Site, url: &Uri) -> Vec<Uri> {
-    let find_policy = |url: &Uri| {
-        evaluate::query_policy(site, match_rules_by_url(site, &Destination::resolve(url)))
-    };
+    let find_policy =
+        |url: &Uri| site.query_policy(match_rules_by_url(site, &Destination::resolve(url)));
     let target = Destination::resolve(url);
     let headers = HeaderMap::new();
     let rules = site.access_rules.iter().enumerate();
@@ -488,6 +487,7 @@ mod tests {
         let site = Site {
             compiled: CompiledSite::without_origins(&config),
             stage: None,
+            guest_budget: Default::default(),
             retired: std::sync::OnceLock::new(),
             client_roots: None,
             function: None,

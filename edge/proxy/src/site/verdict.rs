@@ -108,22 +108,22 @@ impl RecordSite for Site {
         &self.policy
     }
 
-    fn has_rule_ttl(&self, key: &str, status: StatusCode, headers: &HeaderMap) -> bool {
+    fn apply_rules(&self, key: &str, status: StatusCode, headers: &HeaderMap) -> Policy {
         let matched = self.rules.match_cached(key);
-        let effects = self.rules.response_effects(matched, &self.policy, status, headers);
-        effects.policy.overrides.lifetime.is_some_and(|ttl| !ttl.is_zero())
+        self.rules.response_effects(matched, &self.policy, status, headers).policy
     }
 }
 
-/// The head that the site would cache for a GET with these `headers`. For reports, which cache nothing.
+/// The head that the site would cache for a GET of `target` with these `headers`. It caches nothing.
 pub fn predict_head(
     site: &CompiledSite,
     matched: RuleSet,
+    target: &str,
     headers: &HeaderMap,
     response: &ResponseView<'_>,
     times: &ExchangeTimes,
 ) -> Result<StoredHead, NotStorable> {
-    let identity = &Requester::new(site, matched, headers).identify();
+    let identity = &Requester::new(site, matched, headers).identify(target);
     let request = SiteRequest { site, matched, headers, identity, options: None };
     let draft = request.judge(Source::Get, response, times).new?;
     Ok(draft.finish(|| response.headers.clone()).into_head())

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use http::Response;
-use http::header::{AUTHORIZATION, COOKIE};
 use meridian_control_wire::traffic::{Cause, SERVED_STALE};
 use meridian_edge_base::message::destination::Destination;
-use meridian_edge_base::message::secret_parameters::has_secret_parameter;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
 use meridian_edge_cache::store::CacheObject;
@@ -14,7 +12,7 @@ use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
 use meridian_edge_semantics::audience::{Usage, admits};
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
 use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::identity::{Credential, Credentials, Identity, is_credential_header};
+use meridian_edge_semantics::identity::{Credentials, Identity};
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::evaluate;
@@ -23,7 +21,7 @@ use meridian_edge_site::origin_links::{restore_query, rewrite_origin_links};
 use meridian_edge_site::plan::{Plan, PlanInput};
 
 use crate::collapse::flight::Hop;
-use crate::collapse::{CollapseRole, LeaderGuard};
+use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
@@ -70,9 +68,8 @@ impl RequestContext {
     pub(crate) fn rewrite_shared_links<B>(&self, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
         let is_redirect = response.status().is_redirection();
-        let sent = is_redirect.then(|| {
-            strip_unkeyed(&client.target, evaluate::query_policy(site, client.plan.rules()))
-        });
+        let sent = is_redirect
+            .then(|| strip_unkeyed(&client.target, site.query_policy(client.plan.rules())));
         self.rewrite_links_for(sent.flatten().as_deref().unwrap_or(&client.target), response);
         if is_redirect {
             self.restore_query(response);
@@ -164,7 +161,7 @@ impl RequestContext {
     pub(crate) fn join_fetch(
         &self,
         key: &CacheKey,
-        tried: &[u64],
+        filter: JoinFilter<'_>,
         required: RequiredEpoch,
     ) -> CollapseRole {
         let collapse = &self.core.edge.collapse;
@@ -173,7 +170,7 @@ impl RequestContext {
             return CollapseRole::Uncollapsed(self.lead_alone(key));
         }
         let hop = self.choose_hop(key);
-        collapse.join(key, &self.client.headers, tried, required, hop, now)
+        collapse.join(key, &self.client.headers, filter, required, hop, now)
     }
 
     pub(crate) fn choose_hop(&self, key: &CacheKey) -> Hop {
@@ -219,10 +216,10 @@ impl RequestContext {
         let function_credentials =
             client.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
         Requester {
-            site,
-            matched: client.plan.rules(),
-            headers: &client.headers,
             function_credentials,
+            has_remote_function: client.child.is_some() && client.function_key.is_some(),
+            has_connection_login: client.login.is_some(),
+            ..Requester::new(site, client.plan.rules(), &client.headers)
         }
     }
 
@@ -245,23 +242,7 @@ impl RequestContext {
 
     /// The client's identity, computed on first use.
     pub(crate) fn identity(&self) -> &Identity {
-        let client = &self.client;
-        client.identity.get_or_init(|| {
-            let mut identity = self.requester().identify();
-            // NTLM and Negotiate authenticate the connection, so later requests have no header.
-            identity.extend(client.login.as_ref().map(|_| Credential::Unkeyed(AUTHORIZATION)));
-            let has_token = client.query().is_some_and(has_secret_parameter);
-            identity.extend(has_token.then_some(Credential::InUrl));
-            // A shield knows that the other edge's function has set headers, but not which.
-            let may_be_from_function = |name| is_credential_header(name) && *name != COOKIE;
-            if client.child.is_some()
-                && client.function_key.is_some()
-                && client.headers.keys().any(may_be_from_function)
-            {
-                identity.extend([Credential::Keyed]);
-            }
-            identity
-        })
+        self.client.identity.get_or_init(|| self.requester().identify(&self.client.target))
     }
 
     /// The request as input for the verdict on its response.

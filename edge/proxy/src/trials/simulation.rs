@@ -13,10 +13,12 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::digest::Digest;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::store::key::strip_unkeyed;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::{Decision, Lookup, check_audience, decide};
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates};
 use meridian_edge_semantics::reusable;
+use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::Validators;
@@ -27,6 +29,7 @@ use meridian_edge_site::rules::RuleSet;
 use meridian_edge_site::signatures::without_signature;
 
 use crate::site::Site;
+use crate::site::fallback::remove_cookies;
 use crate::site::verdict::predict_head;
 use crate::traffic::inputs::RequestInputs;
 use crate::traffic::tracking::{is_anonymous_visitor, is_tracking_parameter};
@@ -146,7 +149,7 @@ impl Simulation {
         let EffectiveRequest { headers, plan, .. } = self.apply_rules(request);
         let matched = plan.rules();
         let target = request.target.path_and_query().map_or("", |target| target.as_str());
-        let keyed = strip_unkeyed(target, evaluate::query_policy(&self.site, matched));
+        let keyed = strip_unkeyed(target, self.site.query_policy(matched));
         let sent =
             keyed.as_deref().filter(|_| !self.site.rules.bypasses(matched)).unwrap_or(target);
         let mut inputs = RequestInputs::NONE;
@@ -241,7 +244,7 @@ impl Simulation {
             Decision::Forward(forward) => (None, forward.store),
             Decision::Unsatisfiable => (None, false),
         };
-        let head = build_head(&self.site, plan.rules(), headers, response, request.at);
+        let head = build_head(&self.site, effective, response, request.at);
         // A complete response replaces the guess, so that later ones can be compared with it.
         if hit.as_ref().is_some_and(|entry| entry.is_inferred) && !response.is_inferred {
             fetches = true;
@@ -374,8 +377,7 @@ fn apply_access_rules(
 /// The head that the site would store if it fetched `response` at this time.
 fn build_head(
     site: &Site,
-    matched: RuleSet,
-    request: &HeaderMap,
+    request: &EffectiveRequest,
     response: &ShadowResponse,
     at: Now,
 ) -> Option<StoredHead<()>> {
@@ -384,7 +386,16 @@ fn build_head(
     let now = Now { wall: date.map_or(at.wall, |date| date.get()), mono: at.mono };
     let times = ExchangeTimes { sent: now, received: now, is_age_reliable: true };
     let view = ResponseView { status: response.status, headers: &response.headers };
-    let head = predict_head(site, matched, request, &view, &times).ok()?;
+    let target = &Destination::resolve(&request.url).format_target();
+    let predict = |headers: &HeaderMap| {
+        predict_head(site, request.plan.rules(), target, headers, &view, &times)
+    };
+    let is_asset = ContentKind::from_headers(view.headers).is_static_asset();
+    let head = match predict(&request.headers) {
+        // The edge would fetch it again as a guest, who most likely gets the same.
+        Err(NotStorable::Cookie) if is_asset => predict(&remove_cookies(&request.headers)).ok()?,
+        head => head.ok()?,
+    };
     Some(head.clone_with_headers(|_| ()))
 }
 

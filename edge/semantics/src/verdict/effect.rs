@@ -7,7 +7,6 @@ use http::header::SET_COOKIE;
 use http::{HeaderMap, StatusCode};
 
 use crate::cache_control::CacheControl;
-use crate::cache_meta::Audience;
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::identity::Identity;
 use crate::lookup::has_header;
@@ -124,9 +123,8 @@ impl UrlFinding {
         let is_older = old.arrived <= self.sent_at;
         let is_stale_and_shared = is_stale && !old.vary.has_credential();
         // A response without a TTL never reaches a client with credentials, whose own differs anyway.
-        let has_expired = is_stale
-            && old.vary.matches(request)
-            && (is_same_variant || old.audience != Audience::AfterRevalidation);
+        let has_expired =
+            is_stale && old.vary.matches(request) && (is_same_variant || !old.needs_own_fetch());
         match self.kind {
             Kind::Hidden | Kind::Rejected if is_same_variant || identity.is_anonymous() => {
                 CacheEffect::Withdraw

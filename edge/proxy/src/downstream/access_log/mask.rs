@@ -96,6 +96,7 @@ mod tests {
                 "X-Amz-Signature=abc&user[password]=x",
                 "X-Amz-Signature=REDACTED&user[password]=REDACTED",
             ),
+            ("access_key=a&subscription-key=b", "access_key=REDACTED&subscription-key=REDACTED"),
             ("monkey=1&design=2&keyword=3", "monkey=1&design=2&keyword=3"),
             ("a=\"\n", "a=%22%0A"),
         ];

@@ -9,7 +9,6 @@ use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::store::key::strip_unkeyed;
-use meridian_edge_site::evaluate;
 use meridian_edge_site::plan::match_rules;
 use meridian_edge_upstream::request::OriginRequest;
 use meridian_edge_upstream::s3::filter_request_headers;
@@ -95,7 +94,7 @@ impl<'a> Attempts<'a> {
     pub(super) fn find_target(&self, upstream: &Upstream) -> Cow<'a, str> {
         let Self { site, client, .. } = *self;
         let target = if self.purpose.is_shared() {
-            strip_unkeyed(&client.target, evaluate::query_policy(site, client.plan.rules()))
+            strip_unkeyed(&client.target, site.query_policy(client.plan.rules()))
         } else {
             client.literal_target.as_deref().map(|literal| {
                 if OriginPath::for_origin(site, client, upstream).is_none() {

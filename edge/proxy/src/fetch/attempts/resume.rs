@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, Method, StatusCode};
+use http::{HeaderMap, Method, Response, StatusCode};
 use meridian_control_client::liveness::body::Refetch;
 use meridian_control_client::liveness::resume::Remainder;
 use meridian_edge_base::message::request_body::RequestBody;
@@ -15,11 +15,25 @@ use meridian_edge_semantics::partial::varies_by_more;
 use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::idempotency::is_repeatable;
+use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::fetch::attempts::{UpstreamResponse, try_upstreams};
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::send_options::SendOptions;
 use crate::state::request_context::RequestContext;
+
+/// What decides who may get a response.
+#[derive(Clone)]
+struct Head {
+    headers: HeaderMap,
+    fill: Option<ShieldFill>,
+}
+
+impl Head {
+    fn from_response(response: &Response<UpstreamBody>) -> Self {
+        Self { headers: response.headers().clone(), fill: ShieldFill::from_response(response) }
+    }
+}
 
 impl UpstreamResponse {
     /// Lets the body continue from another upstream. Only for a request without a body.
@@ -39,7 +53,7 @@ impl UpstreamResponse {
         else {
             return;
         };
-        let shared_head = purpose.is_shared().then(|| response.headers().clone());
+        let shared_head = purpose.is_shared().then(|| Head::from_response(response));
         if let UpstreamBody::Arriving(transfer) = response.body_mut() {
             transfer.allow_resume(remainder, build_refetch(context.clone(), shared_head));
         }
@@ -47,12 +61,12 @@ impl UpstreamResponse {
 }
 
 /// Whether every client that may get the `first` response may also get the bytes of the `second`.
-fn may_append(context: &RequestContext, first: &HeaderMap, second: &HeaderMap) -> bool {
+fn may_append(context: &RequestContext, first: &Head, second: &Head) -> bool {
     let now = context.core.now();
     let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
-    let find_shared_vary = |headers: &HeaderMap| {
-        let view = ResponseView { status: StatusCode::OK, headers };
-        let verdict = context.site_request().judge(Source::Get, &view, &times);
+    let find_shared_vary = |head: &Head| {
+        let view = ResponseView { status: StatusCode::OK, headers: &head.headers };
+        let verdict = context.judge(Source::Get, &view, head.fill, &times);
         match verdict.new {
             Ok(head) => Some(head.vary.clone()),
             Err(_) => verdict.last_resort.map(|copy| copy.vary.clone()),
@@ -63,8 +77,8 @@ fn may_append(context: &RequestContext, first: &HeaderMap, second: &HeaderMap) -
         .is_some_and(|second| !varies_by_more(&second, &first, &context.client.headers))
 }
 
-/// `shared_head`: the headers of the first response, if its fetch is shared.
-fn build_refetch(context: RequestContext, shared_head: Option<HeaderMap>) -> Refetch<UpstreamBody> {
+/// `shared_head`: that of the first response, if its fetch is shared.
+fn build_refetch(context: RequestContext, shared_head: Option<Head>) -> Refetch<UpstreamBody> {
     Box::new(move |remainder: Remainder| {
         let context = context.clone();
         let shared_head = shared_head.clone();
@@ -82,7 +96,7 @@ fn build_refetch(context: RequestContext, shared_head: Option<HeaderMap>) -> Ref
             let received = try_upstreams(&context, RequestBody::Empty, purpose, options).await;
             let second = received.ok()?.response;
             shared_head
-                .is_none_or(|first| may_append(&context, &first, second.headers()))
+                .is_none_or(|first| may_append(&context, &first, &Head::from_response(&second)))
                 .then_some(second)
         })
     })

@@ -1,0 +1,52 @@
+//! What a response is to a browser, by its `Content-Type`. The name in the URL proves nothing.
+
+use http::header::{CONTENT_TYPE, HeaderMap};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ContentKind {
+    Page,
+    Script,
+    StyleSheet,
+    Font,
+    Image,
+    /// Audio or video.
+    Media,
+    /// Such as JSON, plain text or a download.
+    Other,
+}
+
+const TYPE_PREFIXES: [(&str, ContentKind); 14] = [
+    ("text/html", ContentKind::Page),
+    ("application/xhtml+xml", ContentKind::Page),
+    ("application/ecmascript", ContentKind::Script),
+    ("application/javascript", ContentKind::Script),
+    ("application/x-javascript", ContentKind::Script),
+    ("text/javascript", ContentKind::Script),
+    ("text/css", ContentKind::StyleSheet),
+    ("application/font-", ContentKind::Font),
+    ("application/vnd.ms-fontobject", ContentKind::Font),
+    ("application/x-font-", ContentKind::Font),
+    ("font/", ContentKind::Font),
+    ("image/", ContentKind::Image),
+    ("audio/", ContentKind::Media),
+    ("video/", ContentKind::Media),
+];
+
+impl ContentKind {
+    pub const COUNT: usize = Self::Other as usize + 1;
+
+    pub fn from_headers(response: &HeaderMap) -> Self {
+        let Some(value) = response.get(CONTENT_TYPE) else { return Self::Other };
+        for (prefix, kind) in TYPE_PREFIXES {
+            let start = value.as_bytes().get(..prefix.len());
+            if start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes())) {
+                return kind;
+            }
+        }
+        Self::Other
+    }
+
+    pub fn is_static_asset(self) -> bool {
+        !matches!(self, Self::Page | Self::Other)
+    }
+}
