@@ -7,36 +7,40 @@ use serde::Deserialize;
 
 use crate::pattern::glob_match;
 use crate::preset::COMMON;
+use crate::query::Query;
+use crate::site_rule::SiteRule;
 
-#[derive(Deserialize)]
 struct Lists {
-    harmless_cookies: Vec<String>,
-    query: Parameters,
+    cookies: Vec<String>,
+    parameters: Vec<String>,
 }
 
 #[derive(Deserialize)]
-struct Parameters {
-    drop: Vec<String>,
+struct CommonPreset {
+    query: Query,
+    rule: Vec<SiteRule>,
 }
 
-static LISTS: LazyLock<Lists> =
-    LazyLock::new(|| toml::from_str(COMMON).expect("a test reads every preset"));
+static LISTS: LazyLock<Lists> = LazyLock::new(|| {
+    let preset: CommonPreset = toml::from_str(COMMON).expect("a test reads every preset");
+    let filters = preset.rule.into_iter().filter_map(|rule| rule.cookies);
+    let cookies = filters.flat_map(|filter| filter.remove).collect();
+    Lists { cookies, parameters: preset.query.drop }
+});
 
 /// Whether the cookie with this name belongs to such a service.
 pub fn is_tracking_cookie(name: &str) -> bool {
-    // Rails names its login after the application, so `_gat*` would match `_gateway_session`.
-    LISTS.harmless_cookies.iter().any(|pattern| glob_match(pattern, name))
-        && !glob_match("_*_session", name)
+    LISTS.cookies.iter().any(|pattern| glob_match(pattern, name))
 }
 
 /// The patterns for the names of such cookies.
 pub fn list_tracking_cookies() -> &'static [String] {
-    &LISTS.harmless_cookies
+    &LISTS.cookies
 }
 
 /// Whether the query parameter with this name belongs to such a service.
 pub fn is_tracking_parameter(name: &str) -> bool {
-    LISTS.query.drop.iter().any(|pattern| glob_match(pattern, name))
+    LISTS.parameters.iter().any(|pattern| glob_match(pattern, name))
 }
 
 /// Whether the name suggests a session, a login or a CSRF token.

@@ -139,7 +139,7 @@ pub struct Site {
     pub failure_ttl: Option<HumanDuration>,
     /// How long a client waits for the origin when a stale response is available. The fetch then
     /// continues in the background. In the `rfc` profile, clients wait by default until the fetch
-    /// has failed.
+    /// has failed. A response that never had a TTL replaces no slow one.
     ///
     /// The wait is shorter for an origin that does not respond at all. When 8 requests are waiting
     /// for it, the wait is a quarter of this, but at least three times its usual latency. After
@@ -174,7 +174,7 @@ pub struct Site {
     pub harmless_cookies: Vec<String>,
     /// With `false`, no response to a request with any other cookie is cached, whatever its headers
     /// say. The same applies to `Authorization` and headers such as `X-Api-Key`, unless a rule has
-    /// them in `key_headers`.
+    /// them in `key_headers`. The edge fetches static assets and `public` responses again as a guest.
     /// Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_with_cookies: Option<bool>,
@@ -206,7 +206,7 @@ pub struct Site {
     #[serde(default)]
     pub honour_client_directives: Option<bool>,
     /// How long a stale response may replace an error, if the response has no `stale-if-error` (RFC
-    /// 5861 §4).
+    /// 5861 §4). Without a TTL, it applies only to pages, static assets and `public` responses.
     /// Range: 0s to 365d.
     /// Default: `"1d"` with profile `cdn`, `"0s"` with `rfc`.
     #[serde(default)]

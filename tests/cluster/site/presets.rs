@@ -148,7 +148,6 @@ async fn site_get_shows_the_preset_before_the_own_rules() {
             "preset-last-resort",
             "django-visitors",
             "django-language",
-            "django-assets",
             "django-paths"
         ]
     );

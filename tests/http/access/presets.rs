@@ -117,7 +117,7 @@ async fn nextjs_tells_sessions_from_analytics() {
         assert!(reply.cache_status().contains("; hit"), "{cookie}: {reply:?}");
     }
     let names = "authjs.session-token appSession __session x_hjSession _HJSession sb-a-auth-token.0 \
-                 __prerender_bypass __next_preview_data __clerk_db_jwt";
+                 __prerender_bypass __next_preview_data __clerk_db_jwt access_token id_token";
     let mut names: Vec<String> = names.split(' ').map(str::to_owned).collect();
     // Names that only begin like those of analytics.
     for start in ["", "_", "_h", "s", "sb", "sbj", "sbjs"] {
@@ -129,4 +129,16 @@ async fn nextjs_tells_sessions_from_analytics() {
             assert!(reply.cache_status().contains("fwd=bypass"), "{cookie}: {reply:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn presets_keep_logins_that_look_like_analytics() {
+    let (origin, edge) = start("wordpress").await;
+    origin.script_fn("", |seen| ok(seen.header("cookie").unwrap_or("guest").to_owned()));
+    for login in ["_gateway_session=anna", "__hsmem=anna"] {
+        let cookie = format!("_gat=1; {login}; __hstc=1; _gat_gtag_UA_1=1");
+        assert_eq!(get(&edge, "/account", &[("cookie", &cookie)]).await.text(), login);
+    }
+    get(&edge, "/", &[]).await;
+    assert_eq!(get(&edge, "/", &[("cookie", "woo-share=1")]).await.text(), "woo-share=1");
 }
