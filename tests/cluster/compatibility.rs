@@ -7,6 +7,7 @@
 mod disk;
 mod joined;
 mod logins;
+mod without_ttl;
 
 use std::fs;
 use std::path::{Path, PathBuf};

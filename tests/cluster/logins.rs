@@ -80,9 +80,28 @@ async fn clients_see_the_same_through_up_as_directly() {
     assert!(differences.is_empty(), "MERIDIAN_FUZZ_SEED={seed}\n{}", differences.join("\n"));
 
     // A CDN that caches nothing would pass so far.
-    let all = || cached.iter().flat_map(|visit| &visit.observations).filter(|one| one.has_login);
-    assert!(all().any(|one| one.path == SCRIPT && one.cache_status.contains("; hit; ttl=")));
-    assert!(all().any(|one| one.phase == Phase::Outage && one.view.body == "welcome"));
+    for visit in cached.iter().filter(|visit| visit.application.has_cacheable_script()) {
+        let is_hit = |one: &Observation| one.cache_status.contains("; hit; ttl=");
+        let mut scripts = visit.observations.iter().filter(|one| one.path == SCRIPT);
+        assert!(scripts.any(|one| one.has_login && is_hit(one)), "{}", visit.application);
+    }
+    let mut all = cached.iter().flat_map(|visit| &visit.observations);
+    assert!(all.any(|one| one.phase == Phase::Outage && one.view.body == "start();"));
+}
+
+/// Browsers send the cookies of every project on `localhost`.
+#[tokio::test]
+async fn the_sample_site_and_a_directory_are_hits_for_a_browser_with_cookies() {
+    let files = tempfile::tempdir().unwrap();
+    std::fs::write(files.path().join("index.html"), "page").unwrap();
+    for arguments in [&[][..], &[files.path().to_str().unwrap()]] {
+        let cluster = Cluster::start(arguments).await;
+        let url = format!("{}/", cluster.edge("fra").url);
+        Client::get_with(&url, &[("cookie", "project=1")]).await;
+        let reply = Client::get_with(&url, &[("cookie", "project=2")]).await;
+        assert!(reply.is_hit(), "{arguments:?}: {reply:?}");
+        assert_eq!(reply.header("surrogate-control"), None);
+    }
 }
 
 #[tokio::test]

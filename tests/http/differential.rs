@@ -26,6 +26,7 @@ mod allowed;
 mod case;
 mod compare;
 mod dice;
+mod first_guest;
 mod keys;
 mod message;
 mod nodes;

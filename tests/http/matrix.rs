@@ -15,6 +15,7 @@ mod crowds;
 mod cut_bodies;
 mod directories;
 mod exchange;
+mod first_guest;
 mod generated;
 mod http1;
 mod http2;

@@ -133,6 +133,11 @@ impl Application {
         }
     }
 
+    /// Whether its headers let a cache give the script to everyone.
+    pub(super) fn has_cacheable_script(&self) -> bool {
+        self.framework.file.iter().all(|header| matches!(header, Header::Modified | Header::Etag))
+    }
+
     pub(super) fn lock_state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
@@ -146,6 +151,8 @@ impl Application {
         let user = named.filter(|user| state.logged_in.contains(*user));
         let script = if state.is_down {
             status(self.failure).body("down")
+        } else if path == "start" {
+            ok("start").header("set-cookie", "consent=yes")
         } else if request.method == Method::POST {
             self.apply_form(&mut state, path, user, request)
         } else if let Some(resource) = self.find_resource(&state, path, user) {

@@ -98,6 +98,11 @@ impl Visit {
                 }
                 replies.push((form, reply));
             }
+            // As in a browser, the first page comes before its assets, and sets a cookie.
+            if phase == Phase::Arrival {
+                let reply = visitor.send_request(Method::GET, "start").await;
+                visitor.keep_cookie(&reply);
+            }
             let reads = PATHS.map(|path| visitor.send_request(Method::GET, path));
             replies.extend(PATHS.into_iter().zip(join_all(reads).await));
             for (path, reply) in replies {

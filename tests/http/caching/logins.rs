@@ -2,18 +2,21 @@
 //!
 //! A TTL is stated if the origin or a rule's `ttl` sets it above zero. Any other is guessed.
 
+mod first_guest;
+mod without_ttl;
+
 use std::fs;
 use std::pin::pin;
 
-use http::Method;
 use meridian_config::edge::Edge;
+use meridian_config::tracking::list_tracking_cookies;
 use meridian_config::units::HumanDuration;
-use meridian_tests::client::{Client, Reply};
+use meridian_tests::client::Reply;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
-use crate::access::fixtures::site;
+use crate::access::fixtures::{function, site};
 use crate::access::mismatches::Mismatches;
 use crate::buckets::call_admin;
 
@@ -161,7 +164,10 @@ async fn any_cookie_may_be_a_login() {
 async fn a_revoked_token_in_the_url_stops_working() {
     let origin = ScriptedOrigin::start().await;
     let edge = start_edge(&origin, "default_ttl = '1h'").await;
-    let rows: [(&str, &[Header], u16); 5] = [
+    let rows: [(&str, &[Header], u16); 8] = [
+        ("/rates?access_key=1", &[], 401),
+        ("/rates?auth_key=1", &[], 401),
+        ("/rates?subscription-key=1", &[], 401),
         ("/flows?access_token=1", &[], 401),
         ("/file?X-Amz-Expires=5&X-Amz-Signature=1", &[MODIFIED], 401),
         ("/asset?token=1", &[("content-type", "image/png")], 401),
@@ -403,10 +409,9 @@ async fn a_slow_password_form_ends_the_old_page() {
 
 #[tokio::test]
 async fn analytics_cookies_are_harmless_without_a_preset() {
-    let preset: toml::Table =
-        toml::from_str(include_str!("../../../config/presets/common.toml")).unwrap();
-    let names = preset["harmless_cookies"].as_array().unwrap().iter();
-    let cookies = names.map(|name| format!("{}=1", name.as_str().unwrap().replace('*', "X1")));
+    let names = list_tracking_cookies().iter().map(String::as_str);
+    let names = names.chain(["__eoi", "_dc_gtm_UA-1-1", "FPID"]);
+    let cookies = names.map(|name| format!("{}=1", name.replace('*', "X1")));
     let cookies = cookies.collect::<Vec<_>>().join("; ");
     let origin = ScriptedOrigin::start().await;
     origin.script_default(add_headers(ok("page"), &[HTML]));
@@ -415,8 +420,80 @@ async fn analytics_cookies_are_harmless_without_a_preset() {
     edge.get_with("/", &visitor).await;
     assert!(edge.get("/").await.is_hit(), "the visitor's response is shared");
     assert!(edge.get_with("/", &visitor).await.is_hit());
-    let user = format!("{cookies}; session=anna");
-    assert!(!edge.get_with("/", &[("cookie", &user)]).await.is_hit());
+    for login in ["session", "_gateway_session", "__hsmem"] {
+        let user = format!("{cookies}; {login}=anna");
+        assert!(!edge.get_with("/", &[("cookie", &user)]).await.is_hit(), "{login}");
+    }
+}
+
+#[tokio::test]
+async fn headers_that_players_and_package_managers_send_are_no_login() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("file").header("cache-control", "max-age=600"));
+    let edge = start_edge(&origin, "").await;
+    let harmless = [
+        "x-playback-session-id",
+        "cmcd-session",
+        "npm-session",
+        "npm-auth-type",
+        "x-nuget-session-id",
+        "x-amz-user-agent",
+        "x-api-version",
+    ];
+    for name in harmless.into_iter().chain(["x-jfrog-art-api", "x-session-id"]) {
+        let path = format!("/{name}");
+        edge.get_with(&path, &[(name, "1")]).await;
+        let is_hit = edge.get_with(&path, &[(name, "2")]).await.is_hit();
+        assert_eq!(is_hit, harmless.contains(&name), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_dropped_parameter_is_no_login() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(add_headers(ok("page"), &[HTML]));
+    let edge = start_edge(&origin, "default_ttl = '1h'\nquery.drop = ['code']").await;
+    edge.get("/p?code=1").await;
+    assert!(edge.get("/p?code=2").await.is_hit());
+    edge.get("/p?code=1&token=1").await;
+    assert!(!edge.get("/p?code=1&token=1").await.is_hit());
+}
+
+#[tokio::test]
+async fn a_function_on_a_directory_shares_no_page_for_a_cookie() {
+    let origin = ScriptedOrigin::start().await;
+    let files = tempfile::tempdir().unwrap();
+    let (_code, table) = function(
+        "const cached = await caches.default.match(request.url);
+         if (cached) return cached;
+         const headers = { 'cache-control': 'max-age=600' };
+         const page = new Response(request.headers.get('cookie') ?? 'guest', { headers });
+         await caches.default.put(request.url, page.clone());
+         return page;",
+    );
+    let edge = EdgeProcess::start(&origin, |edge| {
+        let rule = format!("[[rule]]\norigin = {:?}", files.path());
+        site(&format!("store_with_cookies = false\n{table}{rule}"))(edge);
+        edge.functions = toml::from_str("cpu = '1m'\nstart = '1m'\nshare = 1.0").unwrap();
+        edge.functions.allow_unsandboxed = true;
+    })
+    .await;
+    assert_eq!(edge.get_with("/", &[COOKIE]).await.text(), COOKIE.1);
+    assert_eq!(edge.get("/").await.text(), "guest");
+    assert!(edge.get("/").await.cache_status().contains("cache-api"));
+}
+
+#[tokio::test]
+async fn a_public_error_for_a_visitor_with_cookies_answers_no_user() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", |seen| match name_client(seen) {
+        "guest" => status(404).header("cache-control", "public, max-age=600"),
+        user => ok(user),
+    });
+    let edge = start_edge(&origin, "").await;
+    assert_eq!(edge.get_with("/draft", &[CONSENT]).await.status, 404);
+    assert_eq!(edge.get_with("/draft", &[COOKIE]).await.text(), "anna");
+    assert!(edge.get("/draft").await.is_hit());
 }
 
 #[tokio::test]
@@ -559,48 +636,4 @@ async fn a_background_refresh_has_no_credentials() {
         (edge.get_with("/stale", &[COOKIE]).await.text() == "guest").then_some(())
     })
     .await;
-}
-
-/// Such requests would fill the origin's log with failed logins.
-#[tokio::test]
-async fn private_files_are_not_fetched_anonymously() {
-    let origin = ScriptedOrigin::start().await;
-    let edge = start_edge(&origin, "").await;
-    let image = ("content-type", "image/png");
-    origin.script_fn("/dated", guard_file(&[image, MODIFIED]));
-    let express = [image, ("cache-control", WITHOUT_TTL[0]), ("etag", "\"v1\"")];
-    origin.script_fn("/tagged", guard_file(&express));
-    let paths = ["/dated", "/tagged"];
-    for path in paths {
-        for client in [OTHER_USER, COOKIE, COOKIE, OTHER_USER] {
-            edge.get_with(path, &[client]).await;
-        }
-    }
-    // Any earlier background fetch has started by the time of this one.
-    cause_refresh(&origin, &edge, &[COOKIE]).await;
-    for path in paths {
-        let clients = Vec::from_iter(origin.requests(path).iter().map(name_client));
-        assert!(!clients.contains(&"guest"), "{path}: {clients:?}");
-    }
-}
-
-#[tokio::test]
-async fn an_expired_asset_becomes_a_hit_again_if_only_users_request_it() {
-    let origin = ScriptedOrigin::start().await;
-    let edge = start_edge(&origin, "").await;
-    let asset = [("content-type", "text/css"), MODIFIED];
-    for method in [Method::GET, Method::HEAD] {
-        let path = format!("/{method}.css");
-        origin.script(&path, add_headers(ok("guest"), &asset).header("age", "4000"));
-        edge.get(&path).await;
-        origin.script_fn(&path, greet_client(&asset));
-        let url = format!("{}{path}", edge.url());
-        let send = async || Client::request(method.clone(), &url, &[COOKIE], "".into()).await;
-        assert!(!send().await.is_hit());
-        eventually("the asset is refreshed", WAIT_TIMEOUT, async || {
-            send().await.is_hit().then_some(())
-        })
-        .await;
-        assert_eq!(edge.get(&path).await.text(), "guest");
-    }
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use futures_util::future::join_all;
 use http::Method;
-use meridian_tests::client::Client;
+use meridian_tests::client::{Client, metric};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::ports::{bound_address, reserve_port};
 use meridian_tests::process::{Process, Signal};
@@ -187,6 +187,15 @@ impl Nodes {
     }
 
     /// Most clients use the nodes that are farthest from the origin.
+    pub(super) async fn wait_for_fetches(&self) {
+        for edge in &self.edges {
+            eventually("no fetch is running", WAIT_TIMEOUT, async || {
+                (metric(&edge.admin_url(), "edge_fetches").await == 0.0).then_some(())
+            })
+            .await;
+        }
+    }
+
     pub(super) fn select_entrance(&self, entrance: usize) -> SocketAddr {
         let front_door = self.front_door.iter().map(|front_door| &front_door.node);
         let outer = front_door.chain(&self.edges[self.topology.shields..]);

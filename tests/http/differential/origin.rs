@@ -13,7 +13,7 @@ use crate::differential::page::{Page, State};
 
 pub(super) const ERROR_PAGE: &str = "the error page";
 
-/// All clients send this header, and no wildcard removes it. A recheck does not have it.
+/// All clients send this header, and no wildcard removes it. The edge's own requests lack it.
 pub(super) const CLIENT_MARK: &str = "cache-client";
 
 pub(super) struct Origins {
@@ -92,10 +92,11 @@ fn respond(pages: &Pages, request: Message) -> Script {
     };
     // A recheck that fails changes nothing, so it does not matter when it ends.
     let is_bucket = !request.header("x-amz-date").is_empty();
-    if request.header(CLIENT_MARK).is_empty() && !is_bucket {
+    let served = pages.get_mut(id).unwrap();
+    let is_guest = served.page.serves_guests && request.header("user-agent") != "meridian-recheck";
+    if request.header(CLIENT_MARK).is_empty() && !is_bucket && !is_guest {
         return status(429);
     }
-    let served = pages.get_mut(id).unwrap();
     let script = if !is_auth {
         served.last_etag = served.page.format_etag(served.state, &request);
         served.page.respond(served.state, &request)

@@ -44,6 +44,8 @@ pub(super) struct Page {
     sets_cookie: bool,
     pub(super) is_large: bool,
     pub(super) tag_header: &'static str,
+    /// The origin also answers what edges send as guests, and each step waits for that.
+    pub(super) serves_guests: bool,
 }
 
 /// Whether a page depends on the session cookie, and how it says so.
@@ -95,7 +97,14 @@ impl Page {
             sets_cookie: dice.chance_for(&["set_cookie", "set-cookie", "cookie_paths"]),
             is_large: dice.has_hint("slice") && dice.chance(0.5),
             tag_header: dice.pick_hinted(&TAG_HEADERS),
+            serves_guests: false,
         }
+    }
+
+    /// A style sheet whose plain `max-age` does not share the response to a cookie.
+    pub(super) fn into_asset(self) -> Self {
+        assert!(self.path.ends_with(".css"));
+        Self { status: 200, caching: FRESH, is_large: false, serves_guests: true, ..self }
     }
 
     /// Whether a client gets the same content, whichever client has filled the cache.

@@ -94,6 +94,9 @@ impl Player<'_> {
             Ok(reply) => read_response(&reply),
             Err(_) => Message([("status".to_owned(), "cut off".to_owned())].into()),
         };
+        if case.script.page.serves_guests {
+            self.nodes.wait_for_fetches().await;
+        }
         let cache_status = response.header("cache-status").to_owned();
         normalize_response(&mut response);
         let mut origin_requests = self.nodes.origins.take_requests(&case.script.page);

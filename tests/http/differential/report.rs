@@ -46,6 +46,10 @@ const FAST_OUTCOMES: [(&str, OutcomeTest); 2] = [
     }),
 ];
 
+/// Where every client has cookies.
+pub(super) const GUEST_OUTCOME: (&str, OutcomeTest) =
+    ("hit on the edge's own fetch", |_, one| one.cache_status.contains("; hit"));
+
 #[derive(Default)]
 pub(super) struct Report {
     seed: usize,
@@ -75,7 +79,8 @@ impl Report {
             Property::D => &FAST_OUTCOMES,
             Property::Control | Property::B | Property::C => &[],
         };
-        for &(name, test) in outcomes {
+        let for_guests = case.script.page.serves_guests.then_some(&GUEST_OUTCOME);
+        for &(name, test) in outcomes.iter().chain(for_guests) {
             let steps = case.script.steps.iter().zip(*found).take(verdict.compared_steps);
             self.count(name.to_owned(), steps.filter(|(step, one)| test(step, one)).count());
         }
@@ -98,13 +103,17 @@ impl Report {
         *self.counts.entry(name).or_default() += count;
     }
 
+    pub(super) fn has_occurred(&self, outcome: &str) -> bool {
+        self.counts.get(outcome).is_some_and(|count| *count > 0)
+    }
+
     pub(super) fn list_kinds(&self) -> Vec<&str> {
         self.kinds.keys().map(String::as_str).collect()
     }
 
     pub(super) fn list_missing(&self) -> Vec<&str> {
         let names = OUTCOMES.into_iter().chain(FAST_OUTCOMES).map(|(name, _)| name);
-        names.filter(|name| self.counts.get(*name).is_none_or(|count| *count == 0)).collect()
+        names.filter(|name| !self.has_occurred(name)).collect()
     }
 }
 

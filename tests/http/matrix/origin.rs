@@ -39,6 +39,10 @@ impl Scripts {
         self.0.lock().unwrap().insert(id.to_owned(), script);
     }
 
+    pub(super) fn list_requests(&self, id: &str) -> Vec<Message> {
+        self.0.lock().unwrap()[id].requests.clone()
+    }
+
     pub(super) fn take_requests(&self, id: &str) -> Vec<Message> {
         self.0.lock().unwrap().remove(id).unwrap().requests
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::privacy::page::{Answer, Page};
-use crate::privacy::request::{Headers, Request};
+use crate::privacy::request::{CAUSE, Headers, Request};
 use crate::privacy::response::{Mark, Response};
 
 #[derive(Debug, Default)]
@@ -90,7 +90,13 @@ impl Fetch {
     }
 
     pub(super) fn is_for(&self, request: &Request) -> bool {
-        self.headers.get("x-request").is_some_and(|id| Some(id) == request.headers.get("x-request"))
+        let id = self.headers.get("x-request").or(self.headers.get(CAUSE));
+        id.is_some_and(|id| Some(id) == request.headers.get("x-request"))
+    }
+
+    /// Whether an edge has sent it as a guest, in place of a client.
+    pub(super) fn is_by_edge(&self) -> bool {
+        self.headers.get("x-request").is_none() && self.headers.get(CAUSE).is_some()
     }
 
     pub(super) fn has_page(&self) -> bool {

@@ -7,6 +7,7 @@ mod access;
 mod availability;
 mod cookies;
 pub(super) mod disk;
+mod first_guest;
 mod provenance;
 mod rehearsals;
 mod staleness;
@@ -33,6 +34,7 @@ pub(super) fn judge(site: &Site, history: &History) -> Verdict {
     for visit in &visits {
         verdict.request = visit.request.id().to_owned();
         provenance::check(visit, &visits, &mut verdict);
+        first_guest::check(visit, &mut verdict);
         staleness::check(visit, &mut verdict);
         access::check(visit, &mut verdict);
         withdrawal::check(visit, &visits, &mut verdict);

@@ -180,9 +180,13 @@ fn evaluate_conditions(page: &Page, answer: &Answer, etag: Option<&str>, headers
 
 fn format_page(page: &Page, fetch: &Fetch, mark: Mark) -> String {
     let (answer, has_page) = (&fetch.answer, fetch.has_page());
-    let mut body = format!("{}{mark}", *PADDING);
+    let content = match page.is_static {
+        true => format!("{:5}", answer.content.user.as_deref().unwrap_or("guest")),
+        false => mark.to_string(),
+    };
+    let mut body = format!("{}{content}", *PADDING);
     if page.is_large && has_page {
-        body = format!("{body}{}{mark}{}", ".".repeat(SLICE), ".".repeat(8000));
+        body = format!("{body}{}{content}{}", ".".repeat(SLICE), ".".repeat(8000));
     }
     let mut content_range = None;
     if fetch.status == 206 {

@@ -20,6 +20,8 @@ pub(super) struct Page {
     pub(super) has_date: bool,
     /// It is a style sheet, and not HTML.
     pub(super) is_asset: bool,
+    /// Its body has no mark, so that two responses can be equal. Only an asset is.
+    pub(super) is_static: bool,
     /// All users get the same `ETag`, and never a 304.
     pub(super) has_common_etag: bool,
     /// A request header that selects a variant, and is declared in `Vary`.

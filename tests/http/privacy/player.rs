@@ -17,7 +17,7 @@ use crate::privacy::history::{Exchange, Fetch, History, Phase};
 use crate::privacy::nodes::Addresses;
 use crate::privacy::oracle::withdrawal::SETTLING_REQUESTS;
 use crate::privacy::page::Page;
-use crate::privacy::request::Request;
+use crate::privacy::request::{CAUSE, Request};
 use crate::privacy::response::Response;
 use crate::privacy::site::Site;
 use crate::privacy::world::{CaseState, Gate, World};
@@ -129,6 +129,7 @@ impl<'s> Player<'s> {
             request.headers.set("meridian-outage", mark);
             request.headers.set("if-none-match", etag.as_deref().filter(|_| request.is_returning));
             request.headers.set("x-request", Some(&id));
+            request.headers.set(CAUSE, Some(&id));
             request.entrance = self.addresses.select_entrance(request.entrance);
             if let Some(gate) = gate.take() {
                 self.with_state(|state| state.gate = Some(Gate { request: id, ..gate }));

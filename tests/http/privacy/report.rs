@@ -20,6 +20,7 @@ const OUTCOMES: &[&str] = &[
     "guest's page for a user, by a static asset",
     "guest's page for a user, by serve_with_cookies",
     "guest's page for a user, by a failure",
+    "asset that the edge fetched as a guest",
     "last-resort copy",
     "personal page",
     "personal 304",

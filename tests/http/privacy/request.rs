@@ -51,6 +51,9 @@ pub(super) const LOGIN_HEADERS: [&str; 4] =
 pub(super) const IDENTITY_HEADERS: [&str; 6] =
     ["x-user", "x_user", "x-token", "remote-user", "remote_user", "remote.user"];
 
+/// Has the ID of a request too. An edge keeps `Accept-*` when it repeats a request as a guest.
+pub(super) const CAUSE: &str = "accept-cause";
+
 /// Where a client connects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Entrance {

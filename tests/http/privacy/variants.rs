@@ -6,7 +6,7 @@ use crate::privacy::oracle::verdict::Property;
 use crate::privacy::page::Protection;
 use crate::privacy::report::Report;
 use crate::privacy::request::{Entrance, Request};
-use crate::privacy::response::Response;
+use crate::privacy::response::{Mark, Response};
 use crate::privacy::run::{Sabotage, run_until};
 use crate::privacy::site::{Action, Condition, Rule, Site, Tiers};
 
@@ -155,6 +155,29 @@ async fn catches_guessed_responses_for_users() {
     let wanted = ["200 of a guest", "404 of a guest", "failure of a guest"];
     let wanted = wanted.map(|kind| (Property::Provenance, kind));
     assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
+}
+
+/// A faulty cache that does not compare a guest's asset with the user's.
+#[tokio::test]
+async fn catches_placeholders_that_a_user_has_cached() {
+    let layer = |history: &History, _: &Request, response: &mut Response| {
+        if let Some(fetch) = history.fetches.iter().find(|one| one.is_by_edge() && one.has_page()) {
+            response.header_mark = Some(Mark { case: history.case, fetch: fetch.index });
+        }
+    };
+    let is_relevant = |_: &Site, case: &Case| case.steps[0].page.is_static;
+    let sabotage = Sabotage { change_site: simplify_site, layer, is_relevant, ..Sabotage::NONE };
+    assert_caught(sabotage, &[(Property::Provenance, "placeholder")]).await;
+}
+
+#[tokio::test]
+async fn catches_shared_responses_without_a_ttl() {
+    let change_site = |site: &mut Site| {
+        replace_rules(site, |_| false, &[Action::Ttl { override_no_store: true }]);
+    };
+    let is_relevant = |_: &Site, case: &Case| case.steps[0].page.cache_control == "no-cache";
+    let sabotage = Sabotage { change_site, is_relevant, ..Sabotage::NONE };
+    assert_caught(sabotage, &[(Property::Provenance, "without a TTL")]).await;
 }
 
 #[tokio::test]

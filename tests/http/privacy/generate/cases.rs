@@ -25,6 +25,7 @@ const PERSONAL_PAGE: Page = Page {
     has_etag: true,
     has_date: false,
     is_asset: false,
+    is_static: false,
     has_common_etag: false,
     vary: None,
     is_large: false,
@@ -172,6 +173,26 @@ fn generate_logins(dice: &mut Dice, site: &Site, name: &str, page: Page) -> Vec<
     steps
 }
 
+/// Users request an asset before any guest does. It is public, private, or a placeholder for guests.
+fn generate_first_guest(dice: &mut Dice, site: &Site, name: &str) -> Vec<Step> {
+    let client = generate_client(dice, site, &format!("/public/{name}"), 1.0);
+    let personal = Page {
+        cache_control: dice.pick(&["", "max-age=3600"]),
+        has_date: true,
+        is_asset: true,
+        is_static: true,
+        has_common_etag: dice.chance(0.5),
+        ..PERSONAL_PAGE
+    };
+    let private =
+        Page { guest_error: Some(Refusal { status: 403, cache_control: "" }), ..personal };
+    let public = Page { login: None, ..personal };
+    let page = dice.pick(&[public, public, personal, private]);
+    let turns = ["anna", "ben"].into_iter().cycle().take(5).map(Some).chain([None]);
+    let to_step = |user| Step { page, requests: vec![add_session(&client, user)], held_part: None };
+    turns.map(to_step).collect()
+}
+
 /// A client of a rewrite or route, if the other URL of its page removes the session.
 fn find_indirect_client(dice: &mut Dice, site: &Site, name: &str) -> Option<Request> {
     ["/en/public", "/app"].into_iter().find_map(|area| {
@@ -240,6 +261,9 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
     {
         page = generate_guessed_page(crowd_dice, site, number);
         steps = generate_logins(crowd_dice, site, &audience.name, page);
+    } else if has_logins && !site.has_ttl_rule() && crowd_dice.chance(0.12) {
+        steps = generate_first_guest(crowd_dice, site, &audience.name);
+        page = steps[0].page;
     }
     let outages = [dice.chance(0.6).then(|| generate_outage(dice)), None];
     let epilogue = outages.map(|outage| audience.generate_step(dice, Page { outage, ..page }));

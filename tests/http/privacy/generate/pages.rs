@@ -71,6 +71,7 @@ pub(super) fn generate_page(dice: &mut Dice, site: &Site, mix: &Mix) -> Page {
         has_etag: dice.chance(0.8),
         has_date: dice.chance(0.4),
         is_asset: dice.chance(0.2),
+        is_static: false,
         has_common_etag: false,
         vary: None,
         is_large: dice.chance(0.08),

@@ -123,7 +123,7 @@ fn list_faults(
     // A background refresh has the id of the request that caused it, but not its credentials.
     let is_changed = |name: &&str| own.headers.read_input(name) != fetch.headers.read_input(name);
     let is_refresh = visit.response.reports("; hit") && LOGIN_HEADERS.iter().any(is_changed);
-    if fetch.is_for(visit.request) && !is_refresh {
+    if fetch.is_for(visit.request) && !is_refresh && !fetch.is_by_edge() {
         faults.extend(compare_own_headers(own, fetch));
         return faults;
     }
@@ -218,6 +218,10 @@ fn compare_answer(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Opti
         return Some("that is for one request".to_owned());
     }
     let has_stated_ttl = answer.states_ttl() || visit.site.has_ttl_rule();
+    let has_no_ttl = page.has_directive("no-cache") || page.cache_control.ends_with("max-age=0");
+    if has_no_ttl && !has_stated_ttl && is_unconfirmed(visit, fetch) {
+        return Some("without a TTL, and not confirmed for this client".to_owned());
+    }
     if fetch.has_token_in_url() && !has_stated_ttl && visit.site.function.is_none() {
         return Some("for a token in the URL, without a stated TTL".to_owned());
     }
@@ -249,6 +253,16 @@ fn compare_answer(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Opti
         None if fetch.has_page() => "for another value in Vary".to_owned(),
         None => "that refused another client".to_owned(),
     })
+}
+
+/// Whether the origin works, and has not seen the request that got the response to `fetch`.
+fn is_unconfirmed(visit: &Visit<'_>, fetch: &Fetch) -> bool {
+    // A function may set a TTL, and a client may accept a stale response.
+    fetch.has_page()
+        && visit.site.function.is_none()
+        && visit.request.headers.get("cache-control").is_none()
+        && !visit.may_meet_failure()
+        && visit.list_own_fetches().next().is_none()
 }
 
 fn describe_caching(page: &Page) -> String {
