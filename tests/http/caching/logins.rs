@@ -45,6 +45,7 @@ async fn start_edge(origin: &ScriptedOrigin, settings: &str) -> EdgeProcess {
         edge.site[0].serve_stale_after.get_or_insert(HumanDuration::secs(600));
         edge.site[0].heuristic_max = Some(HumanDuration::secs(3600));
         edge.origin[0].breaker.enabled = Some(false);
+        edge.cache.uncacheable_for = HumanDuration::secs(600);
     })
     .await
 }

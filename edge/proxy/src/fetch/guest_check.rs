@@ -9,31 +9,27 @@
 //! - A guest's placeholder is not cached: the bodies are compared, and not only their validators.
 //! - A check that fails changes only a copy that was cached before.
 
-use std::ops::Range;
+mod expected;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{HeaderMap, HeaderValue, SET_COOKIE};
+use http::header::{HeaderValue, SET_COOKIE};
 use http::{Method, Response, StatusCode};
-use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use meridian_edge_base::message::body_sample::BodySample;
-use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::audience::has_public_ttl;
-use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::{Forward, Fwd};
-use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::partial::{ContentRange, complete_headers, if_range};
-use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::exchange::ResponseView;
+use meridian_edge_semantics::partial::{complete_headers, if_range};
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::vary::Vary;
-use meridian_edge_semantics::verdict::{Draft, Source};
+use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::shield_response::ShieldFill;
 use tokio::sync::OwnedSemaphorePermit;
@@ -43,34 +39,17 @@ use crate::collapse::flight::{FetchResult, Hop};
 use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
 use crate::fetch::apply::apply_uncached;
 use crate::fetch::body::check_size;
+use crate::fetch::guest_check::expected::{
+    Expected, Part, describe_response, locate_body, predict_guest_head, remove_asset_cookie,
+};
 use crate::fetch::guest_request::{Renewal, build_guest_context, choose_renewal};
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::task::{Fetch, ReceivedHead};
-use crate::site::protection::find_function;
-use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;
-
-/// A shorter part of a file proves too little: many begin alike.
-const MIN_COMPARED: u64 = 4 << 10;
 
 /// A copy without a TTL serves only in outages, so it is fetched again only after this many seconds.
 const OUTAGE_COPY_INTERVAL: i64 = 3600;
-
-/// What the client got, and a guest has to get too.
-struct Expected {
-    kind: ContentKind,
-    vary: Vary,
-    validators: Validators,
-    /// `None`: the whole body is compared.
-    part: Option<Part>,
-}
-
-/// The bytes of a file that are compared. Its length and its validators stand for the others.
-struct Part {
-    bytes: Range<u64>,
-    file_length: u64,
-}
 
 /// Starts the check that `response` calls for, if any. It goes to the client of `visit` alone; call
 /// this before any of its body is read.
@@ -124,130 +103,31 @@ fn check_when_read(
     let length = expected.part.as_ref().map_or(u64::MAX, |part| part.bytes.end - part.bytes.start);
     let visit = visit.clone();
     let key = key.clone();
-    let start = move |hash| start_check(&visit, &key, expected, hash);
+    let start = move |hash| start_check(visit, &key, expected, hash);
     body.take_sample(BodySample::new(0..length, start));
-}
-
-/// `None`: no guest's response could take the place of this one.
-fn describe_response(
-    visit: &RequestContext,
-    response: &Response<UpstreamBody>,
-) -> Option<Expected> {
-    let RequestContext { core, site, client, .. } = visit;
-    let kind = ContentKind::from_headers(response.headers());
-    let may_be_public = kind.is_static_asset() || !site.policy.store_with_identity;
-    if !may_be_public
-        || client.method != Method::GET
-        || !matches!(response.status(), StatusCode::OK | StatusCode::PARTIAL_CONTENT)
-    {
-        return None;
-    }
-    let head = predict_guest_head(visit, response.headers())?;
-    if !kind.is_static_asset()
-        && !has_public_ttl(&head, &CacheControl::from_headers(response.headers()))
-    {
-        return None;
-    }
-    let covers_outages = head.has_last_resort() || !head.stale_if_disconnected.get().is_zero();
-    if !head.has_ttl() && !covers_outages {
-        return None;
-    }
-    let (bytes, file_length) = locate_body(response)?;
-    let is_large = file_length.is_some_and(|length| length > site.ranges.slice_above);
-    let is_too_large = file_length > Some(core.edge.settings().cache.max_body.get());
-    if is_too_large && !(is_large && if_range(&head.validators).is_some()) {
-        return None;
-    }
-    let part = match file_length {
-        // A player leaves before the end of what it has requested.
-        Some(file_length)
-            if (is_large || response.status() != StatusCode::OK) && !head.validators.is_empty() =>
-        {
-            let end = bytes.end.min(bytes.start.saturating_add(site.ranges.slice_size));
-            if end - bytes.start < MIN_COMPARED.min(file_length) {
-                return None;
-            }
-            Some(Part { bytes: bytes.start..end, file_length })
-        }
-        Some(file_length) if bytes != (0..file_length) => return None,
-        _ => None,
-    };
-    Some(Expected { kind, vary: head.vary.clone(), validators: head.validators.clone(), part })
-}
-
-/// The bytes of its file that a 200 or a 206 has, and the length of that file, if it is announced.
-fn locate_body(response: &Response<UpstreamBody>) -> Option<(Range<u64>, Option<u64>)> {
-    if response.status() == StatusCode::OK {
-        let length = response.body().size_hint().exact();
-        return Some((0..length.unwrap_or(u64::MAX), length));
-    }
-    let ContentRange { range, complete_length } = ContentRange::from_headers(response.headers())?;
-    Some((range.first..range.last + 1, Some(complete_length)))
-}
-
-/// The head that a guest's response with these `headers` would be cached with. `None`: there is
-/// none, or something other than cookies sets the client of `visit` apart.
-fn predict_guest_head(visit: &RequestContext, headers: &HeaderMap) -> Option<Draft> {
-    if !visit.identity().has_only_cookies() || has_other_access_check(visit) {
-        return None;
-    }
-    let now = visit.core.now();
-    let times = &ExchangeTimes { sent: now, received: now, is_age_reliable: false };
-    let own = visit.site_request();
-    let response = &ResponseView { status: StatusCode::OK, headers };
-    let refusal = own.judge(Source::Get, response, times).new.err()?;
-    if !matches!(refusal, NotStorable::Cookie | NotStorable::SetCookie) {
-        return None;
-    }
-    let mut headers = headers.clone();
-    remove_asset_cookie(&mut headers);
-    let response = &ResponseView { status: StatusCode::OK, headers: &headers };
-    let guest = SiteRequest { identity: &own.identity.to_guest(), ..own };
-    let head = guest.judge(Source::Get, response, times).new.ok()?;
-    // With `Vary: Cookie`, the guest's copy would be of no use to this client.
-    (!head.vary.has_credential()).then_some(head)
-}
-
-/// Whether a function, an auth service or a certificate may have admitted the request.
-fn has_other_access_check(visit: &RequestContext) -> bool {
-    let RequestContext { site, client, .. } = visit;
-    if client.subrequest.is_some() || client.function_key.is_some() || site.client_roots.is_some() {
-        return true;
-    }
-    let is_rewritten = client.plan.client_targets().is_some();
-    let has_service = |index| site.auth.find_service(index).is_some();
-    if !site.auth.is_empty() && (is_rewritten || client.plan.rules().indices().any(has_service)) {
-        return true;
-    }
-    if client.child.is_none() || site.function.is_none() {
-        return false;
-    }
-    // The function of a child may have passed the request on unchanged.
-    client.to_uri().is_none_or(|uri| {
-        let url = &Destination::resolve(&uri);
-        find_function(site, &client.method, url, &client.headers, &client.visitor).is_some()
-    })
-}
-
-/// A sticky load balancer sets a cookie for every guest. No client gets that of the edge's request.
-fn remove_asset_cookie(response: &mut HeaderMap) {
-    if ContentKind::from_headers(response).is_static_asset() {
-        response.remove(SET_COOKIE);
-    }
 }
 
 /// Whether a check would add nothing to the cache.
 fn is_cached(visit: &RequestContext, key: &CacheKey, expected: &Expected) -> bool {
+    let copy = find_copy(visit, key);
+    copy.is_some_and(|copy| has_same_validators(&copy.head().validators, &expected.validators))
+}
+
+/// The copy that the client of `visit` would get: as a hit or, without a TTL, in an outage.
+fn find_copy(visit: &RequestContext, key: &CacheKey) -> Option<CacheObject> {
     let now = visit.core.now();
-    visit.core.edge.store.list_usable(key, now).iter().any(|stored| {
+    visit.core.edge.store.list_usable(key, now).into_iter().find(|stored| {
         let head = stored.head();
-        let min_ttl = if head.needs_own_fetch() { -OUTAGE_COPY_INTERVAL } else { 0 };
-        head.status == StatusCode::OK
+        let is_usable = if head.needs_own_fetch() {
+            head.ttl(now) > -OUTAGE_COPY_INTERVAL
+        } else {
+            head.ttl(now) > 0 && visit.admits(head)
+        };
+        is_usable
+            && head.status == StatusCode::OK
             && !stored.is_withdrawn()
             && !matches!(stored.body(), StoredBody::Parts(_))
             && head.vary.matches(&visit.client.headers)
-            && has_same_validators(&head.validators, &expected.validators)
-            && head.ttl(now) > min_ttl
     })
 }
 
@@ -286,15 +166,18 @@ fn lead_check(
     Some((Fetch { context, key: key.clone(), forward, leader }, permit))
 }
 
-fn start_check(visit: &RequestContext, key: &CacheKey, expected: Expected, hash: u128) {
-    let Some((fetch, permit)) = lead_check(visit, key, &expected.vary, None) else { return };
+fn start_check(visit: RequestContext, key: &CacheKey, expected: Expected, hash: u128) {
+    let Some((fetch, permit)) = lead_check(&visit, key, &expected.vary, None) else { return };
     // Another check may have ended while the client was reading.
-    if is_cached(visit, key, &expected) || !visit.site.guest_budget.try_spend(expected.kind) {
+    if is_cached(&visit, key, &expected) || !visit.site.guest_budget.try_spend(expected.kind) {
         return fetch.leader.flight.complete(FetchResult::Cancelled);
     }
-    drop(visit.core.tasks.spawn(async move {
-        let RequestContext { core, site, .. } = &fetch.context;
-        if fetch_and_compare(&fetch, &expected, hash).await.is_some() {
+    let tasks = visit.core.tasks.clone();
+    drop(tasks.spawn(async move {
+        let RequestContext { core, site, .. } = &visit;
+        let is_equal = fetch_and_compare(&fetch, &expected, hash).await.is_some();
+        // A copy that this client cannot use would be fetched again for each of its requests.
+        if is_equal && find_copy(&visit, &fetch.key).is_some() {
             site.guest_budget.refund(expected.kind);
         } else {
             debug!(key = %fetch.key, "not cached: a guest gets another response");
@@ -348,12 +231,16 @@ async fn fetch_and_compare(fetch: &Fetch, expected: &Expected, hash: u128) -> Op
     check_size(core, &body).ok()?;
     let flight = Arc::clone(&fetch.leader.flight);
     flight.set_transient(true);
-    body.take_sample(BodySample::new(compared, move |own| flight.set_transient(own != hash)));
+    body.take_sample(BodySample::new(compared.clone(), move |own| {
+        flight.set_transient(own != hash)
+    }));
     if status == StatusCode::OK {
         fetch.store_body(&reply.upstream, head, body, &times).await;
     } else {
-        while let Some(frame) = body.frame().await {
-            frame.ok()?;
+        let mut received = 0;
+        while received < compared.end {
+            let frame = body.frame().await?.ok()?;
+            received += frame.data_ref().map_or(0, Bytes::len) as u64;
         }
         if !fetch.leader.flight.is_transient() {
             let none =

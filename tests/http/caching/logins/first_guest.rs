@@ -198,6 +198,20 @@ async fn private_images_cost_few_requests_and_leave_style_sheets_alone() {
 }
 
 #[tokio::test]
+async fn a_copy_that_users_cannot_get_is_not_fetched_again() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", |seen| match name_client(seen) {
+        "guest" => style_sheet().header("vary", "Cookie"),
+        _ => style_sheet(),
+    });
+    let edge = start_edge(&origin, "").await;
+    for _ in 0..3 {
+        visit(&edge, "/a.css", &[COOKIE]).await;
+    }
+    assert_eq!(list_clients(&origin, "/a.css"), ["anna", "guest", "anna", "anna"]);
+}
+
+#[tokio::test]
 async fn checks_that_succeed_spend_no_budget() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(style_sheet());
@@ -216,8 +230,9 @@ async fn failed_checks_open_no_breaker() {
         "anna" => add_headers(ok("anna"), &[IMAGE, MODIFIED]),
         _ => status(502),
     });
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
-    for number in 0..30 {
+    let edge =
+        EdgeProcess::start(&origin, |edge| edge.origin[0].breaker.consecutive_failures = 1).await;
+    for number in 0..10 {
         let path = format!("/{number}.png");
         assert_eq!(visit(&edge, &path, &[COOKIE]).await.text(), "anna", "{path}");
         assert_eq!(list_clients(&origin, &path), ["anna", "guest"]);
@@ -234,8 +249,8 @@ async fn behind_a_sticky_load_balancer_each_client_keeps_its_cookie() {
         add_headers(script, &[CSS, PLAIN_TTL, TAG]).header("set-cookie", &cookie)
     };
     let edge = start_edge(&origin, "").await;
-    origin.script_fn("", move |seen| serve(seen).header("age", "4000"));
-    visit(&edge, "/expired.css", &[COOKIE]).await;
+    origin.script_default(add_headers(style_sheet(), &[TAG, ("age", "4000")]));
+    edge.get("/expired.css").await;
     origin.script_fn("", serve);
     for path in ["/new.css", "/expired.css"] {
         assert_eq!(visit(&edge, path, &[COOKIE]).await.header("set-cookie"), Some("server=anna"));
