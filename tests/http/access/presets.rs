@@ -6,7 +6,7 @@ use meridian_config::load::parse_site;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 
-use crate::access::fixtures::get;
+use crate::access::fixtures::{get, site};
 use crate::access::mismatches::Mismatches;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -117,7 +117,7 @@ async fn nextjs_tells_sessions_from_analytics() {
         assert!(reply.cache_status().contains("; hit"), "{cookie}: {reply:?}");
     }
     let names = "authjs.session-token appSession __session x_hjSession _HJSession sb-a-auth-token.0 \
-                 __prerender_bypass __next_preview_data __clerk_db_jwt access_token id_token";
+                 __prerender_bypass __next_preview_data __clerk_db_jwt";
     let mut names: Vec<String> = names.split(' ').map(str::to_owned).collect();
     // Names that only begin like those of analytics.
     for start in ["", "_", "_h", "s", "sb", "sbj", "sbjs"] {
@@ -132,13 +132,25 @@ async fn nextjs_tells_sessions_from_analytics() {
 }
 
 #[tokio::test]
-async fn presets_keep_logins_that_look_like_analytics() {
-    let (origin, edge) = start("wordpress").await;
+async fn presets_neither_strip_nor_miss_a_login() {
+    let origin = ScriptedOrigin::start().await;
     origin.script_fn("", |seen| ok(seen.header("cookie").unwrap_or("guest").to_owned()));
-    for login in ["_gateway_session=anna", "__hsmem=anna"] {
-        let cookie = format!("_gat=1; {login}; __hstc=1; _gat_gtag_UA_1=1");
-        assert_eq!(get(&edge, "/account", &[("cookie", &cookie)]).await.text(), login);
+    origin.script_fn("/public", |seen| {
+        ok(seen.header("cookie").unwrap_or("guest").to_owned()).header(YEAR.0, YEAR.1)
+    });
+    let rows = [
+        ("spa", "/account", ["_gateway_session=anna", "__hsmem=anna"]),
+        ("nextjs", "/public", ["access_token=anna", "id_token=anna"]),
+        ("wordpress", "/public", ["woo-share=anna", "wordpress_logged_in_1=anna"]),
+    ];
+    let mut wrong = Mismatches::default();
+    for (preset, path, logins) in rows {
+        let edge = EdgeProcess::start(&origin, site(&format!("preset = '{preset}'"))).await;
+        get(&edge, path, &[]).await;
+        for login in logins {
+            let cookie = format!("_gat=1; {login}; __hstc=1; _gat_gtag_UA_1=1");
+            wrong.compare(login, get(&edge, path, &[("cookie", &cookie)]).await.text(), login);
+        }
     }
-    get(&edge, "/", &[]).await;
-    assert_eq!(get(&edge, "/", &[("cookie", "woo-share=1")]).await.text(), "woo-share=1");
+    wrong.assert_none();
 }

@@ -6,7 +6,8 @@ use std::fmt;
 use serde_json::Value;
 
 use crate::differential::compare::{Comparison, Property};
-use crate::differential::message::{Difference, Exchange};
+use crate::differential::message::{Difference, Exchange, Message};
+use crate::differential::origin::CLIENT_MARK;
 use crate::differential::script::{Round, Step};
 
 const MAX_TRANSCRIPTS: usize = 5;
@@ -46,9 +47,11 @@ const FAST_OUTCOMES: [(&str, OutcomeTest); 2] = [
     }),
 ];
 
-/// Where every client has cookies.
-pub(super) const GUEST_OUTCOME: (&str, OutcomeTest) =
-    ("hit on the edge's own fetch", |_, one| one.cache_status.contains("; hit"));
+/// Where the origin serves guests.
+pub(super) const GUEST_OUTCOME: (&str, OutcomeTest) = ("guest check", |_, one| {
+    let has_mark = |request: &Message| !request.header(CLIENT_MARK).is_empty();
+    matches!(&one.origin_requests[..], [own, guest] if has_mark(own) && !has_mark(guest))
+});
 
 #[derive(Default)]
 pub(super) struct Report {
