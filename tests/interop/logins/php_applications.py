@@ -1,8 +1,11 @@
 """WordPress, phpMyAdmin and Roundcube from Debian's packages. Their first page starts a session for every guest."""
 
+import contextlib
 import getpass
 import grp
 import os
+import pathlib
+import sqlite3
 
 from apache import drop_root, serve_php
 from application import Application, write_old_file
@@ -128,6 +131,10 @@ class Roundcube(Application):
             write_old_file(stage.folder / f"mail/{user}/new/1", message)
         write_old_file(stage.folder / "config/config.inc.php", ROUNDCUBE.format(folder=stage.folder, port=port))
         (stage.folder / "config/defaults.inc.php").symlink_to("/etc/roundcube/defaults.inc.php")
+        # Roundcube would create its tables in the first request, and fail another one that comes meanwhile.
+        with contextlib.closing(sqlite3.connect(stage.folder / "roundcube.db")) as database:
+            database.execute("PRAGMA journal_mode = WAL")
+            database.executescript(pathlib.Path("/usr/share/roundcube/SQL/sqlite.initial.sql").read_text())
         prefix = drop_root(stage)
         user, group = ("nobody", "nogroup") if prefix else (getpass.getuser(), grp.getgrgid(os.getegid()).gr_name)
         config = DOVECOT.format(folder=stage.folder, user=user, group=group, password=PASSWORD, port=port)
