@@ -24,7 +24,7 @@ async fn assert_pages(cluster: &InitCluster, edge: &str) {
     }
 }
 
-async fn wait_for_text(cluster: &InitCluster, edge: &str, path: &str, text: &str) {
+pub(super) async fn wait_for_text(cluster: &InitCluster, edge: &str, path: &str, text: &str) {
     eventually(format!("{path} of {edge} has {text}"), WAIT_TIMEOUT, async || {
         cluster.node(edge).get_admin(path).await.text().contains(text).then_some(())
     })

@@ -12,6 +12,7 @@ use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, ProcessOutput, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
+use crate::joined::outage::wait_for_text;
 use crate::joined::removal::wait_until_revoked;
 use crate::joined::status::wait_for_problems;
 
@@ -125,6 +126,10 @@ async fn a_restore_in_an_outage_loses_only_purged_pages() {
     cluster.run_json(&["backup", backup.to_str().unwrap()]).await;
     let key = cluster.home().join("key");
     write_key(&key, &cluster.node("control-1").read_secret("encryption-key"));
+    // Otherwise pages move to their owners later, as expired copies that report no lag.
+    for name in ["fra-1", "fra-2", "fra-3"] {
+        wait_for_text(&cluster, name, "/metrics", "edge_peers 3").await;
+    }
     let paths: Vec<String> = (0..12).map(|n| format!("/{n}")).collect();
     for path in paths.iter().map(String::as_str).chain(["/before", "/after"]) {
         assert_eq!(cluster.node("fra-2").get(path).await.text(), "page");
