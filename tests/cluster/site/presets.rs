@@ -148,6 +148,7 @@ async fn site_get_shows_the_preset_before_the_own_rules() {
             "preset-last-resort",
             "django-visitors",
             "django-language",
+            "django-not-assets",
             "django-paths"
         ]
     );

@@ -154,3 +154,32 @@ async fn presets_neither_strip_nor_miss_a_login() {
     }
     wrong.assert_none();
 }
+
+/// Presets set `serve_with_cookies`, and their bypass of logins skips these paths.
+#[tokio::test]
+async fn a_user_gets_her_picture_after_a_guest_was_refused() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", |seen| match seen.header("cookie") {
+        Some(_) => ok("picture").header("cache-control", "private"),
+        None => status(seen.header("x-refusal").unwrap().parse().unwrap())
+            .header("content-type", "text/html")
+            .header("cache-control", "max-age=60"),
+    });
+    let rows = [
+        ("django", "/media/a.png", "sessionid=anna"),
+        ("drupal", "/sites/default/files/a.png", "SESS1=anna"),
+        ("nextjs", "/files/a.png", "session=anna"),
+        ("wordpress", "/wp-content/uploads/a.png", "wordpress_logged_in_1=anna"),
+    ];
+    let mut wrong = Mismatches::default();
+    for (preset, path, login) in rows {
+        let edge = EdgeProcess::start(&origin, site(&format!("preset = '{preset}'"))).await;
+        for code in ["200", "302", "404"] {
+            let path = format!("{path}?v={code}");
+            assert_eq!(get(&edge, &path, &[("x-refusal", code)]).await.status.as_str(), code);
+            let reply = get(&edge, &path, &[("cookie", login)]).await;
+            wrong.compare(format!("{preset} {path}"), reply.text(), "picture");
+        }
+    }
+    wrong.assert_none();
+}
