@@ -52,4 +52,6 @@ mod shield_owners;
 mod shutdown;
 mod site;
 mod slowloris;
+#[cfg(target_os = "linux")]
+mod swapped_addresses;
 mod user_files;

@@ -69,17 +69,26 @@ impl FrontProcess {
     pub fn set_edges(&self, edges: &[&EdgeProcess]) {
         script_edges(&self.control, edges);
     }
+
+    /// Like [`Self::set_edges`], with the URL of each edge's listener for clients.
+    pub fn set_edge_urls(&self, edges: &[(&EdgeProcess, &str)]) {
+        script_urls(&self.control, edges);
+    }
+}
+
+fn script_edges(control: &ScriptedOrigin, edges: &[&EdgeProcess]) {
+    script_urls(control, &Vec::from_iter(edges.iter().map(|edge| (*edge, edge.url()))));
 }
 
 /// Each edge has its own region, and is further from clients than those before it.
-fn script_edges(control: &ScriptedOrigin, edges: &[&EdgeProcess]) {
+fn script_urls(control: &ScriptedOrigin, edges: &[(&EdgeProcess, &str)]) {
     let regions = [("fra", [50.03, 8.57]), ("iad", [38.94, -77.46]), ("syd", [-33.95, 151.18])];
     assert!(edges.len() <= regions.len());
-    let views = edges.iter().zip(regions).map(|(edge, (region, location))| {
+    let views = edges.iter().zip(regions).map(|((edge, url), (region, location))| {
         let name = format!("{region}-1");
         json!({
             "id": name, "name": name, "region": region, "city": "",
-            "location": location, "url": edge.url(), "admin": edge.admin(),
+            "location": location, "url": url, "admin": edge.admin(),
             "state": "healthy", "intent": "active", "heard_ms_ago": 0,
             "active_requests": 0, "requests_total": 0, "store_bytes": 0, "store_entries": 0,
         })

@@ -7,6 +7,7 @@
 //! - A call ends by its deadline, and no response is larger than the caller allows.
 //! - Errors tell whether the request may have been sent; if not, it can be repeated.
 //! - Dropping a [`Connection`] closes it. After an error or a cancelled call it is unusable.
+//! - A connection that may lead to another server gets no further request.
 
 pub mod error_body;
 pub mod pool;
@@ -19,7 +20,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use http::header::{HOST, HeaderValue};
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -56,7 +57,10 @@ enum Security {
 /// An open connection.
 #[derive(Debug)]
 pub struct Connection {
-    host: Option<HeaderValue>,
+    address: String,
+    opened_at: Instant,
+    /// The server has answered 421: it is another node (RFC 9110 §15.5.20).
+    is_misdirected: bool,
     sender: SendRequest<Full<Bytes>>,
     /// The task that drives the connection. Aborted on drop.
     _driver: JoinSet<()>,
@@ -191,7 +195,13 @@ impl ApiClient {
                 identity.expire_plaintext(&address);
             }
         });
-        Ok(Connection { host: HeaderValue::from_str(&self.address).ok(), sender, _driver: driver })
+        Ok(Connection {
+            address: self.address.clone(),
+            opened_at: sys::now(),
+            is_misdirected: false,
+            sender,
+            _driver: driver,
+        })
     }
 
     async fn open_stream(&self, deadline: Instant) -> io::Result<Stream> {
@@ -238,8 +248,11 @@ impl Connection {
         mut request: Request<Bytes>,
         deadline: Instant,
     ) -> Result<Response<Incoming>, CallError> {
-        if let Some(host) = &self.host {
-            request.headers_mut().entry(HOST).or_insert_with(|| host.clone());
+        if self.is_wrong_server() {
+            return Err(CallError::Connect(io::Error::other("the server has another address now")));
+        }
+        if let Ok(host) = HeaderValue::from_str(&self.address) {
+            request.headers_mut().entry(HOST).or_insert(host);
         }
         match timeout_at(deadline.into(), self.sender.ready()).await {
             Ok(Ok(())) => {}
@@ -248,7 +261,10 @@ impl Connection {
         }
         let response = self.sender.send_request(request.map(Full::new));
         match timeout_at(deadline.into(), response).await {
-            Ok(Ok(response)) => Ok(response),
+            Ok(Ok(response)) => {
+                self.is_misdirected = response.status() == StatusCode::MISDIRECTED_REQUEST;
+                Ok(response)
+            }
             // hyper reports a cancelled request if it has not begun to write it.
             Ok(Err(source)) => Err(CallError::Broken { sent: !source.is_canceled(), source }),
             Err(_elapsed) => Err(CallError::TimedOut { sent: true }),
@@ -257,7 +273,11 @@ impl Connection {
 
     /// Whether the connection can take another request.
     pub fn is_open(&self) -> bool {
-        !self.sender.is_closed()
+        !self.sender.is_closed() && !self.is_wrong_server()
+    }
+
+    fn is_wrong_server(&self) -> bool {
+        self.is_misdirected || sys::find_move(&self.address).is_some_and(|at| self.opened_at < at)
     }
 }
 

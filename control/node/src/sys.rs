@@ -342,21 +342,39 @@ pub async fn connect_checked(
     limit: Duration,
     check: &(dyn Fn(SocketAddr) -> io::Result<()> + Sync),
 ) -> io::Result<TcpStream> {
-    use std::sync::{Arc, LazyLock};
-
-    use crate::sys::resolver::{Resolver, query_system};
-
-    static RESOLVER: LazyLock<Arc<Resolver>> = LazyLock::new(|| Resolver::new(query_system, now));
     let stream = match address.parse::<SocketAddr>() {
         Ok(address) => {
             check(address)?;
             TcpStream::connect(address).await?
         }
         // Boxed, to keep the futures of all callers small.
-        Err(_name) => Box::pin(dial::dial(&RESOLVER, address, limit, check)).await?,
+        Err(_name) => Box::pin(dial::dial(&resolver::SYSTEM, address, limit, check)).await?,
     };
     stream.set_nodelay(true)?;
     Ok(stream)
+}
+
+/// When the name in `address` (`host:port`) last lost a private address. Older connections must get
+/// no further requests: they may lead to another server.
+#[cfg(not(feature = "simulation"))]
+pub fn find_move(address: &str) -> Option<Instant> {
+    resolver::SYSTEM.find_move(address.rsplit_once(':')?.0)
+}
+
+/// Never: the simulation tests what remains if a resolver does not tell.
+#[cfg(feature = "simulation")]
+pub fn find_move(_address: &str) -> Option<Instant> {
+    None
+}
+
+/// Two hosts whose names lead to each other.
+#[cfg(feature = "simulation")]
+static SWAPPED: parking_lot::Mutex<Option<[&str; 2]>> = parking_lot::Mutex::new(None);
+
+/// Gives new connections to each of `hosts` the address of the other, like an outdated resolver.
+#[cfg(feature = "simulation")]
+pub fn swap_addresses(hosts: Option<[&'static str; 2]>) {
+    *SWAPPED.lock() = hosts;
 }
 
 /// Connects on the simulated network, where a name has one address.
@@ -366,6 +384,11 @@ pub async fn connect_checked(
     _limit: Duration,
     check: &(dyn Fn(SocketAddr) -> io::Result<()> + Sync),
 ) -> io::Result<TcpStream> {
+    let address = match (*SWAPPED.lock(), address.rsplit_once(':')) {
+        (Some([one, other]), Some((host, port))) if host == one => format!("{other}:{port}"),
+        (Some([one, other]), Some((host, port))) if host == other => format!("{one}:{port}"),
+        _ => address.to_owned(),
+    };
     let stream = TcpStream::connect(address).await?;
     check(stream.peer_addr()?)?;
     stream.set_nodelay(true)?;

@@ -49,6 +49,11 @@ pub fn jump_clocks(seed: u64) {
     meridian_control_node::sys::jump_clocks(seed);
 }
 
+/// Makes the names of two hosts lead to each other, or ends that.
+pub fn swap_addresses(hosts: Option<[&'static str; 2]>) {
+    meridian_control_node::sys::swap_addresses(hosts);
+}
+
 /// Whether the fault is injected.
 pub fn is_active(fault: InjectedFault) -> bool {
     ACTIVE.load(Ordering::Relaxed) == fault as u8

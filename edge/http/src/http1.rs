@@ -3,9 +3,11 @@
 //! - The codec has no I/O: [`head`] and [`body`] parse a response within [`limits`]
 //! - [`writer`] sends a message, [`client`] is a connection, and [`pool`] keeps idle ones
 //! - [`safe_idle`] decides which idle connections may carry a request that cannot be repeated
+//! - [`edge_name`] checks which edge a new connection leads to
 
 pub mod body;
 pub mod client;
+pub mod edge_name;
 pub mod head;
 pub mod limits;
 pub mod pool;

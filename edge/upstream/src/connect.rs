@@ -10,6 +10,7 @@ use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::sys::net;
+use meridian_edge_http::http1::edge_name::check_edge_name;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
@@ -226,7 +227,12 @@ pub(crate) async fn open_stream(
     };
     if let Some(certificate) = &upstream.certificate {
         let opened = certificate.connect_with(&upstream.address, NodeRole::Edge, dial).await;
-        return opened.map_err(connect_error);
+        let stream = opened.map_err(connect_error)?;
+        if upstream.discovered.is_none() {
+            return Ok(stream); // the configuration may call a shield by any name
+        }
+        let checking = Box::pin(check_edge_name(stream, &upstream.address, &upstream.name));
+        return checking.await.map_err(connect_error);
     }
     let stream = dial().await.map_err(connect_error)?;
     let Some(tls) = &upstream.tls else { return Ok(Stream::Plain(stream)) };

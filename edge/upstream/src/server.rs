@@ -15,6 +15,7 @@ use meridian_config::origin_url::Transport;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_client::liveness::{Liveness, ProbeTarget};
 use meridian_control_node::identity::Identity;
+use meridian_control_node::sys;
 use meridian_edge_base::error::{FetchError, RunError};
 use meridian_edge_base::message::host::without_port;
 use meridian_edge_base::message::request_body::RequestBody;
@@ -433,12 +434,17 @@ impl Upstream {
         }
     }
 
-    /// Closes connections that were idle for too long.
+    /// Closes connections that were idle for too long, or whose address the name has lost.
     pub fn close_idle(&self, now: Instant) {
+        let is_in_use = self.bulkhead.in_flight() > 0 || self.idle_count() > 0;
+        let moved_at = if is_in_use { sys::find_move(&self.address) } else { None };
+        if let Some(moved_at) = moved_at {
+            self.pools.retire(moved_at);
+        }
         self.pools.reap(now);
         self.pinned.close_idle(now);
         if let Some(http2) = &self.http2 {
-            http2.close_idle(now);
+            http2.close_idle(now, moved_at);
         }
     }
 

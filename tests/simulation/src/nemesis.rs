@@ -1,5 +1,5 @@
 //! Faults and their schedule: broken links, replicas and edges that fail and restart, disks that are
-//! full or put back from an older copy, and clocks that jump.
+//! full or put back from an older copy, clocks that jump, and replicas that swap their addresses.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use meridian_config::control::consistency::Consistency;
 use meridian_control_replication::disk::simulated::{crash, set_full};
-use meridian_control_replication::fault_injection::jump_clocks;
+use meridian_control_replication::fault_injection::{jump_clocks, swap_addresses};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use turmoil::Sim;
@@ -47,6 +47,8 @@ enum Harm {
     Dead(&'static str),
     /// Its disk is full.
     Full(&'static str),
+    /// The names of two replicas lead to each other.
+    Swapped,
     /// A replica is about to forget.
     Relapse(Box<Relapse>),
 }
@@ -89,6 +91,7 @@ impl Nemesis {
                 }
                 Harm::Dead(host) => sim.bounce(host),
                 Harm::Full(host) => set_full(&self.folder.join(host), false, false),
+                Harm::Swapped => swap_addresses(None),
                 Harm::Relapse(_) if is_over => {}
                 Harm::Relapse(relapse) => self.forget(&relapse, now, sim, recorder),
             }
@@ -122,7 +125,7 @@ impl Nemesis {
         if self.chance.random_bool(0.25) {
             return self.disturb_host(control, end, recorder);
         }
-        match self.chance.random_range(0..12) {
+        match self.chance.random_range(0..13) {
             0 => {
                 recorder.moment(&format!("{control} is cut off from everybody"));
                 everybody.for_each(|other| self.cut(control, other, end, sim));
@@ -171,6 +174,16 @@ impl Nemesis {
                 recorder.moment(&format!("only {control} reaches all other replicas"));
                 let (one, other) = halves(others);
                 self.part(&one, &other, end, sim);
+            }
+            11 => {
+                let Some(other) = others.clone().next() else { return };
+                recorder
+                    .moment(&format!("{control} and {other} restart with each other's address"));
+                swap_addresses(Some([control, other]));
+                self.harm.push((end, Harm::Swapped));
+                let back = now + Duration::from_millis(self.chance.random_range(10..200));
+                self.kill(control, back, sim, recorder);
+                self.kill(other, back, sim, recorder);
             }
             _ => {
                 recorder.moment(&format!("the links of {control} are slow"));

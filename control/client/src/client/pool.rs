@@ -146,3 +146,36 @@ impl Pool {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_to_another_node_is_not_used_again() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = ApiClient::plain(&listener.local_addr().unwrap().to_string());
+        // Each connection leads to another node, which keeps it open.
+        let serving = async {
+            for status in [421, 200] {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let response = format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n");
+                while stream.read(&mut [0; 1_024]).await.is_ok_and(|length| length > 0) {
+                    stream.write_all(response.as_bytes()).await.unwrap();
+                }
+            }
+        };
+        let calling = async {
+            let pool = Pool::new(Retry::Never);
+            let deadline = sys::now() + Duration::from_secs(60);
+            for want in [421, 200, 200] {
+                let calling = pool.call("peer", &client, Request::default(), 0, deadline);
+                assert_eq!(calling.await.unwrap().status(), want);
+            }
+        };
+        tokio::join!(serving, calling);
+    }
+}

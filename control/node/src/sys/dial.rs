@@ -1,7 +1,7 @@
 //! Connects to a name by racing its addresses (RFC 8305).
 //!
-//! If none of the cached addresses accepts, the name is looked up again and its new addresses join
-//! the race: a restarted container often has another one.
+//! If none of the addresses accepts, the name is looked up again and its new addresses join the
+//! race: a restarted container often has another one.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::sys::resolver::{MIN_INTERVAL, Resolver};
+use crate::sys::resolver::{MAX_AGE, MIN_INTERVAL, Resolver, is_private};
 
 /// Decides whether a resolved address may be used.
 type AddressCheck<'c> = &'c (dyn Fn(SocketAddr) -> io::Result<()> + Sync);
@@ -32,6 +32,27 @@ pub(super) async fn dial(
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "the address is not host:port");
     let (host, port) = parts.ok_or_else(invalid)?;
+    let started_at = resolver.now();
+    let stream = race_addresses(resolver, host, port, limit, check).await?;
+    // An attempt waits while nobody has its address, so the next owner may have accepted it.
+    let ip = stream.peer_addr()?.ip();
+    if is_private(ip) && resolver.now() >= started_at + MAX_AGE {
+        let current = resolver.resolve(host, limit).await.map_err(io::Error::other)?;
+        if !current.iter().any(|address| address.ip() == ip) {
+            let message = format!("{host} no longer has the address {ip}");
+            return Err(io::Error::new(io::ErrorKind::ConnectionRefused, message));
+        }
+    }
+    Ok(stream)
+}
+
+async fn race_addresses(
+    resolver: &Arc<Resolver>,
+    host: &str,
+    port: u16,
+    limit: Duration,
+    check: AddressCheck<'_>,
+) -> io::Result<TcpStream> {
     let mut cached = resolver.resolve(host, limit).await.map_err(io::Error::other)?;
     cached.truncate(MAX_ADDRESSES);
     // Divides `limit` among the cached addresses, plus one share for those of a new lookup.

@@ -1,14 +1,17 @@
-//! A cache in front of the system's resolver, which reports no TTL and may block for many seconds.
+//! Looks names up with the system's resolver, which reports no TTL and may block for many seconds.
+//!
+//! Restarted containers swap their addresses, so an answer is shared only for a moment. After that
+//! it is a fallback for a resolver that is slow or fails.
 //!
 //! # Invariants
-//! - A name has at most one lookup at a time. It runs on a thread of its own, so it outlives a caller that times out.
-//! - A caller waits longer than [`GRACE`] only for a name without known addresses.
-//! - A failed lookup keeps the last addresses, but not forever: they may go to another owner.
+//! - Lookups run on threads of their own, so they outlive a caller that times out.
+//! - A caller waits longer than [`GRACE`] only for a name without a fallback.
+//! - A name that does not exist has no address.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,22 +21,24 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sys::dns_error::DnsError;
 
-/// Addresses older than this are refreshed in the background when they are used.
+/// New connections share an answer for this long, which is less than a container needs to start.
+pub(super) const MAX_AGE: Duration = Duration::from_millis(100);
+/// Interval of the lookups for a name whose connections stay open.
 pub(super) const REFRESH_AGE: Duration = Duration::from_secs(5);
-/// Addresses older than this are used only after their refresh has had [`GRACE`] to finish.
-pub(super) const MAX_AGE: Duration = Duration::from_secs(10);
-/// Max time, from its start, that a lookup may delay callers that already have cached addresses.
+/// Max time, from its start, that a lookup may delay callers that have a fallback.
 const GRACE: Duration = Duration::from_millis(250);
 /// Min time between lookups of a name that fails to resolve or to connect.
 pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(500);
-/// How long addresses are kept while lookups fail (RFC 8767 §5).
+/// How long addresses are a fallback while lookups fail (RFC 8767 §5).
 pub(super) const MAX_STALE: Duration = Duration::from_secs(86_400);
-/// How long addresses are kept if the name no longer exists.
-pub(super) const MAX_STALE_IF_REMOVED: Duration = Duration::from_secs(30);
+const NO_ADDRESS: &str = "the name has no address";
 /// Max cached names: several origins for each of 10,000 sites.
 pub(super) const MAX_NAMES: usize = if cfg!(test) { 8 } else { 32_768 };
 /// Max concurrent lookups. Others are queued.
 const MAX_THREADS: usize = 128;
+
+pub(super) static SYSTEM: LazyLock<Arc<Resolver>> =
+    LazyLock::new(|| Resolver::new(query_system, super::now));
 
 type Query = Box<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
@@ -55,6 +60,10 @@ struct Entry {
     addresses: Vec<SocketAddr>,
     /// When a lookup last succeeded.
     resolved_at: Instant,
+    /// When the name last lost a private address.
+    moved_at: Option<Instant>,
+    /// When the lookup with the last result started.
+    asked_at: Option<Instant>,
     /// When a lookup last ended.
     checked_at: Option<Instant>,
     used_at: Instant,
@@ -69,11 +78,13 @@ struct Entry {
 #[derive(Clone)]
 pub(super) struct Lookup {
     started_at: Instant,
+    /// When its query was last sent.
+    sent_at: Instant,
     pub(super) done: CancellationToken,
 }
 
 /// Queries the system's resolver. Blocks.
-pub(super) fn query_system(host: &str) -> io::Result<Vec<SocketAddr>> {
+fn query_system(host: &str) -> io::Result<Vec<SocketAddr>> {
     // The standard library exposes only the text of `gai_strerror`. These are the messages of glibc
     // and musl.
     const NO_SUCH_NAME: [&str; 4] =
@@ -85,6 +96,25 @@ pub(super) fn query_system(host: &str) -> io::Result<Vec<SocketAddr>> {
     })
 }
 
+/// Whether the last addresses of `host` may replace a lookup that is slow or fails. Not for the name
+/// of a container, which has no dot: while it is stopped, Docker passes its queries on to a server
+/// that fails or stays silent, and may give its address to another container.
+fn has_fallback(host: &str) -> bool {
+    host.contains('.')
+}
+
+/// Whether `ip` may go to another server at any moment. A public address keeps its owner, and large
+/// sites answer each query with other ones.
+pub(super) fn is_private(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        IpAddr::V4(ip) => {
+            let is_shared = matches!(ip.octets(), [100, 64..128, ..]); // RFC 6598
+            ip.is_private() || ip.is_loopback() || is_shared
+        }
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
+    }
+}
+
 impl Resolver {
     /// `query` blocks, and fails with `NotFound` for a name that does not exist.
     pub(super) fn new(
@@ -94,41 +124,84 @@ impl Resolver {
         Arc::new(Self { query: Box::new(query), clock: Box::new(clock), state: Mutex::default() })
     }
 
-    /// The addresses of `host` in the order to try them, without a port. Fails shortly before
-    /// `limit`, so that the caller reports a DNS error and not its own timeout.
+    /// The addresses of `host` in the order to try them, without a port.
     pub(super) async fn resolve(
         self: &Arc<Self>,
         host: &str,
         limit: Duration,
     ) -> Result<Vec<SocketAddr>, DnsError> {
-        let now = (self.clock)();
-        let max_wait = limit - limit / 10;
-        let (is_cached, is_old) = {
-            let mut state = self.state.lock();
-            let full = || DnsError::new(host, "too many lookups are in progress");
-            let entry = state.use_entry(host, now).ok_or_else(full)?;
-            (!entry.addresses.is_empty(), entry.is_older(MAX_AGE, now))
-        };
-        if let Some(lookup) = self.refresh(host, if is_cached { REFRESH_AGE } else { MIN_INTERVAL })
-            && (is_old || !is_cached)
-        {
-            let wait = if is_cached { self.grace_left(&lookup).min(limit / 4) } else { max_wait };
-            timeout(wait, lookup.done.cancelled()).await.ok();
-        }
+        self.look_up(host, limit).await?;
         let addresses = self.order_addresses(host);
-        if !addresses.is_empty() {
-            return Ok(addresses);
+        if addresses.is_empty() {
+            let error = self.state.lock().names.get(host).and_then(|entry| entry.error.clone());
+            return Err(DnsError::new(host, error.unwrap_or_else(|| NO_ADDRESS.to_owned())));
         }
-        let error = self.state.lock().names.get(host).and_then(|entry| entry.error.clone());
-        Err(DnsError::new(
-            host,
-            error.unwrap_or_else(|| format!("no answer within {max_wait:.1?}")),
-        ))
+        Ok(addresses)
     }
 
-    /// How much longer a caller that has cached addresses should wait for `lookup`.
+    /// Brings the entry of `host` up to date. Fails shortly before `limit`, so that the caller
+    /// reports a DNS error and not its own timeout.
+    async fn look_up(self: &Arc<Self>, host: &str, limit: Duration) -> Result<(), DnsError> {
+        let (may_fall_back, min_age) = {
+            let mut state = self.state.lock();
+            let full = || DnsError::new(host, "too many lookups are in progress");
+            let entry = state.use_entry(host, self.now()).ok_or_else(full)?;
+            let min_age = if entry.error.is_some() { MIN_INTERVAL } else { MAX_AGE };
+            (has_fallback(host) && !entry.addresses.is_empty(), min_age)
+        };
+        let Some(lookup) = self.refresh(host, min_age) else { return Ok(()) };
+        if may_fall_back {
+            timeout(self.grace_left(&lookup).min(limit / 4), lookup.done.cancelled()).await.ok();
+            return Ok(());
+        }
+        let answered = async {
+            loop {
+                self.repeat_query(host);
+                if timeout(MIN_INTERVAL, lookup.done.cancelled()).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        let max_wait = limit - limit / 10;
+        let no_answer = |_| DnsError::new(host, format!("no answer within {max_wait:.1?}"));
+        timeout(max_wait, answered).await.map_err(no_answer)
+    }
+
+    /// Sends a slow query again. The first may be lost, or be from before the name came back.
+    fn repeat_query(self: &Arc<Self>, host: &str) {
+        let now = self.now();
+        let mut state = self.state.lock();
+        if state.threads >= MAX_THREADS / 2 {
+            return; // the others are for first queries
+        }
+        let lookup = state.names.get_mut(host).and_then(|entry| entry.lookup.as_mut());
+        if let Some(lookup) = lookup.filter(|lookup| now >= lookup.sent_at + MIN_INTERVAL) {
+            lookup.sent_at = now;
+            state.queue.push_back(host.to_owned());
+            self.start_worker(&mut state, host);
+        }
+    }
+
+    /// When `host` last lost a private address. Keeps such a name up to date in the background.
+    pub(super) fn find_move(self: &Arc<Self>, host: &str) -> Option<Instant> {
+        let (moved_at, may_move) = {
+            let state = self.state.lock();
+            let entry = state.names.get(host)?;
+            (entry.moved_at, entry.addresses.iter().any(|address| is_private(address.ip())))
+        };
+        if may_move {
+            self.refresh(host, REFRESH_AGE);
+        }
+        moved_at
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        (self.clock)()
+    }
+
+    /// How much longer a caller that has a fallback should wait for `lookup`.
     pub(super) fn grace_left(&self, lookup: &Lookup) -> Duration {
-        (lookup.started_at + GRACE).saturating_duration_since((self.clock)())
+        (lookup.started_at + GRACE).saturating_duration_since(self.now())
     }
 
     /// The cached addresses of `host`, with alternating families (RFC 8305 §4). Each call starts with
@@ -136,6 +209,9 @@ impl Resolver {
     pub(super) fn order_addresses(&self, host: &str) -> Vec<SocketAddr> {
         let mut state = self.state.lock();
         let Some(entry) = state.names.get_mut(host) else { return Vec::new() };
+        if entry.error.is_some() && !has_fallback(host) {
+            return Vec::new();
+        }
         let prefers_v6 = entry.addresses.first().is_some_and(SocketAddr::is_ipv6);
         let (mut first, mut second): (Vec<SocketAddr>, Vec<SocketAddr>) =
             entry.addresses.iter().partition(|address| address.is_ipv6() == prefers_v6);
@@ -151,31 +227,36 @@ impl Resolver {
 
     /// The lookup of `host` that is in progress. Starts one if the last ended `min_age` ago or more.
     pub(super) fn refresh(self: &Arc<Self>, host: &str, min_age: Duration) -> Option<Lookup> {
-        let now = (self.clock)();
+        let now = self.now();
         let mut state = self.state.lock();
         let entry = state.names.get_mut(host)?;
         if entry.lookup.is_some() || !entry.is_older(min_age, now) {
             return entry.lookup.clone();
         }
-        let lookup = Lookup { started_at: now, done: CancellationToken::new() };
+        let lookup = Lookup { started_at: now, sent_at: now, done: CancellationToken::new() };
         entry.lookup = Some(lookup.clone());
         if entry.addresses.is_empty() {
             state.queue.push_front(host.to_owned()); // a caller is waiting
         } else {
             state.queue.push_back(host.to_owned());
         }
-        if state.threads < MAX_THREADS {
-            let resolver = Arc::clone(self);
-            match thread::Builder::new().name("dns".to_owned()).spawn(move || resolver.run_worker())
-            {
-                Ok(_detached) => state.threads += 1,
-                Err(error) => {
-                    state.queue.retain(|queued| queued != host);
-                    state.finish_lookup(host, Err(error), now);
-                }
+        self.start_worker(&mut state, host);
+        Some(lookup)
+    }
+
+    /// Starts a thread for the queued lookup of `host`, unless there are enough.
+    fn start_worker(self: &Arc<Self>, state: &mut State, host: &str) {
+        if state.threads >= MAX_THREADS {
+            return;
+        }
+        let resolver = Arc::clone(self);
+        match thread::Builder::new().name("dns".to_owned()).spawn(move || resolver.run_worker()) {
+            Ok(_detached) => state.threads += 1,
+            Err(error) => {
+                state.queue.retain(|queued| queued != host);
+                state.finish_lookup(host, Err(error), self.now(), self.now());
             }
         }
-        Some(lookup)
     }
 
     /// Runs queued lookups, and ends when there are none.
@@ -183,9 +264,10 @@ impl Resolver {
         let mut state = self.state.lock();
         while let Some(host) = state.queue.pop_front() {
             drop(state);
+            let asked_at = self.now();
             let result = (self.query)(&host);
             state = self.state.lock();
-            state.finish_lookup(&host, result, (self.clock)());
+            state.finish_lookup(&host, result, asked_at, self.now());
         }
         state.threads -= 1;
     }
@@ -202,7 +284,9 @@ impl State {
         }
         let entry = self.names.get_mut(host)?;
         entry.used_at = now;
-        entry.drop_addresses_after(MAX_STALE, now);
+        if now.saturating_duration_since(entry.resolved_at) >= MAX_STALE {
+            entry.addresses.clear();
+        }
         Some(entry)
     }
 
@@ -217,23 +301,33 @@ impl State {
         Some(())
     }
 
-    fn finish_lookup(&mut self, host: &str, result: io::Result<Vec<SocketAddr>>, now: Instant) {
+    fn finish_lookup(
+        &mut self,
+        host: &str,
+        result: io::Result<Vec<SocketAddr>>,
+        asked_at: Instant,
+        now: Instant,
+    ) {
         let Some(entry) = self.names.get_mut(host) else { return };
-        let none = || io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-        match result.and_then(|found| if found.is_empty() { Err(none()) } else { Ok(found) }) {
+        if entry.asked_at.is_some_and(|latest| asked_at < latest) {
+            return; // a repeated query has overtaken this one
+        }
+        match result {
             Ok(addresses) => {
-                (entry.addresses, entry.resolved_at, entry.error) = (addresses, now, None);
+                entry.replace_addresses(addresses, now);
+                entry.error = None;
             }
             Err(error) => {
                 if error.kind() == io::ErrorKind::NotFound {
-                    entry.drop_addresses_after(MAX_STALE_IF_REMOVED, now);
+                    entry.replace_addresses(Vec::new(), now);
                 }
-                if entry.error.is_none() && !entry.addresses.is_empty() {
+                if entry.error.is_none() && !entry.addresses.is_empty() && has_fallback(host) {
                     tracing::warn!(host, %error, "DNS lookup failed; using the last addresses");
                 }
                 entry.error = Some(error.to_string());
             }
         }
+        entry.asked_at = Some(asked_at);
         entry.checked_at = Some(now);
         if let Some(lookup) = entry.lookup.take() {
             lookup.done.cancel();
@@ -246,6 +340,8 @@ impl Entry {
         Self {
             addresses: Vec::new(),
             resolved_at: now,
+            moved_at: None,
+            asked_at: None,
             checked_at: None,
             used_at: now,
             error: None,
@@ -258,9 +354,11 @@ impl Entry {
         self.checked_at.is_none_or(|checked_at| now.saturating_duration_since(checked_at) >= age)
     }
 
-    fn drop_addresses_after(&mut self, age: Duration, now: Instant) {
-        if now.saturating_duration_since(self.resolved_at) >= age {
-            self.addresses.clear();
+    fn replace_addresses(&mut self, addresses: Vec<SocketAddr>, now: Instant) {
+        if self.addresses.iter().any(|old| is_private(old.ip()) && !addresses.contains(old)) {
+            self.moved_at = Some(now);
         }
+        self.addresses = addresses;
+        self.resolved_at = now;
     }
 }

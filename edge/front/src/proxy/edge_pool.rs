@@ -18,6 +18,7 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::{EdgeState, EdgeView};
 use meridian_edge_http::http1::client::ClientConnection;
+use meridian_edge_http::http1::edge_name::check_edge_name;
 use meridian_edge_http::http1::limits::{HeadLimits, MAX_HEADERS};
 use meridian_edge_http::http1::pool::Pools;
 use parking_lot::{Mutex, RwLock};
@@ -96,13 +97,27 @@ impl UpstreamEdge {
             Ok(stream)
         };
         // Boxed, or it would dominate the size of each request's future.
-        let connecting = Box::pin(front.identity.connect_with(&address, NodeRole::Edge, dial));
+        let connecting = Box::pin(async {
+            let stream = front.identity.connect_with(&address, NodeRole::Edge, dial).await?;
+            if self.shares_address(front) {
+                return Ok(stream);
+            }
+            check_edge_name(stream, &address, self.name.as_str()).await
+        });
         let stream = timeout(front.config.limits.call_timeout.get(), connecting).await;
         let stream = stream.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(|error| {
             self.failure.lock().get_or_insert_with(|| (sys::now(), error.to_string()));
         })?;
         *self.failure.lock() = None;
         Ok(ClientConnection::new(stream, LIMITS, sys::now()))
+    }
+
+    /// Whether another edge has the same address, as behind a load balancer.
+    fn shares_address(&self, front: &FrontState) -> bool {
+        front.view.load().edges.iter().any(|edge| {
+            edge.name != self.name
+                && choose_authority(front, &edge.name, &edge.url) == Some(&self.authority)
+        })
     }
 }
 
@@ -123,11 +138,17 @@ impl EdgePool {
         })
     }
 
-    /// Closes connections that were idle for too long, or that their edge has closed.
+    /// Closes connections that were idle for too long, that their edge has closed, or whose address
+    /// its name has lost.
     pub(super) fn close_idle(&self) {
         for edge in self.edges.read().values() {
-            edge.pool.reap(sys::now());
-            edge.announced.reap(sys::now());
+            let moved_at = sys::find_move(&add_port(&edge.authority));
+            for pool in [&edge.pool, &edge.announced] {
+                pool.reap(sys::now());
+                if let Some(moved_at) = moved_at {
+                    pool.retire(moved_at);
+                }
+            }
         }
     }
 

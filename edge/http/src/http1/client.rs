@@ -179,6 +179,14 @@ impl<B> ClientConnection<B> {
         (is_complete && has_autotuning && !self.must_close).then_some(self)
     }
 
+    /// The stream of an idle connection.
+    pub(crate) fn into_stream(self) -> Option<Stream> {
+        match self.stream {
+            Io::Duplex(stream) => Some(stream),
+            Io::ReadOnly(_) => None,
+        }
+    }
+
     /// Reads the rest of the body in small chunks. With `is_low_on_memory`, also keeps the kernel's
     /// receive buffer small.
     pub fn shrink_buffers(&mut self, is_low_on_memory: bool) {

@@ -50,6 +50,8 @@ struct Pool<B> {
     next_spare_at: Option<Instant>,
     /// Set while a task opens spares.
     wants_spares_until: Option<Instant>,
+    /// Connections that were opened before this time are not kept.
+    retired_at: Option<Instant>,
 }
 
 /// Connections to which the same timeout of the server applies, oldest first.
@@ -78,6 +80,7 @@ impl<B> Pools<B> {
                 spare: list(),
                 next_spare_at: None,
                 wants_spares_until: None,
+                retired_at: None,
             })
         };
         Self { cores: (0..cores).map(pool).collect(), max_idle: max_idle as usize, idle_timeout }
@@ -127,7 +130,7 @@ impl<B> Pools<B> {
         let Some(mut pool) = self.lock_pool(core) else { return };
         let expires_at = (now + keep_alive.min(self.idle_timeout))
             .min(connection.opened_at() + MAX_CONNECTION_AGE);
-        if now < expires_at {
+        if now < expires_at && pool.retired_at <= Some(connection.opened_at()) {
             // In a full pool, it replaces the newest: the oldest show the server's timeout.
             pool.used.connections.truncate(self.max_idle.saturating_sub(1));
             let announced = (keep_alive != Duration::MAX).then_some(keep_alive);
@@ -198,6 +201,16 @@ impl<B> Pools<B> {
     /// Closes connections that were idle for too long, and learns from the others.
     pub fn reap(&self, now: Instant) {
         self.cores.iter().for_each(|pool| pool.lock().reap(now));
+    }
+
+    /// Closes the connections that were opened before `time`: idle ones now, others after their request.
+    pub fn retire(&self, time: Instant) {
+        for pool in &self.cores {
+            let mut pool = pool.lock();
+            pool.retired_at = Some(time);
+            pool.used.connections.retain(|idle| time <= idle.connection.opened_at());
+            pool.spare.connections.retain(|idle| time <= idle.connection.opened_at());
+        }
     }
 
     /// Closes all idle connections.

@@ -16,6 +16,7 @@ use meridian_edge_base::message::host;
 use meridian_edge_base::message::unkeyed_input::SENSITIVE;
 use meridian_edge_http::ambiguous_request::find_ambiguity;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::http1::edge_name::EDGE_NAME;
 use meridian_edge_http::http1::writer::write_header;
 use meridian_edge_http2::request::TooManyHeaders;
 use meridian_edge_semantics::hop_by_hop::max_forwards;
@@ -121,7 +122,7 @@ fn check_request_head<B: HttpBody>(
     }
     match *method {
         Method::TRACE => handle_trace(edge, request, limits),
-        Method::OPTIONS => handle_options(request, limits),
+        Method::OPTIONS => handle_options(edge, request, limits),
         _ => None,
     }
 }
@@ -143,7 +144,7 @@ fn allowed_methods(limits: &Accept) -> HeaderValue {
 }
 
 /// Handles requests to this edge itself: `OPTIONS *`, and those that must not be forwarded.
-fn handle_options<B>(request: &Request<B>, limits: &Accept) -> Option<Response<Body>> {
+fn handle_options<B>(edge: &Edge, request: &Request<B>, limits: &Accept) -> Option<Response<Body>> {
     let is_for_edge = request.uri().path() == "*" || max_forwards(request.headers()) == Some(0);
     if !is_for_edge {
         return None;
@@ -151,6 +152,9 @@ fn handle_options<B>(request: &Request<B>, limits: &Accept) -> Option<Response<B
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response.headers_mut().insert(header::ALLOW, allowed_methods(limits));
+    if let Ok(name) = HeaderValue::from_str(&edge.name) {
+        response.headers_mut().insert(EDGE_NAME, name);
+    }
     Some(response)
 }
 

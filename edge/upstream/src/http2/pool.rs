@@ -111,15 +111,17 @@ impl Http2Pool {
         }
     }
 
-    /// Closes connections that were idle for too long, and drains old ones.
-    pub(crate) fn close_idle(&self, now: Instant) {
+    /// Closes connections that were idle for too long, and drains old ones and those from before
+    /// `moved_at`.
+    pub(crate) fn close_idle(&self, now: Instant, moved_at: Option<Instant>) {
+        let max_age = moved_at.map_or(Duration::MAX, |at| now.saturating_duration_since(at));
         for core in &self.cores {
             let open = &mut *core.lock_open();
             open.remove_closed(now);
             open.connections.retain(|conn| {
                 let idle = conn.idle_time(now);
                 open.safe_time.record_open(idle, now);
-                idle < self.idle_timeout && conn.age(now) < MAX_CONNECTION_AGE
+                idle < self.idle_timeout && conn.age(now) < max_age.min(MAX_CONNECTION_AGE)
             });
         }
     }

@@ -9,11 +9,9 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use socket2::{Domain, Socket, Type};
 
-use super::dial;
+use super::{AddressCheck, dial};
 use crate::sys::dns_error::DnsError;
-use crate::sys::resolver::{
-    MAX_AGE, MAX_NAMES, MAX_STALE, MAX_STALE_IF_REMOVED, MIN_INTERVAL, REFRESH_AGE, Resolver,
-};
+use crate::sys::resolver::{MAX_AGE, MAX_NAMES, MAX_STALE, MIN_INTERVAL, REFRESH_AGE, Resolver};
 
 /// Only ends a hung test.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -29,6 +27,7 @@ struct NameServer {
 struct Rig {
     server: Arc<NameServer>,
     resolver: Arc<Resolver>,
+    host: &'static str,
     port: u16,
     /// At one port: 127.0.0.1 and .2 accept, .3 refuses, .4 drops packets.
     _sockets: Vec<Socket>,
@@ -73,7 +72,14 @@ impl Rig {
         };
         let resolver = Resolver::new(query, move || *clock.now.lock());
         let backlog = std::iter::from_fn(fill).collect();
-        let rig = Self { server, resolver, port, _sockets: sockets, _backlog: backlog };
+        let rig = Self {
+            server,
+            resolver,
+            host: "origin.test",
+            port,
+            _sockets: sockets,
+            _backlog: backlog,
+        };
         rig.answer(addresses);
         rig
     }
@@ -97,16 +103,20 @@ impl Rig {
 
     /// Waits for the lookup in progress, if any.
     async fn settle(&self) {
-        if let Some(lookup) = self.resolver.refresh("origin", Duration::MAX) {
+        if let Some(lookup) = self.resolver.refresh(self.host, Duration::MAX) {
             lookup.done.cancelled().await;
         }
     }
 
     /// The address that accepted, without its port.
     async fn connect(&self) -> io::Result<SocketAddr> {
-        let address = format!("origin:{}", self.port);
+        self.connect_checked(&|_| Ok(())).await
+    }
+
+    async fn connect_checked(&self, check: AddressCheck<'_>) -> io::Result<SocketAddr> {
+        let address = format!("{}:{}", self.host, self.port);
         let stream =
-            tokio::time::timeout(LIMIT, dial(&self.resolver, &address, LIMIT, &|_| Ok(()))).await;
+            tokio::time::timeout(LIMIT, dial(&self.resolver, &address, LIMIT, check)).await;
         Ok(SocketAddr::new(stream.unwrap()?.peer_addr()?.ip(), 0))
     }
 }
@@ -123,7 +133,6 @@ async fn checks_each_address_that_a_name_resolves_to() {
     // The name now points elsewhere.
     rig.answer(&[1]);
     rig.advance(MAX_AGE);
-    rig.settle().await;
     let error = dial(&rig.resolver, &address, LIMIT, &only_second).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::PermissionDenied);
 }
@@ -154,24 +163,107 @@ async fn a_silent_name_server_fails_no_connection() {
 
 #[tokio::test]
 async fn keeps_the_last_addresses_for_a_bounded_time() {
-    let rows = [(ErrorKind::TimedOut, MAX_STALE), (ErrorKind::NotFound, MAX_STALE_IF_REMOVED)];
-    for (kind, kept) in rows {
-        let rig = Rig::new(&[1]);
+    let rig = Rig::new(&[1]);
+    rig.connect().await.unwrap();
+    rig.script(Some(Err(ErrorKind::TimedOut)));
+    for _ in 0..2 {
+        rig.advance(MAX_STALE / 3);
         rig.connect().await.unwrap();
-        rig.script(Some(Err(kind)));
-        for _ in 0..2 {
-            rig.advance(kept / 3);
-            rig.connect().await.unwrap();
-            rig.settle().await;
-        }
-        rig.advance(kept / 3);
-        rig.connect().await.ok();
         rig.settle().await;
-        assert!(DnsError::is_cause_of(&rig.connect().await.unwrap_err()), "{kind}");
-        assert_eq!(rig.queries(), 4, "failures are cached too");
+    }
+    rig.advance(MAX_STALE / 3);
+    for _ in 0..2 {
+        assert!(DnsError::is_cause_of(&rig.connect().await.unwrap_err()));
+    }
+    assert_eq!(rig.queries(), 4, "failures are cached too");
+    rig.answer(&[2]);
+    rig.advance(MIN_INTERVAL);
+    assert_eq!(rig.connect().await.unwrap(), v4(2));
+}
+
+#[tokio::test]
+async fn the_next_connection_follows_a_swap() {
+    let rig = Rig { host: "app", ..Rig::new(&[1]) };
+    assert_eq!(rig.connect().await.unwrap(), v4(1));
+    assert_eq!(rig.resolver.find_move("app"), None);
+    rig.answer(&[2]);
+    rig.advance(MAX_AGE);
+    assert_eq!(rig.connect().await.unwrap(), v4(2));
+    assert_eq!(rig.resolver.find_move("app"), Some(rig.resolver.now()));
+}
+
+#[tokio::test]
+async fn a_stopped_container_has_no_address() {
+    let rows = [
+        ("app", Some(Err(ErrorKind::NotFound))),
+        ("app", Some(Err(ErrorKind::TimedOut))),
+        ("app", None),
+        ("app.internal", Some(Err(ErrorKind::NotFound))),
+    ];
+    for (host, answer) in rows {
+        let rig = Rig { host, ..Rig::new(&[1]) };
+        rig.connect().await.unwrap();
+        let limit = if answer.is_none() { Duration::from_millis(10) } else { LIMIT };
+        rig.script(answer.clone());
+        rig.advance(MAX_AGE);
+        if answer.is_some() {
+            rig.resolver.refresh(host, MAX_AGE).unwrap().done.cancelled().await;
+        }
+        let address = format!("{host}:{}", rig.port);
+        let error = dial(&rig.resolver, &address, limit, &|_| Ok(())).await.unwrap_err();
+        assert!(DnsError::is_cause_of(&error), "{host}, {answer:?}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn a_slow_connection_to_a_lost_address_is_not_used() {
+    let rig = Rig { host: "app", ..Rig::new(&[1]) };
+    let move_name = |_| {
         rig.answer(&[2]);
-        rig.advance(MIN_INTERVAL);
-        assert_eq!(rig.connect().await.unwrap(), v4(2));
+        rig.advance(MAX_AGE);
+        Ok(())
+    };
+    let error = rig.connect_checked(&move_name).await.unwrap_err();
+    assert_eq!(error.to_string(), "app no longer has the address 127.0.0.1");
+}
+
+#[tokio::test]
+async fn a_lost_query_is_sent_again() {
+    let rig = Rig::new(&[]);
+    let (server, clock) = (Arc::clone(&rig.server), Arc::clone(&rig.server));
+    let (_never, lost) = std::sync::mpsc::channel::<()>();
+    let lost = Mutex::new(lost);
+    let query = move |_: &str| {
+        if server.queries.fetch_add(1, Ordering::SeqCst) == 0 {
+            *server.now.lock() += MIN_INTERVAL;
+            lost.lock().recv().ok();
+        }
+        Ok(vec![v4(2)])
+    };
+    let resolver = Resolver::new(query, move || *clock.now.lock());
+    assert_eq!(resolver.resolve("app", LIMIT).await.unwrap(), [v4(2)]);
+    assert_eq!(rig.queries(), 2);
+}
+
+#[tokio::test]
+async fn open_connections_notice_only_the_loss_of_a_private_address() {
+    let public = |last| vec![SocketAddr::from(([192, 0, 2, last], 0))];
+    let rows = [
+        (vec![v4(1)], Ok(vec![v4(2)]), true),
+        (vec![v4(1)], Err(ErrorKind::NotFound), true),
+        (vec![v4(1)], Ok(vec![v4(2), v4(1)]), false),
+        (vec![v4(1)], Err(ErrorKind::TimedOut), false),
+        (public(1), Ok(public(2)), false),
+    ];
+    for (row, (before, after, want)) in rows.into_iter().enumerate() {
+        let rig = Rig { host: "app", ..Rig::new(&[]) };
+        rig.script(Some(Ok(before)));
+        rig.resolver.resolve("app", LIMIT).await.unwrap();
+        rig.script(Some(after));
+        rig.advance(REFRESH_AGE);
+        rig.resolver.find_move("app");
+        rig.settle().await;
+        assert_eq!(rig.resolver.find_move("app").is_some(), want, "row {row}");
     }
 }
 
@@ -179,10 +271,10 @@ async fn keeps_the_last_addresses_for_a_bounded_time() {
 async fn a_slow_first_lookup_is_a_dns_error_and_continues() {
     let rig = Rig::new(&[]);
     rig.script(None);
-    let address = format!("origin:{}", rig.port);
+    let address = format!("origin.test:{}", rig.port);
     let error =
         dial(&rig.resolver, &address, Duration::from_millis(10), &|_| Ok(())).await.unwrap_err();
-    assert_eq!(error.to_string(), "DNS lookup of origin failed: no answer within 9.0ms");
+    assert_eq!(error.to_string(), "DNS lookup of origin.test failed: no answer within 9.0ms");
     rig.answer(&[1]);
     assert_eq!((rig.connect().await.unwrap(), rig.queries()), (v4(1), 1));
 }
@@ -190,10 +282,14 @@ async fn a_slow_first_lookup_is_a_dns_error_and_continues() {
 #[tokio::test]
 async fn finds_a_new_address_when_the_old_one_drops_packets() {
     let rig = Rig::new(&[4]);
-    rig.resolver.resolve("origin", LIMIT).await.unwrap();
-    rig.answer(&[2]);
-    rig.advance(MIN_INTERVAL);
-    assert_eq!(rig.connect().await.unwrap(), v4(2));
+    let move_name = |address: SocketAddr| {
+        if address.ip() == v4(4).ip() {
+            rig.answer(&[2]);
+            rig.advance(MIN_INTERVAL);
+        }
+        Ok(())
+    };
+    assert_eq!(rig.connect_checked(&move_name).await.unwrap(), v4(2));
 }
 
 #[tokio::test]
@@ -234,7 +330,7 @@ async fn evicts_the_least_recently_used_names() {
     let names: Vec<_> = (0..3 * MAX_NAMES).map(|n| format!("name-{n}")).collect();
     for name in &names {
         for name in [name.as_str(), "origin"] {
-            rig.advance(Duration::from_millis(1));
+            rig.advance(Duration::from_micros(1));
             rig.resolver.resolve(name, LIMIT).await.unwrap();
         }
     }
