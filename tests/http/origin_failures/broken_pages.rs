@@ -39,12 +39,14 @@ async fn get(edge: &EdgeProcess, client: &str, path: &str) -> Reply {
 async fn one_url_one_path_or_one_client_cannot_take_a_site_down() {
     type Failing = fn(usize) -> (String, String);
     let (visitor, other) = ("192.0.2.1", "192.0.2.2");
-    let rows: [(Failing, &str); 4] = [
+    let rows: [(Failing, &str); 6] = [
         // Who asks for what in vain, and who gets another page all the same.
         (|n| (format!("198.51.100.{n}"), "/broken".to_owned()), other),
         (|_| ("192.0.2.1".to_owned(), "/broken".to_owned()), visitor),
         (|n| ("192.0.2.1".to_owned(), format!("/broken?{n}")), visitor),
-        (|n| ("192.0.2.1".to_owned(), format!("/broken/{n}")), other),
+        (|n| ("192.0.2.1".to_owned(), format!("/broken/{n}")), visitor),
+        (|n| (format!("198.51.100.{n}"), format!("/broken/{n}")), other),
+        (|n| ("192.0.2.1".to_owned(), format!("/broken-{n}")), other),
     ];
     for (row, (failing, client)) in rows.into_iter().enumerate() {
         let origin = ScriptedOrigin::start().await;

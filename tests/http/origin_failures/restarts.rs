@@ -6,7 +6,7 @@ use meridian_config::edge::Edge;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::tls_relay::TestAuthority;
 use meridian_tests::variant::keep_origins_direct;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -101,6 +101,32 @@ async fn a_restart_ends_the_errors_unless_the_origin_flaps() {
         .await;
         assert_eq!(post(&edge, 0).await.status, 503, "{link:?}");
     }
+}
+
+#[tokio::test]
+async fn a_restart_behind_a_proxy_ends_the_errors_unless_the_origin_flaps() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, |edge| {
+        let breaker = &mut edge.origin[0].breaker;
+        breaker.cool_down = HOUR;
+        breaker.cool_down_max = HOUR;
+        breaker.ramp_up = HOUR;
+        breaker.window = HOUR;
+    })
+    .await;
+    origin.script_default(status(502));
+    open_breaker(&edge).await;
+    origin.script_default(status(204));
+    eventually("a request reaches the origin", WAIT_TIMEOUT, async || {
+        (post(&edge, 0).await.status == 204).then_some(())
+    })
+    .await;
+    assert_eq!(get_many(&edge).await, [204; 20]);
+
+    origin.script_default(status(502));
+    open_breaker(&edge).await;
+    origin.script_default(status(204));
+    assert_eq!(post(&edge, 0).await.status, 503);
 }
 
 #[tokio::test]

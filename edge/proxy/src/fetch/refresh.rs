@@ -9,6 +9,7 @@
 //! - One refresh runs for a key at a time, within `cache.max_background`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::Method;
 use meridian_edge_base::message::destination::Destination;
@@ -16,6 +17,7 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Decision, Forward};
 use meridian_edge_site::plan::Plan;
+use tokio::time::timeout;
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
 use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
@@ -23,6 +25,8 @@ use crate::fetch;
 use crate::fetch::guest_request::{Renewal, build_guest_context, choose_renewal};
 use crate::fetch::task::Fetch;
 use crate::state::request_context::RequestContext;
+
+const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Refreshes `stale`, which the client of `visit` has just got.
 pub(crate) fn start_refresh(visit: &RequestContext, key: &CacheKey, stale: &CacheObject) {
@@ -97,9 +101,14 @@ fn spawn_fetch(
     };
     let Some(forward) = forward else { return leader.flight.complete(FetchResult::AlreadyCached) };
     leader.purpose = FetchPurpose::Background;
+    let flight = Arc::clone(&leader.flight);
     let fetching = fetch::run(Fetch { context, key: key.clone(), forward, leader });
     drop(core.tasks.spawn(async move {
         fetching.await;
+        // A last-resort copy is taken while its response is read.
+        if let Some(response) = flight.take_private_response() {
+            timeout(COPY_TIMEOUT, response.into_body().finish_copy()).await.ok();
+        }
         drop(permit);
     }));
 }

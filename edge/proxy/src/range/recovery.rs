@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::Response;
+use meridian_edge_cache::store::header_lines::unpack_head;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_upstream::stale_timeout::StaleTimeout;
 use tokio::time::timeout;
@@ -18,7 +20,7 @@ use crate::collapse::flight::{FetchResult, Flight, WaiterGuard};
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::downstream::body::Body;
 use crate::fetch::fallback::{find_fallback, lacks_fallback};
-use crate::fetch::refresh::refresh_after_fetch;
+use crate::fetch::refresh::{refresh_after_fetch, start_refresh};
 use crate::fetch::sibling;
 use crate::fetch::waiting_request::{Failure, Waiter, with_deadline};
 use crate::range::slices;
@@ -131,8 +133,8 @@ pub(crate) fn may_end_wait(waiter: &Waiter<'_>) -> bool {
             || context.site.rules.has_last_resort(context.client.plan.rules()))
 }
 
-/// Awaits `waiting`, for a request that was sent at `since`. If an origin hangs meanwhile, the `Err` is
-/// the cached response that would replace its timeout.
+/// Awaits `waiting`, for a request that was sent at `since`. If an origin or a page hangs meanwhile,
+/// the `Err` is the cached response that would replace its timeout.
 pub(crate) async fn wait_unless_hung<T>(
     waiter: &Waiter<'_>,
     since: Instant,
@@ -141,15 +143,46 @@ pub(crate) async fn wait_unless_hung<T>(
     if !may_end_wait(waiter) {
         return Ok(waiting.await);
     }
+    let Waiter { context, key, .. } = *waiter;
+    let origins = context.site.origins_for(context.client.plan.rules());
+    let mut slow_call = origins.iter().map(|origin| origin.guard.slow_call_threshold()).max();
     while !is_hung(waiter, since) {
         if let Ok(done) = timeout(HANG_POLL_INTERVAL, waiting.as_mut()).await {
             return Ok(done);
+        }
+        // One interval later than the call itself is reported as slow.
+        let now = context.core.mono();
+        let waited = now.saturating_duration_since(since + HANG_POLL_INTERVAL);
+        if let Some(limit) = slow_call.take_if(|limit| waited >= *limit)
+            && let Some(copy) = Box::pin(find_quick_page(waiter, limit)).await
+        {
+            origins.iter().for_each(|origin| origin.guard.record_overdue_page(now));
+            // If the page has only become slow, the next copy shows that, and guests wait again.
+            start_refresh(context, key, copy.stored());
+            break;
         }
     }
     match Box::pin(recover(waiter, Failure::HUNG, true)).await {
         Some(cached) => Err(cached),
         None => Ok(waiting.await),
     }
+}
+
+/// The copy of the page that a guest waits for, if it came well within `slow_call`. A long poll is
+/// no page, and a logged-in user's page may take longer than a guest's.
+async fn find_quick_page(waiter: &Waiter<'_>, slow_call: Duration) -> Option<Fallback> {
+    let Waiter { context, key, forward, .. } = *waiter;
+    let is_from_script =
+        context.client.headers.get("sec-fetch-dest").is_some_and(|dest| dest == "empty");
+    if is_from_script || !context.is_guest() {
+        return None;
+    }
+    sibling::load_fallbacks(context, key, lacks_fallback(context, key, forward)).await;
+    let copy = find_complete_fallback(waiter, Failure::HUNG.cause)?;
+    let head = copy.stored().head();
+    let kind = ContentKind::from_headers(&unpack_head(head).original_headers());
+    // The age on arrival includes the time that the origin took.
+    (kind == ContentKind::Page && head.initial_age.get() < slow_call / 2).then_some(copy)
 }
 
 /// Each request first waits as for a stale response, so an origin that has recovered can answer it.

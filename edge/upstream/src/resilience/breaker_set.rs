@@ -1,16 +1,20 @@
-//! The breakers of one origin: a general one, and scoped ones for single URLs, paths or clients.
+//! The breakers of one origin: a general one, and scoped ones for single URLs, paths, folders or
+//! clients.
 //!
 //! The general breaker counts all calls ([`crate::resilience::breaker`]). When it trips,
-//! and most of the failures share one URL, one path or one client ([`super::failure_scope`]), it becomes the
+//! and most of the failures share one URL, path, folder or client ([`super::failure_scope`]), it becomes the
 //! scoped breaker of these calls, and a new general one replaces it. If that trips as well before
 //! any call has succeeded, the two are merged: for what their failures have in common, or for the
 //! whole origin.
 //!
-//! Slow calls with a common scope are long polls or reports. They open no breaker, and their paths
-//! are not timed while clients keep requesting them.
+//! Slow calls with a common path or client are long polls or reports. They open no breaker, and
+//! their paths are not timed while clients keep requesting them.
+//!
+//! A 502 is a refused connection behind the origin's own proxy. A connection cannot show its end, so
+//! a few calls pass the breakers as trials.
 //!
 //! # Invariants
-//! - Failures of one URL, one path or one client leave the general breaker closed.
+//! - Failures of one URL, path, folder or client leave the general breaker closed.
 //! - An unreachable origin trips the general breaker, even if only one URL is requested.
 //! - At most [`MAX_ENTRIES`] breakers, failures and paths are tracked: breakers until they close,
 //!   paths until they have not been requested for a while.
@@ -28,6 +32,8 @@ use crate::resilience::failure_scope::{CallKey, FailureScope, find_failure_scope
 const MAX_ENTRIES: usize = 64;
 /// How long a slow path is remembered after its last call.
 const SLOW_PATH_TTL: Duration = Duration::from_secs(600);
+/// Min time between trials.
+const TRIAL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(crate) struct BreakerSet {
@@ -46,6 +52,9 @@ pub(crate) struct BreakerSet {
     probes: u64,
     /// Reason for the last transition of a scoped breaker.
     last_reason: Option<TransitionReason>,
+    /// The last failure was a quick 502.
+    pub(crate) has_bad_gateway: bool,
+    next_trial_at: Instant,
 }
 
 /// A breaker for the calls in one scope.
@@ -85,6 +94,8 @@ impl BreakerSet {
             has_succeeded: false,
             probes: 0,
             last_reason: None,
+            has_bad_gateway: false,
+            next_trial_at: now,
         }
     }
 
@@ -156,6 +167,15 @@ impl BreakerSet {
         Ok(CallPermit { key, breaker_id, permit })
     }
 
+    /// Whether a rejected call may pass as a trial. Its success shows a restart of the origin.
+    pub(crate) fn admit_trial(&mut self, now: Instant) -> bool {
+        if !self.has_bad_gateway || now < self.next_trial_at || self.forced() != ForcedState::Auto {
+            return false;
+        }
+        self.next_trial_at = now + TRIAL_INTERVAL;
+        true
+    }
+
     /// Reports the outcome of a call. `is_connected` is false if connecting failed.
     pub(crate) fn report(
         &mut self,
@@ -217,6 +237,9 @@ impl BreakerSet {
         self.slow.clear();
         let Some(scope) = find_failure_scope(&calls) else { return Some(transition) };
         if transition.reason == TransitionReason::SlowShare {
+            if scope.is_whole_folder() {
+                return Some(transition);
+            }
             drop(self.general.split(now));
             self.mark_slow_paths(calls.iter().flatten().map(|key| key.path), now);
             return None;
@@ -263,6 +286,8 @@ impl BreakerSet {
 
     /// See [`Breaker::record_restart`].
     pub(crate) fn record_restart(&mut self, now: Instant) -> Vec<Transition> {
+        // An origin that fails again so soon is flapping, and gets the usual pause.
+        self.next_trial_at = now + self.settings.window;
         self.failures.clear();
         self.slow.clear();
         let scoped = self.scoped.iter_mut().map(|scoped| &mut scoped.breaker);

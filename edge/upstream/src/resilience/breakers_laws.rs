@@ -43,7 +43,7 @@ impl World {
 
 /// Client, path and query by number.
 fn asked(client: u64, path: u64, query: u64) -> CallKey {
-    CallKey { client, path, url: path * 1_000_000 + query }
+    CallKey { client, path, url: path * 1_000_000 + query, folders: [path; 2] }
 }
 
 /// What all failures have in common, and what else is asked for.

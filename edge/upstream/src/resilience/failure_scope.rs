@@ -1,4 +1,4 @@
-//! Finds what failed requests have in common: one URL, one path, one client, or only the origin.
+//! Finds what failed requests have in common: one URL, path, folder or client, or only the origin.
 //!
 //! Only the last indicates a failing origin: a single client can request a broken page repeatedly.
 //!
@@ -12,6 +12,18 @@ pub struct CallKey {
     /// Hash of the path, without the query.
     pub(crate) path: u64,
     pub(crate) url: u64,
+    /// Hashes of the first segment of the path, and of the first two.
+    pub(crate) folders: [u64; 2],
+}
+
+impl CallKey {
+    pub(crate) fn new(client: u64, target: &str, hash: impl Fn(&str) -> u64) -> Self {
+        let path = target.split('?').next().unwrap_or_default();
+        let path_hash = hash(path);
+        let mut folders = path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end));
+        let folders = [(); 2].map(|()| folders.next().map_or(path_hash, &hash));
+        Self { client, path: path_hash, url: hash(target), folders }
+    }
 }
 
 /// A set of requests; `None` matches any value.
@@ -21,6 +33,7 @@ pub(crate) struct FailureScope {
     path: Option<u64>,
     /// Set only together with `path`.
     url: Option<u64>,
+    folders: [Option<u64>; 2],
 }
 
 impl FailureScope {
@@ -30,6 +43,13 @@ impl FailureScope {
         matches(self.client, key.client)
             && matches(self.path, key.path)
             && matches(self.url, key.url)
+            && matches(self.folders[0], key.folders[0])
+            && matches(self.folders[1], key.folders[1])
+    }
+
+    /// Whether it has many clients and paths, which may be the whole site.
+    pub(crate) fn is_whole_folder(&self) -> bool {
+        self.client.is_none() && self.path.is_none()
     }
 
     /// The scope of the properties that both share; `None`: they share none.
@@ -39,12 +59,16 @@ impl FailureScope {
             client: same(self.client, other.client),
             path: same(self.path, other.path),
             url: same(self.url, other.url),
+            folders: [
+                same(self.folders[0], other.folders[0]),
+                same(self.folders[1], other.folders[1]),
+            ],
         }
         .non_empty()
     }
 
     fn non_empty(self) -> Option<Self> {
-        (self.client.is_some() || self.path.is_some()).then_some(self)
+        (self.client.is_some() || self.path.is_some() || self.folders[0].is_some()).then_some(self)
     }
 }
 
@@ -56,7 +80,12 @@ pub(crate) fn find_failure_scope(failures: &[Option<CallKey>]) -> Option<Failure
     let has_path =
         |key: &&Option<CallKey>| path.is_none_or(|path| key.is_some_and(|key| key.path == path));
     let same_path: Vec<_> = failures.iter().filter(has_path).copied().collect();
-    FailureScope { client: find_majority(&same_path, |key| key.client), path, url }.non_empty()
+    let client = find_majority(&same_path, |key| key.client);
+    let folders = [
+        find_majority(failures, |key| key.folders[0]),
+        find_majority(failures, |key| key.folders[1]),
+    ];
+    FailureScope { client, path, url, folders }.non_empty()
 }
 
 /// The value that more than half of `failures` have.
@@ -86,20 +115,22 @@ mod tests {
             text.bytes().fold(7_u64, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()))
         };
         let (client, url) = text.split_once(' ')?;
-        let path = url.split('?').next().unwrap_or_default();
-        Some(CallKey { client: number(client), path: number(path), url: number(url) })
+        Some(CallKey::new(number(client), url, number))
     }
 
     #[test]
     fn only_what_most_failures_have_in_common_is_to_blame() {
         type Row = (&'static [&'static str], &'static [&'static str], &'static [&'static str]);
-        let rows: [Row; 8] = [
+        let rows: [Row; 11] = [
             // Failures, calls that the blame is about, calls that it is not about.
             (&["x /a", "x /a", "x /a"], &["x /a"], &["x /b", "y /a", "x /a?b"]),
             (&["x /a", "y /a", "z /a", "z /b"], &["x /a", "w /a"], &["x /b", "x /a?b"]),
             (&["x /a?1", "y /a?2", "z /a?3"], &["x /a", "w /a?4"], &["x /b"]),
             (&["x /a?1", "x /a?2", "x /a?3"], &["x /a", "x /a?4"], &["x /b", "y /a?1"]),
             (&["x /a", "x /b", "x /c"], &["x /a", "x /d"], &["y /a"]),
+            (&["x /a/1", "x /a/2", "x /a/3/4"], &["x /a/5", "x /a"], &["x /", "x /b/1", "y /a/1"]),
+            (&["x /a/1", "y /a/2", "z /a/3"], &["w /a/4"], &["x /", "x /ab"]),
+            (&["x /a/b/1", "x /a/b/2", "x /a/b/3"], &["x /a/b/4"], &["x /a/", "x /a/c/1"]),
             (&["x /a", "y /b", "z /c"], &[], &["x /a"]),
             (&["x /a", "x /a", "y /b", "z /c"], &[], &["x /a"]),
             (&["x /a", "-", "-", "-"], &[], &["x /a"]),

@@ -190,11 +190,9 @@ impl UpstreamGuard {
         })
     }
 
-    /// Hashes the client, path and URL, by which scoped breakers distinguish calls.
+    /// Hashes the client and the parts of the URL, by which scoped breakers distinguish calls.
     pub fn call_key(&self, client: impl Hash, target: &str) -> CallKey {
-        let path = target.split('?').next().unwrap_or_default();
-        let hash = |hash: &str| self.hasher.hash_one(hash);
-        CallKey { client: self.hasher.hash_one(client), path: hash(path), url: hash(target) }
+        CallKey::new(self.hasher.hash_one(client), target, |text| self.hasher.hash_one(text))
     }
 
     /// Admits or rejects a call. `is_resilient`: the site's setting for breakers; `is_timed`: the
@@ -217,9 +215,15 @@ impl UpstreamGuard {
         }
         let changes = breakers.tick(now, random_unit());
         let admitted = breakers.admit(key, is_timed, now, random_unit());
+        let is_trial = admitted.is_err() && breakers.admit_trial(now);
         drop(breakers);
         self.log_transitions(changes);
         match admitted {
+            Err(_) if is_trial => {
+                let mut call = UpstreamCall::new(self, key, None);
+                call.is_trial = true;
+                Ok(call)
+            }
             Ok(permit) => Ok(UpstreamCall::new(self, key, Some(permit))),
             Err(rejection) => {
                 let upstream = self.name.clone();
@@ -331,6 +335,19 @@ impl UpstreamGuard {
         self.hang.lock().is_hanging(now)
     }
 
+    /// Records that a guest has waited for longer than a slow call, for a page that used to be quick.
+    pub fn record_overdue_page(&self, now: Instant) {
+        if self.hang.lock().record_overdue_page(now) {
+            self.record_hang(now);
+        }
+    }
+
+    fn record_hang(&self, now: Instant) {
+        let error =
+            FetchError::HttpResponseTimeout { upstream: self.name.clone(), limit: self.slow_call };
+        self.counters.last_failure.record(error.token(), error.to_string(), now);
+    }
+
     pub fn slow_call_threshold(&self) -> Duration {
         self.slow_call
     }
@@ -391,22 +408,30 @@ pub struct UpstreamCall {
     is_connected: bool,
     /// The body has started to arrive.
     has_started: bool,
+    /// It has passed an open breaker, to find out whether the origin is back.
+    is_trial: bool,
     ended: bool,
 }
 
 impl UpstreamCall {
     fn new(guard: &Arc<UpstreamGuard>, key: CallKey, permit: Option<CallPermit>) -> Self {
         let guard = Arc::clone(guard);
-        Self { guard, key, permit, is_connected: true, has_started: false, ended: false }
+        Self {
+            guard,
+            key,
+            permit,
+            is_connected: true,
+            has_started: false,
+            is_trial: false,
+            ended: false,
+        }
     }
 
     /// Reports that the call is already too slow.
     pub(crate) fn report_slow(&mut self, now: Instant) {
         let guard = &self.guard;
-        let limit = guard.slow_call;
-        if !self.ended && guard.hang.lock().record_wait(self.key.path, limit, now) {
-            let error = FetchError::HttpResponseTimeout { upstream: guard.name.clone(), limit };
-            guard.counters.last_failure.record(error.token(), error.to_string(), now);
+        if !self.ended && guard.hang.lock().record_wait(self.key.path, guard.slow_call, now) {
+            guard.record_hang(now);
         }
         self.report(CallResult::Slow, now);
     }
@@ -433,12 +458,15 @@ impl UpstreamCall {
         } else {
             self.guard.counters.last_failure.record_success(false);
         }
+        let is_slow = elapsed.is_some_and(|elapsed| elapsed >= self.guard.slow_call);
         if is_failure {
-            self.report_failure(now);
+            self.report_failure(status == StatusCode::BAD_GATEWAY && !is_slow, now);
             return None;
         }
-        if elapsed.is_some_and(|elapsed| elapsed >= self.guard.slow_call) {
+        if is_slow {
             self.report(CallResult::Slow, now);
+        } else if self.is_trial && !status.is_server_error() {
+            self.guard.record_restart(now);
         }
         Some(self)
     }
@@ -458,7 +486,8 @@ impl UpstreamCall {
         self.report(CallResult::Success, now);
     }
 
-    fn report_failure(mut self, now: Instant) {
+    fn report_failure(mut self, is_bad_gateway: bool, now: Instant) {
+        self.guard.breakers.lock().has_bad_gateway = is_bad_gateway;
         let path = self.is_connected.then_some(self.key.path);
         let changed = self.guard.health.lock().record_failure(path, now);
         self.guard.log_health_change(changed);
@@ -484,7 +513,7 @@ impl UpstreamCall {
         }
         self.is_connected = !error.is_connect_error();
         self.guard.counters.last_failure.record(error.token(), error.to_string(), now);
-        self.report_failure(now);
+        self.report_failure(false, now);
     }
 
     fn report(&mut self, outcome: CallResult, now: Instant) {

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - Any response ends a hang.
-//! - Requests for one path never start one.
+//! - Requests for one path start one only if guests wait for a page that used to be quick.
 
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,8 @@ pub(crate) struct HangDetector {
     unanswered: u32,
     first_path: Option<u64>,
     has_other_path: bool,
+    /// The guests that got a copy in place of such a page.
+    overdue_pages: u32,
     hangs_until: Option<Instant>,
 }
 
@@ -36,11 +38,25 @@ impl HangDetector {
         }
         self.unanswered = self.unanswered.saturating_add(1);
         self.has_other_path |= *self.first_path.get_or_insert(path) != path;
-        if self.unanswered < MIN_UNANSWERED || !self.has_other_path {
-            return false;
+        self.check_hang(now)
+    }
+
+    /// Records a guest that has waited in vain for a quick page. Returns whether it shows a hang.
+    pub(crate) fn record_overdue_page(&mut self, now: Instant) -> bool {
+        if self.unanswered == 0 {
+            return false; // other requests are answered, or this one went to a shield
         }
-        self.hangs_until = Some(now + HANG_TTL);
-        true
+        self.overdue_pages = self.overdue_pages.saturating_add(1);
+        self.check_hang(now)
+    }
+
+    fn check_hang(&mut self, now: Instant) -> bool {
+        let is_hang = self.unanswered >= MIN_UNANSWERED && self.has_other_path
+            || self.overdue_pages >= MIN_UNANSWERED;
+        if is_hang {
+            self.hangs_until = Some(now + HANG_TTL);
+        }
+        is_hang
     }
 
     pub(crate) fn is_hanging(&self, now: Instant) -> bool {
