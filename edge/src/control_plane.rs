@@ -9,12 +9,14 @@
 //! - [`resume`] restores state after a restart · [`purge_relay`] forwards the purges of plugins
 //! - [`limit_exchange`] rate limits shared by the edges of a region · [`peer_updates`] the members
 //!   of its region cache, and the announced shields
-//! - [`seeder`] fetches URLs before clients request them
+//! - [`seeder`] fetches URLs before clients request them · [`origin_probes`] whether only this edge
+//!   has lost its origin
 //! - [`replica_rotation`] chooses the replica · [`replica_connection`] connects to it
 
 mod function_updates;
 mod heartbeat;
 mod limit_exchange;
+mod origin_probes;
 mod peer_updates;
 mod purge_relay;
 pub(crate) mod purge_stream;

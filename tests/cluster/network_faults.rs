@@ -110,6 +110,29 @@ async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
 }
 
 #[tokio::test]
+async fn clients_leave_a_region_without_an_origin_only_if_another_has_one() {
+    let origin = origin().await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad"]).await;
+    let (edge, other) = (cluster.edge("fra"), cluster.edge("iad"));
+    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
+    order(&cluster, "cut fra origin").await;
+    // One visitor is enough, and the other region needs none.
+    assert_eq!(edge.get("/miss").await.status, 504);
+    is_steered_to(&cluster, "fra", "iad", WAIT_TIMEOUT).await;
+    assert_eq!(other.get("/miss").await.text(), "miss");
+    let status = cluster.run(&["status", "--json"]).await;
+    assert!(status.stdout.contains("edge_without_origin"), "{status:?}");
+    assert!(!status.stdout.contains("edge_down"), "{status:?}");
+
+    order(&cluster, "cut iad origin").await;
+    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
+    order(&cluster, "heal iad origin").await;
+    is_steered_to(&cluster, "fra", "iad", WAIT_TIMEOUT).await;
+    order(&cluster, "heal").await;
+    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
+}
+
+#[tokio::test]
 async fn edges_without_control_lose_their_clients_but_still_serve() {
     let site = Site::small();
     let cluster = Cluster::with_default_timeouts(&[site.argument(), "--regions", "iad,fra"]).await;

@@ -211,6 +211,7 @@ pub(super) async fn handle_heartbeat(call: Call<'_>) -> Result<ApiResponse, ApiE
         counted: false,
         leader: None,
         peers: None,
+        probe_origin: None,
     };
     Ok(json(StatusCode::OK, &pong))
 }
@@ -273,7 +274,9 @@ pub(super) async fn handle_ping(call: Call<'_>) -> Result<ApiResponse, ApiError>
         .table()
         .member(id)
         .and_then(|member| directory.compute_version(&member.registration));
-    Ok(json(StatusCode::OK, &Pong { cursor, lease, stale_ms, seeds, counted, leader, peers }))
+    let probe_origin = context.registry.table().find_suspect_origin();
+    let pong = Pong { cursor, lease, stale_ms, seeds, counted, leader, peers, probe_origin };
+    Ok(json(StatusCode::OK, &pong))
 }
 
 /// `GET /v1/edge/{id}/peers`. It is served by the replica that serves pings, so that its `ETag`

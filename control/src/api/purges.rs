@@ -268,10 +268,12 @@ pub(super) async fn get_purge(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     Ok(json(StatusCode::OK, &PurgeView { purge, edges, delivery, refused }))
 }
 
-/// The registered edges that are marked unhealthy.
+/// The registered edges that are marked unhealthy, except those that only lack an origin.
 fn unhealthy_edges(context: &Context) -> BTreeSet<NodeName> {
     let edges = context.registry.table().edges(sys::now());
-    let unhealthy = edges.into_iter().filter(|edge| edge.state == EdgeState::Unhealthy);
+    let unhealthy = edges
+        .into_iter()
+        .filter(|edge| edge.state == EdgeState::Unhealthy && edge.unreachable_origin.is_none());
     unhealthy.map(|edge| edge.name).collect()
 }
 

@@ -6,7 +6,7 @@
 //! - Uses neither clock nor randomness.
 //! - Never more than `max_edges` edges.
 //! - A heartbeat is accepted only with the latest secret and a higher sequence number.
-//! - The state of an edge changes only if a majority of the observers agrees.
+//! - An edge counts as lost or as back only if a majority of the observers agrees.
 
 #[cfg(test)]
 mod tests;
@@ -135,9 +135,16 @@ impl Member {
         self.silence = Silence { since: now, before: Duration::ZERO };
     }
 
-    /// The state that clients are steered by.
+    /// The state by its heartbeats.
     fn state(&self) -> EdgeState {
         self.verdict.filter(|_| !self.is_withheld).unwrap_or(EdgeState::Unhealthy)
+    }
+
+    /// The origin that this edge reports as `reachable`, or as not.
+    fn find_probed_origin(&self, reachable: bool) -> Option<&String> {
+        let probe = self.ping.origin_probe.as_ref()?;
+        (probe.reachable == reachable && self.state() == EdgeState::Healthy)
+            .then_some(&probe.origin)
     }
 
     /// Whether other edges may fetch from it. After a restart of this replica, the stored state
@@ -281,6 +288,7 @@ impl EdgeTable {
     pub(crate) fn list_serving(&mut self, now: Instant) -> impl Iterator<Item = &Registration> {
         self.advance_to(now);
         let serving = self.members.values().filter(|member| member.can_serve_peers());
+        let serving = serving.filter(|member| self.find_unreachable_origin(member).is_none());
         serving.map(|member| &member.registration)
     }
 
@@ -483,6 +491,31 @@ impl EdgeTable {
         self.members.values().map(|member| self.view(member, now)).collect()
     }
 
+    /// An origin that an edge cannot reach, if there is another edge that might.
+    pub(crate) fn find_suspect_origin(&self) -> Option<String> {
+        let suspect = self.members.values().find_map(|member| member.find_probed_origin(false));
+        suspect.filter(|_| self.members.len() > 1).cloned()
+    }
+
+    /// The origin that `member` cannot reach, if an edge that may take its clients can. Otherwise
+    /// they stay, because their edge has the copies of their pages.
+    fn find_unreachable_origin<'m>(&self, member: &'m Member) -> Option<&'m String> {
+        let origin = member.find_probed_origin(false)?;
+        let can_take_over = |other: &Member| {
+            other.find_probed_origin(true) == Some(origin)
+                && self.intent(&other.registration.region) == Intent::Active
+        };
+        self.members.values().any(can_take_over).then_some(origin)
+    }
+
+    /// The state that clients are steered by.
+    fn find_state(&self, member: &Member) -> EdgeState {
+        if self.find_unreachable_origin(member).is_some() {
+            return EdgeState::Unhealthy;
+        }
+        member.state()
+    }
+
     fn view(&self, member: &Member, now: Instant) -> EdgeView {
         let Registration { name, region, city, location, url, https, admin, peer_url, .. } =
             member.registration.clone();
@@ -499,7 +532,7 @@ impl EdgeTable {
             peer_url,
             region_cache: member.registration.region_cache,
             shield: member.registration.shield,
-            state: member.state(),
+            state: self.find_state(member),
             heard_ms_ago: silent_ms,
             intent: self.intent(&region),
             region,
@@ -515,6 +548,7 @@ impl EdgeTable {
             store_entries: member.ping.store_entries,
             own_purges: member.ping.disk.map(|disk| disk.own_purges),
             handed_over: member.ping.handed_over,
+            unreachable_origin: self.find_unreachable_origin(member).cloned(),
         }
     }
 
@@ -537,7 +571,7 @@ impl EdgeTable {
         let mut first: Option<&Registration> = None;
         for member in self.members.values().filter(|m| m.registration.region == *region) {
             edges.total = edges.total.saturating_add(1);
-            if member.state() == EdgeState::Healthy {
+            if self.find_state(member) == EdgeState::Healthy {
                 edges.healthy = edges.healthy.saturating_add(1);
             }
             first = first.or(Some(&member.registration));

@@ -300,6 +300,18 @@ pub struct Ping {
     /// Whether it is drained and has moved its cache to other edges; absent if it cannot move it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handed_over: Option<bool>,
+    /// The result of its probes of an origin; absent while it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin_probe: Option<OriginProbe>,
+}
+
+/// Whether an edge gets responses from an origin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OriginProbe {
+    /// The origin's name.
+    pub origin: String,
+    /// `false`: neither requests nor probes get a response. `true`: several probes in a row got one.
+    pub reachable: bool,
 }
 
 /// Whether routes of an edge are `fail_closed`.
@@ -364,7 +376,7 @@ pub struct EdgeView {
     /// It is a shield for the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shield: bool,
-    /// Its state, by its heartbeats.
+    /// Its state, by its heartbeats and `unreachable_origin`.
     pub state: EdgeState,
     /// Milliseconds since its last heartbeat. `null` if this replica has just started and does not
     /// know yet: then keep the previous information.
@@ -403,6 +415,9 @@ pub struct EdgeView {
     /// As in its last heartbeat: whether it is drained and has moved its cache to other edges.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handed_over: Option<bool>,
+    /// An origin that another edge reaches, and this one does not. That makes it unhealthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreachable_origin: Option<String>,
 }
 
 impl EdgeView {

@@ -14,7 +14,8 @@ use crate::node_problem::NodeProblem;
 pub enum EdgeState {
     /// It has sent heartbeats for long enough.
     Healthy,
-    /// Its last heartbeat is too old, or it has not resumed them for long enough.
+    /// Its last heartbeat is too old, it has not resumed them for long enough, or it cannot reach an
+    /// origin that another edge reaches.
     Unhealthy,
 }
 

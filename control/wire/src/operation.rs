@@ -70,6 +70,9 @@ pub struct Pong {
     /// The `ETag` of `GET /v1/edge/{id}/peers`, without its quotes. Absent if both lists are empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peers: Option<String>,
+    /// An origin that an edge cannot reach. Every edge should probe it, and report the result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe_origin: Option<String>,
 }
 
 /// Whether the number is the default, 0, and can be omitted.

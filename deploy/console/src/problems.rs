@@ -369,7 +369,7 @@ impl Context<'_> {
         };
         let target = match wording.about {
             About::Cut => Some("control"),
-            About::Peer | About::Origin if wording.case != "edge_down" => {
+            About::Peer | About::Origin if wording.effect != EDGE_LOST => {
                 Some(problem.subject.as_str())
             }
             _ => None,

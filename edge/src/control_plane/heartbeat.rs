@@ -36,6 +36,7 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use crate::control_plane::limit_exchange::{ExchangeProgress, LimitExchange};
+use crate::control_plane::origin_probes::OriginProbes;
 use crate::control_plane::replica_connection::{
     Identity, Replica, ReplicaConnection, ReplicaError, body_excerpt,
 };
@@ -73,6 +74,7 @@ pub(crate) struct Heartbeats {
     pub(crate) interval: Duration,
     /// Rate limits shared by all edges of the region.
     pub(crate) limits: Arc<LimitExchange>,
+    pub(crate) origin_probes: Arc<OriginProbes>,
     /// How the edge is listed for other edges, if it is.
     pub(crate) listing: Option<PeerListing>,
     /// By the name of the replica.
@@ -146,7 +148,15 @@ impl Heartbeats {
         let rollouts = Some(
             self.registry.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono()),
         );
-        Ping { sequence, problems, rollouts, listing: listing.cloned(), ..collect_load(&self.edge) }
+        let origin_probe = self.origin_probes.result.lock().clone();
+        Ping {
+            sequence,
+            problems,
+            rollouts,
+            listing: listing.cloned(),
+            origin_probe,
+            ..collect_load(&self.edge)
+        }
     }
 
     pub(crate) fn contact(&self, replica: &Replica) -> Contact {

@@ -156,6 +156,7 @@ impl Registrar {
             identity: self.identity.subscribe(),
             interval: self.interval,
             limits: Arc::new(LimitExchange::new()),
+            origin_probes: Arc::default(),
             listing: self.registration.listing(),
             contacts: Arc::default(),
         };
@@ -183,6 +184,7 @@ impl Registrar {
                     () = stop.cancelled() => {}
                     never = self.run_pings(&heartbeats, &mut state) => match never {},
                     never = heartbeats.send_to_all() => match never {},
+                    never = heartbeats.origin_probes.run(&self.edge) => match never {},
                     never = self.seeder.run(access()) => match never {},
                 }
                 std::future::pending::<Infallible>().await
@@ -416,6 +418,7 @@ impl Registrar {
                         heartbeats
                             .set_contact(replica, Contact { is_reachable: true, covered_until });
                     }
+                    *heartbeats.origin_probes.requested.lock() = pong.probe_origin.take();
                     leader = pong.leader.take();
                     interval = usual.min(self.find_ping_deadline(&pong).max(QUICK_INTERVAL));
                     let peers = pong.peers.take();

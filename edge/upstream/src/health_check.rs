@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Response, header};
+use http::{HeaderValue, Method, Response, header};
 use meridian_config::edge::resilience::Health;
 use meridian_edge_base::message::host::normalize_authority;
 use tokio::time::sleep;
@@ -22,6 +22,8 @@ use crate::resilience::deadline::Deadline;
 use crate::resilience::health::HealthSignal;
 use crate::resilience::last_failure::HEALTH_CHECK;
 use crate::server::Upstream;
+
+const MIN_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks `upstream` periodically and forever, if configured. `find_host` returns the `Host` that
 /// sites currently send to it, or `None` if that is the upstream's own authority.
@@ -69,7 +71,8 @@ async fn run_check(upstream: &Arc<Upstream>, path: &str, host: &HeaderValue) -> 
     let now = upstream.clock.mono();
     let timeout = upstream.health_check.timeout.get();
     let deadline = Deadline::after(now, timeout);
-    let response = deadline.timeout(now, timeout, send_check(upstream, path, host, deadline)).await;
+    let sending = send_check(upstream, Method::GET, path, host, deadline);
+    let response = deadline.timeout(now, timeout, sending).await;
     let timed_out = |_limit| format!("no response within origin.health.timeout ({timeout:?})");
     match response.map_err(timed_out)??.status().as_u16() {
         300..400 if upstream.bucket.is_some() => Err("a redirect: see s3.region".to_owned()),
@@ -82,8 +85,19 @@ async fn run_check(upstream: &Arc<Upstream>, path: &str, host: &HeaderValue) -> 
     }
 }
 
+/// Whether `upstream` gives any response to `OPTIONS *`, which costs a server next to nothing. A
+/// connection alone would not show that: a proxy or firewall on the way may accept it.
+pub async fn is_reachable(upstream: &Arc<Upstream>) -> bool {
+    let now = upstream.clock.mono();
+    let timeout = upstream.limits.connect.max(MIN_PROBE_TIMEOUT);
+    let deadline = Deadline::after(now, timeout);
+    let sending = send_check(upstream, Method::OPTIONS, "*", &upstream.authority, deadline);
+    matches!(deadline.timeout(now, timeout, sending).await, Ok(Ok(_)))
+}
+
 async fn send_check(
     upstream: &Arc<Upstream>,
+    method: Method,
     path: &str,
     host: &HeaderValue,
     deadline: Deadline,
@@ -96,8 +110,8 @@ async fn send_check(
         (header::CONNECTION, HeaderValue::from_static("close")),
     ]);
     let target = target.to_string();
-    let mut request = OriginRequest::get(&target, headers);
-    if let Some(bucket) = &upstream.bucket {
+    let mut request = OriginRequest { method, ..OriginRequest::get(&target, headers) };
+    if let Some(bucket) = upstream.bucket.as_ref().filter(|_| request.method == Method::GET) {
         request = bucket
             .sign_request(&upstream.authority, upstream.clock.now().wall, &request)
             .map_err(|error| error.to_string())?;

@@ -77,6 +77,11 @@ pub(crate) fn list_all(
         (table.edges(now), table.reported_problems(now))
     };
     for edge in edges.iter().filter(|edge| edge.state == EdgeState::Unhealthy) {
+        if let Some(origin) = &edge.unreachable_origin {
+            let message = format!("it gets no clients: other edges reach {origin}, but it cannot");
+            problems.add("edge_without_origin", edge.name.as_str(), message);
+            continue;
+        }
         let message = "it gets no clients: heartbeats are missing, or it is still starting";
         problems.add("edge_down", edge.name.as_str(), message);
     }

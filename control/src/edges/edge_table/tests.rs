@@ -6,7 +6,7 @@ use meridian_control_node::sys;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::EdgeState::{self, Healthy, Unhealthy};
 use meridian_control_wire::observation::{Observation, Observations, Observers};
-use meridian_control_wire::{Intent, Ping, RegionState, Registration};
+use meridian_control_wire::{Intent, OriginProbe, Ping, RegionState, Registration};
 
 use super::{EdgeAuthError, EdgeSignal, EdgeTable, Member};
 use crate::edges::health::HealthRules;
@@ -262,5 +262,35 @@ fn an_edge_gets_no_clients_until_it_has_caught_up() {
         let ping = Ping { sequence, catching_up, ..Ping::default() };
         register.record_signal("a", SECRET, sign, ping, now).unwrap();
         assert_eq!(state(&mut register, now).0, want, "{sign:?} {sequence}");
+    }
+}
+
+#[test]
+fn clients_leave_an_edge_only_for_one_that_reaches_its_origin() {
+    let rows = [
+        // What the edge in iad reports, its intent; the state of the edge in fra
+        (None, Intent::Active, Healthy),
+        (Some(("app", false)), Intent::Active, Healthy),
+        (Some(("other", true)), Intent::Active, Healthy),
+        (Some(("app", true)), Intent::Drained, Healthy),
+        (Some(("app", true)), Intent::Active, Unhealthy),
+    ];
+    for row @ (reported, intent, want) in rows {
+        let now = sys::now();
+        let mut table = register(10);
+        table.intents.insert("iad".parse().unwrap(), intent);
+        for (region, probe) in [("fra", Some(("app", false))), ("iad", reported)] {
+            let secret = Fingerprint::from_secret(SECRET);
+            table.insert(Member::new(registration(region, region), secret, now));
+            let origin_probe = probe
+                .map(|(origin, reachable)| OriginProbe { origin: origin.to_owned(), reachable });
+            let ping = Ping { sequence: 1, origin_probe, ..Ping::default() };
+            table.record_signal(region, SECRET, EdgeSignal::Heartbeat, ping, now).unwrap();
+        }
+        let states: Vec<_> = table.edges(now).iter().map(|edge| edge.state).collect();
+        assert_eq!(states, [want, Healthy], "{row:?}");
+        assert_eq!(table.regions(now)[0].edges.healthy == 1, want == Healthy, "{row:?}");
+        assert_eq!(table.list_serving(now).count() == 2, want == Healthy, "{row:?}");
+        assert_eq!(table.find_suspect_origin().as_deref(), Some("app"));
     }
 }

@@ -43,6 +43,7 @@ fn edge(name: &str, region: &str, at: (f64, f64), state: EdgeState, intent: Inte
         store_entries: 0,
         own_purges: None,
         handed_over: None,
+        unreachable_origin: None,
     }
 }
 

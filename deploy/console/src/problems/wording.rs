@@ -92,6 +92,7 @@ const WORDINGS: &[Wording] = &[
     ),
     critical("node_down", About::Reporter, "{Role} {} is down", ""),
     critical("edge_down", About::Peer, "Edge {} is down", EDGE_LOST),
+    critical("edge_without_origin", About::Peer, "Edge {} cannot reach the origin", EDGE_LOST),
     critical(
         "server_errors",
         About::Site,

@@ -60,6 +60,7 @@ impl ChangeStream {
     /// The answer to a ping, from a replica at this position.
     fn pong(&self, n: usize) {
         let pong = Pong {
+            probe_origin: None,
             cursor: cursor(n),
             lease: None,
             stale_ms: 0,

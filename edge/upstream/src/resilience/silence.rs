@@ -7,26 +7,54 @@
 //! - Only missing responses indicate silence, not missing requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-/// Tracks the time of the last response, and the send time of the latest request that timed out.
-/// Both are milliseconds since `base`, plus one; 0: never.
+/// Times are milliseconds since `base`, plus one; 0: never.
 #[derive(Debug)]
 pub struct SilenceDetector {
     base: Instant,
     last_response: AtomicU64,
+    /// When the latest request that timed out was sent.
     last_timeout: AtomicU64,
+    /// When the first request since the last response was sent.
+    first_unanswered: AtomicU64,
 }
 
 impl SilenceDetector {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { base: now, last_response: AtomicU64::new(0), last_timeout: AtomicU64::new(0) }
+        Self {
+            base: now,
+            last_response: AtomicU64::new(0),
+            last_timeout: AtomicU64::new(0),
+            first_unanswered: AtomicU64::new(0),
+        }
+    }
+
+    #[inline]
+    pub fn record_request(&self, now: Instant) {
+        if self.first_unanswered.load(Ordering::Relaxed) == 0 {
+            self.first_unanswered.store(self.to_millis(now), Ordering::Relaxed);
+        }
+    }
+
+    /// When the first request since the last response was sent.
+    pub fn find_unanswered(&self) -> Option<Instant> {
+        self.read_time(&self.first_unanswered)
+    }
+
+    pub fn last_response(&self) -> Option<Instant> {
+        self.read_time(&self.last_response)
+    }
+
+    pub fn forget_unanswered(&self) {
+        self.first_unanswered.store(0, Ordering::Relaxed);
     }
 
     /// Records a response.
     #[inline]
     pub fn record_response(&self, now: Instant) {
         self.last_response.fetch_max(self.to_millis(now), Ordering::Relaxed);
+        self.forget_unanswered();
     }
 
     /// Records that a request sent at `since` has waited for too long.
@@ -45,6 +73,10 @@ impl SilenceDetector {
         last_timeout > 0 && last_timeout >= self.last_response.load(Ordering::Relaxed)
     }
 
+    fn read_time(&self, time: &AtomicU64) -> Option<Instant> {
+        Some(self.base + Duration::from_millis(time.load(Ordering::Relaxed).checked_sub(1)?))
+    }
+
     fn to_millis(&self, time: Instant) -> u64 {
         let elapsed = time.saturating_duration_since(self.base);
         u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX - 1) + 1
@@ -53,8 +85,6 @@ impl SilenceDetector {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[expect(clippy::disallowed_methods, reason = "any time will do; it is moved by hand")]

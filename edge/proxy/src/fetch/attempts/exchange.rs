@@ -117,6 +117,9 @@ impl Attempts<'_> {
         let core_index = core.index;
         let tasks = &core.tasks;
         core.meters.edge.increment(&upstream.counters.requests);
+        if !core.is_rehearsal() {
+            upstream.silence.record_request(started_at);
+        }
         let slow_at =
             started_at.checked_add(upstream.guard.slow_call_threshold()).filter(|_| is_timed);
         let mut timer = CallTimer { started_at, deadline, slow_at, call, clock: &*core.edge.clock };
