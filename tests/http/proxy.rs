@@ -1,5 +1,6 @@
 //! The edge as a proxy, apart from its cache: messages, connections and their limits.
 
+mod downloads;
 mod early_hints;
 mod fast_path;
 mod forwarding;

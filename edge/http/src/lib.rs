@@ -9,7 +9,7 @@
 //! - [`forwarded`] the client behind trusted proxies; [`connection_auth`] NTLM and Negotiate
 //! - [`loopback`] protects local listeners from requests of web pages
 //! - [`linger`] closes a connection without losing its last response; [`early_response`] announces that
-//! - [`close_delimited`] shows HTTP/1.0 clients that a body is incomplete; [`client_speed`] finds fast clients
+//! - [`close_delimited`] shows HTTP/1.0 clients that a body is incomplete
 //!
 //! Proxying:
 //! - [`http1`] the HTTP/1.1 client, with its connection pool; [`overrides`] headers that replace a method
@@ -20,7 +20,6 @@
 pub mod ambiguous_request;
 pub mod batch;
 pub mod client_body;
-pub mod client_speed;
 pub mod close_delimited;
 pub mod connection_auth;
 pub mod early_response;

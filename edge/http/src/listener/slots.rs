@@ -7,8 +7,6 @@ use meridian_control_node::sys::{self, TcpStream, platform};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::client_speed::ClientSpeed;
-
 /// Connections that are accepted under any pressure: a limit that is too low must not take the node
 /// down.
 pub const MIN_CONNECTIONS: usize = 256;
@@ -16,10 +14,9 @@ pub const MIN_CONNECTIONS: usize = 256;
 const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_secs(1);
 /// Bounds on the unsent bytes that the kernel buffers for a connection. A blocked write continues
 /// when half of them are sent. With Linux's megabytes, a slow client would look stalled until then.
+/// That holds for a fast client too: a player slows down once its buffer is full.
 const MIN_UNSENT: u32 = 32 << 10;
 const MAX_UNSENT: u32 = 128 << 10;
-/// For a fast client. Should it slow down, its own receive window hides steps of about half this size.
-const MAX_UNSENT_IF_FAST: u32 = 1 << 20;
 /// Where the limit applies to the whole send buffer, it also limits the rate, so only memory lowers it.
 const MAX_SEND_BUFFER: u32 = 4 << 20;
 
@@ -65,17 +62,8 @@ impl ConnectionSlots {
     /// Limits the unsent bytes that the kernel buffers for a new connection. A cgroup charges them
     /// to the node, and slow clients fill them, so all connections share a part of the memory limit.
     pub fn limit_unsent(&self, stream: &TcpStream) {
-        self.limit_unsent_for(stream, ClientSpeed::Slow);
-    }
-
-    /// Like [`Self::limit_unsent`], once the client's `speed` is known.
-    pub fn limit_unsent_for(&self, stream: &TcpStream, speed: ClientSpeed) {
         let share = self.memory_limit / 32 / self.count_taken().max(1) as u64;
-        let max = match speed {
-            _ if !platform::HAS_UNSENT_LIMIT => MAX_SEND_BUFFER,
-            ClientSpeed::Slow => MAX_UNSENT,
-            ClientSpeed::Fast => MAX_UNSENT_IF_FAST,
-        };
+        let max = if platform::HAS_UNSENT_LIMIT { MAX_UNSENT } else { MAX_SEND_BUFFER };
         let limit = u32::try_from(share).unwrap_or(max).clamp(MIN_UNSENT, max);
         if limit < MAX_SEND_BUFFER
             && let Err(error) = sys::limit_unsent(stream, limit)

@@ -258,7 +258,6 @@ impl<H: Handler> Listener<H> {
             HttpProtocol::resume(http2, idle_since, &connection)
         };
         let limits = self.limits();
-        let slots = Arc::clone(&self.slots);
         let tls_acceptor = self.tls_acceptor.clone();
         let node_acceptor = self.node_acceptor.clone().filter(|_| tls_acceptor.is_none() && is_new);
         async move {
@@ -272,7 +271,7 @@ impl<H: Handler> Listener<H> {
                 };
                 let handler = entry.handler.clone();
                 let service =
-                    ConnectionService { handler, connection: Arc::clone(&connection), peer, slots };
+                    ConnectionService { handler, connection: Arc::clone(&connection), peer };
                 let mut node = node_acceptor.as_deref();
                 if let Some(node_acceptor) = node {
                     let detecting = node_acceptor.detect_tls(&mut stream, &mut peeked);

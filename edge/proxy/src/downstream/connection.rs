@@ -291,6 +291,14 @@ impl Connection {
         self.write_blocked.load(Ordering::Relaxed) > 0
     }
 
+    /// Whether a response without a length has had nothing to send for `time`.
+    pub(crate) fn is_silent_stream(&self, time: Duration) -> bool {
+        let silence = self.clock.millis().saturating_sub(self.last_byte.load(Ordering::Relaxed));
+        self.rate.find_end_of_streams().is_none()
+            && !self.is_blocked()
+            && Duration::from_millis(silence) >= time
+    }
+
     /// Requests a graceful close.
     pub(crate) fn shutdown_gracefully(&self) {
         if !self.is_closing.swap(true, Ordering::Relaxed) {

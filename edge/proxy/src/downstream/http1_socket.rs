@@ -26,12 +26,10 @@ use meridian_edge_access::limit::in_flight::InFlightPermits;
 use meridian_edge_base::sys::memory_file::MemoryFile;
 use meridian_edge_base::sys::net::Socket;
 use meridian_edge_http::batch::{JoinBatch, join_batch};
-use meridian_edge_http::client_speed::SpeedMeter;
 use meridian_edge_http::file_server::FilePart;
 use meridian_edge_http::http1_framing::{BodyFraming, Framing};
 use meridian_edge_http::http2_frames::IoProgress;
 use meridian_edge_http::linger::{Linger, LingerLimits};
-use meridian_edge_http::listener::slots::ConnectionSlots;
 use meridian_edge_http::plain_request::READ_SIZE;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
@@ -46,6 +44,8 @@ use crate::downstream::record::RequestRecord;
 const FIRST_BYTE: &[u8] = b"H";
 /// Interval of the disconnect check for half-closed clients.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// A stream that pauses for this long ends, if its client may have left.
+const MAX_SILENCE_IF_CLOSED: Duration = Duration::from_secs(1);
 
 /// Sends TLS `close_notify` if the socket accepts it without blocking. Does nothing in plaintext.
 pub(crate) async fn try_close_notify<S: Socket>(socket: &mut S) {
@@ -126,8 +126,6 @@ pub(crate) struct Http1Socket<S, A> {
     batch: JoinBatch,
     handler: A,
     connection: Arc<Connection>,
-    slots: Arc<ConnectionSlots>,
-    speed: SpeedMeter,
     /// Part of the response to the last request has been sent.
     response_started: bool,
     /// Only [`FIRST_BYTE`] has been sent so far.
@@ -136,6 +134,8 @@ pub(crate) struct Http1Socket<S, A> {
     needs_flush: bool,
     /// The client has half-closed the connection, and still reads.
     is_half_closed: bool,
+    /// It did so during a response, when a disconnect looks the same.
+    may_have_left: bool,
     /// Timer of the next disconnect check of a half-closed client.
     probe_timer: Option<Pin<Box<Sleep>>>,
     /// Set after the last response, if the client may still be sending.
@@ -143,13 +143,7 @@ pub(crate) struct Http1Socket<S, A> {
 }
 
 impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
-    pub(crate) fn new(
-        socket: S,
-        buffered: Bytes,
-        connection: Arc<Connection>,
-        slots: Arc<ConnectionSlots>,
-        handler: A,
-    ) -> Self {
+    pub(crate) fn new(socket: S, buffered: Bytes, connection: Arc<Connection>, handler: A) -> Self {
         Self {
             socket,
             buffered,
@@ -159,42 +153,24 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
             batch: JoinBatch::default(),
             handler,
             connection,
-            slots,
-            speed: SpeedMeter::default(),
             response_started: false,
             sent_first_byte: false,
             needs_flush: false,
             is_half_closed: false,
+            may_have_left: false,
             probe_timer: None,
             linger: None,
         }
     }
 
     /// Records the result of a write.
-    fn record_write(&mut self, written: &Poll<io::Result<usize>>) {
-        // The buffer of TLS hides when the kernel accepts bytes.
-        if !S::NEEDS_FLUSH && written.is_pending() != self.speed.is_blocked() {
-            self.update_speed();
-        }
+    fn record_write(&self, written: &Poll<io::Result<usize>>) {
         self.connection.record_write(match written {
             Poll::Pending => Poll::Pending,
             Poll::Ready(written) => {
                 Poll::Ready(IoProgress::from_len(written.as_ref().map_or(0, |bytes| *bytes)))
             }
         });
-    }
-
-    /// Records that writes have started or stopped to block.
-    fn update_speed(&mut self) {
-        let now = self.connection.now();
-        if !self.speed.is_blocked() {
-            return self.speed.record_blocked(now);
-        }
-        if let Some(speed) = self.speed.record_unblocked(now)
-            && let Some(stream) = self.socket.tcp()
-        {
-            self.slots.limit_unsent_for(stream, speed);
-        }
     }
 
     /// Applies the body framing of the last head. `false`: not known yet.
@@ -474,9 +450,8 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
         {
             return Poll::Ready(io::ErrorKind::UnexpectedEof.into());
         }
-        // During a response only unsent bytes show whether the client still reads.
-        if self.response_started && !self.is_half_closed && !self.connection.is_blocked() {
-            return Poll::Ready(io::ErrorKind::UnexpectedEof.into());
+        if !self.is_half_closed {
+            self.may_have_left = self.response_started && !self.connection.is_blocked();
         }
         self.is_half_closed = true;
         if !self.response_started
@@ -490,6 +465,10 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
         loop {
             if let Some(Err(error)) = self.socket.take_socket_error() {
                 return Poll::Ready(error);
+            }
+            // Any further byte shows whether the client still reads, but a stream may send none.
+            if self.may_have_left && self.connection.is_silent_stream(MAX_SILENCE_IF_CLOSED) {
+                return Poll::Ready(io::ErrorKind::UnexpectedEof.into());
             }
             ready!(
                 self.probe_timer

@@ -23,7 +23,6 @@ use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http1_framing::BodyFraming;
 use meridian_edge_http::http2::Http2State;
 use meridian_edge_http::interim::Interims;
-use meridian_edge_http::listener::slots::ConnectionSlots;
 use meridian_edge_http::trailers::{PackedTrailersBody, wants_packed};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::either::Either;
@@ -165,9 +164,7 @@ pub(super) async fn serve_http<S: Socket + Send + 'static, H: Handler>(
     } else {
         // Boxed: otherwise each async function that it passes through would reserve space for a
         // copy.
-        let slots = Arc::clone(&service.slots);
-        let socket =
-            Http1Socket::new(stream, buffered, Arc::clone(connection), slots, service.clone());
+        let socket = Http1Socket::new(stream, buffered, Arc::clone(connection), service.clone());
         let parked = serve_http1(Box::new(socket), limits, connection, &service).await;
         parked.map(|parked| parked.map(|stream| (stream, None)))
     };
@@ -291,7 +288,6 @@ pub(super) struct ConnectionService<H> {
     pub(super) handler: H,
     pub(super) connection: Arc<Connection>,
     pub(super) peer: SocketAddr,
-    pub(super) slots: Arc<ConnectionSlots>,
 }
 
 impl<H: Handler> Service<Request<Incoming>> for ConnectionService<H> {
