@@ -57,6 +57,8 @@ pub(crate) struct Counters {
     pub(crate) errors: AtomicU64,
     /// Bytes written that the `write_rate` budget has not yet covered.
     pub(crate) spent: AtomicU64,
+    /// Free bytes of the file system beyond `keep_free`, at the last tick or write.
+    pub(crate) spare: AtomicU64,
     /// Writes are paused.
     pub(crate) is_off: AtomicBool,
     /// Why writes are failing.

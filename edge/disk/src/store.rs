@@ -250,12 +250,14 @@ impl DiskStore {
         self.has_room(0) && spent <= self.write_rate.saturating_mul(HOUR / 2)
     }
 
-    /// Whether the disk is not full after `size` more bytes.
+    /// Whether `size` more bytes stay within the capacity and `keep_free`. Beyond either, a write
+    /// evicts.
     pub fn has_room(&self, size: u64) -> bool {
         let capacity = self.segments.capacity.load(Ordering::Relaxed);
         // A full disk evicts one segment (at most 1/64 of the capacity) at a time, so a margin of
         // 1/32 tells it from one that is still filling.
         self.segments.total_bytes().load(Ordering::Relaxed) + size < capacity - capacity / 32
+            && size < self.segments.counters.spare.load(Ordering::Relaxed)
     }
 
     /// Whether records are accepted now, unless the queue is full.

@@ -79,7 +79,7 @@ impl Writer {
         options: &Options,
     ) -> Self {
         segments.dir.begin_writing();
-        Self {
+        let mut writer = Self {
             segments,
             queue,
             keep_free: options.keep_free,
@@ -95,7 +95,9 @@ impl Writer {
             is_low_on_space: false,
             evicted_at: None,
             ended_cleanly: false,
-        }
+        };
+        writer.set_free(writer.free_space());
+        writer
     }
 
     /// Processes commands until the queue is stopped.
@@ -297,7 +299,7 @@ impl Writer {
 
     fn tick(&mut self, now: u64) {
         self.now = now;
-        self.free = 0; // forces a new free-space check: other processes write, too
+        self.set_free(self.free_space()); // other processes write, too
         if let Err(error) = self.segments.dir.check_path() {
             return self.handle_error(&error);
         }

@@ -97,6 +97,23 @@ async fn a_restart_next_to_a_full_sibling_keeps_the_pages_of_both() {
 }
 
 #[tokio::test]
+async fn a_restart_next_to_a_full_file_system_keeps_the_pages_of_both() {
+    let mut region = Region::start().await;
+    region.nodes.setup.has_full_memory = true;
+    region.nodes.has_full_file_system = true;
+    region.start_edge(Edge(2)).await;
+    for id in [Edge(1), Edge(2)] {
+        assert_eq!(region.count_pages(id, id).await, PAGES);
+    }
+    region.origin.script_default(status(500));
+    region.nodes.edge_mut(Edge(1)).stop().await;
+    region.start_edge(Edge(1)).await;
+    for id in [Edge(1), Edge(2)] {
+        assert_eq!(region.count_pages(id, id).await, PAGES, "{id:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_restart_without_origin_and_replica_keeps_every_page() {
     let mut region = Region::start().await;
     region.start_edge(Edge(2)).await;

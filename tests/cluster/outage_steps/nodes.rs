@@ -31,6 +31,8 @@ pub(super) struct Nodes {
     origin_address: String,
     /// Applies to the edges that start from now on.
     pub(super) setup: Setup,
+    /// Their disks have less than `keep_free`.
+    pub(super) has_full_file_system: bool,
     home: TempDir,
 }
 
@@ -56,6 +58,7 @@ impl Nodes {
             downloads: ScriptedOrigin::start().await,
             origin_address: origin.address(),
             setup,
+            has_full_file_system: false,
             home: tempfile::tempdir().unwrap(),
         };
         if !setup.has_site_in_file {
@@ -104,7 +107,9 @@ impl Nodes {
             config += &format_site(RULES).replace("[[rule]]", "[[site.rule]]");
         }
         if self.setup.has_disks {
-            config += "[disk]\nfolder = 'disk'\ncapacity = '1GiB'\nkeep_free = '1MiB'\n";
+            let keep_free = if self.has_full_file_system { "1TiB" } else { "1MiB" };
+            config += "[disk]\nfolder = 'disk'\ncapacity = '1GiB'\n";
+            config += &format!("keep_free = '{keep_free}'\n");
         }
         if self.setup.has_full_memory {
             config += "[cache]\ncapacity = '1MiB'\nmax_body = '256KiB'\n";

@@ -9,6 +9,7 @@
 use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tracing::warn;
 
@@ -57,12 +58,12 @@ impl Writer {
     fn enforce_keep_free(&mut self, len: u64) -> bool {
         let need = self.keep_free.saturating_add(len);
         if self.free < need {
-            self.free = self.free_space();
+            self.set_free(self.free_space());
         }
         if self.free < need && self.evicted_at != Some(self.now) {
             self.evicted_at = Some(self.now);
             self.evict_oldest(false);
-            self.free = self.free_space();
+            self.set_free(self.free_space());
         }
         if self.free < need {
             if !self.is_low_on_space {
@@ -78,13 +79,18 @@ impl Writer {
             return false;
         }
         self.is_low_on_space = false;
-        self.free -= len;
+        self.set_free(self.free - len);
         true
+    }
+
+    pub(super) fn set_free(&mut self, free: u64) {
+        self.free = free;
+        self.segments.counters.spare.store(free.saturating_sub(self.keep_free), Ordering::Relaxed);
     }
 
     /// Free bytes on the file system. Unlimited if unknown: the next write then reveals a full
     /// disk.
-    fn free_space(&self) -> u64 {
+    pub(super) fn free_space(&self) -> u64 {
         let dir = &self.segments.dir;
         dir.files().free_space(dir.path()).unwrap_or(u64::MAX)
     }
