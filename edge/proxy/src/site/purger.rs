@@ -424,12 +424,16 @@ fn translate_url(site: &Site, host: Option<&str>, url: &Uri) -> KeySelector {
     };
     let target = Destination::resolve(url);
     let directory = find_directory(site, target.path(), |index, name| index == name);
-    if !site.has_try_files() && directory.is_none() {
+    // nginx's `try_files` and many static hosts serve `/a/index.html` and `/a.html` at `/a`, too.
+    let stem = directory.map_or(target.path().strip_suffix(".html"), |it| it.strip_suffix('/'));
+    let stem = stem.filter(|stem| !stem.is_empty() && !stem.ends_with('/'));
+    if !site.has_try_files() && directory.is_none() && stem.is_none() {
         return select(url);
     }
     let files = || directory.into_iter().chain([target.path()]);
     let mut all = vec![select(url)];
-    for path in files().flat_map(|file| list_purged_paths(&site.config, file)).chain(directory) {
+    let others = files().flat_map(|file| list_purged_paths(&site.config, file));
+    for path in others.chain(directory).chain(stem) {
         all.extend(target.replace_target(&join_query(path, target.query())).as_ref().map(select));
     }
     let tags = try_files::list_purged_tags(&site.config, |path| {
