@@ -16,7 +16,7 @@ use crate::edge::upstream::Upstream;
 use crate::host_pattern::HostPattern;
 use crate::network::Network;
 use crate::network_set::NetworkSet;
-use crate::origin_url::OriginRef;
+use crate::origin_url::{OriginRef, OriginUrl};
 use crate::preset::Preset;
 use crate::query::Query;
 use crate::site_function::Function;
@@ -159,6 +159,12 @@ pub struct Site {
     /// Example: `"127.0.0.1:8080"`
     #[serde(default)]
     pub default_host: Option<Address>,
+    /// Further addresses by which the origin names itself in redirects, at most 16, such as its port
+    /// inside a container. Links to them lead back to the client's address, as with nginx's
+    /// `proxy_redirect`.
+    /// Example: `["http://localhost:80"]`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origin_aliases: Vec<OriginUrl>,
     /// The TTL of a response that has no caching headers and no heuristic TTL. Without it, such a
     /// response is requested from the origin every time.
     /// Range: 0s to 365d.

@@ -205,6 +205,20 @@ impl Site {
             check_rule_fallback(rule, &at.key("rule").index(index), errors);
         }
         self.check_fetch_origins(&at.key("function").key("fetch_origins"), errors);
+        self.check_aliases(&at.key("origin_aliases"), errors);
+    }
+
+    fn check_aliases(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        const MAX_ALIASES: usize = 16;
+        let aliases = &self.origin_aliases;
+        if aliases.len() > MAX_ALIASES {
+            let rule = format!("must have at most {MAX_ALIASES} entries");
+            errors.push(at.invalid(&aliases.len(), rule));
+        }
+        for (index, alias) in aliases.iter().enumerate().filter(|(_, it)| !it.is_web_origin()) {
+            let rule = "must be an http:// or https:// URL without a path";
+            errors.push(at.index(index).invalid(alias, rule));
+        }
     }
 
     fn check_fetch_origins(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {

@@ -28,7 +28,7 @@ const ALLOWED_KEYS: &[(&[&str], &str)] = &[
     // Client-facing behaviour
     (
         &[""],
-        "https hsts body_size upgrade interim_responses expose_surrogate_headers cache_status cache_status_key",
+        "https hsts origin_aliases body_size upgrade interim_responses expose_surrogate_headers cache_status cache_status_key",
     ),
     // Load balancing and resilience
     (&[""], "shielded spread affinity_cookie panic_threshold resilience total_timeout"),

@@ -6,10 +6,9 @@
 //! changed, and only in the response to the client: cached responses keep the origin's headers. The
 //! same applies to the query parameters that are restored in a redirect.
 
-use std::sync::Arc;
-
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Response};
+use meridian_config::origin_url::Transport;
 use meridian_edge_base::message::host::{
     normalize_authority, normalize_https_authority, without_port,
 };
@@ -33,41 +32,8 @@ pub fn rewrite_origin_links(
     if !headers.keys().any(|name| LINK_HEADERS.contains(name)) {
         return;
     }
-    let is_origin = |is_https: bool, authority: &str| {
-        let fold = if is_https { normalize_https_authority } else { normalize_authority };
-        let authority = fold(authority);
-        let is_same = |name: &str| fold(name) == authority;
-        // A plaintext origin also writes `https` links if the client's scheme is forwarded to it.
-        let is_forwarded_https = is_https && scheme == "https";
-        let has_scheme = |origin: &&Arc<Upstream>| {
-            !origin.is_shield && (is_forwarded_https || origin.tls.is_some() == is_https)
-        };
-        let mut origins = site.origins.iter().filter(has_scheme).peekable();
-        // nginx combines the host that it received with the port that it listens on.
-        let has_origin_port = |host: &str| {
-            let ports = origins.clone().flat_map(|origin| origin_authorities(origin));
-            let name = split_port(host).0;
-            ports.map(|own| split_port(own).1).any(|port| is_same(&format!("{name}{port}")))
-        };
-        let is_right = is_https == (scheme == "https") && client_host.is_some_and(is_same);
-        let is_upgrade = is_https && scheme != "https";
-        if !is_right
-            && !is_upgrade
-            && site.default_host.as_deref().into_iter().chain(client_host).any(has_origin_port)
-        {
-            return true;
-        }
-        // The host that the origin received. An origin with TLS assumes that its clients use TLS
-        // too, but the port of a plaintext client has none.
-        let client_host = client_host.filter(|host| {
-            let has_custom_port = !["", ":80", ":443"].contains(&split_port(host).1);
-            let is_plaintext = site.preserve_host && scheme == "http" && has_custom_port;
-            is_https && (is_plaintext || site.default_host.is_some())
-        });
-        let is_sent_host = site.default_host.as_deref().into_iter().chain(client_host).any(is_same);
-        is_sent_host && (!is_https || origins.peek().is_some())
-            || origins.any(|origin| origin_authorities(origin).any(is_same))
-    };
+    let names = list_origin_names(site, scheme == "https", client_host);
+    let is_origin = |is_https, authority: &str| names.contains(&Name::new(is_https, authority));
     for name in LINK_HEADERS {
         let parts = headers.get(&name).and_then(|value| split_link(&name, value));
         let Some([before, link, after]) = parts else { continue };
@@ -82,6 +48,80 @@ pub fn rewrite_origin_links(
             headers.insert(name, rewritten);
         }
     }
+}
+
+/// The scheme and the normalized authority of a link.
+#[derive(PartialEq)]
+struct Name {
+    is_https: bool,
+    authority: String,
+}
+
+impl Name {
+    fn new(is_https: bool, authority: &str) -> Self {
+        let normalize = if is_https { normalize_https_authority } else { normalize_authority };
+        Self { is_https, authority: normalize(authority).into_owned() }
+    }
+}
+
+/// The names by which an origin of `site` may call itself, in a response for this client.
+fn list_origin_names(
+    site: &CompiledSite,
+    is_https_client: bool,
+    client_host: Option<&str>,
+) -> Vec<Name> {
+    let default_host = site.default_host.as_deref();
+    let addresses = list_addresses(site, is_https_client);
+    let mut names = Vec::new();
+    for &(is_https, address) in &addresses {
+        names.push(Name::new(is_https, address));
+        if is_https && !is_https_client {
+            continue; // a link to the client's host then asks it to use TLS
+        }
+        // nginx combines the host that it received with the port that it listens on.
+        for host in default_host.into_iter().chain(client_host) {
+            let combined = format!("{}{}", split_port(host).0, split_port(address).1);
+            names.push(Name::new(is_https, &combined));
+        }
+    }
+    // A link that is right already stays as it is.
+    let right = client_host.map(|host| Name::new(is_https_client, host));
+    names.retain(|name| Some(name) != right.as_ref());
+
+    // The host that the origin received.
+    names.extend(default_host.map(|host| Name::new(false, host)));
+    let writes_https = addresses.iter().any(|(is_https, _)| *is_https);
+    if writes_https {
+        names.extend(default_host.map(|host| Name::new(true, host)));
+    }
+    let Some(client_host) = client_host else { return names };
+    // An origin that does not trust this edge ignores the forwarded scheme.
+    if is_https_client {
+        names.push(Name::new(false, client_host));
+    }
+    // An origin with TLS assumes that its clients use TLS too, but a plaintext client's port has none.
+    let has_custom_port = !["", ":80", ":443"].contains(&split_port(client_host).1);
+    let lacks_tls = site.preserve_host && !is_https_client && has_custom_port;
+    if writes_https && (lacks_tls || default_host.is_some()) {
+        names.push(Name::new(true, client_host));
+    }
+    names
+}
+
+/// The addresses and aliases of the origins, each with whether its links begin with `https`.
+fn list_addresses(site: &CompiledSite, is_https_client: bool) -> Vec<(bool, &str)> {
+    let mut addresses = Vec::new();
+    for origin in site.origins.iter().filter(|origin| !origin.is_shield) {
+        addresses.extend(origin_authorities(origin).map(|name| (origin.tls.is_some(), name)));
+    }
+    for alias in &site.config.origin_aliases {
+        addresses.push((alias.transport == Transport::Https, alias.address.as_str()));
+    }
+    // A plaintext origin also writes `https` links if the client's scheme is forwarded to it.
+    if is_https_client {
+        addresses.extend(addresses.clone().into_iter().map(|(_, name)| (true, name)));
+    }
+    addresses
 }
 
 /// Adds the parameters of `query` that are not in the cache key to a redirect that the origin made
@@ -124,6 +164,7 @@ pub fn is_site_host(site: &CompiledSite, authority: &str, client_host: Option<&s
     let hosts =
         site.config.hosts.iter().map(|host| host.as_str()).chain(site.default_host.as_deref());
     is_default_port && site.has_host(&normalize_authority(name))
+        || site.config.origin_aliases.iter().any(|alias| is_same_host(&alias.address, authority))
         || hosts.chain(client_host).map(split_port).any(|(site_host, site_port)| {
             normalize_authority(site_host) == normalize_authority(name)
                 && (is_default_port || site_port == port)
@@ -132,10 +173,13 @@ pub fn is_site_host(site: &CompiledSite, authority: &str, client_host: Option<&s
 
 /// Whether the `authority` of a link names `origin`.
 pub fn is_origin_host(origin: &Upstream, authority: &str) -> bool {
-    origin_authorities(origin).any(|name| {
-        normalize_https_authority(&normalize_authority(name))
-            == normalize_https_authority(&normalize_authority(authority))
-    })
+    origin_authorities(origin).any(|name| is_same_host(name, authority))
+}
+
+/// Compares two authorities without their default ports.
+fn is_same_host(first: &str, second: &str) -> bool {
+    normalize_https_authority(&normalize_authority(first))
+        == normalize_https_authority(&normalize_authority(second))
 }
 
 /// The host, and the port with its colon.

@@ -189,7 +189,7 @@ async fn redirects_keep_the_signature_only_inside_its_directory() {
         ("https://shop.example/film/1/b", "https://shop.exampleSTART/film/1/b"),
         ("../../sorry", "/sorry"),
         ("/film/2/b", "/film/2/b"),
-        ("http://shop.example/film/1/b", "http://shop.example/film/1/b"),
+        ("http://shop.example/film/1/b", "START/film/1/b"), // a path, so it stays on TLS
         ("//other.example/film/1/b", "//other.example/film/1/b"),
     ];
     let headers = [("host", "shop.example"), ("x-forwarded-proto", "https")];

@@ -171,6 +171,25 @@ async fn links_of_an_origin_to_itself_lead_back_in_either_scheme() {
     assert_eq!(origin.count("/a"), 2);
 }
 
+/// As an application does that does not trust the edge's `X-Forwarded-Proto`.
+#[tokio::test]
+async fn a_link_to_the_clients_own_host_keeps_tls() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/items", |seen| {
+        let link = format!("http://{}/items/", seen.header("host").unwrap());
+        status(307).header("location", &link).header("cache-control", "max-age=3600")
+    });
+    origin.script("/other", status(302).header("location", "http://other.example/"));
+    let edge =
+        EdgeProcess::with_tls(&origin, &[LOCAL], |edge| edge.site[0].preserve_host = true).await;
+    for from in ["fetched", "stored"] {
+        let reply = Client::get(&format!("{}/items", edge.https())).await;
+        assert_eq!(reply.header("location"), Some("/items/"), "{from}");
+    }
+    let reply = Client::get(&format!("{}/other", edge.https())).await;
+    assert_eq!(reply.header("location"), Some("http://other.example/"));
+}
+
 #[tokio::test]
 async fn explain_finds_what_clients_over_tls_get() {
     let origin = ScriptedOrigin::start().await;

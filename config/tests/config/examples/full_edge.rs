@@ -244,6 +244,7 @@ pub(crate) fn full_site() -> Site {
         serve_stale_after: Some(HumanDuration::secs(1)),
         preserve_host: true,
         default_host: Some("h:1".parse().unwrap()),
+        origin_aliases: vec!["http://h:2".parse().unwrap()],
         default_ttl: Some(HumanDuration::secs(1)),
         harmless_cookies: vec!["_ga*".to_owned()],
         heuristic_max: Some(HumanDuration::secs(1)),

@@ -74,6 +74,7 @@ struct Source {
 }
 
 impl Classifier<'_> {
+    #[expect(clippy::too_many_lines, reason = "one line for each key of a site")]
     pub(super) fn classify_site(&self) -> ClassifiedSite {
         let Site {
             // Content.
@@ -128,6 +129,7 @@ impl Classifier<'_> {
             preset: _,
             https: _,
             hsts: _,
+            origin_aliases: _,
             certificate: _,
             challenge: _,
             client_certificates: _,
