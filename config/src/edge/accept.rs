@@ -65,8 +65,9 @@ pub struct Accept {
     /// its own.
     pub body_size: ByteSize,
     /// Memory for buffered request bodies (see `origin.retry_buffer`). When it is used up, bodies
-    /// are streamed to the origin. Up to half of it keeps the start of streamed bodies, which are
-    /// resent if the origin has not taken the request.
+    /// are streamed to the origin, or refused if `origin.buffer_uploads` needs their length. Up to
+    /// half of it keeps the start of streamed bodies, which are resent if the origin has not taken
+    /// the request.
     /// Range: 0B to 1TiB.
     pub body_memory: ByteSize,
     /// Graceful shutdown: how long requests in flight may take to finish.

@@ -501,9 +501,6 @@ impl Upstream {
         check_timeout(&at.key("idle_timeout"), self.idle_timeout, hour, errors);
         let max = ByteSize::mib(16); // buffered for every request in flight
         check_range(&at.key("retry_buffer"), self.retry_buffer, ByteSize::bytes(0), max, errors);
-        if self.buffer_uploads && self.retry_buffer.get() == 0 {
-            errors.push(at.key("buffer_uploads").invalid(&true, "needs a retry_buffer above 0B"));
-        }
         if self.always_reuse && self.enabled_tls().is_some_and(|tls| tls.spare_connection) {
             errors
                 .push(at.key("always_reuse").error("cannot be combined with tls.spare_connection"));

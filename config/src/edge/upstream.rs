@@ -132,8 +132,9 @@ pub struct Upstream {
     /// Range: 0B to 16MiB.
     #[serde(default = "default_retry_buffer")]
     pub retry_buffer: ByteSize,
-    /// Waits for the end of a request body without a length, up to `retry_buffer`, and forwards it
-    /// with `Content-Length`. Use it for an origin that rejects chunked uploads. gRPC, Connect
+    /// Waits for the end of a request body without a length, and forwards it with
+    /// `Content-Length`. Use it for an origin that rejects chunked uploads. A body larger than
+    /// `accept.body_memory` gets a 413, and one that does not fit beside others a 503. gRPC, Connect
     /// streams, event streams and requests with trailers never wait.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub buffer_uploads: bool,

@@ -14,6 +14,7 @@ use meridian_control_node::identity::IdentityError;
 use meridian_control_node::tokens::TokenError;
 use meridian_control_tls::error::{EncryptionError, TlsError};
 use meridian_control_tls::handshake::HandshakeError;
+use meridian_edge_http::http2::client::state::StreamError;
 
 /// Why the next hop gave no usable response.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +71,13 @@ pub enum FetchError {
     /// The request body exceeded `accept.body_size` while it was forwarded.
     #[error("the request body is larger than {limit} bytes")]
     RequestTooLarge { limit: u64 },
+    /// With `buffer_uploads`, a body without a length does not fit into `accept.body_memory`:
+    /// never if it `is_too_large`, and otherwise not beside the others.
+    #[error("the request body does not fit into accept.body_memory ({limit} bytes)")]
+    UploadNotBuffered { limit: u64, is_too_large: bool },
+    /// The origin wants a proxy to send a file in place of its response.
+    #[error("{upstream} sent X-Accel-Redirect, which needs nginx between it and the edge")]
+    InternalRedirect { upstream: String },
     /// The request cannot be written for the next hop, or exceeds its limits.
     #[error("the request cannot be forwarded: {reason}")]
     HttpRequestError { reason: &'static str },
@@ -107,8 +115,12 @@ impl FetchError {
             Self::DestinationUnavailable { .. } | Self::SiteMismatch { .. } => {
                 "destination_unavailable"
             }
-            Self::BucketRejected { .. } | Self::HttpProtocolError { .. } => "http_protocol_error",
-            Self::RequestTooLarge { .. } | Self::HttpRequestError { .. } => "http_request_error",
+            Self::BucketRejected { .. }
+            | Self::HttpProtocolError { .. }
+            | Self::InternalRedirect { .. } => "http_protocol_error",
+            Self::RequestTooLarge { .. }
+            | Self::UploadNotBuffered { .. }
+            | Self::HttpRequestError { .. } => "http_request_error",
             Self::SharedFailure { .. } => "destination_unavailable",
             Self::ProxyInternalError | Self::Cancelled => "proxy_internal_error",
         }
@@ -146,8 +158,11 @@ impl FetchError {
             | Self::DestinationUnavailable { .. }
             | Self::SiteMismatch { .. }
             | Self::ProxyInternalError
+            | Self::UploadNotBuffered { is_too_large: false, .. }
             | Self::Cancelled => StatusCode::SERVICE_UNAVAILABLE,
-            Self::RequestTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::RequestTooLarge { .. } | Self::UploadNotBuffered { is_too_large: true, .. } => {
+                StatusCode::PAYLOAD_TOO_LARGE
+            }
             Self::HttpRequestError { .. } => StatusCode::BAD_REQUEST,
             Self::SharedFailure { status, .. } => *status,
             Self::ConnectionRefused { .. }
@@ -155,6 +170,7 @@ impl FetchError {
             | Self::TlsHandshake { .. }
             | Self::HttpProtocolError { .. }
             | Self::BucketRejected { .. }
+            | Self::InternalRedirect { .. }
             | Self::HttpResponseHeaderSectionSize { .. }
             | Self::HttpResponseIncomplete { .. }
             | Self::ConnectionTerminated { .. } => StatusCode::BAD_GATEWAY,
@@ -176,11 +192,13 @@ impl FetchError {
             | Self::HttpResponseHeaderSectionSize { .. }
             | Self::HttpProtocolError { .. }
             | Self::BucketRejected { .. }
+            | Self::InternalRedirect { .. }
             | Self::ConnectionLimitReached { .. }
             | Self::MemoryLimitReached { .. }
             | Self::DestinationUnavailable { .. }
             | Self::SiteMismatch { .. }
             | Self::RequestTooLarge { .. }
+            | Self::UploadNotBuffered { .. }
             | Self::HttpRequestError { .. }
             | Self::SharedFailure { .. }
             | Self::ProxyInternalError
@@ -192,6 +210,7 @@ impl FetchError {
     pub const fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::DestinationUnavailable { retry_after, .. } => Some(*retry_after),
+            Self::UploadNotBuffered { is_too_large: false, .. } => Some(Duration::from_secs(1)),
             Self::SiteMismatch { .. }
             | Self::ConnectionTimeout { .. }
             | Self::ConnectionRefused { .. }
@@ -206,7 +225,9 @@ impl FetchError {
             | Self::MemoryLimitReached { .. }
             | Self::HttpProtocolError { .. }
             | Self::BucketRejected { .. }
+            | Self::InternalRedirect { .. }
             | Self::RequestTooLarge { .. }
+            | Self::UploadNotBuffered { .. }
             | Self::HttpRequestError { .. }
             | Self::SharedFailure { .. }
             | Self::ProxyInternalError
@@ -230,10 +251,12 @@ impl FetchError {
             | Self::MemoryLimitReached { upstream }
             | Self::DestinationUnavailable { upstream, .. }
             | Self::SiteMismatch { upstream }
+            | Self::InternalRedirect { upstream }
             | Self::HttpProtocolError { upstream, .. }
             | Self::BucketRejected { upstream, .. }
             | Self::SharedFailure { upstream, .. } => Some(upstream),
             Self::RequestTooLarge { .. }
+            | Self::UploadNotBuffered { .. }
             | Self::HttpRequestError { .. }
             | Self::ProxyInternalError
             | Self::Cancelled => None,
@@ -267,6 +290,10 @@ impl FetchError {
                 Some("the bucket refused the edge: see its log".to_owned())
             }
             Self::RequestTooLarge { limit } => Some(format!("over accept.body_size ({limit})")),
+            Self::UploadNotBuffered { limit, .. } => {
+                Some(format!("see accept.body_memory ({limit})"))
+            }
+            Self::InternalRedirect { .. } => Some("X-Accel-Redirect needs nginx".to_owned()),
             Self::DestinationUnavailable { .. } => Some("its breaker is open".to_owned()),
             Self::SiteMismatch { .. } => Some("it has another version of the site".to_owned()),
             Self::SharedFailure { .. } => {
@@ -302,7 +329,9 @@ impl FetchError {
             | Self::SiteMismatch { .. }
             | Self::HttpProtocolError { .. }
             | Self::BucketRejected { .. }
+            | Self::InternalRedirect { .. }
             | Self::RequestTooLarge { .. }
+            | Self::UploadNotBuffered { .. }
             | Self::HttpRequestError { .. }
             | Self::ProxyInternalError
             | Self::Cancelled => None,
@@ -322,7 +351,22 @@ impl FetchError {
 
     /// Whether the client's request caused the error, not the next hop.
     pub const fn is_client_error(&self) -> bool {
-        matches!(self, Self::RequestTooLarge { .. } | Self::HttpRequestError { .. })
+        matches!(
+            self,
+            Self::RequestTooLarge { .. }
+                | Self::UploadNotBuffered { .. }
+                | Self::HttpRequestError { .. }
+        )
+    }
+
+    /// Whether the origin works, and has only given this request no usable response. gRPC servers
+    /// reset the stream of every GET.
+    pub fn is_answer(&self) -> bool {
+        if let Self::ConnectionTerminated { source, .. } = self {
+            let cause = source.get_ref().and_then(|cause| cause.downcast_ref());
+            return matches!(cause, Some(StreamError::Reset(_)));
+        }
+        matches!(self, Self::InternalRedirect { .. })
     }
 
     /// Whether the next hop certainly processed nothing, so that the request can go to another one.

@@ -34,6 +34,12 @@ pub fn is_grpc(content_type: impl AsRef<[u8]>) -> bool {
     matches!(rest, Some([] | [b'+' | b';', ..]))
 }
 
+/// Whether this is the content type of gRPC or of a Connect stream. Both sides may then send at once,
+/// which needs HTTP/2.
+pub fn is_rpc_stream(content_type: impl AsRef<[u8]>) -> bool {
+    is_grpc(&content_type) || content_type.as_ref().starts_with(b"application/connect+")
+}
+
 /// Removes the announcement of packed trailers from the headers of a response.
 pub fn remove_announcement(response: &mut HeaderMap) {
     if !response.contains_key(header::TRAILER) {

@@ -549,6 +549,12 @@ pub(crate) fn upstream_error(
         _ if matches!(error, FetchError::SiteMismatch { .. }) => {
             "the site is being changed; try again later"
         }
+        _ if matches!(error, FetchError::UploadNotBuffered { .. }) => {
+            "the upload has no Content-Length, and does not fit into accept.body_memory"
+        }
+        _ if matches!(error, FetchError::InternalRedirect { .. }) => {
+            "the origin sent X-Accel-Redirect: keep nginx behind the edge, as its origin"
+        }
         _ if error.retry_after().is_some() => {
             "the origin has failed too often: its circuit breaker is open"
         }

@@ -37,7 +37,7 @@ pub(crate) enum AlpnOffer {
 /// HTTP/2 ties requests together: an origin may end a connection because of any of them. So a
 /// request gets it only if it needs it, or if the configuration asks for it.
 pub(crate) fn choose_offer(upstream: &Upstream, request: &OriginRequest<'_>) -> AlpnOffer {
-    let is_needed = request.is_grpc() || upstream.http1_support.is_missing();
+    let is_needed = request.is_rpc_stream() || upstream.http1_support.is_missing();
     if (upstream.prefers_http2 || is_needed) && !request.is_upgrade() {
         AlpnOffer::Http2
     } else {

@@ -7,7 +7,7 @@ use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_http::connection_auth::authenticates_connection;
-use meridian_edge_http::trailers::is_grpc;
+use meridian_edge_http::trailers::is_rpc_stream;
 
 use crate::http1::Http1Connection;
 use crate::idempotency::is_repeatable;
@@ -59,8 +59,8 @@ impl<'a> OriginRequest<'a> {
         self.headers.get("upgrade").is_some()
     }
 
-    pub(crate) fn is_grpc(&self) -> bool {
-        self.headers.get_all("content-type").any(is_grpc)
+    pub(crate) fn is_rpc_stream(&self) -> bool {
+        self.headers.get_all("content-type").any(is_rpc_stream)
     }
 
     /// Whether the request is idempotent and its body can be replayed.
@@ -69,13 +69,13 @@ impl<'a> OriginRequest<'a> {
         is_repeatable(&self.method, names) && self.body.try_clone().is_some()
     }
 
-    /// If this is a gRPC call, marks its upload as a stream and returns `true`. Both sides may then
+    /// If this is a gRPC or Connect call, marks its upload as a stream and returns `true`. Both sides may then
     /// be idle even before the response headers. Only call it for an upstream that can serve gRPC:
     /// otherwise clients could evade `accept.min_rate` with any origin.
     pub(crate) fn begin_grpc_call(&self) -> bool {
         self.body
             .open_ended_rate()
-            .filter(|_| self.is_grpc())
+            .filter(|_| self.is_rpc_stream())
             .inspect(|upload| upload.mark_as_stream())
             .is_some()
     }

@@ -143,12 +143,48 @@ async fn only_grpc_uses_http2_unless_it_is_configured() {
             ("application/grpc", "2"),
             ("application/grpc-web", usual),
             ("application/grpc+proto", "2"),
+            ("application/connect+proto", "2"),
+            ("application/proto", usual),
         ] {
             let headers = [("content-type", content_type)];
             let reply = Client::request(Method::POST, &url, &headers, "a".into()).await;
             let version = reply.header("via").and_then(|via| via.split(' ').next());
             assert_eq!((reply.text(), version), ("a", Some(want)), "{content_type}, {tls:?}");
         }
+    }
+}
+
+/// Like grpcio, it resets the stream of anything but a POST.
+async fn serve_only_posts(listener: TcpListener) {
+    let mut connections = JoinSet::new();
+    while let Ok((stream, _)) = listener.accept().await {
+        let service = service_fn(async |request: Request<Incoming>| {
+            (request.method() == Method::POST).then(Response::<String>::default).ok_or("no call")
+        });
+        let builder = http2::Builder::new(TokioExecutor::new());
+        connections.spawn(builder.serve_connection(TokioIo::new(stream), service));
+    }
+}
+
+#[tokio::test]
+async fn reset_streams_open_no_breaker() {
+    keep_origins_direct();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), |edge| {
+        edge.origin[0].h2c = true;
+    })
+    .await;
+    let calling = async {
+        for n in 0..30 {
+            assert_eq!(edge.get(&format!("/{n}")).await.status, 502);
+        }
+        let url = format!("{}/call", edge.url());
+        let headers = [("content-type", "application/grpc")];
+        Client::request(Method::POST, &url, &headers, "a".into()).await
+    };
+    tokio::select! {
+        () = serve_only_posts(listener) => panic!("the origin ended"),
+        reply = calling => assert_eq!(reply.status, 200, "{reply:?}"),
     }
 }
 

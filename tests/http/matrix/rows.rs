@@ -369,8 +369,11 @@ fn list_unsized_bodies() -> Vec<Row> {
     let put = |folder| Message::new(&format!("PUT /{folder}/$ID/x"));
     let configured = Exchange::forward(put("route").streamed("file").late(), ok())
         .origin_gets(put("routed").sized("file"));
+    let file = make_body(RETRY_BUFFER + 1);
+    let large = Exchange::forward(put("route").streamed(file.clone()), ok())
+        .origin_gets(put("routed").sized(file));
     vec![
-        Row::new("no length, with buffer_uploads", [configured]),
+        Row::new("no length, with buffer_uploads", [configured, large]),
         Row::new("no length, no body", [without_body]),
         Row::new("no length, within the buffer", sizes),
         Row::new("no length, beyond the buffer", [Exchange::forward(larger, ok())]),

@@ -470,6 +470,70 @@ async fn links_with_the_clients_host_and_the_origins_port_stay_in_the_cdn() {
     }
 }
 
+/// As nginx behind `docker run -p 8001:80` redirects a directory.
+#[tokio::test]
+async fn links_to_an_alias_of_the_origin_stay_in_the_cdn() {
+    keep_origins_direct();
+    keep_clients_on_http();
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.site[0].preserve_host = true;
+        edge.site[0].origin_aliases = vec!["http://localhost:80".parse().unwrap()];
+    })
+    .await;
+    let rows = [
+        ("http://localhost/docs/", Some("/docs/")),
+        ("http://shop.example/docs/", Some("/docs/")),
+        ("http://localhost:81/docs/", None),
+        ("https://localhost/docs/", None),
+        ("http://other.example/docs/", None),
+    ];
+    for (n, (link, want)) in rows.into_iter().enumerate() {
+        let path = format!("/{n}");
+        let answer = status(301).header("location", link);
+        origin.script(&path, answer.header("cache-control", "max-age=60"));
+        for from in ["fetched", "stored"] {
+            let reply = edge.get_with(&path, &[("host", "shop.example:8080")]).await;
+            assert_eq!(reply.header("location"), Some(want.unwrap_or(link)), "{from} {link}");
+        }
+    }
+}
+
+/// code-server compares the quotes too, and then refuses every WebSocket.
+#[tokio::test]
+async fn forwarded_repeats_no_host_that_needs_quotes() {
+    keep_clients_on_http();
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, |edge| edge.site[0].preserve_host = true).await;
+    for (host, want) in [("shop.example:8080", ""), ("shop.example", ";host=shop.example")] {
+        edge.get_with("/", &[("host", host)]).await;
+        let seen = origin.requests("/").pop().unwrap();
+        assert_eq!(seen.header("forwarded"), Some(&*format!("for=127.0.0.1;proto=http{want}")));
+        assert_eq!([seen.header("host"), seen.header("x-forwarded-host")], [Some(host); 2]);
+    }
+}
+
+#[tokio::test]
+async fn an_internal_redirect_reaches_only_a_trusted_proxy() {
+    let origin = ScriptedOrigin::start().await;
+    let file = ok("").header("x-accel-redirect", "/protected/a.pdf");
+    origin.script_default(file.header("cache-control", "max-age=60"));
+    origin.script("/page", ok("page"));
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    for n in 0..30 {
+        let reply = edge.get_with(&format!("/{n}"), &[("x-forwarded-for", "192.0.2.1")]).await;
+        assert!(reply.status == 502 && reply.text().contains("keep nginx behind"), "{reply:?}");
+        assert!(!format!("{reply:?}").contains("protected"), "{reply:?}");
+    }
+    assert_eq!(edge.get("/page").await.text(), "page", "the origin has not failed");
+
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
+    })
+    .await;
+    assert_eq!(edge.get("/0").await.header("x-accel-redirect"), Some("/protected/a.pdf"));
+}
+
 #[tokio::test]
 async fn an_origin_that_insists_on_its_own_host_sends_no_client_in_a_circle() {
     let origin = ScriptedOrigin::start().await;

@@ -348,39 +348,64 @@ async fn uploads_continue_while_the_client_does_not_read() {
     assert!(answer.len() > length && answer.ends_with(b"yyy"));
 }
 
+/// A chunked PUT of `length` bytes, without its last chunk.
+async fn start_chunked(edge: &EdgeProcess, length: usize) -> TcpStream {
+    let mut client = TcpStream::connect(edge.address()).await.unwrap();
+    let head = "PUT /write HTTP/1.1\r\nHost: h\r\nConnection: close\r\nTransfer-Encoding: chunked";
+    let start = format!("{head}\r\n\r\n{length:x}\r\n{}\r\n", "x".repeat(length));
+    client.write_all(start.as_bytes()).await.unwrap();
+    client
+}
+
+async fn finish_chunked(mut client: TcpStream) -> String {
+    client.write_all(b"0\r\n\r\n").await.unwrap();
+    answer(client, 0).await
+}
+
 #[tokio::test]
-async fn buffer_uploads_gives_a_slow_upload_a_length_within_the_limits() {
-    // The key, `retry_buffer` and `body_memory` in MiB, and the length that the origin gets.
-    let rows = [
-        (true, 16, 64, Some("2000000")),
-        (false, 16, 64, None),
-        (true, 1, 64, None),
-        (true, 16, 1, None),
-    ];
-    join_all(rows.map(async |(buffer_uploads, buffer, memory, want)| {
-        let origin = origin().await;
-        let edge = edge(&origin, |edge| {
-            edge.origin[0].buffer_uploads = buffer_uploads;
-            edge.origin[0].retry_buffer = ByteSize::mib(buffer);
-            edge.accept.body_memory = ByteSize::mib(memory);
-        })
-        .await;
-        let mut client = TcpStream::connect(edge.address()).await.unwrap();
-        let head =
-            "PUT /write HTTP/1.1\r\nHost: h\r\nConnection: close\r\nTransfer-Encoding: chunked";
-        let body = "x".repeat(2_000_000);
-        let start = format!("{head}\r\n\r\n{:x}\r\n{body}\r\n", body.len());
-        client.write_all(start.as_bytes()).await.unwrap();
-        if want.is_some() {
-            pause(Duration::from_secs(1)).await; // the client is slow
-        } else {
-            reaches(&edge, "edge_upstream_in_flight", 1.0).await;
+async fn buffer_uploads_gives_large_and_parallel_uploads_a_length() {
+    let origin = origin().await;
+    let edge = EdgeProcess::start(&origin, |edge| edge.origin[0].buffer_uploads = true).await;
+    for (count, length) in [(1, 20 << 20), (6, 10 << 20)] {
+        let clients = join_all((0..count).map(|_| start_chunked(&edge, length))).await;
+        reaches(&edge, "edge_request_bodies_bytes", (count * length) as f64).await;
+        for client in clients {
+            assert!(finish_chunked(client).await.ends_with("written"));
+            let seen = origin.requests("/write").pop().unwrap();
+            assert_eq!(seen.header("content-length"), Some(&*length.to_string()));
+            assert_eq!(seen.body.len(), length);
         }
-        client.write_all(b"0\r\n\r\n").await.unwrap();
-        assert!(answer(client, 0).await.ends_with("written"));
-        let seen = &origin.requests("/write")[0];
-        assert_eq!((seen.header("content-length"), seen.body.len()), (want, body.len()));
         reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
-    }))
+    }
+}
+
+#[tokio::test]
+async fn buffer_uploads_refuses_what_it_cannot_give_a_length() {
+    let origin = origin().await;
+    let edge = edge(&origin, |edge| {
+        edge.origin[0].buffer_uploads = true;
+        edge.accept.body_memory = ByteSize::kib(64);
+    })
     .await;
+    let too_large = answer(start_chunked(&edge, 65 << 10).await, 0).await;
+    assert!(too_large.starts_with("HTTP/1.1 413") && too_large.contains("accept.body_memory"));
+    reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
+    let first = start_chunked(&edge, 64 << 10).await;
+    reaches(&edge, "edge_request_bodies_bytes", 65_536.0).await;
+    let second = answer(start_chunked(&edge, 1).await, 0).await;
+    assert!(second.starts_with("HTTP/1.1 503") && second.contains("retry-after: 1"), "{second}");
+    assert!(finish_chunked(first).await.ends_with("written"));
+    assert_eq!(origin.count("/write"), 1);
+}
+
+#[tokio::test]
+async fn a_large_upload_stays_chunked_by_default() {
+    let origin = origin().await;
+    let edge = edge(&origin, |_| {}).await;
+    let client = start_chunked(&edge, 2_000_000).await;
+    reaches(&edge, "edge_upstream_in_flight", 1.0).await;
+    assert!(finish_chunked(client).await.ends_with("written"));
+    let seen = &origin.requests("/write")[0];
+    assert_eq!((seen.header("content-length"), seen.body.len()), (None, 2_000_000));
+    reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
 }

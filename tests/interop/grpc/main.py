@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import http.client
 import json
 import os
 import signal
@@ -64,6 +65,14 @@ def open_channel(port, authority=None):
     return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(authority.read_bytes()), options)
 
 
+def send_gets(port):
+    """As a crawler does. grpcio resets their streams, which must open no breaker."""
+    for number in range(30):
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE)) as connection:
+            connection.request("GET", f"/{number}")
+            connection.getresponse().read()
+
+
 def stop_cluster(process):
     process.terminate()
     try:
@@ -91,6 +100,7 @@ async def start_cluster(stack, binary, home, arguments):
     authority = home / ".local/share/meridian/ca/ca.pem"
     edge = [edge for edge in cluster["edges"] if edge["region"] != SHIELD][-1]
     urls = {"edge": edge["url"], "edge, TLS": edge["https"]}
+    await asyncio.to_thread(send_gets, urlsplit(edge["url"]).port)
     if "--shield" not in arguments:
         urls |= {"front door": cluster["site"], "front door, TLS": cluster["https"]}
     return {

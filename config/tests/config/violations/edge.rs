@@ -309,9 +309,11 @@ fn checks_deadlines_of_origins() {
             ("origin[0].between_bytes_timeout = '9ms'", "must be at least 10ms"),
             ("origin[0].h2c = true", ""),
             ("origin[0].buffer_uploads = true", ""),
+            ("origin[0].retry_buffer = '0B' & origin[0].buffer_uploads = true", ""),
+            ("site[0].origin_aliases = ['http://localhost', 'https://[::1]:8443']", ""),
             (
-                "origin[0].retry_buffer = '0B' & origin[0].buffer_uploads = true",
-                "origin[0].buffer_uploads = true: needs a retry_buffer above 0B",
+                "site[0].origin_aliases = ['http://localhost/app']",
+                "site[0].origin_aliases[0] = 'http://localhost/app': must be an http:// or https:// URL without a path",
             ),
             ("origin[0].event_stream_timeout = '9ms'", "must be at least 10ms"),
             ("origin[0].event_stream_timeout = '1d'", ""),

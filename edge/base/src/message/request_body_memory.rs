@@ -45,6 +45,10 @@ impl BodyMemory {
         self.try_reserve(bytes)
     }
 
+    pub fn limit(&self) -> u64 {
+        self.limit as u64
+    }
+
     pub fn used(&self) -> u64 {
         self.limit.saturating_sub(self.free.available_permits()) as u64
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
 use http_body_util::BodyExt as _;
 use meridian_edge_http::client_body::expects_continue;
-use meridian_edge_http::trailers::is_grpc;
+use meridian_edge_http::trailers::is_rpc_stream;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
@@ -26,15 +26,15 @@ const LONG_WAIT: Duration = Duration::from_secs(2);
 const SHORT_WAIT: Duration = Duration::from_millis(200);
 /// Waits have steps, so that a stall of the edge does not use up the client's time.
 const WAIT_STEPS: u32 = 10;
+/// Max memory that is reserved ahead of a body.
+const MAX_STEP: usize = 256 << 10;
 
 /// How long to wait for the end of the body. `None`: it is forwarded at once.
 pub fn choose_wait(headers: &HeaderMap, buffer_uploads: bool) -> Option<Duration> {
     let value = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     let media_type = value.split(|byte| *byte == b';').next().unwrap_or_default();
     let media_type = &*media_type.trim_ascii().to_ascii_lowercase();
-    let is_stream = is_grpc(media_type)
-        || media_type.starts_with(b"application/connect+")
-        || media_type == b"text/event-stream";
+    let is_stream = is_rpc_stream(media_type) || media_type == b"text/event-stream";
     // Trailers need chunks.
     if is_stream || headers.contains_key(header::TRAILER) {
         return None;
@@ -62,21 +62,25 @@ pub enum Buffering {
 #[derive(Default)]
 struct Received {
     bytes: Vec<u8>,
+    reserved: usize,
     reservations: Vec<BodyReservation>,
 }
 
 impl Received {
     /// Makes room for `length` bytes in all, if there is memory.
     fn try_grow(&mut self, length: usize, memory: &BodyMemory) -> bool {
-        if length <= self.bytes.capacity() {
+        if length <= self.reserved {
             return true;
         }
-        let capacity = length.next_power_of_two();
-        let Some(reserved) = memory.try_reserve((capacity - self.bytes.capacity()) as u64) else {
+        // The buffer doubles, but its unused pages take no memory.
+        let wanted = length.next_power_of_two().min(length.next_multiple_of(MAX_STEP));
+        let wanted = wanted.min(usize::try_from(memory.limit()).unwrap_or(usize::MAX)).max(length);
+        let Some(reserved) = memory.try_reserve((wanted - self.reserved) as u64) else {
             return false;
         };
         self.reservations.push(reserved);
-        self.bytes.reserve_exact(capacity - self.bytes.len());
+        self.reserved = wanted;
+        self.bytes.reserve_exact(length.next_power_of_two() - self.bytes.len());
         true
     }
 }

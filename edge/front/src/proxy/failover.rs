@@ -29,7 +29,7 @@ use meridian_edge_http::http1::pool::parse_keep_alive;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::listener::connection::Connection;
 use meridian_edge_http::overrides::overrides_method;
-use meridian_edge_http::trailers::is_grpc;
+use meridian_edge_http::trailers::is_rpc_stream;
 use tokio_util::task::TaskTracker;
 
 use crate::proxy::edge_body::{ActiveConnection, Dedicated, EdgeBody, Reuse};
@@ -98,7 +98,8 @@ impl Failover {
     /// How long to wait for the response head after the last byte of the request was received.
     fn choose_timeout(&self, request: &ProxiedRequest<'_>) -> Duration {
         let timeout = self.front.config.site_timeout.get();
-        let is_grpc_call = request.head.headers.get(header::CONTENT_TYPE).is_some_and(is_grpc);
+        let is_grpc_call =
+            request.head.headers.get(header::CONTENT_TYPE).is_some_and(is_rpc_stream);
         if is_grpc_call { timeout.max(GRPC_TIMEOUT) } else { timeout }
     }
 

@@ -130,7 +130,7 @@ async fn try_upstreams(
 ) -> Result<UpstreamResponse, FetchError> {
     let RequestContext { core, site, client, withheld } = context;
     let had_body = body.is_streaming();
-    let mut body = buffer_body(context, body).await.map_err(map_body_error)?;
+    let mut body = buffer_body(context, body).await?;
     let is_timed = !body.is_streaming();
     let settings = core.edge.settings.load_full();
     let peers = core.edge.peers.load_full();
@@ -170,24 +170,31 @@ async fn try_upstreams(
 async fn buffer_body(
     context: &RequestContext,
     mut body: RequestBody,
-) -> Result<RequestBody, BodyError> {
+) -> Result<RequestBody, FetchError> {
     let RequestContext { core, site, client, .. } = context;
     let max = site.origins.iter().map(|upstream| upstream.retry_buffer).max().unwrap_or(0);
     let memory = &core.edge.body_memory;
     if body.open_ended_rate().is_none() {
-        return body.buffer(max, memory).await;
+        return body.buffer(max, memory).await.map_err(map_body_error);
     }
-    let buffer_uploads =
+    let needs_length =
         site.list_reachable_origins(client.plan.rules()).any(|origin| origin.buffer_uploads);
+    let max = if needs_length { memory.limit() } else { max };
     // The client's edge has waited already.
-    if max > 0
-        && client.child.is_none()
-        && let Some(wait) = choose_wait(&client.headers, buffer_uploads)
-    {
-        let outcome = Box::pin(buffer_unsized(&mut body, max, wait, memory)).await?;
-        if outcome == Buffering::OutOfMemory {
-            core.edge.report_limit("accept.body_memory", site, "body forwarded without a length");
-        }
+    if max == 0 && !needs_length || client.child.is_some() {
+        return Ok(body);
+    }
+    let Some(wait) = choose_wait(&client.headers, needs_length) else { return Ok(body) };
+    let buffering = Box::pin(buffer_unsized(&mut body, max, wait, memory));
+    let outcome = buffering.await.map_err(map_body_error)?;
+    // Such an origin would take a chunked body for an empty one.
+    if needs_length && outcome != Buffering::Complete {
+        core.edge.report_limit("accept.body_memory", site, "upload without a length refused");
+        let is_too_large = outcome == Buffering::Streamed;
+        return Err(FetchError::UploadNotBuffered { limit: max, is_too_large });
+    }
+    if outcome == Buffering::OutOfMemory {
+        core.edge.report_limit("accept.body_memory", site, "body forwarded without a length");
     }
     Ok(body)
 }

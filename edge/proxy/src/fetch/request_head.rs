@@ -241,7 +241,12 @@ fn add_forwarding_headers(
     scheme: &'static str,
 ) {
     let host = client.effective_host().filter(|_| proxy.forwards_host);
-    let hop = Hop { address: client.address, proto: scheme, host };
+    // A port needs quotes, which some applications take for a part of the name. Without `host`, they
+    // read `Host`.
+    let is_repeated =
+        |host: &&str| host.contains(':') && headers.get("host") == Some(host.as_bytes());
+    let hop =
+        Hop { address: client.address, proto: scheme, host: host.filter(|it| !is_repeated(it)) };
     // A host from an earlier `Forwarded` replaces this edge's own.
     let forwarded = trusted_values(client, FORWARDED).filter(|_| proxy.forwards_host);
     let addresses = trusted_values(client, X_FORWARDED_FOR);

@@ -76,7 +76,9 @@ pub fn decide_retry(
             | FetchError::HttpResponseHeaderSectionSize { .. }
             | FetchError::HttpProtocolError { .. }
             | FetchError::BucketRejected { .. }
+            | FetchError::InternalRedirect { .. }
             | FetchError::RequestTooLarge { .. }
+            | FetchError::UploadNotBuffered { .. }
             | FetchError::HttpRequestError { .. }
             | FetchError::SharedFailure { .. }
             | FetchError::ProxyInternalError

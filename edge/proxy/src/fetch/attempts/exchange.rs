@@ -220,6 +220,10 @@ impl Attempts<'_> {
         if let FetchError::SiteMismatch { .. } = error {
             return; // the edge works, and still serves other sites
         }
+        if error.is_answer() {
+            self.core.meters.edge.record(|| upstream.counters.count_error(error));
+            return upstream.silence.record_response(self.core.mono());
+        }
         self.core.meters.edge.record(|| upstream.record_failure(error));
         if upstream.is_peer() {
             self.core.meters.edge.increment(&self.core.edge.peers.counters.failures);

@@ -25,6 +25,9 @@ use crate::fetch::origin_path::OriginPath;
 use crate::fetch::request_head::Purpose;
 use crate::state::Core;
 
+/// Only nginx acts on it. Any other client would get an empty response with an internal path.
+const X_ACCEL_REDIRECT: header::HeaderName = header::HeaderName::from_static("x-accel-redirect");
+
 impl Attempts<'_> {
     /// Converts an upstream response to the edge's own HTTP version, and cleans its headers.
     pub(super) fn process_response(
@@ -51,6 +54,9 @@ impl Attempts<'_> {
                     Err(FetchError::HttpProtocolError { upstream, reason })
                 }
             };
+        }
+        if head.headers.contains_key(X_ACCEL_REDIRECT) && !self.is_behind_proxy() {
+            return Err(FetchError::InternalRedirect { upstream: upstream.name.clone() });
         }
         let received = std::mem::replace(&mut head.version, Version::HTTP_11); // RFC 9110 §2.5
         let kinds = HeaderKinds::classify(&head.headers);
@@ -91,6 +97,14 @@ impl Attempts<'_> {
         core.edge.via.add(&mut head.headers, received);
         let body = UpstreamBody::new(lease, upstream, &mut head.headers, now);
         Ok(Response::from_parts(head, body))
+    }
+
+    /// Whether the request came from a trusted proxy, also by way of other nodes: those add no
+    /// address to `X-Forwarded-For`.
+    fn is_behind_proxy(&self) -> bool {
+        let client = self.client;
+        self.core.edge.is_trusted_proxy(client.address)
+            || client.trusted && client.headers.contains_key("x-forwarded-for")
     }
 
     /// A 304 to a client's own condition confirms the encoding that the client has (RFC 9111
