@@ -32,11 +32,12 @@ async fn sigterm_leaves_no_process_and_no_port() {
 }
 
 #[tokio::test]
-async fn hang_up_signals_stop_no_node() {
+async fn signals_for_reloads_and_log_rotation_stop_no_node() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     let before = cluster.file();
     let nodes = before.nodes().map(|node| (node.name.clone(), node.pid.unwrap()));
     for (name, pid) in nodes.chain([("front".to_owned(), cluster.front_pid().unwrap())]) {
+        send_signal(pid, Signal::USR1);
         send_signal(pid, Signal::HUP);
         let log = cluster.dir().join(format!("log/{name}.log"));
         eventually(format!("{name} only reads its file"), WAIT_TIMEOUT, async || {
@@ -44,6 +45,7 @@ async fn hang_up_signals_stop_no_node() {
         })
         .await;
     }
+    cluster.up().signal(Signal::USR1);
     cluster.up().signal(Signal::HUP);
     eventually("`up` ignores the signal", WAIT_TIMEOUT, async || {
         cluster.up().stderr().contains("SIGHUP ignored").then_some(())

@@ -34,6 +34,7 @@ Encrypt and are redirected to HTTPS. For anything else, start from `meridian con
 
 Signals:
   SIGHUP            reload the configuration file, like `meridian reload`
+  SIGUSR1           harmless; a renamed access log is reopened with or without it
   SIGUSR2           switch to the binary on disk without downtime, like `meridian upgrade`
   SIGTERM, SIGINT   finish the requests in flight, then exit; a second signal exits immediately
 

@@ -345,6 +345,9 @@ impl Signals {
             signal(kind)
                 .map_err(|source| CommandError::System { action: "listen to signals", source })
         };
+        // Scripts for nginx send it after they rotate logs. A renamed log is reopened before its next
+        // line anyway, so it is enough to install the handler, which stays for good.
+        drop(listen(SignalKind::user_defined1())?);
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,

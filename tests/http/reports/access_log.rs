@@ -119,6 +119,23 @@ async fn each_request_has_a_line() {
     }
 }
 
+#[tokio::test]
+async fn a_logrotate_script_for_nginx_rotates_the_log() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page"));
+    let mut edge = EdgeProcess::start(&origin, in_json).await;
+    edge.get("/before").await;
+    eventually("the first line", WAIT_TIMEOUT, async || lines(&edge).pop()).await;
+    let rotated = edge.home().join("access.log.1");
+    std::fs::rename(edge.home().join("access.log"), &rotated).unwrap();
+    edge.process().signal(Signal::USR1);
+    assert_eq!(edge.get("/after").await.text(), "page");
+    edge.process().signal(Signal::TERM);
+    assert_eq!(edge.process().wait().await.status.code(), Some(0));
+    assert_eq!(Vec::from_iter(lines(&edge).iter().map(|line| &line["url.path"])), ["/after"]);
+    assert_eq!(std::fs::read_to_string(rotated).unwrap().lines().count(), 1);
+}
+
 /// A log that cannot be written costs no request and no start of another edge.
 #[tokio::test]
 async fn a_full_disk_harms_no_request() {
