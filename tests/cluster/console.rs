@@ -8,12 +8,14 @@ use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use meridian_tests::client::{Client, Reply};
-use meridian_tests::cluster::Cluster;
+use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::control::Control;
-use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal, freeze, send_signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// The console of a cluster, with its key.
@@ -347,7 +349,9 @@ async fn series_agree_with_the_requests_of_clients() {
     let has_all = |series: &Value| series["total"]["requests"].as_u64() >= Some(100);
     let series = console.read_until("/v1/series", has_all).await;
     let total = &series["total"];
-    let want = json!({"hit": 89, "stale": 1, "miss": 6, "bypass": 3, "error": 1, "local": 0});
+    let want = json!({
+        "hit": 89, "stale": 1, "miss": 6, "bypass": 3, "error": 1, "local": 0, "abandoned": 0
+    });
     assert_eq!(total["results"], want, "the shield's share is not counted twice");
     assert_eq!(total["statuses"], json!({"200": 99, "500": 1}));
     assert_eq!((&total["client_bytes"], &total["origin_bytes"]), (&json!(bytes), &json!(8_003)));
@@ -447,6 +451,52 @@ async fn problems_are_those_of_status_with_their_effect() {
     let series = console.read_until("/v1/series", |series| series["edges"] == 1).await;
     assert_eq!(series["missing"][0]["edge"], "iad-1");
     drop(frozen);
+}
+
+#[tokio::test]
+async fn requests_without_an_answer_stay_in_the_shares() {
+    let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
+    origin.script("/cached", ok("page").header("cache-control", "max-age=600"));
+    origin.script_default(ok("late").wait_for(&gate));
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    let (console, edge, site) = (Console::of(&cluster), cluster.edge("fra"), cluster.file().site);
+    Client::get(&format!("{site}/cached")).await;
+    let mut clients = Vec::new();
+    for (number, method) in ["GET", "GET", "GET", "GET", "GET", "POST"].into_iter().enumerate() {
+        let (host, path) = (address(&site), format!("/hangs/{number}"));
+        let mut client = TcpStream::connect(host).await.unwrap();
+        let head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n\r\n");
+        client.write_all(head.as_bytes()).await.unwrap();
+        let has_arrived = async || (origin.count(&path) > 0).then_some(());
+        eventually("the origin has the request", WAIT_TIMEOUT, has_arrived).await;
+        clients.push(client);
+    }
+    let read_total = async |abandoned: u64, waiting: u64| {
+        let fits = |series: &Value| {
+            let total = &series["total"];
+            total["results"]["abandoned"] == abandoned && total["waiting"] == waiting
+        };
+        console.read_until("/v1/series", fits).await["total"].take()
+    };
+    assert_eq!(read_total(0, 6).await["requests"], 1);
+
+    // With or without a verdict on the hang, the banner now has a problem of the origin.
+    let breaker = "/v1/nodes/fra-1/v1/origins/origin-1/breaker";
+    console.ask(Method::PUT, breaker, &json!({"state": "open"})).await;
+    let has_waiting = |list: &Value| list["problems"][0]["impact"]["waiting"] == 6;
+    let list = console.read_until("/v1/problems", has_waiting).await;
+    let want = "were served from the cache, 100 % got no answer, 0 % failed.";
+    assert!(list["problems"][0]["effect"].as_str().unwrap().ends_with(want), "{list:#}");
+
+    clients.truncate(2);
+    let read_counts = async || Client::get(&format!("{}/v1/status", edge.admin())).await.json();
+    eventually("the edge counts those that have left", WAIT_TIMEOUT, async || {
+        (read_counts().await["requests"]["by_outcome"]["abandoned"] == 4).then_some(())
+    })
+    .await;
+    gate.open();
+    assert_eq!(read_total(4, 0).await["requests"], 7);
+    assert_eq!(read_counts().await["requests"]["total"], 7, "the POST is counted once");
 }
 
 #[tokio::test]

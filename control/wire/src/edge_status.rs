@@ -59,7 +59,7 @@ pub struct EdgeStatus {
     pub process: ProcessStatus,
 }
 
-/// Answered requests.
+/// Requests that were answered, or whose client has left.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RequestCounts {
     /// All of them.

@@ -94,12 +94,21 @@ pub enum ResponseKind {
     Error,
     /// By the edge itself: redirects, refusals, functions.
     Local,
+    /// Not at all: the client left first.
+    Abandoned,
 }
 
 impl ResponseKind {
     /// All kinds, in the order of their discriminants.
-    pub const ALL: [Self; 6] =
-        [Self::Hit, Self::Stale, Self::Miss, Self::Bypass, Self::Error, Self::Local];
+    pub const ALL: [Self; 7] = [
+        Self::Hit,
+        Self::Stale,
+        Self::Miss,
+        Self::Bypass,
+        Self::Error,
+        Self::Local,
+        Self::Abandoned,
+    ];
 }
 
 /// The series of one edge, for one site or for all. Times are seconds since 1970.
@@ -120,8 +129,14 @@ pub struct EdgeSeries {
 pub struct SeriesStep {
     /// Its start.
     pub at: u64,
-    /// Responses by kind.
+    /// Responses by kind, without `abandoned`, which earlier consoles would reject.
     pub results: BTreeMap<ResponseKind, u64>,
+    /// Requests whose client left before there was a response.
+    #[serde(default)]
+    pub abandoned: u64,
+    /// Only in the newest step: requests that still wait for a response, after at least 5 s.
+    #[serde(default)]
+    pub waiting: u64,
     /// Body bytes sent to clients.
     pub client_bytes: u64,
     /// Body bytes received from origins, but not from shields.
@@ -136,6 +151,8 @@ impl SeriesStep {
     /// Adds the counts of `other`.
     pub fn add(&mut self, other: &Self) {
         let add = |sum: &mut u64, count: &u64| *sum = sum.saturating_add(*count);
+        add(&mut self.abandoned, &other.abandoned);
+        add(&mut self.waiting, &other.waiting);
         add(&mut self.client_bytes, &other.client_bytes);
         add(&mut self.origin_bytes, &other.origin_bytes);
         for (kind, count) in &other.results {
@@ -150,7 +167,10 @@ impl SeriesStep {
 
     /// The number of responses of these kinds.
     pub fn count(&self, kinds: &[ResponseKind]) -> u64 {
-        let counts = kinds.iter().filter_map(|kind| self.results.get(kind));
+        let counts = kinds.iter().filter_map(|kind| match kind {
+            ResponseKind::Abandoned => Some(&self.abandoned),
+            _ => self.results.get(kind),
+        });
         counts.fold(0, |sum, count| sum.saturating_add(*count))
     }
 

@@ -98,6 +98,26 @@ struct ProblemImpact {
     cached: u64,
     /// Those with a status of 500 or more.
     failed: u64,
+    /// Those whose client left before there was a response.
+    abandoned: u64,
+    /// Those that still wait for a response, after at least 5 s.
+    waiting: u64,
+}
+
+impl ProblemImpact {
+    fn format_shares(&self) -> String {
+        let format = |count| format_share(compute_share(count, self.requests));
+        let unanswered = match self.abandoned + self.waiting {
+            0 => String::new(),
+            count => format!(" {} got no answer,", format(count)),
+        };
+        format!(
+            "{} of requests in the last {} s were served from the cache,{unanswered} {} failed.",
+            format(self.cached),
+            self.seconds.max(1),
+            format(self.failed)
+        )
+    }
 }
 
 #[derive(Debug, Default, Serialize, JsonSchema)]
@@ -422,18 +442,18 @@ impl ClusterProblem {
                 sum.add(step);
             }
         }
-        let requests = sum.count(&ResponseKind::ALL);
-        if requests == 0 {
+        let impact = ProblemImpact {
+            seconds,
+            requests: sum.count(&ResponseKind::ALL) + sum.waiting,
+            cached: sum.count(&[ResponseKind::Hit, ResponseKind::Stale]),
+            failed: sum.count(&[ResponseKind::Error]),
+            abandoned: sum.abandoned,
+            waiting: sum.waiting,
+        };
+        if impact.requests == 0 {
             return;
         }
-        let cached = sum.count(&[ResponseKind::Hit, ResponseKind::Stale]);
-        let failed = sum.count(&[ResponseKind::Error]);
-        let figures = format!(
-            "{} of requests in the last {} s were served from the cache, {} failed.",
-            format_share(compute_share(cached, requests)),
-            seconds.max(1),
-            format_share(compute_share(failed, requests))
-        );
+        let figures = impact.format_shares();
         let total = responses.len();
         let figures = match count {
             1.. if count < total => format!("At {count} of {total} edges, {figures}"),
@@ -443,6 +463,6 @@ impl ClusterProblem {
         let replaces_effect =
             self.affected.kind == "origin" || self.problem.code == "server_errors";
         self.effect = if replaces_effect { figures } else { format!("{} {figures}", self.effect) };
-        self.impact = Some(ProblemImpact { seconds, requests, cached, failed });
+        self.impact = Some(impact);
     }
 }

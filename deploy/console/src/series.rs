@@ -66,6 +66,9 @@ struct SeriesPoint {
     requests: u64,
     /// They add up to `requests`.
     results: BTreeMap<ResponseKind, u64>,
+    /// Further requests that still wait for a response, after at least 5 s. Only in the newest point
+    /// and in totals.
+    waiting: u64,
     /// Body bytes sent to clients.
     client_bytes: u64,
     /// Body bytes received from origins.
@@ -93,6 +96,7 @@ impl SeriesPoint {
             seconds: end.saturating_sub(start),
             requests: sum.count(&ResponseKind::ALL),
             results: ResponseKind::ALL.map(|kind| (kind, sum.count(&[kind]))).into(),
+            waiting: sum.waiting,
             client_bytes: sum.client_bytes,
             origin_bytes: sum.origin_bytes,
             statuses: sum.statuses.clone(),

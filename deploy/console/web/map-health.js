@@ -80,9 +80,12 @@ function listStats({ nodes, replicas }) {
   const edges = nodes.filter(({ role }) => role === "edge"), controls = nodes.filter(({ role }) => role === "control");
   const origin = findOriginAlarm(), reached = replicas.filter(({ reachable }) => reachable).length;
   const ratioNote = `last ${RATIO_SECONDS} s`;
+  // Counters lack the requests that still wait. Without a problem, those are long polls.
+  const waiting = Math.max(0, ...listProblems().map(({ impact }) => impact?.waiting ?? 0));
   return [
     { label: "Requests", value: `${formatRate(now.requests / RATE_SECONDS)}/s`, note: `last ${RATE_SECONDS} s` },
-    { label: "Cache hit ratio", value: percent(share(recent)), note: ratioNote, tone: recent.requests > 0 && "hit" },
+    { label: "Cache hit ratio", value: percent(share({ ...recent, requests: recent.requests + waiting })),
+      note: waiting ? `${count(waiting)} still waiting` : ratioNote, tone: recent.requests > 0 && "hit" },
     { label: "Error rate (5xx)", value: formatErrorRate(recent.errors, recent.requests), tone: hasManyErrors(recent) && "critical",
       ...errors ? { note: `${many(errors, "error")} in 1 min`, href: "#traffic//errors" } : { note: ratioNote } },
     { label: "Origin", href: "#origins", tone: origin?.severity,

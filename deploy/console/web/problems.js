@@ -10,6 +10,7 @@ import { setText } from "./traffic-common.js";
  * @property {"critical" | "warning"} severity
  * @property {string} title
  * @property {string} effect
+ * @property {{ waiting: number } | null} [impact]
  * @property {number} since
  * @property {boolean} since_exact
  * @property {{ kind: string, name: string, site?: string | null }} affected

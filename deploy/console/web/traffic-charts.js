@@ -14,6 +14,7 @@ import { buildQuery, describeUnreachable, setText } from "./traffic-common.js";
  * @property {number} seconds
  * @property {number} requests
  * @property {Record<string, number>} results
+ * @property {number} waiting
  * @property {number} client_bytes
  * @property {number} origin_bytes
  * @property {Record<string, number>} statuses
@@ -59,6 +60,7 @@ const CHARTS = [
       { key: "hit", label: "Hit", color: "blue" }, { key: "stale", label: "Stale", color: "teal" },
       { key: "miss", label: "Miss", color: "amber" }, { key: "bypass", label: "Bypass", color: "violet" },
       { key: "local", label: "Edge response", color: "grey", isOptional: true }, { key: "error", label: "Error", color: "red" },
+      { key: "abandoned", label: "Client left", color: "ink", isOptional: true },
     ],
     read: ({ results }, key) => results[key],
     annotate: ({ requests }) => `Total: ${count(requests)}`,
@@ -119,24 +121,29 @@ function buildData({ series, read, toValue, describe, formatTotal, annotate }, {
 }
 
 /** @param {Point} point */
-const formatHitRatio = ({ results, requests }) => percent((results.hit + results.stale) / requests);
+const formatHitRatio = ({ results, requests, waiting }) => percent((results.hit + results.stale) / (requests + waiting));
 /** @param {Point} point */
 const formatP95 = ({ ttfb_ms: times }) => (times ? formatMillis(times.p95) : DASH);
 /** @param {Point} point */
 const isFailing = ({ results, requests }) => hasManyErrors({ errors: results.error, requests });
 
+/** @type {(total: Point) => import("./stats.js").Stat[]} */
+const listUnanswered = ({ results: { abandoned }, requests, waiting }) => (abandoned + waiting === 0 ? []
+  : [{ label: "No answer", value: formatErrorRate(abandoned + waiting, requests + waiting), note: `${count(abandoned)} left, ${count(waiting)} still waiting` }]);
+
 /** @type {(total: Point, range: string) => import("./stats.js").Stat[]} */
 const listStats = (total, range) => [
-  { label: "Requests", value: count(total.requests), note: `last ${RANGES[range].label}` },
+  { label: "Requests", value: count(total.requests + total.waiting), note: `last ${RANGES[range].label}` },
   { label: "Cache hit ratio", value: formatHitRatio(total), note: "hit and stale", tone: total.requests > 0 && !isFailing(total) && "hit" },
-  { label: "Error rate", value: formatErrorRate(total.results.error, total.requests), note: `${count(total.results.error)} with status 5xx`, tone: isFailing(total) && "critical" },
+  { label: "Error rate", value: formatErrorRate(total.results.error, total.requests + total.waiting), note: `${count(total.results.error)} with status 5xx`, tone: isFailing(total) && "critical" },
+  ...listUnanswered(total),
   { label: "Data transfer", value: formatBytes(total.client_bytes), note: `${formatBytes(total.origin_bytes)} from origins` },
   { label: "Time to first byte", value: formatP95(total), note: "p95" },
 ];
 
 /** @param {[string, Point]} entry */
-const listCells = ([region, point]) => [region, count(point.requests), formatHitRatio(point),
-  [formatErrorRate(point.results.error, point.requests), isFailing(point) ? "fail" : ""], formatBytes(point.client_bytes), formatP95(point)];
+const listCells = ([region, point]) => [region, count(point.requests + point.waiting), formatHitRatio(point),
+  [formatErrorRate(point.results.error, point.requests + point.waiting), isFailing(point) ? "fail" : ""], formatBytes(point.client_bytes), formatP95(point)];
 
 /** @param {(history: History) => void} onHistory */
 export function createCharts(onHistory) {

@@ -1,6 +1,7 @@
 //! Counts and analyses traffic, for metrics, `meridian traffic` and the console.
 //!
 //! - [`counters`], [`response_counters`]: the requests of a site, by [`outcome`]
+//! - [`waiting`]: those without a response
 //! - [`site_traffic`], [`findings`], [`history`], [`counts`]: the details of a site's misses, and its
 //!   counts over time
 //! - [`inputs`], [`recent_paths`]: how two requests for one path differ
@@ -31,6 +32,7 @@ pub(crate) mod tails;
 pub mod targets;
 pub mod top_lists;
 pub mod tracking;
+pub(crate) mod waiting;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

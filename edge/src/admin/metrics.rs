@@ -140,8 +140,9 @@ impl EdgeCollector {
         let sites = self.0.sites.load();
         let metric = encoder.encode_descriptor(
             "edge_requests",
-            "Answered requests by site and cache outcome. A rise of uri-miss or stale with a \
-             constant number of hits: the cache is too small, or TTLs are too short",
+            "Requests by site and cache outcome. A rise of uri-miss or stale with a constant \
+             number of hits: the cache is too small, or TTLs are too short. A rise of abandoned: \
+             clients give up waiting",
             None,
             MetricType::Counter,
         )?;

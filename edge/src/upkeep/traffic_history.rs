@@ -38,12 +38,18 @@ async fn take_sample(edge: &Edge, now: u64) {
     let share = compute_share(sites.all().iter().filter(is_used).count());
     // The total grows by the increase of each site, so it does not fall when one is removed.
     let mut total = edge.traffic.history.lock().read_sample();
+    let mut waiting = 0;
     for batch in sites.all().chunks(BATCH) {
         for site in batch {
             let counts = TrafficCounts::read(&site.counters, &site.traffic.origin_bytes);
-            total.add(&site.traffic.history.lock().advance(now, &counts, share));
+            let mut history = site.traffic.history.lock();
+            total.add(&history.advance(now, &counts, share));
+            history.waiting = site.counters.iter().map(|core| core.sample_waiting()).sum();
+            waiting += history.waiting;
         }
         yield_now().await;
     }
-    edge.traffic.history.lock().advance(now, &total, compute_share(1));
+    let mut history = edge.traffic.history.lock();
+    history.advance(now, &total, compute_share(1));
+    history.waiting = waiting;
 }

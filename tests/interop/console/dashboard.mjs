@@ -40,6 +40,16 @@ async function checkBanner ({ fake, open, claim }) {
   claim('the browser reports no error', said.length === 0, said.join('\n'))
 }
 
+async function checkHang ({ fake, open, claim }) {
+  fake.failures = ['hang']
+  const screen = await open('map', { calm: true })
+  const shows = pattern => screen.becomes(`${pattern}.test(document.querySelector('.stats')?.innerText)`)
+  claim('waiting requests lower the hit ratio of the overview', await shows(/hit ratio\s+0\.0\s%\s+1,000,000,000 still waiting/i), await screen.text())
+  await screen.go('traffic')
+  claim('the shares of the charts include requests without an answer',
+    await shows(/Requests\s+52\s[^]*hit ratio\s+57\.6\s%[^]*No answer\s+42\.3\s%\s+12 left, 10 still waiting/i), await screen.text())
+}
+
 async function checkBlindness ({ fake, url, open, claim }) {
   const screen = await open('map', { calm: true }), answer = fake.answer
   await showsText(screen, 'h1', 'All systems operational')
@@ -99,6 +109,7 @@ async function checkCharts ({ fake, open, claim }) {
 
 export const DASHBOARD_STATES = [
   ['dashboard: problems', before({}, checkBanner)],
+  ['dashboard: a hang', before({}, checkHang)],
   ['dashboard: unknown health', before({}, checkBlindness)],
   ['dashboard: charts', before({}, checkCharts)]
 ]

@@ -21,6 +21,8 @@ export const FAILURES = {
       buildProblem('server_errors', 'site', 'shop', 'Site shop returns errors', effect, { nodes })
     ]
   },
+  hang: nodes => [buildProblem('origin_unhealthy', 'origin', 'origin-1', 'Origin 127.0.0.1:8085 times out',
+    '50 % of requests in the last 30 s were served from the cache, 50 % got no answer, 0 % failed.', { nodes, impact: { waiting: 1e9 } })],
   quorum: nodes => [
     buildProblem('no_quorum', 'cluster', '', 'The control plane has no quorum', 'Edges keep serving, but purges and changes fail.', { next: { page: 'control', label: 'Check the replicas' } }),
     buildProblem('purge_stream_lost', 'edge', nodes[0], 'Edges get no purges', 'They may serve purged content.', { nodes, severity: 'warning' })
@@ -32,11 +34,11 @@ export const describeDown = name => buildProblem('edge_down', 'edge', name, `Edg
 
 function buildPoint (at, seconds, rate, isFailing) {
   const requests = Math.round(rate * seconds), part = share => Math.round(requests * share)
-  const results = { stale: part(isFailing ? 0.2 : 0.03), miss: part(isFailing ? 0 : 0.11), bypass: part(isFailing ? 0 : 0.06), error: part(isFailing ? 0.25 : 0), local: 0 }
+  const results = { stale: part(isFailing ? 0.2 : 0.03), miss: part(isFailing ? 0 : 0.11), bypass: part(isFailing ? 0 : 0.06), error: part(isFailing ? 0.25 : 0), local: 0, abandoned: 0 }
   results.hit = requests - Object.values(results).reduce((sum, one) => sum + one)
   const statuses = { 200: requests - part(0.1) - part(0.02) - results.error, 304: part(0.1), 404: part(0.02), ...isFailing && { 503: results.error } }
   const times = { p50: 0.12 + rate / 9000, p95: isFailing ? 2 : 30 + rate / 20, p99: 90 + rate / 4 }
-  return { at, seconds, requests, results, client_bytes: requests * 21_000, origin_bytes: results.miss * 30_000, statuses: requests ? statuses : {}, ttfb_ms: requests ? times : null }
+  return { at, seconds, requests, results, waiting: 0, client_bytes: requests * 21_000, origin_bytes: results.miss * 30_000, statuses: requests ? statuses : {}, ttfb_ms: requests ? times : null }
 }
 
 function sumPoints (points) {
@@ -54,9 +56,13 @@ export function buildSeries (query, { codes, failures, idle, traffic }) {
     return buildPoint(at, step, index < 4 ? 0 : rate * wave, failures.includes('origin') && at + step > SINCE)
   })
   const rate = idle || query.get('site') === 'blog' ? 0 : 180, points = buildPoints(query.get('region') ? rate : rate * codes.length)
+  const total = sumPoints(points)
+  if (failures.includes('hang')) {
+    Object.assign(total, { requests: 42, waiting: 10, results: { hit: 30, stale: 0, miss: 0, bypass: 0, error: 0, local: 0, abandoned: 12 } })
+  }
   return {
     step, sites: ['blog', 'shop', MARKUP], regions: codes, missing: traffic.unreachable, complete_from: start + 4 * step, points,
-    total: sumPoints(points), by_region: Object.fromEntries(codes.map(code => [code, sumPoints(buildPoints(rate))]))
+    total, by_region: Object.fromEntries(codes.map(code => [code, sumPoints(buildPoints(rate))]))
   }
 }
 

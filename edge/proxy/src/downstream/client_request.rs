@@ -103,6 +103,8 @@ pub(crate) struct ClientRequest {
     pub(crate) owner_outcome: Mutex<Option<Outcome>>,
     /// An upstream may be processing the request: it has left the queue, and has not failed.
     pub(crate) is_sent: AtomicBool,
+    /// It has outlived its client, and is already counted as abandoned.
+    pub(crate) is_abandoned: AtomicBool,
     /// Set during a trial of its site.
     pub(crate) shadow: Option<Arc<Shadow>>,
     /// The client's identity, computed lazily when a cache decision needs it.
@@ -150,6 +152,7 @@ impl ClientRequest {
             miss: Mutex::default(),
             owner_outcome: Mutex::default(),
             is_sent: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
             shadow: extensions.remove(),
             identity: OnceLock::new(),
             ticket: OnceLock::new(),
@@ -185,6 +188,7 @@ impl ClientRequest {
             miss: Mutex::default(),
             owner_outcome: Mutex::default(),
             is_sent: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
             shadow: None,
             identity: OnceLock::new(),
             ticket: OnceLock::new(),

@@ -18,6 +18,7 @@ use crate::downstream::function_subrequest::FunctionSubrequest;
 use crate::downstream::login::SenderKind;
 use crate::function_runtime::cache_sources::CacheSources;
 use crate::site::settings::EdgeSettings;
+use crate::traffic::counters::SiteCounters;
 
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
@@ -66,6 +67,8 @@ pub(crate) struct RequestState<'c> {
     pub(crate) is_plain: bool,
     /// Set for a subrequest of a function.
     pub(crate) subrequest: Option<Arc<FunctionSubrequest>>,
+    /// The counters of its site, from the phase that makes a client wait until the handler takes them.
+    pub(crate) waits_at: Option<Arc<SiteCounters>>,
 }
 
 impl<'c> RequestState<'c> {
@@ -88,6 +91,7 @@ impl<'c> RequestState<'c> {
             child: None,
             is_plain: false,
             subrequest: None,
+            waits_at: None,
         }
     }
 
@@ -111,6 +115,7 @@ impl<'c> RequestState<'c> {
             child: self.child.clone(),
             is_plain: self.is_plain,
             subrequest: self.subrequest.clone(),
+            waits_at: None,
         }
     }
 

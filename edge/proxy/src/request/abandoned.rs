@@ -61,6 +61,8 @@ impl Drop for UnsafeRequest {
             && self.context.client.is_sent.load(Ordering::Relaxed)
             && let Ok(runtime) = Handle::try_current()
         {
+            let client = &self.context.client;
+            client.is_abandoned.store(client.child.is_none(), Ordering::Relaxed);
             let finishing = async move { drop(timeout(MAX_WAIT, pending).await) };
             drop(self.context.core.tasks.spawn_on(finishing, &runtime));
         }

@@ -91,8 +91,14 @@ fn run_phases(session: &mut Session<'_, '_>, mut phase: Phase) -> Handled {
         };
         match step {
             Step::Next(next) => phase = next,
-            Step::Wait(wait) => return Handled::Response(suspend(session, wait)),
+            Step::Wait(wait) => {
+                session.mark_waiting();
+                return Handled::Response(suspend(session, wait));
+            }
             Step::Respond(mut future) => {
+                if matches!(future, ResponseFuture::Pending(_)) {
+                    session.mark_waiting();
+                }
                 session.edits.apply_to(session.core, session.site, &mut future);
                 return Handled::Response(future);
             }

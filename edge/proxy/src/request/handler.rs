@@ -36,6 +36,7 @@ use crate::request::{markers, span};
 use crate::site::settings::EdgeSettings;
 use crate::state::keep_alive::KEEP_ALIVE_TIMEOUT;
 use crate::state::{Core, RequestSource};
+use crate::traffic::waiting::WaitingRequest;
 
 /// Serves clients on one core.
 #[derive(Clone)]
@@ -117,7 +118,7 @@ impl ClientHandler {
         if core.is_rehearsal() {
             future = future.map_response(markers::label_rehearsal);
         }
-        attach_guards(future, &state.peer.connection, guard, record)
+        attach_guards(future, state, guard, record)
     }
 
     /// Starts the request's log line, if a log, the top lists or a live tail need one.
@@ -216,7 +217,7 @@ impl Handler for ClientHandler {
                     return FastPathResult::Ready(write_small(response, connection));
                 }
                 FastPathResult::Pending(
-                    attach_guards(future, connection, connection.begin_request(), record)
+                    attach_guards(future, &mut state, connection.begin_request(), record)
                         .into_pending(),
                 )
             }
@@ -239,7 +240,7 @@ impl Handler for ClientHandler {
 /// Attaches the request guard and the record to the response, which holds them until it is sent.
 fn attach_guards(
     future: ResponseFuture,
-    connection: &Arc<Connection>,
+    state: &mut RequestState<'_>,
     mut guard: RequestGuard,
     mut record: RequestRecord,
 ) -> ResponseFuture {
@@ -266,9 +267,13 @@ fn attach_guards(
             ResponseFuture::Ready(response)
         }
         ResponseFuture::Pending(pending) => {
-            let connection = Arc::clone(connection);
+            let connection = Arc::clone(&state.peer.connection);
+            let waiting = state.waits_at.take().map(WaitingRequest::begin);
             ResponseFuture::Pending(pin_in_place(|| async move {
                 let mut response = connection.interims.await_response(pending).await;
+                if let Some(waiting) = waiting {
+                    waiting.mark_answered();
+                }
                 join_batch().await;
                 let tunnel = response.extensions_mut().remove::<Tunnel>();
                 if let Some(tunnel) = &tunnel {

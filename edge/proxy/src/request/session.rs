@@ -44,6 +44,13 @@ pub(super) struct Session<'a, 'c> {
 }
 
 impl Session<'_, '_> {
+    /// Lets the request be counted even if it gets no response. A child edge counts its own clients.
+    pub(super) fn mark_waiting(&mut self) {
+        let counters = self.core.meters.site.select(&self.site.counters);
+        let counters = counters.filter(|_| self.state.child.is_none());
+        self.state.waits_at = counters.and_then(|cores| cores.get(self.core.index)).cloned();
+    }
+
     /// Ends the request with a rejection by the edge itself, and counts it.
     pub(super) fn reject(&self, response: Response<Body>) -> Step {
         Step::Respond(ResponseFuture::ready(self.core.count_response(

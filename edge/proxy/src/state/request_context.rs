@@ -1,6 +1,7 @@
 //! The context of a request that needs an upstream.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use http::Response;
 use meridian_control_wire::traffic::{Cause, SERVED_STALE};
@@ -113,6 +114,9 @@ impl RequestContext {
         response: Response<Body>,
     ) -> Response<Body> {
         let Self { core, site, client, .. } = self;
+        if client.is_abandoned.load(Ordering::Relaxed) {
+            return response;
+        }
         let outcome = match outcome {
             Outcome::Forwarded(_) => client.owner_outcome.lock().unwrap_or(outcome),
             _ => outcome,

@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_control_wire::traffic::Cause;
+use parking_lot::Mutex;
 
 use crate::traffic::outcome::Outcome;
 use crate::traffic::response_counters::ResponseCounters;
@@ -38,6 +39,16 @@ impl LagAction {
     }
 }
 
+/// The requests of clients that wait for a response.
+#[derive(Debug, Default)]
+pub(super) struct WaitingCounts {
+    /// The number of samples so far.
+    pub(super) sample: u32,
+    /// Those that have arrived since the last sample.
+    pub(super) recent: u32,
+    pub(super) older: u32,
+}
+
 /// The counters of one core for one site. Aligned to avoid false sharing.
 #[derive(Debug, Default)]
 #[repr(align(128))]
@@ -54,6 +65,7 @@ pub struct SiteCounters {
     lagging: [AtomicU64; LagAction::ALL.len()],
     /// Status, size and duration of the responses to clients.
     pub responses: ResponseCounters,
+    pub(super) waiting: Mutex<WaitingCounts>,
     /// The name of the site, for logs.
     pub(crate) site: Box<str>,
 }
@@ -116,6 +128,15 @@ impl SiteCounters {
     /// The count of stale responses.
     pub fn stale(&self) -> u64 {
         self.read_outcome(Outcome::HitStale) + self.stale_for_errors.load(Ordering::Relaxed)
+    }
+
+    /// The number of waiting requests that were already waiting at the previous call.
+    pub fn sample_waiting(&self) -> u64 {
+        let mut counts = self.waiting.lock();
+        let WaitingCounts { sample, recent, older } = *counts;
+        *counts =
+            WaitingCounts { sample: sample.wrapping_add(1), recent: 0, older: older + recent };
+        older.into()
     }
 
     /// The count of all requests.

@@ -11,6 +11,7 @@ use meridian_control_wire::series::{BUCKETS, ResponseKind, SeriesStep};
 use meridian_control_wire::traffic::{Cause, Totals};
 
 use crate::traffic::counters::SiteCounters;
+use crate::traffic::outcome::Outcome;
 
 // Where each group of counts starts. Before `CAUSES`: requests, hits, errors, and the wait time of
 // misses.
@@ -18,6 +19,7 @@ const CAUSES: usize = 4;
 const CLIENT_BYTES: usize = CAUSES + Cause::ALL.len();
 const ORIGIN_BYTES: usize = CLIENT_BYTES + 1;
 const KINDS: usize = ORIGIN_BYTES + 1;
+const ABANDONED: usize = KINDS + ResponseKind::Abandoned as usize;
 const STATUSES: usize = KINDS + ResponseKind::ALL.len();
 const FIRST_BYTE: usize = STATUSES + StatusCodeCounters::LEN;
 const LEN: usize = FIRST_BYTE + BUCKETS;
@@ -41,7 +43,11 @@ impl TrafficCounts {
             sum.add_from(CAUSES, Cause::ALL.map(|cause| core.read_cause(cause)));
             sum.add_from(1, [core.hits(), load(&core.server_errors), load(&core.miss_micros)]);
             // Read last, so that it includes all of the others while requests are being counted.
-            sum.add_from(0, [core.requests()]);
+            // Abandoned requests have no cause, so they are not among these.
+            let requests = core.requests();
+            let abandoned = core.read_outcome(Outcome::Abandoned);
+            sum.add_from(0, [requests.saturating_sub(abandoned)]);
+            sum.add_from(ABANDONED, [abandoned]);
             if let Some(clients) = core.responses.clients() {
                 sum.add_from(CLIENT_BYTES, [load(&core.responses.bytes_sent)]);
                 sum.add_from(KINDS, clients.kinds.iter().map(load));
@@ -109,7 +115,8 @@ impl TrafficCounts {
     }
 
     pub(super) fn to_step(&self, at: u64) -> SeriesStep {
-        let kinds = ResponseKind::ALL.into_iter().zip(self.list_from(KINDS));
+        let kinds =
+            ResponseKind::ALL.into_iter().zip(self.list_from(KINDS)).take(ABANDONED - KINDS);
         let statuses = StatusCodeCounters::list_labels().zip(self.list_from(STATUSES));
         let statuses = statuses.filter(|(_, count)| *count > 0);
         let mut first_byte: Vec<u64> = self.list_from(FIRST_BYTE).collect();
@@ -117,6 +124,8 @@ impl TrafficCounts {
         SeriesStep {
             at,
             results: kinds.filter(|(_, count)| *count > 0).collect(),
+            abandoned: self.0[ABANDONED],
+            waiting: 0,
             client_bytes: self.0[CLIENT_BYTES],
             origin_bytes: self.0[ORIGIN_BYTES],
             statuses: statuses.map(|(status, count)| (status.to_owned(), count)).collect(),

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use meridian_control_wire::series::{EdgeSeries, SeriesRange};
+use meridian_control_wire::series::{EdgeSeries, SeriesRange, SeriesStep};
 
 use crate::traffic::counts::{TrafficCounts, read_number, write_number};
 
@@ -88,6 +88,8 @@ impl Timeline {
 pub struct TrafficHistory {
     /// When the counters started.
     pub since: u64,
+    /// The requests that were waiting at the last two samples.
+    pub waiting: u64,
     samples: Timeline,
     /// These cover a day, too: the report of misses has them.
     minutes: Timeline,
@@ -140,10 +142,18 @@ impl TrafficHistory {
         let until = self.samples.open_at;
         let mut sums = BTreeMap::new();
         timeline.add_to(&mut sums, range.find_start(until), &self.read_sample());
+        let last = until.saturating_sub(1) / range.step() * range.step();
+        if self.waiting > 0 {
+            sums.entry(last).or_default();
+        }
+        let to_step = |(at, counts): (&u64, &TrafficCounts)| SeriesStep {
+            waiting: if *at == last { self.waiting } else { 0 },
+            ..counts.to_step(*at)
+        };
         EdgeSeries {
             until,
             complete_from: Some(self.since.max(timeline.dropped_until)),
-            steps: sums.iter().map(|(at, counts)| counts.to_step(*at)).collect(),
+            steps: sums.iter().map(to_step).collect(),
             sites: BTreeMap::new(),
         }
     }

@@ -31,11 +31,13 @@ pub enum Outcome {
     Function,
     /// Answered with the fixed response of a rule.
     Responded,
+    /// The client left before there was a response.
+    Abandoned,
 }
 
 impl Outcome {
     /// All outcomes, in the order of [`Outcome::index`].
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Hit,
         Self::HitStale,
         Self::Collapsed,
@@ -55,6 +57,7 @@ impl Outcome {
         Self::Preflight,
         Self::Function,
         Self::Responded,
+        Self::Abandoned,
     ];
 
     /// The index in [`Outcome::ALL`].
@@ -81,6 +84,7 @@ impl Outcome {
             Self::Preflight => 16,
             Self::Function => 17,
             Self::Responded => 18,
+            Self::Abandoned => 19,
         }
     }
 
@@ -91,7 +95,7 @@ impl Outcome {
 
     /// Whether the edge has answered without its cache and without a fetch.
     pub(crate) const fn is_local(self) -> bool {
-        !self.is_hit() && !matches!(self, Self::Forwarded(_))
+        !self.is_hit() && !matches!(self, Self::Forwarded(_) | Self::Abandoned)
     }
 
     /// The outcome's name, and the closest value of `$upstream_cache_status` in nginx.
@@ -109,7 +113,8 @@ impl Outcome {
             | Self::Redirected
             | Self::Preflight
             | Self::Function
-            | Self::Responded => "-",
+            | Self::Responded
+            | Self::Abandoned => "-",
         };
         [self.as_str(), nginx_status]
     }
@@ -128,6 +133,7 @@ impl Outcome {
             Self::Preflight => "preflight",
             Self::Function => "function",
             Self::Responded => "responded",
+            Self::Abandoned => "abandoned",
             Self::Forwarded(fwd) => fwd.token(),
         }
     }
