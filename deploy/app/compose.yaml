@@ -134,7 +134,7 @@ services:
     command: [console, "--listen=0.0.0.0:8080", --key-file=/run/secrets/console-key]
     healthcheck: {disable: true}
     environment: {MERIDIAN_DIR: /etc/meridian}
-    secrets: [token, admin-token, console-key]
+    secrets: [token, admin-token, read-token, console-key]
     ports: ["127.0.0.1:${CONSOLE_PORT:-8100}:8080"]
     # This makes `up` fail if the site is rejected.
     depends_on: {site: {condition: service_completed_successfully}}

@@ -33,6 +33,9 @@ pub(crate) struct Cluster {
     /// URL of the front door's admin listener; absent if an earlier version wrote the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) front_admin: Option<String>,
+    /// The front doors that share the address `front`. `up` has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) fronts: Vec<FrontEntry>,
     /// The URL at which browsers get the site without a redirect; absent if an earlier version
     /// wrote the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,6 +65,13 @@ pub(crate) struct ConsoleEntry {
     /// Its URL, without the key.
     pub(crate) url: String,
     pub(crate) pid: Option<u32>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FrontEntry {
+    pub(crate) name: NodeName,
+    /// URL of its admin listener.
+    pub(crate) admin: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,6 +5,7 @@ pub(crate) mod single_edge;
 pub(crate) mod tokens;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use meridian_config::control::Control;
 use meridian_config::load::load;
@@ -14,6 +15,7 @@ use meridian_control::joins::directory::NodeDirectory;
 use meridian_control_client::client::ClusterCa;
 use meridian_control_wire::Edges;
 use meridian_control_wire::join::JoinRole;
+use tokio::time::timeout;
 
 use crate::cli::target::{DEFAULT_DIR, TargetArgs};
 use crate::client::base_address::BaseAddress;
@@ -23,6 +25,9 @@ use crate::cluster::{Cluster, ClusterError};
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::target::tokens::Tokens;
+
+/// Commands for the edges in `cluster.json` also work without a control plane, after this wait.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Target {
@@ -127,6 +132,11 @@ impl Target {
         Ok(Self { cluster: Some(cluster), dir, control, control_url: url, token, tokens })
     }
 
+    /// Whether `meridian up` runs the nodes. Otherwise `cluster.json` was written once, as for containers.
+    pub(crate) fn is_run_by_up(&self) -> bool {
+        self.cluster.is_some() && self.dir.join(discovery::LOCK_FILE).exists()
+    }
+
     /// The token for edges with `require_read_token`.
     pub(crate) fn read_token(&self) -> Option<String> {
         self.tokens.select_for_edge(Scope::Read)
@@ -142,17 +152,26 @@ impl Target {
         Ok(Client::for_edge(&edge.admin, None)?.with_challenge_token(self.read_token()))
     }
 
-    /// The edges of the cluster: from `cluster.json`, or else from the control plane.
+    /// The edges of the cluster: those in `cluster.json`, and those that only the control plane knows.
     pub(crate) async fn edges(&self) -> Result<Vec<EdgeAddress>, CommandError> {
-        if let Some(cluster) = &self.cluster {
-            let edges = cluster.edges.iter().map(|edge| EdgeAddress {
-                name: edge.name.clone(),
-                region: edge.region.clone(),
-                url: edge.url.clone(),
-                admin: edge.admin.clone(),
-            });
-            return Ok(edges.collect());
+        let Some(cluster) = &self.cluster else { return self.fetch_registered_edges().await };
+        let mut edges = Vec::from_iter(cluster.edges.iter().map(|edge| EdgeAddress {
+            name: edge.name.clone(),
+            region: edge.region.clone(),
+            url: edge.url.clone(),
+            admin: edge.admin.clone(),
+        }));
+        if !self.is_run_by_up()
+            && let Ok(Ok(mut added)) =
+                timeout(REGISTRY_TIMEOUT, self.fetch_registered_edges()).await
+        {
+            added.retain(|new| edges.iter().all(|edge| edge.name != new.name));
+            edges.extend(added);
         }
+        Ok(edges)
+    }
+
+    async fn fetch_registered_edges(&self) -> Result<Vec<EdgeAddress>, CommandError> {
         let registered: Edges = self.control.get_edge_state("/v1/edges").await?;
         let edges = registered.edges.into_iter().map(|edge| EdgeAddress {
             name: edge.name.clone(),

@@ -18,7 +18,7 @@ use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::sys;
 use meridian_control_wire::edge_status::OriginStatus;
 use meridian_control_wire::node_problem::NodeProblem;
-use meridian_control_wire::series::{ResponseKind, SeriesRange, SeriesStep};
+use meridian_control_wire::series::{EdgeSeries, ResponseKind, SeriesRange, SeriesStep};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -216,23 +216,8 @@ impl ProblemSource {
     pub(crate) async fn fetch(&self, nodes: &Nodes, series: &SeriesSource) -> ProblemList {
         let generation = self.polled.lock().generation;
         let result = self.results.get(&generation.to_string(), self.run_check()).await;
-        let mut groups = BTreeMap::<Key, (&NodeProblem, Vec<String>)>::new();
-        for (node, problem) in &result.problems {
-            groups
-                .entry(build_key(node, problem))
-                .or_insert((problem, Vec::new()))
-                .1
-                .push(node.clone());
-        }
-        let cluster = nodes.cluster();
-        let context = Context { cluster: &cluster, result: &result };
-        let mut ranked = Vec::new();
-        for (key, (problem, reporters)) in groups {
-            ranked.push(context.describe(problem, reporters, self.find_onset(&key)));
-        }
-        ranked.sort_by_key(|(rank, _)| *rank);
-        let mut problems: Vec<_> =
-            ranked.into_iter().take(MAX_PROBLEMS).map(|(_, problem)| problem).collect();
+        let context = Context { cluster: &nodes.cluster(), result: &result };
+        let mut problems = context.rank_problems(|key| self.find_onset(key));
         let mut responses = BTreeMap::new();
         for problem in &mut problems {
             if !problem.has_figures() {
@@ -249,12 +234,53 @@ impl ProblemSource {
     }
 }
 
+/// What visitors get, and the worst problem, in the words of the banner. `None` without a problem.
+/// `series` has the last five minutes of each edge, by its name.
+pub fn summarize_problems(
+    cluster: &Cluster,
+    result: &CheckResult,
+    series: Vec<(String, EdgeSeries)>,
+) -> Option<String> {
+    let onset = Onset { since: sys::wall().as_secs(), is_exact: false };
+    let mut worst = Context { cluster, result }.rank_problems(|_| onset).into_iter().next()?;
+    let summary = format!("{}. {}", worst.title, worst.effect);
+    if !worst.since_exact {
+        worst.since = 0;
+    }
+    let to_response =
+        |(edge, series)| EdgeResponse { edge, region: String::new(), series: Ok(series) };
+    worst.add_impact(&Vec::from_iter(series.into_iter().map(to_response)));
+    // Good figures may be older than a problem whose start is not known.
+    let is_telling = |impact: &&ProblemImpact| {
+        worst.since_exact || impact.failed + impact.abandoned + impact.waiting > 0
+    };
+    match worst.impact.as_ref().filter(|_| worst.has_figures()).filter(is_telling) {
+        Some(impact) => Some(format!("{}\n{}.", impact.format_shares(), worst.title)),
+        None => Some(summary),
+    }
+}
+
 struct Context<'c> {
     cluster: &'c Cluster,
     result: &'c CheckResult,
 }
 
 impl Context<'_> {
+    /// One entry for each code and subject, worst first, without figures.
+    fn rank_problems(&self, find_onset: impl Fn(&Key) -> Onset) -> Vec<ClusterProblem> {
+        let mut groups = BTreeMap::<Key, (&NodeProblem, Vec<String>)>::new();
+        for (node, problem) in &self.result.problems {
+            let group = groups.entry(build_key(node, problem)).or_insert((problem, Vec::new()));
+            group.1.push(node.clone());
+        }
+        let mut ranked = Vec::new();
+        for (key, (problem, reporters)) in groups {
+            ranked.push(self.describe(problem, reporters, find_onset(&key)));
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().take(MAX_PROBLEMS).map(|(_, problem)| problem).collect()
+    }
+
     fn find_node(&self, name: &str) -> Option<&Node> {
         self.cluster.nodes.iter().find(|node| node.name == name)
     }

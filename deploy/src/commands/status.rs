@@ -11,6 +11,7 @@ pub(crate) mod origins;
 mod pacelc;
 mod problems;
 mod replicas;
+mod summary;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -35,11 +36,12 @@ use crate::commands::status::control_plane::{
     ControlView, list_replicas, read_view, select_replica,
 };
 use crate::commands::status::nodes::{
-    NODE_TIMEOUT, NodeStatus, Probe, Traffic, new_status, query_node,
+    NODE_TIMEOUT, NodeStatus, Probe, Traffic, add_series, new_status, query_node,
 };
 use crate::commands::status::origins::OriginView;
 use crate::commands::status::problems::{Problem, collect_problems, format_problems};
 use crate::commands::status::replicas::Replica;
+use crate::commands::status::summary::summarize_status;
 use crate::commands::status::watch::watch_cluster;
 use crate::error::{CommandError, error_chain};
 use crate::numbers::{format_count, format_percent, format_size};
@@ -72,6 +74,9 @@ struct Status {
     notes: Vec<String>,
     /// Everything that is wrong. `--check` fails unless it is empty.
     problems: Vec<Problem>,
+    /// Whether `meridian logs` has the logs of the nodes.
+    #[serde(skip)]
+    has_logs: bool,
 }
 
 /// Who wants the status.
@@ -157,6 +162,9 @@ async fn collect_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
         format!("this is one edge of a cluster; for all nodes, use {}", edge.suggest_control())
     });
     entry.record_edge(status);
+    if entry.problems.as_ref().is_some_and(|problems| !problems.is_empty()) {
+        entry.series = client.get("/v1/series").await.ok();
+    }
     let notes = hint.into_iter().chain(entry.note.clone()).collect();
     let nodes = vec![entry];
     Ok(Status { problems: collect_problems(&nodes, None), nodes, notes, ..Status::default() })
@@ -188,13 +196,15 @@ async fn collect_cluster(
         Some(replica) => read_view(target, replica, is_console).await?,
         None => describe_outage(&nodes, args),
     };
-    let is_remote = target.cluster.is_none();
-    if is_remote {
+    if !target.is_run_by_up() {
         nodes = add_discovered(target, nodes, &mut view).await?;
     }
     let registry = view.edges.as_ref().map(|edges| edges.edges.as_slice());
     let mut problems = collect_problems(&nodes, registry);
     problems.append(&mut view.problems);
+    if !problems.is_empty() && !is_console {
+        add_series(&mut nodes, target.read_token().as_ref()).await;
+    }
     let notes = list_notes(&nodes, &view);
     let edges = registry.unwrap_or_default();
     let nodes = nodes.into_iter().map(|node| with_control_state(node, edges)).collect();
@@ -212,6 +222,7 @@ async fn collect_cluster(
         regions: view.regions,
         notes,
         problems,
+        has_logs: target.is_run_by_up(),
     })
 }
 
@@ -254,7 +265,7 @@ async fn add_discovered(
     }
     nodes.extend(query_nodes(target, added).await?);
     let rank = |node: &NodeStatus| {
-        ["front", "control"].iter().take_while(|role| **role != node.role).count()
+        ["front", "control", "origin"].iter().take_while(|role| **role != node.role).count()
     };
     nodes.sort_by(|one, other| (rank(one), &one.name).cmp(&(rank(other), &other.name)));
     Ok(nodes)
@@ -295,6 +306,10 @@ fn local_nodes(cluster: &Cluster, replicas: Vec<NodeStatus>) -> Vec<NodeStatus> 
         admin: cluster.front_admin.clone(),
         ..new_status("front", "front", None, &cluster.front)
     };
+    let fronts = cluster.fronts.iter().map(|front| NodeStatus {
+        admin: Some(front.admin.clone()),
+        ..new_status(front.name.as_str(), "front", None, &front.admin)
+    });
     let origins = cluster.origins.iter().map(|origin| NodeStatus {
         admin: origin.admin.clone(),
         pid: origin.pid,
@@ -306,7 +321,7 @@ fn local_nodes(cluster: &Cluster, replicas: Vec<NodeStatus>) -> Vec<NodeStatus> 
         pid: edge.pid,
         ..new_status(edge.name.as_str(), "edge", Some(edge.region.as_str()), &edge.url)
     });
-    std::iter::once(front).chain(replicas).chain(origins).chain(edges).collect()
+    std::iter::once(front).chain(fronts).chain(replicas).chain(origins).chain(edges).collect()
 }
 
 /// Adds the control plane's state of the node.
@@ -372,23 +387,22 @@ fn format_status(status: &Status, all: bool) -> String {
     )
 }
 
-/// The answer, and the next step if there are problems.
+/// What visitors get, and the next step if there are problems.
 fn format_headline(status: &Status) -> String {
     let checked = status.nodes.iter().filter(|node| node.probe != Probe::None);
     let ready = checked.clone().filter(|node| node.probe == Probe::Ready).count();
     let nodes = format!("{ready} of {} ready", format_count(checked.count() as u64, "node"));
-    let Some(first) = status.problems.first() else { return format!("No problems, {nodes}.") };
+    let summary = match summarize_status(&status.nodes, &status.problems) {
+        None => return format!("No problems, {nodes}."),
+        Some(_) if status.nodes.is_empty() => "No node sends its status.".to_owned(),
+        Some(summary) => summary,
+    };
     let Some(down) = status.problems.iter().find(|it| it.problem.code == "node_down") else {
-        let who = if status.problems.iter().all(|it| it.node == first.node) {
-            format!("{} reports a problem", first.node)
-        } else {
-            "Several nodes report problems".to_owned()
-        };
-        return format!("{who}.\nFor what to do: meridian help problems");
+        return format!("{summary}\nFor what to do: meridian help problems");
     };
     let name = &down.node;
-    let log = if status.front.is_some() { &format!(": meridian logs {name}") } else { "." };
-    format!("{name} is down, {nodes}.\nTo see why, read its log{log}")
+    let log = if status.has_logs { &format!(": meridian logs {name}") } else { "." };
+    format!("{summary}\nTo see why {name} is down, read its log{log}")
 }
 
 /// The certificates, as reported by the first replica that has the encryption key.

@@ -137,6 +137,35 @@ async fn a_front_door_reports_what_it_cannot_reach() {
     wait_for_exactly(&local, &[]).await;
 }
 
+/// `cluster.json` of containers is written once, and nothing keeps it current.
+#[tokio::test]
+async fn a_static_description_finds_added_edges_and_stopped_front_doors() {
+    let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
+    origin.script_default(status(404));
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
+    let closed = reserve_port();
+    let mut listed: Value =
+        serde_json::from_slice(&fs::read(cluster.dir().join("cluster.json")).unwrap()).unwrap();
+    listed["front"] = listed["site"].clone();
+    listed["fronts"] =
+        json!([{"name": "front-1", "admin": format!("http://{}", bound_address(&closed))}]);
+    listed["front_admin"].take();
+    listed["edges"].as_array_mut().unwrap().retain(|edge| edge["name"] == "fra-1");
+    fs::write(home.path().join("cluster.json"), listed.to_string()).unwrap();
+    let dir = home.path().to_str().unwrap();
+
+    assert_eq!(check(&["--dir", dir]).await, ["front-1 node_down"]);
+    let text = Process::run(&["status", "--dir", dir]).await.stdout;
+    assert!(text.starts_with("Front door front-1 is down. "), "{text}");
+    assert!(!text.contains("meridian logs"), "{text}");
+    for name in ["front ", "nrt-1 "] {
+        let row = text.lines().find(|line| line.starts_with(name));
+        assert!(row.is_some_and(|row| row.contains("  ready")), "{name}: {text}");
+    }
+    let explained = Process::run(&["explain", "/", "--region", "nrt", "--dir", dir]).await;
+    assert!(explained.stdout.contains("nrt-1"), "{explained:?}");
+}
+
 #[tokio::test]
 async fn server_errors_are_reported_until_the_site_recovers() {
     let origin = ScriptedOrigin::start().await;
@@ -152,6 +181,35 @@ async fn server_errors_are_reported_until_the_site_recovers() {
         edge.get("/good").await;
     }
     wait_for_exactly(&[edge.admin()], &[]).await;
+}
+
+#[tokio::test]
+async fn the_first_line_says_what_visitors_get() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(status(500));
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    let edge = cluster.edge("fra");
+    let file = cluster.dir().join("nodes/fra-1.toml");
+    fs::write(&file, format!("no_such_key = 1\n{}", fs::read_to_string(&file).unwrap())).unwrap();
+    assert_eq!(reload(edge.admin(), &cluster.token()).await, 422);
+    let targets = [["--dir", cluster.dir().to_str().unwrap()], ["--edge", edge.admin()]];
+    let read_first_line = async |[flag, value]: [&str; 2]| {
+        let ended = Process::run(&["status", flag, value]).await;
+        ended.stdout.lines().next().unwrap_or_else(|| panic!("{ended:?}")).to_owned()
+    };
+    for target in targets {
+        let want =
+            "A reload has failed at fra-1. Visitors are served with the previous configuration.";
+        assert_eq!(read_first_line(target).await, want);
+    }
+    for target in targets {
+        let line = eventually("the first line has figures", WAIT_TIMEOUT, async || {
+            assert!(edge.get("/").await.status.is_server_error());
+            Some(read_first_line(target).await).filter(|line| line.starts_with("0 % of requests"))
+        });
+        let line = line.await;
+        assert!(line.ends_with(" s were served from the cache, 100 % failed."), "{line}");
+    }
 }
 
 #[tokio::test]

@@ -95,7 +95,8 @@ async fn status_begins_with_a_dead_node_and_has_its_error_once() {
     let _frozen = freeze(edge.pid.unwrap());
     let text = cluster.run_ok(&["status"]).await;
     assert_eq!(text.matches(edge.admin()).count(), 1, "{text}");
-    assert!(text.starts_with(&edge.name), "{text}");
+    assert!(text.starts_with("Edge fra-1 is down. Its visitors are sent to other"), "{text}");
+    assert!(text.contains("read its log: meridian logs fra-1\n"), "{text}");
     let mut rest = text.lines().filter(|line| !line.starts_with("problem:"));
     assert!(rest.all(|line| line.len() <= 100), "{text}");
 }

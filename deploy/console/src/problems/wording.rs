@@ -36,7 +36,8 @@ pub(super) const EDGE_LOST: &str =
     "Its visitors are sent to other edges, which may be slower for them.";
 pub(super) const REPLICA_LOST: &str =
     "Visitors are not affected. Purges and site changes need a majority of the replicas.";
-pub(super) const FRONT_LOST: &str = "Visitors that use this front door cannot reach the site.";
+pub(super) const FRONT_LOST: &str =
+    "Its visitors reach the site only if another front door takes over.";
 pub(super) const NO_CHANGES: &str =
     "Edges keep serving visitors, but purges and site changes are refused.";
 const PURGES_MISSED: &str = "Visitors there may get pages that were purged.";
@@ -299,7 +300,7 @@ const WORDINGS: &[Wording] = &[
         "reload_failed",
         About::Reporter,
         "A reload has failed at {}",
-        "The previous configuration stays in use.",
+        "Visitors are served with the previous configuration.",
     ),
     warning(
         "restart_needed",
@@ -311,7 +312,7 @@ const WORDINGS: &[Wording] = &[
         "file_rejected",
         About::Reporter,
         "A changed file is invalid at {}",
-        "Its previous content stays in use.",
+        "Visitors are served with its previous content.",
     ),
     warning(
         "access_log_dropped",

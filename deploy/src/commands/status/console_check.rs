@@ -7,9 +7,8 @@ use meridian_control_node::boxed::BoxFuture;
 use meridian_control_wire::node_problem::{NodeProblem, STATUS_UNKNOWN};
 
 use crate::cli::target::TargetArgs;
-use crate::commands::status::control_plane::{lacks_quorum, select_replica};
-use crate::commands::status::nodes::NodeStatus;
-use crate::commands::status::problems::Problem;
+use crate::commands::status::control_plane::select_replica;
+use crate::commands::status::summary::to_check_result;
 use crate::commands::status::{Caller, collect_cluster};
 use crate::error::{CommandError, error_chain};
 use crate::target::Target;
@@ -44,11 +43,7 @@ async fn check_through(dir: Option<PathBuf>, control: Option<String>) -> (bool, 
     match status {
         Ok(status) => {
             let has_answered = select_replica(&status.nodes).is_some();
-            let has_quorum = has_quorum(&status.nodes);
-            let problems =
-                status.problems.into_iter().map(|Problem { node, problem }| (node, problem));
-            let origins = status.nodes.into_iter().flat_map(|node| node.upstreams).collect();
-            (has_answered, CheckResult { problems: problems.collect(), origins, has_quorum })
+            (has_answered, to_check_result(&status.nodes, &status.problems))
         }
         Err(error) => {
             let problem = NodeProblem::new(STATUS_UNKNOWN, "", error_chain(&error));
@@ -56,12 +51,4 @@ async fn check_through(dir: Option<PathBuf>, control: Option<String>) -> (bool, 
             (false, CheckResult { problems, ..CheckResult::default() })
         }
     }
-}
-
-/// A follower may still hear a leader that has lost its majority, so both must agree.
-fn has_quorum(nodes: &[NodeStatus]) -> bool {
-    let is_isolated = |name: &str| nodes.iter().any(|node| node.name == name && lacks_quorum(node));
-    nodes.iter().filter_map(|node| node.replica.as_ref()).any(|replica| {
-        !replica.leader.iter().chain([&replica.name]).any(|name| is_isolated(name.as_str()))
-    })
 }

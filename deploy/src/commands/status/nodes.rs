@@ -9,7 +9,9 @@ use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus, O
 use meridian_control_wire::node_problem::{FrontStatus, NodeProblem};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::Timestamp;
+use meridian_control_wire::series::EdgeSeries;
 use serde::Serialize;
+use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
@@ -43,6 +45,9 @@ pub(super) struct NodeStatus {
     /// The same, as the edge has sent them.
     #[serde(skip)]
     pub(super) upstreams: Vec<OriginStatus>,
+    /// The last five minutes of an edge; only fetched for a headline about problems.
+    #[serde(skip)]
+    pub(super) series: Option<EdgeSeries>,
     /// The progress of a control replica.
     pub(super) replica: Option<ReplicaStatus>,
     /// When its node certificate expires.
@@ -117,6 +122,7 @@ pub(super) fn new_status(
         memory: None,
         origins: Vec::new(),
         upstreams: Vec::new(),
+        series: None,
         replica: None,
         certificate_expires: None,
         note: None,
@@ -173,6 +179,24 @@ pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> N
     node
 }
 
+/// Adds the series of each edge that has sent its status.
+pub(super) async fn add_series(nodes: &mut [NodeStatus], token: Option<&String>) {
+    let mut queries = JoinSet::new();
+    for (index, node) in nodes.iter().enumerate().filter(|(_, node)| node.traffic.is_some()) {
+        let Some(Ok(client)) = node.admin.as_ref().map(|admin| Client::for_edge(admin, None))
+        else {
+            continue;
+        };
+        let client = client.with_timeout(NODE_TIMEOUT).with_challenge_token(token.cloned());
+        queries.spawn(async move { (index, client.get("/v1/series").await.ok()) });
+    }
+    for (index, series) in queries.join_all().await {
+        if let Some(node) = nodes.get_mut(index) {
+            node.series = series;
+        }
+    }
+}
+
 impl NodeStatus {
     /// Requests `target`, and records whether the node is ready.
     pub(super) async fn check_health(&mut self, client: &Client, target: &str) {
@@ -187,7 +211,7 @@ impl NodeStatus {
         self.probe = match &response {
             Ok((status, _)) if status.is_success() || status.is_redirection() => Probe::Ready,
             // The page of a site may be missing or protected.
-            Ok((status, _)) if self.role == "front" && status.is_client_error() => Probe::None,
+            Ok((status, _)) if self.role == "front" && status.is_client_error() => Probe::Ready,
             Ok(_) => Probe::NotReady,
             Err(_) => Probe::Failed,
         };

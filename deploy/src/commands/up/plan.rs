@@ -394,6 +394,7 @@ impl Planner<'_> {
             consistency: self.options.consistency.to_string(),
             front: http_url(self.layout.addresses.front.listen),
             front_admin: Some(http_url(self.layout.addresses.front.admin)),
+            fronts: Vec::new(),
             site: Some(http_url(reachable_addr(self.layout.site))),
             https: self.layout.https.as_ref().map(|https| {
                 format!("https://localhost:{}", https.listen.port()) // the name in its certificate

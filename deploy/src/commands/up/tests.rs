@@ -44,6 +44,7 @@ fn starting() -> (Supervisor, mpsc::Sender<Event>) {
         consistency: "cp".to_owned(),
         front: String::new(),
         front_admin: None,
+        fronts: Vec::new(),
         site: None,
         https: None,
         content: None,
