@@ -99,7 +99,7 @@ services:
       ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}88
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
       ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
-    networks: [clients, iad]
+    networks: [internet, iad]
     ports:
       - "${MERIDIAN_BIND:-127.0.0.1}:${MERIDIAN_PORTS:-80}87:8080"
       - "${MERIDIAN_BIND:-127.0.0.1}:${MERIDIAN_PORTS:-80}88:9080"
@@ -114,7 +114,7 @@ services:
       ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}90
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
       ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
-    networks: [clients, fra]
+    networks: [internet, fra]
     ports:
       - "${MERIDIAN_BIND:-127.0.0.1}:${MERIDIAN_PORTS:-80}89:8080"
       - "${MERIDIAN_BIND:-127.0.0.1}:${MERIDIAN_PORTS:-80}90:9080"
@@ -129,7 +129,7 @@ services:
       ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}92
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
       ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
-    networks: [clients, nrt]
+    networks: [internet, nrt]
     ports:
       - "${MERIDIAN_BIND:-127.0.0.1}:${MERIDIAN_PORTS:-80}91:8080"
       - "${MERIDIAN_BIND:-127.0.0.1}:${MERIDIAN_PORTS:-80}92:9080"
@@ -174,7 +174,10 @@ secrets:
 volumes: {origin-1: , control-1: , control-2: , control-3: , iad-1: , fra-1: , nrt-1: , front: }
 
 networks:
-  # Where clients come in. On it no container reaches another one, or anything outside.
+  # Where clients reach the edges, and edges reach origins on other machines. On it no container reaches another one.
+  internet:
+    driver_opts: {com.docker.network.bridge.enable_icc: "false"}
+  # Where clients reach the front doors. On it no container reaches another one, or anything outside.
   clients:
     driver_opts:
       com.docker.network.bridge.enable_icc: "false"
@@ -185,7 +188,7 @@ networks:
   origin: {driver_opts: *no-way-out}
   # From the front doors to the control replicas.
   front: {internal: true}
-  # From the edges of a region to the control replicas and the origin: what is cut when a region is.
+  # From the edges of a region to the control replicas and origin-1: what is cut when a region is.
   iad: {internal: true}
   fra: {internal: true}
   nrt: {internal: true}
