@@ -2,8 +2,8 @@
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
 release_parts=(tests tls acme etcd interop profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 from-68695bb8
-    from-64bfe810 from-12b1eaa3 applications logins deployments kubernetes kubernetes-upgrades kubernetes-options seed-{2..6} simulation-{1..4} soak
-    platforms)
+    from-64bfe810 from-12b1eaa3 applications logins deployments swaps kubernetes kubernetes-upgrades kubernetes-options seed-{2..6} simulation-{1..4}
+    soak platforms)
 
 build_release() { # COMMIT
     local source=$target/released/$1
@@ -166,6 +166,12 @@ run_release_part() { # PART
             step 'Helm chart' tests/packaging/deployments/run --install chart
             step 'Compose' tests/packaging/deployments/run --install app
             step 'Compose with the origin down' tests/packaging/deployments/run --install outage
+            step 'Compose upkeep' tests/packaging/deployments/run --install upkeep
+            step 'Compose with a remote origin' tests/packaging/deployments/run --install remote
+            ;;
+        swaps)
+            require_program
+            step 'Compose with swapped addresses' tests/packaging/deployments/run --install swaps
             ;;
         kubernetes)
             step 'Kubernetes' tests/packaging/kubernetes/run --install install sites image image-without-dns-cache \
