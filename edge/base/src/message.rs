@@ -14,7 +14,6 @@ pub mod body_sample;
 pub mod cookies;
 pub mod destination;
 pub mod digest;
-pub mod event_stream;
 pub mod header_edits;
 pub mod header_kinds;
 pub mod header_value_cache;
@@ -30,3 +29,5 @@ pub mod unkeyed_input;
 pub mod unsized_body;
 pub mod via;
 pub mod withheld_headers;
+
+pub use meridian_edge_semantics::event_stream;

@@ -13,6 +13,7 @@ use http::StatusCode;
 use http::header::{EXPIRES, LAST_MODIFIED};
 
 use crate::date;
+use crate::event_stream::is_event_stream;
 use crate::exchange::ResponseView;
 use crate::list;
 use crate::policy::Policy;
@@ -110,7 +111,8 @@ pub fn compute_lifetime(
     if let Some(length) = heuristic_lifetime(response, policy, date, received) {
         return Lifetime { length, source: LifetimeSource::Heuristic };
     }
-    match policy.default_lifetime {
+    // A cached stream would replay old events to new clients.
+    match policy.default_lifetime.filter(|_| !is_event_stream(response.headers)) {
         Some(length) => Lifetime { length: length.min(MAX_DELTA), source: LifetimeSource::Default },
         None => unspecified,
     }
@@ -290,6 +292,8 @@ mod tests {
         let rows = [
             (200, "", (30, LifetimeSource::Default)),
             (404, "", (30, LifetimeSource::Default)),
+            (200, "Content-Type: application/json", (30, LifetimeSource::Default)),
+            (200, "Content-Type: text/event-stream", (0, LifetimeSource::Unspecified)),
             (500, "", (0, LifetimeSource::Unspecified)),
             (302, "", (0, LifetimeSource::Unspecified)),
             (200, "Last-Modified: @-1000", (100, LifetimeSource::Heuristic)),

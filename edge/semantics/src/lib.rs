@@ -7,7 +7,7 @@
 //! | [`fallback`] | whether a cached response may replace a failure |
 //! | [`audience`] | which clients a cached response is for |
 //! | [`identity`] | the credentials of a request |
-//! | [`content_kind`] | whether a response is a page or a static asset |
+//! | [`content_kind`], [`event_stream`] | whether a response is a page, a static asset or a stream |
 //! | [`update`] | a cached head merged with a 304 |
 //! | [`stored`] | the head of a stored response, and its age |
 //! | [`cache_meta`] | the metadata that many stored responses share |
@@ -44,6 +44,7 @@ pub mod verdict;
 
 pub mod audience;
 pub mod content_kind;
+pub mod event_stream;
 pub mod identity;
 pub mod update;
 

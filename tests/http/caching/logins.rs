@@ -638,3 +638,21 @@ async fn a_background_refresh_has_no_credentials() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn default_ttl_caches_json_but_no_event_stream() {
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, "default_ttl = '1h'").await;
+    for (media_type, fetches) in
+        [("application/json", 1), ("text/event-stream", 2), ("application/x-ndjson", 2)]
+    {
+        let gate = Gate::closed();
+        gate.open();
+        let path = format!("/{media_type}");
+        origin.script(&path, ok("1").header("content-type", media_type).then_wait_for(&gate, "2"));
+        for _ in 0..2 {
+            assert_eq!(edge.get(&path).await.text(), "12");
+        }
+        assert_eq!(origin.count(&path), fetches, "{media_type}");
+    }
+}
