@@ -538,7 +538,7 @@ pub(crate) fn from_upstream(
 
 /// The error for a failed request without a usable stale response.
 pub(crate) fn upstream_error(
-    edge: &str,
+    core: &Core,
     client: &ClientRequest,
     error: &FetchError,
     status: &CacheStatus<'_>,
@@ -565,15 +565,18 @@ pub(crate) fn upstream_error(
         StatusCode::BAD_REQUEST => "the request cannot be forwarded to the origin",
         _ => "the origin sent no usable response",
     };
-    let write = if error_page::accepts_html(&client.headers) { error_page } else { problem };
-    let mut response = write(&client.method, error.status(), &code, detail);
+    let mut response = if error_page::accepts_html(&client.headers) {
+        error_page(&client.method, error.status(), &code, detail, core.is_rehearsal())
+    } else {
+        problem(&client.method, error.status(), &code, detail)
+    };
     if let Some(time) = error.retry_after() {
         let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0); // rounded up, so that clients do not return too early
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds.max(1)));
     }
     let details = error.details();
     let member = ProxyStatus {
-        proxy: edge,
+        proxy: &core.edge.name,
         error: Some(error.token()),
         next_hop: error.next_hop(),
         received_status: error.received_status(),

@@ -430,8 +430,8 @@ impl Waiter<'_> {
 
     fn serve_error(&self, error: &FetchError) -> Response<Body> {
         let status = self.cache_status();
-        let name = &self.context.core.edge.name;
-        self.finish_response(respond::upstream_error(name, &self.context.client, error, &status))
+        let core = &self.context.core;
+        self.finish_response(respond::upstream_error(core, &self.context.client, error, &status))
     }
 }
 

@@ -302,7 +302,7 @@ impl<'a> SlicedRequest<'a> {
         let name = &core.edge.name;
         let status = site.cache_status(name, Some(self.key.as_str()));
         let status = CacheStatus { fwd: Some(reason), ..status };
-        let response = respond::upstream_error(name, client, error, &status);
+        let response = respond::upstream_error(core, client, error, &status);
         self.context.count_response(Outcome::Forwarded(reason), response)
     }
 }

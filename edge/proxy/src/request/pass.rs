@@ -73,7 +73,7 @@ pub(super) async fn forward_request(
         }
         Err(error) => fail_closed
             .build_error(core, site, client, &error, &status)
-            .unwrap_or_else(|| respond::upstream_error(&core.edge.name, client, &error, &status)),
+            .unwrap_or_else(|| respond::upstream_error(core, client, &error, &status)),
     };
     context.rewrite_links(&mut response);
     context.count_response(Outcome::Forwarded(reason), response)

@@ -289,11 +289,11 @@ pub(crate) async fn serve_and_store(
     }));
     let FetchResult::Shared(arriving) = guard.wait_for_result().await else {
         let error = FetchError::ProxyInternalError;
-        return respond::upstream_error(&core.edge.name, client, &error, &status);
+        return respond::upstream_error(core, client, &error, &status);
     };
     let Some(reader) = arriving.body.new_reader() else {
         let error = FetchError::ProxyInternalError;
-        return respond::upstream_error(&core.edge.name, client, &error, &status);
+        return respond::upstream_error(core, client, &error, &status);
     };
     let now = core.now();
     let status = CacheStatus { stored: true, ttl: Some(arriving.head.ttl(now)), ..status };

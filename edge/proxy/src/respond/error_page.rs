@@ -2,6 +2,7 @@
 
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Response, StatusCode};
+use meridian_control_wire::outage::{REHEARSAL_PATH, STOP};
 
 use crate::downstream::body::Body;
 
@@ -18,7 +19,21 @@ pub(crate) fn error_page(
     status: StatusCode,
     code: &str,
     detail: &str,
+    is_rehearsal: bool,
 ) -> Response<Body> {
+    let explanation = if is_rehearsal {
+        format!(
+            "<p>This is an outage rehearsal, and the edge has no copy of this page.</p>\n\
+             <p><code>meridian outage</code> shows how to keep more pages. \
+             <a href=\"{REHEARSAL_PATH}{STOP}\">Stop the rehearsal</a></p>"
+        )
+    } else {
+        format!(
+            "<p>This page could not be loaded: {detail}. Please try again in a moment.</p>\n\
+             <p>If this is your site: is its web server running? <code>meridian status</code> shows \
+             what the edges know of it.</p>"
+        )
+    };
     let number = status.as_u16();
     let title = status.canonical_reason().unwrap_or("Error");
     let text = format!(
@@ -26,9 +41,7 @@ pub(crate) fn error_page(
          <meta name=\"viewport\" content=\"width=device-width\">\n<title>{number} {title}</title>\n\
          <style>:root{{color-scheme:light dark}}body{{font:1rem/1.5 system-ui,sans-serif;\
          max-width:36rem;margin:15vh auto;padding:0 1.5rem}}code{{font-size:.9em}}</style>\n\
-         <h1>{title}</h1>\n<p>This page could not be loaded: {detail}. Please try again in a moment.</p>\n\
-         <p>If this is your site: is its web server running? <code>meridian status</code> shows what the \
-         edges know of it.</p>\n<p><small>{number} · <code>{code}</code></small></p>\n</html>\n"
+         <h1>{title}</h1>\n{explanation}\n<p><small>{number} · <code>{code}</code></small></p>\n</html>\n"
     );
     let length = HeaderValue::from(text.len());
     let body = if *method == Method::HEAD { Body::empty() } else { Body::full(text.into()) };
