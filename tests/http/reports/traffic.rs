@@ -112,6 +112,27 @@ async fn planted_causes_are_counted_exactly() {
 }
 
 #[tokio::test]
+async fn cookies_are_blamed_only_for_an_asset_that_guests_do_not_get() {
+    let (origin, edge) = start(|_| {}).await;
+    let image = |body| ok(body).header("content-type", "image/png").header("cache-control", FRESH);
+    origin.script("/logo", image("logo".to_owned()));
+    origin.script_fn("/own", move |seen| image(format!("{:?}", seen.header("cookie"))));
+    let cookie = [("cookie", "id=1")];
+    edge.get_with("/logo", &cookie).await;
+    assert_eq!(
+        read_traffic(edge.admin(), "site=default").await["totals"]["causes"],
+        json!({"first": 1})
+    );
+    eventually("the cookie is blamed", WAIT_TIMEOUT, async || {
+        edge.get_with("/own", &cookie).await;
+        let report = read_traffic(edge.admin(), "site=default").await;
+        (report["details"][0]["detail"] == "cookie" && report["details"][0]["prefix"] == "/own")
+            .then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn top_lists_of_a_quiet_edge_are_exact_and_name_the_url_of_the_client() {
     let (_origin, edge) = start(|_| {}).await;
     for index in 0..12 {

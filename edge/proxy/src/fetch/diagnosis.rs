@@ -71,6 +71,17 @@ pub(super) fn record_removal(
     *context.client.miss.lock() = Some(miss);
 }
 
+/// Forgets that cookies kept a response out of the cache. A guest check caches it, so a guest would
+/// have had the same miss.
+pub(super) fn excuse_cookies(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+) {
+    *context.client.miss.lock() = None;
+    record_removal(context, key, forward);
+}
+
 /// The details of a miss for an expired response.
 #[derive(Clone, Copy)]
 struct ExpiryDetails {

@@ -39,6 +39,7 @@ use crate::collapse::flight::{FetchResult, Hop};
 use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
 use crate::fetch::apply::apply_uncached;
 use crate::fetch::body::check_size;
+use crate::fetch::diagnosis::excuse_cookies;
 use crate::fetch::guest_check::expected::{
     Expected, Part, describe_response, locate_body, predict_guest_head, remove_asset_cookie,
 };
@@ -71,7 +72,7 @@ pub(crate) fn follow_uncached(
         return;
     }
     if let Some(expected) = describe_response(visit, response) {
-        return check_when_read(visit, key, expected, response.body_mut());
+        return check_when_read(visit, key, forward, expected, response.body_mut());
     }
     let Some(stale) = stale else { return };
     let validators = &stale.head().validators;
@@ -89,15 +90,23 @@ pub(crate) fn follow_uncached(
 fn check_when_read(
     visit: &RequestContext,
     key: &CacheKey,
+    forward: &Forward<CacheObject>,
     expected: Expected,
     body: &mut UpstreamBody,
 ) {
     let RequestContext { core, site, .. } = visit;
     let was_refused = core.edge.collapse.is_uncacheable(&build_flight_key(key), core.mono());
-    if was_refused
-        || is_cached(visit, key, &expected)
-        || !site.guest_budget.count_request(expected.kind)
-    {
+    if was_refused {
+        return;
+    }
+    let has_copy = is_cached(visit, key, &expected);
+    if !has_copy && !site.guest_budget.count_request(expected.kind) {
+        return;
+    }
+    if expected.has_ttl {
+        excuse_cookies(visit, key, forward);
+    }
+    if has_copy {
         return;
     }
     let length = expected.part.as_ref().map_or(u64::MAX, |part| part.bytes.end - part.bytes.start);

@@ -27,6 +27,7 @@ const MIN_COMPARED: u64 = 4 << 10;
 /// What the client got, and a guest has to get too.
 pub(super) struct Expected {
     pub(super) kind: ContentKind,
+    pub(super) has_ttl: bool,
     pub(super) vary: Vary,
     pub(super) validators: Validators,
     /// `None`: the whole body is compared.
@@ -83,7 +84,13 @@ pub(super) fn describe_response(
         Some(file_length) if bytes != (0..file_length) => return None,
         _ => None,
     };
-    Some(Expected { kind, vary: head.vary.clone(), validators: head.validators.clone(), part })
+    Some(Expected {
+        kind,
+        has_ttl: head.has_ttl(),
+        vary: head.vary.clone(),
+        validators: head.validators.clone(),
+        part,
+    })
 }
 
 /// The bytes of its file that a 200 or a 206 has, and the length of that file, if it is announced.
