@@ -168,3 +168,21 @@ async fn no_output_has_characters_that_a_terminal_acts_on() {
     let json = Process::run(&["check", &site, "--json"]).await.stdout;
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["files"][0]["file"], site);
 }
+
+#[tokio::test]
+async fn a_redirects_file_may_have_spaces_between_its_columns() {
+    let home = tempdir().unwrap();
+    let site = save(&home, "site.toml", &format!("{SITE}[[rule]]\nredirects_file = '_redirects'"));
+    let rows = "# Moved\n/old   /new\n\n/a,b https://shop.example/c?d=1,2\t 302\n";
+    for (last, want) in [
+        ("", "2 redirects"),
+        ("/blog/* /news/:splat", "line 5 has * or #"),
+        ("/app /index.html 200", "line 5 must have the status"),
+        ("/de /en 302 Country=de", "line 5 has more than three columns"),
+    ] {
+        save(&home, "_redirects", &format!("{rows}{last}"));
+        let ended = Process::run(&["check", &site]).await;
+        assert_eq!(ended.status.success(), last.is_empty(), "{ended:?}");
+        assert!(ended.stdout.contains(want) || ended.stderr.contains(want), "{ended:?}");
+    }
+}

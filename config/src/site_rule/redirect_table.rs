@@ -25,7 +25,7 @@ use std::sync::Arc;
 use crate::file::read_limited_file;
 use crate::site_rule::redirect_table::entry::{Entry, strip_port};
 use crate::site_rule::redirect_table::loops::{PossibleLoop, check_entries};
-use crate::site_rule::redirect_table::sheet::Sheet;
+use crate::site_rule::redirect_table::sheet::{Sheet, convert_spaces};
 use crate::site_rule::redirect_table::stored::{format_entries, read_entries};
 use crate::units::{ByteSize, serde_as_text};
 
@@ -52,7 +52,10 @@ impl RedirectTable {
     /// Reads and validates the table in the file at `path`. Blocks.
     pub(crate) fn read_file(path: &Path) -> Result<Self, String> {
         let text = read_limited_file(path, MAX_FILE_SIZE)?;
-        Self::parse_sheet(&text).map_err(|rule| format!("{}: {rule}", path.display()))
+        let table = Self::parse_sheet(&text).or_else(|rule| {
+            convert_spaces(&text).map_or(Err(rule), |table| Self::parse_sheet(&table))
+        });
+        table.map_err(|rule| format!("{}: {rule}", path.display()))
     }
 
     fn parse_sheet(text: &str) -> Result<Self, String> {

@@ -4,7 +4,7 @@
 //! - Each row is a redirect, an error, or is mentioned in the summary: as a title, as the heading or
 //!   as disabled.
 
-use crate::rows::{Row, Rows, SEPARATORS, name_column, parse_table};
+use crate::rows::{Row, Rows, SEPARATORS, is_comment, name_column, parse_table};
 use crate::site_rule::redirect::STATUSES;
 use crate::site_rule::redirect_table::cloudflare;
 use crate::site_rule::redirect_table::columns::{
@@ -210,6 +210,22 @@ impl Sheet {
         }
         text
     }
+}
+
+/// `text` with tabs between its columns, if each row has two URLs with spaces between them, as in
+/// Netlify's `_redirects`.
+pub(super) fn convert_spaces(text: &str) -> Option<String> {
+    let mut table = String::new();
+    for line in text.lines() {
+        let words = Vec::from_iter(line.split_whitespace());
+        if !words.is_empty() && !is_comment(line) {
+            words.get(..2).filter(|urls| urls.iter().all(|url| is_url(url)))?;
+            let cells = words.iter().map(|word| format!("\"{}\"", word.replace('"', "\"\"")));
+            table += &Vec::from_iter(cells).join("\t");
+        }
+        table.push('\n');
+    }
+    Some(table)
 }
 
 /// Takes the rows above the redirects, and returns the number of titles and the heading.
