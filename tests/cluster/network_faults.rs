@@ -324,7 +324,8 @@ async fn nodes_freeze_and_links_drop_packets_until_healed() {
     wait_for_frozen(["fra-1"].into()).await;
     assert!(order(&cluster, "loss edge origin 20%").await.stdout.contains("20% loss"));
     assert_eq!(net(&cluster, "loss edge origin 100%").await.status.code(), Some(2));
-    assert!(!order(&cluster, "heal").await.stdout.contains("loss"));
+    assert_eq!(order(&cluster, "heal").await.stdout, "All links are restored.\n");
+    assert!(!order(&cluster, "show").await.stdout.contains("loss"));
     wait_for_frozen(Value::Array(Vec::new())).await;
     assert_eq!(cluster.edge("fra").get("/").await.status, 200);
 }

@@ -76,6 +76,10 @@ pub(crate) fn run_net(args: &NetArgs) -> Result<(), CommandError> {
         let links = match action {
             NetAction::Show { all: true } => format_all(&links.links),
             NetAction::Show { all: false } => format_faulty(&links.links),
+            NetAction::Heal { a: Some(a), b: Some(b) } => {
+                format!("The links between {a} and {b} are restored.\n")
+            }
+            NetAction::Heal { .. } => "All links are restored.\n".to_owned(),
             _ => format_truncated(&Vec::from_iter(&links.links)),
         };
         if frozen.is_empty() { links } else { links + &format_nodes("frozen", frozen) }
