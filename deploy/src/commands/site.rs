@@ -1,6 +1,6 @@
 //! `meridian site`: adds, shows and removes the sites of the control plane, and tests site files.
 
-mod confirm;
+pub(crate) mod confirm;
 mod history;
 pub(crate) mod preview;
 mod rollout;

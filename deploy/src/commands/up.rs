@@ -316,6 +316,10 @@ impl Supervisor {
             signal
         } else {
             self.prune_registry(dir).await;
+            if let Some(file) = &options.site_file {
+                let site = topology.layout.plan_site(options, dir);
+                site_file::prefer_file(&file.path, &site, &self.cluster, dir).await;
+            }
             if let Some(edit) = &disks.edit {
                 site_file::show_stopped_edit(edit, options, &self.cluster, dir).await;
             }
@@ -326,7 +330,7 @@ impl Supervisor {
             warn_if_unreachable(&options.site).await;
             function::warn_if_replaced(options.function.as_deref(), &self.cluster, dir).await;
             if let Some(file) = &options.site_file {
-                site_file::print_warnings(&file.path, &file.loaded, &self.cluster, dir).await;
+                site_file::print_warnings(&file.path, &file.loaded);
             }
             self.event_loop(listener, &mut topology, &mut signals).await?
         };
@@ -433,9 +437,10 @@ impl Supervisor {
         if let SiteSource::Server(server) = &topology.options.site
             && topology.options.bucket.is_none()
         {
-            let site = topology.layout.site;
-            let advisor = Advisor::new(server, topology.options, site, topology.dir.path());
-            tasks.spawn(advisor.print_advice());
+            let address = topology.layout.site;
+            let advisor = Advisor::new(server, topology.options, address, topology.dir.path());
+            let site = topology.layout.plan_site(topology.options, topology.dir);
+            tasks.spawn(advisor.print_advice(site));
         }
         for warning in build_hint::list_unapplied_files(topology.options) {
             report::print_event("up", &warning);

@@ -1,5 +1,5 @@
-//! Predicts how a site caches a URL, without an edge, for `meridian load plan`. It calls the same
-//! functions as a request.
+//! Predicts how a site caches a URL, without an edge, for `meridian load plan` and `meridian up`. It
+//! calls the same functions as a request.
 
 use std::time::Duration;
 
@@ -10,6 +10,8 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::sys::clock::{Clock as _, SystemClock};
 use meridian_edge_proxy::site::verdict::predict_head;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::freshness::LifetimeSource;
+use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::compiled::CompiledSite;
 use meridian_edge_site::plan::{EffectiveRequest, Plan, PlanInput};
@@ -77,6 +79,35 @@ impl SiteModel {
             key: key.as_str().to_owned(),
             ttl: head.map(|head| if head.no_cache { Duration::ZERO } else { head.lifetime.get() }),
             stale_while_revalidate: stale.unwrap_or_default().min(site.policy.stale_max),
+        }
+    }
+
+    /// Why this response to a guest's GET for `uri` would give no hits, as a `detail` of
+    /// `Cache-Status`. `None`: it would.
+    pub fn explain_miss(
+        &self,
+        uri: &Uri,
+        status: StatusCode,
+        headers: &HeaderMap,
+    ) -> Option<&'static str> {
+        let site = &self.site;
+        let sent = Destination::resolve(uri);
+        let input = &PlanInput::for_get(&sent, &self.request_headers, &Visitor::UNKNOWN);
+        let request = Plan::new(site, input).finish(site, input, SCHEME, None);
+        let matched = request.plan.rules();
+        if site.rules.bypasses(matched) {
+            return Some(NotStorable::Rule.token());
+        }
+        let times = ExchangeTimes { sent: self.now, received: self.now, is_age_reliable: true };
+        let target = &Destination::resolve(&request.url).format_target();
+        let response = ResponseView { status, headers };
+        match predict_head(site, matched, target, &request.headers, &response, &times) {
+            Err(reason) => Some(reason.token()),
+            Ok(head) if head.has_ttl() || !head.stale_while_revalidate.get().is_zero() => None,
+            Ok(head) if head.no_cache || head.lifetime_source.is_explicit() => Some("no-cache"),
+            // A guessed TTL of zero grows with the age of the file.
+            Ok(head) => (head.lifetime_source == LifetimeSource::Unspecified)
+                .then_some(NotStorable::NoLifetime.token()),
         }
     }
 }

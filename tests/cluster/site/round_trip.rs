@@ -2,12 +2,10 @@
 
 use std::fs;
 
-use meridian_tests::binary::meridian_binary;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{PROBE, ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
-use tokio::process::Command;
 
 use crate::site::files::{SMALL, save, wait_for_output};
 
@@ -34,7 +32,7 @@ async fn up_serves_the_same_site_from_the_output_of_site_get() {
             assert!(text.contains(name) && !text.contains("site put"), "{text}");
         }
 
-        // The stored site names origin-1, and takes precedence over the file.
+        // The stored site names origin-1.
         let done = first.run_ok(&["site", "put", "default", name]).await;
         assert!(done.contains("dropped no cached"), "{done}");
         first.crash_and_restart(&[name]).await;
@@ -74,24 +72,83 @@ async fn a_site_file_never_gets_the_sample() {
 }
 
 #[tokio::test]
-async fn the_commands_in_the_first_hint_of_up_work() {
+async fn the_first_hint_of_up_gets_the_home_page_cached() {
     let origin = ScriptedOrigin::start().await;
     let home = ok("home").header("content-type", "text/html");
     origin.script(PROBE, home.clone());
-    origin.script_default(home);
-    let cluster = Cluster::start(&[&origin.url()]).await;
-    wait_for_output(cluster.up(), "meridian help outages", 1).await;
+    origin.script("/", home);
+    origin.script_default(status(404));
+    let mut cluster = Cluster::start(&[&origin.url()]).await;
+    wait_for_output(cluster.up(), "default_ttl", 1).await;
     let output = cluster.up().stderr();
-    let lines = output.lines().filter(|line| line.contains("site.toml"));
-    let commands: Vec<_> = lines.map(|line| line.rsplit_once("  ").unwrap().1).collect();
-    let script = format!("meridian() {{ \"$0\" \"$@\"; }}\n{}", commands.join("\n"));
-    let mut shell = Command::new("sh");
-    shell.args(["-ec", &script]).arg(meridian_binary()).current_dir(cluster.home());
-    let ended = shell.output().await.unwrap();
-    assert!(ended.status.success(), "{ended:?}");
+    assert!(output.contains("/ is not cached: it has no TTL") && !output.contains('>'), "{output}");
     cluster.edge("fra").get("/").await;
-    origin.script_default(status(503));
-    assert_eq!(cluster.edge("fra").get("/").await.text(), "home");
+    let load = cluster.run(&["load", "--requests", "1"]).await;
+    assert!(load.stderr.contains("meridian traffic misses"), "{load:?}");
+
+    let lines = output.lines().filter(|line| line.contains(" = "));
+    let lines = Vec::from_iter(lines.map(|line| line.rsplit_once("  ").unwrap().1));
+    let file = cluster.home().join("site.toml");
+    save(&file, &lines.join("\n"));
+    cluster.crash_and_restart(&[file.to_str().unwrap()]).await;
+    cluster.edge("fra").get("/").await;
+    assert!(cluster.edge("fra").get("/").await.is_hit());
+}
+
+#[tokio::test]
+async fn up_names_the_cause_and_no_setting_that_would_not_help() {
+    for (name, value, want) in [
+        ("cache-control", "private", "it has Cache-Control: private.\n"),
+        ("cache-control", "no-cache", "it has no-cache or max-age=0.\n"),
+        ("set-cookie", "id=1", "it sets a cookie.\n"),
+        ("server", "devpi", "it has no TTL.\n"),
+    ] {
+        let origin = ScriptedOrigin::start().await;
+        origin.script_fn(PROBE, move |seen| {
+            ok("home").header("content-type", seen.header("accept").unwrap()).header(name, value)
+        });
+        let cluster = Cluster::start(&[&origin.url(), "--console", "off"]).await;
+        let last = if name == "server" { "Vary: Accept" } else { "meridian help hit-ratio" };
+        wait_for_output(cluster.up(), last, 1).await;
+        let output = cluster.up().stderr();
+        assert!(output.contains(&format!("/ is not cached: {want}")), "{output}");
+        assert!(!output.contains("default_ttl"), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn the_file_of_up_replaces_a_stored_site_except_in_an_outage() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    let mut cluster = Cluster::start(&[&origin.url()]).await;
+    let [file, stored] = ["site.toml", "stored.toml"].map(|name| cluster.home().join(name));
+    let format_site = |version: &str| {
+        let rule = format!("when.path = ['/version']\nrespond.body = '{version}'");
+        format!("origin = '{}'\n[[rule]]\n{rule}", origin.url())
+    };
+    save(&stored, &format_site("stored"));
+    save(&file, &format_site("started"));
+    let last = format_site("last");
+    let put = ["site", "put", "default", stored.to_str().unwrap()];
+    cluster.run_ok(&put).await;
+    cluster.crash_and_restart(&[file.to_str().unwrap()]).await;
+    let edge = cluster.edge("fra");
+    assert_eq!(edge.get("/version").await.text(), "started");
+
+    cluster.run_ok(&put).await;
+    assert_eq!(edge.get("/version").await.text(), "stored");
+    save(&file, &format_site("saved"));
+    wait_for_output(cluster.up(), "is applied", 1).await;
+    assert_eq!(edge.get("/version").await.text(), "saved");
+    assert!(!cluster.up().stderr().contains("no effect"));
+
+    cluster.run_ok(&put).await;
+    edge.get("/page").await;
+    drop(origin);
+    save(&file, &last);
+    wait_for_output(cluster.up(), "cannot replace the stored site", 1).await;
+    assert!(edge.get("/page").await.is_hit());
+    assert_eq!(cluster.up().stderr().matches("is applied").count(), 1);
 }
 
 #[tokio::test]

@@ -61,9 +61,13 @@ pub(super) async fn discover_paths(
             Err(error) => tried.push(format!("{path}: {}", describe_failure(&error))),
         }
     }
+    let cause = if admins.is_empty() {
+        ""
+    } else {
+        "\n`meridian traffic misses` shows why the pages that you have opened are not cached."
+    };
     Err(CommandError::Usage(format!(
-        "found no URLs to request ({}). Open some pages of the site first, or use --sitemap, \
-         --paths or --trace",
+        "found no URLs to request ({}).{cause}\nTo name URLs, use --sitemap, --paths or --trace",
         tried.join("; ")
     )))
 }

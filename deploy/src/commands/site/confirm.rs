@@ -23,7 +23,7 @@ use crate::target::tokens::ADMIN_TOKEN_VARIABLE;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits for the edges to apply a site.
-pub(super) struct Confirmation<'c> {
+pub(crate) struct Confirmation<'c> {
     site: &'c SiteName,
     edges: Vec<Edge>,
 }
@@ -83,7 +83,7 @@ fn is_same_site(actual: &Value, wanted: &Value) -> bool {
 impl<'c> Confirmation<'c> {
     /// Records the current rejections of the edges; call before the site is written. Edges that
     /// cannot be queried are skipped, with a notice.
-    pub(super) async fn begin(target: &Target, site: &'c SiteName) -> Result<Self, CommandError> {
+    pub(crate) async fn begin(target: &Target, site: &'c SiteName) -> Result<Self, CommandError> {
         let mut edges = Vec::new();
         for edge in list_visible_edges(target).await? {
             let name = edge.name.to_string();
@@ -100,7 +100,7 @@ impl<'c> Confirmation<'c> {
     ///
     /// # Errors
     /// If an edge rejects the site, or has not applied it within `timeout`.
-    pub(super) async fn wait(
+    pub(crate) async fn wait(
         self,
         value: &Value,
         timeout: Duration,

@@ -1,20 +1,24 @@
-//! Inspects the home page of a web server: suggests a preset, and warns if redirects or links lead
-//! visitors out of the CDN.
+//! Inspects the home page of a web server: reports why it is not cached, and warns if redirects or
+//! links lead visitors out of the CDN.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use http::header::{
-    ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, LOCATION, SET_COOKIE, USER_AGENT, VIA,
+    ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, LOCATION, SET_COOKIE, USER_AGENT,
+    VARY, VIA,
 };
-use http::{HeaderMap, HeaderValue, Method, Uri};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use meridian_config::edge::Site;
 use meridian_config::loopback::is_address;
 use meridian_config::preset::Preset;
-use meridian_console::traffic::wording::COMPRESSION_REMEDY;
+use meridian_console::traffic::wording::{COMPRESSION_REMEDY, explain_reason};
 use meridian_control_wire::traffic::LARGE_TEXT;
+use meridian_edge::SiteModel;
 
 use crate::client::Client;
+use crate::commands::up::local_site::name_new_file;
 use crate::commands::up::options::Options;
 use crate::commands::up::report;
 use crate::commands::up::web_server::WebServer;
@@ -22,6 +26,8 @@ use crate::reachable::reachable_addr;
 
 /// Max requests to follow the redirects from `/`.
 const MAX_REQUESTS: usize = 4;
+
+const DEFAULT_TTL: &str = "default_ttl = \"5m\"";
 
 struct Application {
     name: &'static str,
@@ -72,37 +78,23 @@ const APPLICATIONS: [Application; 5] = [
     },
 ];
 
-/// Whether these are the headers of a public page that HTTP does not allow to be served stale on
-/// errors.
-fn needs_last_resort(headers: &HeaderMap) -> bool {
-    let has = |name: &str, texts: &[&str]| {
-        let mut lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
-        lines.any(|line| texts.iter().any(|text| line.to_ascii_lowercase().contains(text)))
-    };
-    let has_none = |names: &[&str]| !names.iter().any(|name| headers.contains_key(*name));
-    has("content-type", &["text/html"])
-        && has_none(&["set-cookie", "location", "cdn-cache-control"])
-        && !has("cache-control", &["private", "no-store", "stale-if-error"])
-        && (has("cache-control", &["no-cache", "must-revalidate", "s-maxage"])
-            || has_none(&["cache-control", "expires", "etag", "last-modified"]))
-}
-
 /// The last response on the way from `/`.
 struct Page {
     target: String,
+    status: StatusCode,
     headers: HeaderMap,
     /// Its headers and body, in lower case.
     text: String,
 }
 
 impl Page {
-    fn new(target: String, headers: HeaderMap, body: &[u8]) -> Self {
+    fn new(target: String, status: StatusCode, headers: HeaderMap, body: &[u8]) -> Self {
         let lines = headers
             .iter()
             .flat_map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\n"]);
         let text = String::from_utf8_lossy(&lines.chain([body]).collect::<Vec<_>>().concat())
             .to_lowercase();
-        Self { target, headers, text }
+        Self { target, status, headers, text }
     }
 
     fn location(&self) -> Option<Uri> {
@@ -117,7 +109,7 @@ pub(super) struct Advisor {
     /// The `Host` that the server gets, unless that is its own address.
     host: Option<String>,
     has_preset: bool,
-    has_site_file: bool,
+    site_file: Option<PathBuf>,
     removes_via: bool,
     /// The `--dir` argument for suggested commands.
     dir_flag: String,
@@ -142,19 +134,19 @@ impl Advisor {
             site,
             has_preset: options.preset.is_some()
                 || file.is_some_and(|file| file.explicit_keys.contains("preset")),
-            has_site_file: file.is_some(),
+            site_file: options.site_file.as_ref().map(|file| file.path.clone()),
             removes_via: removed.any(|name| name.eq_ignore_ascii_case("via")),
             dir_flag: report::dir_flag(dir),
         }
     }
 
-    pub(super) async fn print_advice(self) {
+    pub(super) async fn print_advice(self, site: Site) {
         let Some(page) = self.fetch_home().await else { return };
         let application = APPLICATIONS
             .iter()
             .find(|known| known.patterns.iter().any(|pattern| page.text.contains(pattern)));
         let warning = self.find_exit(&page).map(|exit| self.format_warning(&exit, application));
-        let caching = self.suggest_caching(&page, application);
+        let caching = self.suggest_caching(&page, &site, application).await;
         for text in [warning, caching, self.suggest_compression(&page).await].into_iter().flatten()
         {
             text.lines().for_each(|line| report::print_event("up", line));
@@ -205,8 +197,8 @@ impl Advisor {
         let mut last = None;
         for _ in 0..MAX_REQUESTS {
             let response = client.exchange(Method::GET, &target, &extra, Bytes::new()).await;
-            let Ok((_, headers, body)) = response else { break };
-            let page = last.insert(Page::new(target, headers, &body));
+            let Ok((status, headers, body)) = response else { break };
+            let page = last.insert(Page::new(target, status, headers, &body));
             let location = page.location().filter(|to| self.stays_in_cdn(page, to));
             let next = location.and_then(|to| Some(to.path_and_query()?.to_string()));
             let Some(next) = next.filter(|next| *next != page.target) else { break };
@@ -275,49 +267,79 @@ impl Advisor {
         )
     }
 
-    /// Suggests the setting that makes the application's pages cacheable, or available in an outage.
-    fn suggest_caching(&self, page: &Page, application: Option<&Application>) -> Option<String> {
-        if self.has_preset {
-            let is_wordpress =
-                application.is_some_and(|known| known.preset == Some(Preset::Wordpress));
-            let text = "hint: visitors see an edit after up to 5 minutes, or after `meridian purge`. To \
-                        purge at each edit, see `meridian help applications`";
-            return is_wordpress.then(|| text.to_owned());
-        }
-        match application {
-            Some(Application { name, preset: Some(preset), .. }) => {
-                let how = if self.has_site_file {
-                    format!("add preset = \"{}\" at the top of the site file", preset.name())
-                } else {
-                    format!("restart with --preset {}", preset.name())
+    /// Reports why `page` is not cached, with the one change that would help.
+    async fn suggest_caching(
+        &self,
+        page: &Page,
+        site: &Site,
+        application: Option<&Application>,
+    ) -> Option<String> {
+        let uri = page.target.parse().ok()?;
+        let reason = SiteModel::new(site).explain_miss(&uri, page.status, &page.headers);
+        // An error or a redirect says nothing about the site's pages.
+        let reason = reason.filter(|_| page.status.is_success() && site.function.is_none());
+        let cause = reason.map(|reason| match reason {
+            "no-lifetime" => "it has no TTL".to_owned(),
+            "no-cache" | "no-validator" => "it has no-cache or max-age=0".to_owned(),
+            other => explain_reason(other),
+        });
+        let cause = cause.map(|cause| format!("{} is not cached: {cause}.", page.target));
+        let fix = match application {
+            Some(Application { preset: Some(Preset::Wordpress), .. }) if self.has_preset => Some(
+                "Visitors see an edit after up to 5 minutes, or after `meridian purge`. To purge at \
+                 each edit, see `meridian help applications`."
+                    .to_owned(),
+            ),
+            Some(Application { name, preset: Some(preset), .. }) if !self.has_preset => {
+                let how = match &self.site_file {
+                    Some(_) => self.format_setting(&format!("preset = \"{}\"", preset.name())),
+                    None => format!("restart with --preset {}", preset.name()),
                 };
-                Some(format!("hint: this looks like {name}. To cache its public pages, {how}"))
+                Some(format!("This looks like {name}. To cache its public pages, {how}"))
             }
-            Some(Application { name: MEDIAWIKI, .. }) if is_private(&page.headers) => {
-                Some(format!(
-                    "hint: this looks like MediaWiki. To cache its pages and purge them at each edit, add \
-                 at the end of LocalSettings.php:\n    $wgUseCdn = true; $wgCdnServers = ['{}'];",
-                    self.site
-                ))
+            Some(Application { name: MEDIAWIKI, .. }) if reason == Some("private") => Some(format!(
+                "This looks like MediaWiki. To cache its pages and purge them at each edit, add at \
+                 the end of LocalSettings.php:\n    $wgUseCdn = true; $wgCdnServers = ['{}'];",
+                self.site
+            )),
+            _ if reason != Some("no-lifetime") => {
+                reason.map(|_| "If it is the same for all guests, see `meridian help hit-ratio`.".into())
             }
-            _ => (!self.has_site_file && needs_last_resort(&page.headers)).then(|| {
-                format!(
-                    "hint: {} would fail if the origin went down. To keep serving it, run:\n    \
-                     meridian site get default{dir} >site.toml\n    \
-                     printf '[[rule]]\\nlast_resort = \"1d\"\\n' >>site.toml\n    \
-                     meridian site put default site.toml{dir}\n  \
-                     See `meridian help outages`.",
-                    page.target,
-                    dir = self.dir_flag
-                )
-            }),
+            _ if self.has_other_format(page).await => {
+                Some("Its URL also returns JSON, so let the application send: Vary: Accept".into())
+            }
+            _ => Some(format!("To let guests share pages, {}", self.format_setting(DEFAULT_TTL))),
+        };
+        let lines = Vec::from_iter(cause.into_iter().chain(fix));
+        (!lines.is_empty()).then(|| format!("hint: {}", lines.join("\n  ")))
+    }
+
+    fn format_setting(&self, line: &str) -> String {
+        match &self.site_file {
+            Some(file) => format!("add this at the top of {}:\n    {line}", file.display()),
+            None => format!(
+                "save this as {}, and restart up with that file in place of the URL:\n    \
+                 origin = \"{}\"\n    {line}",
+                name_new_file(),
+                self.server
+            ),
         }
     }
-}
 
-fn is_private(headers: &HeaderMap) -> bool {
-    let mut lines = headers.get_all(CACHE_CONTROL).iter().filter_map(|line| line.to_str().ok());
-    lines.any(|line| line.contains("private"))
+    /// Whether API clients get another format at the URL of `page`, which a cache would mix up.
+    async fn has_other_format(&self, page: &Page) -> bool {
+        let Some((client, mut extra)) = self.prepare_probe() else { return false };
+        let lines = page.headers.get_all(VARY).iter().filter_map(|line| line.to_str().ok());
+        if lines.flat_map(|line| line.split(',')).any(|it| it.trim().eq_ignore_ascii_case("accept"))
+        {
+            return false;
+        }
+        extra.insert(ACCEPT, HeaderValue::from_static("application/json"));
+        let response = client.exchange(Method::GET, &page.target, &extra, Bytes::new()).await;
+        response.is_ok_and(|(status, headers, _)| {
+            status.is_success() && headers.get(CONTENT_TYPE) != page.headers.get(CONTENT_TYPE)
+        })
+    }
 }
 
 #[cfg(test)]
@@ -331,7 +353,7 @@ mod tests {
             site: "127.0.0.1:8079".to_owned(),
             host: None,
             has_preset: false,
-            has_site_file: false,
+            site_file: None,
             removes_via: false,
             dir_flag: String::new(),
         };
@@ -346,25 +368,13 @@ mod tests {
         ];
         for (location, body, want) in rows {
             let headers = location.map(|to| (LOCATION, HeaderValue::from_static(to)));
-            let page = Page::new("/".to_owned(), headers.into_iter().collect(), body.as_bytes());
+            let page = Page::new(
+                "/".to_owned(),
+                StatusCode::OK,
+                headers.into_iter().collect(),
+                body.as_bytes(),
+            );
             assert_eq!(advisor.find_exit(&page).as_deref(), want, "{location:?} {body}");
-        }
-    }
-
-    #[test]
-    fn suggests_last_resort_only_where_it_helps() {
-        for (name, value, helps) in [
-            ("server", "a", true),
-            ("cache-control", "S-Maxage=60", true),
-            ("cache-control", "max-age=60", false),
-            ("cache-control", "no-cache, private", false),
-            ("set-cookie", "a=1", false),
-        ] {
-            let lines = [("content-type", "text/html"), (name, value)];
-            let headers = lines
-                .into_iter()
-                .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
-            assert_eq!(needs_last_resort(&headers.collect()), helps, "{name}: {value}");
         }
     }
 }

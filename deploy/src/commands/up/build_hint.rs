@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use crate::commands::up::local_site::name_new_file;
 use crate::commands::up::options::{Options, SiteSource};
 
 /// The element that an app mounts into, in lower case.
@@ -15,7 +16,10 @@ const MAX_PAGE_SIZE: u64 = 256 << 10;
 
 /// The files that configure Netlify and Cloudflare Pages, and what replaces each.
 const NETLIFY_FILES: [(&str, &str); 2] = [
-    ("_redirects", "redirects_file or rules: see `meridian help redirects`"),
+    (
+        "_redirects",
+        "redirects_file for exact paths, and rules for patterns: see `meridian help redirects`",
+    ),
     ("_headers", "rules with response_set: see `meridian help headers`"),
 ];
 
@@ -78,7 +82,7 @@ fn format_hint(root: &Path, has_site_file: bool) -> Option<String> {
     let how = if has_site_file {
         "add to the site file, before any table"
     } else {
-        "run `meridian up site.toml` with"
+        &format!("save this as {}, and restart up with that file", name_new_file())
     };
     let mut lines = vec![format!("hint: {finding}. To serve /about from about.html, {how}:")];
     if !has_site_file {

@@ -39,6 +39,13 @@ pub(crate) fn find_watched_file(cluster: &Cluster) -> Option<&str> {
     cluster.content.as_deref()?.strip_prefix("site file ")
 }
 
+/// A name for a new site file in the current directory. Advice must not overwrite a file.
+pub(crate) fn name_new_file() -> String {
+    let numbered = (2..1_000).map(|number| format!("site-{number}.toml"));
+    let mut names = ["site.toml".to_owned()].into_iter().chain(numbered);
+    names.find(|name| !Path::new(name).exists()).unwrap_or_else(|| "NEW-FILE.toml".to_owned())
+}
+
 /// `site` as the `up` in `dir` runs it. `explicit_keys` are those that its file sets. `None`: it is
 /// adapted already, or `up` has no site with this name and main origin.
 pub(crate) fn adapt_to_up(

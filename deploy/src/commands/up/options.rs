@@ -482,7 +482,8 @@ fn parse_site_arg(text: &str) -> Result<SiteSource, CommandError> {
 fn url_hint(text: &str) -> String {
     let port = text.rsplit_once(':').and_then(|(_, rest)| rest.split('/').next());
     if port.is_some_and(|port| port.parse::<u16>().is_ok()) {
-        format!("; if it is a web server, write http://{text}")
+        let host = if text.starts_with(':') { "127.0.0.1" } else { "" };
+        format!("; if it is a web server, write http://{host}{text}")
     } else {
         String::new()
     }

@@ -226,6 +226,7 @@ fn a_site_is_a_folder_or_an_http_server() {
         (file.to_str().unwrap(), "is not a directory"),
         ("./no/such/folder", "the directory does not exist"),
         ("localhost:8000", "write http://localhost:8000"),
+        (":8000", "write http://127.0.0.1:8000"),
         ("http://a/path", "without a path"),
         ("https://a/path", "without a path"),
         ("ftp://a", "must be http://"),

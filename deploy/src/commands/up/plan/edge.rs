@@ -31,6 +31,12 @@ use crate::commands::up::plan::{
 use crate::reachable::reachable_addr;
 
 impl Layout {
+    /// The site that the edges have in their files.
+    pub(crate) fn plan_site(&self, options: &Options, dir: &ClusterDir) -> EdgeSite {
+        let planner = Planner { options, dir, layout: self };
+        planner.add_bucket_ttl(planner.plan_site())
+    }
+
     /// Plans the running edges again, for a changed site file.
     pub(crate) fn plan_edges(
         &self,
