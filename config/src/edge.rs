@@ -113,7 +113,8 @@ pub struct Edge {
     #[serde(default)]
     pub public_url: Option<String>,
     /// The URL at which visitors reach a front door's `site` listener. For a path on a site with
-    /// `preserve_host` and no `default_host`, seeds and `meridian explain` assume its host.
+    /// `preserve_host` and no `default_host`, seeds and `meridian explain` assume its host. If it
+    /// has the loopback address of `listen`, requests for the edge's own port get its port.
     /// Default: the first of the site's `hosts`, or else the edge's own address.
     /// Example: `"http://127.0.0.1:8094"`
     #[serde(default, skip_serializing_if = "Option::is_none")]

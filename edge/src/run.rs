@@ -78,7 +78,7 @@ use crate::control_plane::registration::Registrar;
 use crate::control_plane::resume::resume;
 use crate::control_plane::seeder;
 use crate::control_plane::site_updates::SiteRegistry;
-use crate::run::public_addresses::{https_port, list_authorities};
+use crate::run::public_addresses::{https_port, list_authorities, list_site_aliases};
 use crate::run::registrar::build_registrar;
 use crate::run::test_bench::TestBench;
 use crate::upkeep::memory::MemoryMonitor;
@@ -274,6 +274,7 @@ pub(crate) fn build_edge(
         certificate,
         authorities: list_authorities(config),
         site_host: site_host.map(str::to_owned),
+        site_aliases: list_site_aliases(config.listen, site_host),
         is_https: config.public_url.as_deref().is_some_and(|url| url.starts_with("https://")),
         tls: Tls::new(config, clock.now().wall)?,
         https_port: https_port(config),

@@ -174,7 +174,7 @@ async fn a_function_runs_at_the_clients_edge_and_not_at_the_shield() {
     let url = origin.url();
     let words =
         [&url, "--regions", "iad,fra,nrt", "--shield", "iad", "--function", file.to_str().unwrap()];
-    let cluster = Cluster::without_host_in_key(&words).await;
+    let cluster = Cluster::start(&words).await;
     for region in ["fra", "nrt", "iad"] {
         let reply = cluster.edge(region).get("/a").await;
         assert_eq!(reply.text(), "1", "{region}: {reply:?}");

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 /// Its page has the `Host` and `X-Forwarded-Host` that it got.
 async fn start_origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/page", |seen| {
+    origin.script_fn("", |seen| {
         let hosts = ["host", "x-forwarded-host"].map(|name| seen.header(name).unwrap_or("none"));
         ok(hosts.join(" ")).header("cache-control", "max-age=600")
     });
@@ -96,4 +96,68 @@ async fn seeds_shields_load_and_purges_of_up_mean_the_visitors_page() {
         }
         assert_eq!(origin.count("/page"), before + 2, "{url}");
     }
+}
+
+#[tokio::test]
+async fn the_ports_of_the_edges_share_seeds_shields_and_region_caches() {
+    let origin = start_origin().await;
+    let words = [&origin.url(), "--regions", "fra,iad", "--edges", "2", "--shield", "iad"];
+    let cluster = Cluster::start(&words).await;
+    let file = cluster.file();
+    cluster.run_ok(&["seed", "/page?seeded"]).await;
+    let site = address(&file.site);
+    for edge in &file.edges {
+        for path in ["/page?seeded", "/page?visited"] {
+            assert_eq!(edge.get(path).await.text(), format!("{site} {site}"), "{}", edge.name);
+        }
+    }
+    assert_eq!(origin.all_requests().len(), 2);
+    cluster.run_ok(&["outage", "--url", "/page?visited", "--min", "100%"]).await;
+
+    let localhost = name_localhost(&file.site);
+    cluster.run_ok(&["seed", &format!("http://{localhost}/page")]).await;
+    for edge in &file.edges {
+        let host = name_localhost(&edge.url);
+        let reply = Client::get_with(&format!("{}/page", edge.url), &[("host", &host)]).await;
+        assert!(reply.is_hit(), "{reply:?}");
+        assert_eq!(reply.text(), format!("{localhost} {localhost}"));
+    }
+}
+
+/// Jupyter names its cookie after `Host`, and Django compares `Origin` with it.
+#[tokio::test]
+async fn a_login_at_the_port_of_an_edge_has_one_host_and_no_foreign_origin() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/login", |seen| {
+        ok(["host", "origin", "referer"].map(|name| seen.header(name).unwrap()).join(" "))
+    });
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    let edge = cluster.edge("fra").url;
+    let site = cluster.file().site;
+    let send = async |method: Method, host: &str, from: &str, more: &[(&str, &str)]| {
+        let referer = format!("{from}/form");
+        let headers = [&[("host", host), ("origin", from), ("referer", &referer)], more].concat();
+        let reply = Client::request(method, &format!("{edge}/login"), &headers, "".into()).await;
+        reply.text().to_owned()
+    };
+    let by_address = [&edge, &site].map(|url| address(url).to_owned());
+    for [own, alias] in [by_address, [&edge, &site].map(|url| name_localhost(url))] {
+        let from = format!("http://{own}");
+        for method in [Method::GET, Method::POST] {
+            let seen = send(method, &own, &from, &[]).await;
+            assert_eq!(seen, format!("{alias} http://{alias} http://{alias}/form"));
+        }
+        for foreign in [format!("{from}.example"), "http://127.0.0.1:1".to_owned()] {
+            let seen = send(Method::POST, &own, &foreign, &[]).await;
+            assert_eq!(seen, format!("{alias} {foreign} {foreign}/form"));
+        }
+        let signature = [("authorization", "AWS4-HMAC-SHA256 SignedHeaders=host")];
+        let seen = send(Method::PUT, &own, &from, &signature).await;
+        assert_eq!(seen, format!("{own} {from} {from}/form"));
+    }
+
+    let mut client = Client::http2(&edge).await.unwrap();
+    let request = Request::get("/login").header("origin", &edge).header("referer", &edge);
+    let reply = client.send(request.body(Bytes::new()).unwrap()).await.unwrap();
+    assert_eq!(reply.text(), format!("{} {site} {site}", address(&site)));
 }

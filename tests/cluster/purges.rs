@@ -27,8 +27,7 @@ struct World {
 impl World {
     async fn start() -> Self {
         let origin = ScriptedOrigin::start().await;
-        let cluster =
-            Cluster::without_host_in_key(&[&origin.url(), "--regions", "fra,iad,nrt"]).await;
+        let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad,nrt"]).await;
         let control = Control::for_cluster(&cluster);
         let mut edges = Vec::new();
         for edge in cluster.file().edges {

@@ -37,8 +37,7 @@ impl Region {
     /// `site` is the URL of `origin`, or a site file that names it.
     async fn start_site(origin: ScriptedOrigin, site: &str) -> Self {
         origin.script_default(public("page"));
-        let cluster =
-            Cluster::without_host_in_key(&[site, "--regions", "fra", "--edges", "3"]).await;
+        let cluster = Cluster::start(&[site, "--regions", "fra", "--edges", "3"]).await;
         let edges = cluster.file().edges;
         for edge in &edges {
             eventually(format!("{} knows its region", edge.name), WAIT_TIMEOUT, async || {

@@ -82,8 +82,7 @@ async fn seeded_objects_are_hits_and_each_tier_fetches_once() {
     let objects = choose_size(150, 1_000);
     let origin = origin(objects).await;
     let words = ["--regions", "iad,fra,nrt", "--shield", "iad"];
-    let cluster =
-        Cluster::without_host_in_key(&[&[origin.url().as_str()], &words[..]].concat()).await;
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &words[..]].concat()).await;
     let folder = tempfile::tempdir().unwrap();
     let reported = seed(&cluster, &["--manifest", &manifest(&folder, objects)]).await;
     assert_eq!(reported.status.code(), Some(0), "{reported:?}");
@@ -152,7 +151,7 @@ async fn leader(cluster: &Cluster) -> String {
 async fn reports_invalid_seeds_and_purges_remove_seeded_content() {
     let origin = origin(3).await;
     origin.script("/private", ok("mine").header("cache-control", "private"));
-    let cluster = Cluster::without_host_in_key(&[&origin.url(), "--regions", "fra"]).await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
     let control = Control::for_cluster(&cluster);
     let large = json!({"urls": [{"url": "/o/1", "size": 1_u64 << 40}]});
     let (status, reported) = order(&control, &large, "a").await;
@@ -191,7 +190,7 @@ async fn reports_invalid_seeds_and_purges_remove_seeded_content() {
 #[tokio::test]
 async fn sends_missing_content_directly_to_every_edge() {
     let origin = ScriptedOrigin::start().await;
-    let cluster = Cluster::without_host_in_key(&[&origin.url(), "--regions", "fra,nrt"]).await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
     let folder = tempfile::tempdir().unwrap();
     std::fs::create_dir(folder.path().join("launch")).unwrap();
     let styles = "body { color: teal }\n".repeat(100);
@@ -275,7 +274,7 @@ async fn seed_slices(key: &str, value: &str) {
 #[tokio::test]
 async fn content_from_before_a_purge_is_not_stored_after_it() {
     let origin = ScriptedOrigin::start().await;
-    let cluster = Cluster::without_host_in_key(&[&origin.url(), "--regions", "fra"]).await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
     let edge = cluster.edge("fra");
     let target = format!("{}/v1/stored?url=/news", edge.admin());
     let put = async |fields: &[(&str, &str)]| {
@@ -325,7 +324,7 @@ async fn pinned_content_is_never_evicted() {
         origin.script(&path(number), object);
     }
     let words = [&origin.url(), "--regions", "fra", "--capacity", "1MiB"];
-    let cluster = Cluster::without_host_in_key(&words).await;
+    let cluster = Cluster::start(&words).await;
     let paths: Vec<String> = (0..PINNED).map(path).collect();
     let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
     let reported = seed(&cluster, &[&["--pin", "1h"], &paths[..]].concat()).await;
@@ -350,7 +349,7 @@ async fn a_seed_makes_last_resort_copies() {
     for (number, body) in bodies.iter().enumerate() {
         origin.script(&path(number), ok(body.clone()));
     }
-    let cluster = Cluster::without_host_in_key(&[&origin.url(), "--preset", "drupal"]).await;
+    let cluster = Cluster::start(&[&origin.url(), "--preset", "drupal"]).await;
     let ended = seed(&cluster, &["--manifest", &manifest(&folder, 2)]).await;
     assert!(ended.status.success(), "{ended:?}");
     drop(origin);

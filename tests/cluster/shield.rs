@@ -17,8 +17,7 @@ async fn edges_use_the_shield_and_purges_reach_both() {
     let origin = ScriptedOrigin::start().await;
     publish(&origin, "old");
     let words = ["--regions", "iad,fra,nrt", "--shield", "iad"];
-    let cluster =
-        Cluster::without_host_in_key(&[&[origin.url().as_str()], &words[..]].concat()).await;
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &words[..]].concat()).await;
     let [shield, fra, nrt] = ["iad", "fra", "nrt"].map(|region| cluster.edge(region));
     let first = fra.get("/page").await.cache_statuses();
     assert!(first.starts_with("iad-1; fwd=uri-miss") && first.contains("fra-1; fwd=uri-miss"));
@@ -48,8 +47,7 @@ async fn edges_without_the_shield_use_the_origin() {
     let origin = ScriptedOrigin::start().await;
     publish(&origin, "page");
     let words = ["--regions", "iad,fra", "--shield", "iad"];
-    let cluster =
-        Cluster::without_host_in_key(&[&[origin.url().as_str()], &words[..]].concat()).await;
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &words[..]].concat()).await;
     let edge = cluster.edge("fra");
     cluster.net(&["cut", "fra-1", "iad-1", "--one-way"]).await;
     let reply = edge.get("/page").await;

@@ -43,8 +43,7 @@ async fn wait_for_members(edge: &Node, count: f64) {
 /// Starts two edges in each region.
 async fn start_cluster(origin: &ScriptedOrigin, arguments: &[&str]) -> Cluster {
     publish(origin, "old");
-    let cluster =
-        Cluster::without_host_in_key(&[&[&origin.url(), "--edges", "2"], arguments].concat()).await;
+    let cluster = Cluster::start(&[&[&origin.url(), "--edges", "2"], arguments].concat()).await;
     for edge in &cluster.file().edges {
         wait_for_members(edge, 2.0).await;
     }

@@ -127,12 +127,6 @@ impl Cluster {
         Self::start_in(tempfile::tempdir().unwrap(), arguments).await
     }
 
-    /// Like [`Self::start`], for tests that send requests to the edges' own addresses and expect the
-    /// same cached responses at all of them.
-    pub async fn without_host_in_key(arguments: &[&str]) -> Self {
-        Self::start(&[arguments, &["--preserve-host", "no"]].concat()).await
-    }
-
     /// Like [`Self::start`], for tests that wait until a replica misses its quorum or an edge's
     /// heartbeats: the replicas have their default timeouts.
     pub async fn with_default_timeouts(arguments: &[&str]) -> Self {

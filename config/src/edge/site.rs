@@ -166,7 +166,7 @@ pub struct Site {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub origin_aliases: Vec<OriginUrl>,
     /// The TTL of a response that has no caching headers and no heuristic TTL. Without it, such a
-    /// response is requested from the origin every time.
+    /// response is requested from the origin every time. It does not apply to event streams.
     /// Range: 0s to 365d.
     /// Example: `"1m"`
     #[serde(default, alias = "default_lifetime", rename(serialize = "default_lifetime"))]

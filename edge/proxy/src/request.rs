@@ -13,6 +13,7 @@
 //! - [`hit_extent`]: 304s and ranges on the fast path
 //! - [`markers`]: recognizes requests of the console and of outage rehearsals
 //! - [`https`]: enforces HTTPS and client certificates
+//! - [`site_alias`]: the addresses of a local CDN share one cache
 //! - [`unchanged_request`]: decides which requests go upstream unchanged
 //! - [`upgrade`](mod@upgrade): tunnels, such as WebSockets
 //! - [`trial`]: copies requests for `site try`
@@ -47,6 +48,7 @@ mod route;
 mod run_function;
 mod session;
 mod side_effects;
+mod site_alias;
 mod span;
 mod start_fetch;
 mod trial;

@@ -19,6 +19,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
+use http::uri::Authority;
 use http::{HeaderMap, Response, StatusCode, Uri};
 use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_control_client::liveness::{HUNG_EDGE, Liveness};
@@ -97,6 +98,8 @@ pub struct Edge {
     pub authorities: Vec<String>,
     /// The host and port of `site_url`.
     pub site_host: Option<String>,
+    /// In a local CDN: each name of the listener, and that name with the port of `site_url`.
+    pub site_aliases: Vec<(String, Authority)>,
     /// Whether clients use HTTPS, which a proxy in front of the edge terminates.
     pub is_https: bool,
     /// The edge's own TLS termination.
@@ -300,6 +303,12 @@ impl Edge {
         self.authorities.iter().any(|configured| *configured == folded)
             || site.has_host(host)
             || site.has_host(&folded)
+    }
+
+    /// The address of `site` that `authority` stands for, if that is one of this edge.
+    pub fn find_site_alias(&self, site: &Site, authority: &str) -> Option<&Authority> {
+        let (_, alias) = self.site_aliases.iter().find(|(own, _)| own == authority)?;
+        (site.preserve_host && site.config.default).then_some(alias)
     }
 
     /// The scheme that clients use for an operator's `url`, which may be a bare path. Always

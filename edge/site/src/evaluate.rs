@@ -79,7 +79,11 @@ pub fn resolve_seed_host<'h>(
     site_host: Option<&'h str>,
 ) -> Option<&'h str> {
     let default = site.default_host.as_deref().or(site_host).or_else(|| site.first_host());
-    let explicit = authority.filter(|authority| !is_address(authority));
+    // A local CDN has other responses at `localhost` than at its IP address.
+    let site_port = site_host.and_then(|host| host.strip_prefix("127.0.0.1:"));
+    let is_local_site =
+        |name: &str| site_port.is_some() && name.strip_prefix("localhost:") == site_port;
+    let explicit = authority.filter(|authority| !is_address(authority) || is_local_site(authority));
     explicit
         .or(default
             .filter(|_| site.preserve_host && (site.config.default || site.default_host.is_some())))

@@ -272,7 +272,8 @@ fn find_key_and_variants(
     plan: &Plan,
 ) -> (String, Vec<CacheObject>) {
     let ProbeRequest { target, headers, function_key, .. } = probe;
-    let authority = host::authority(target, headers);
+    let authority = host::authority(target, headers)
+        .map(|own| edge.find_site_alias(site, own).map_or(own, |alias| alias.as_str()));
     let default_host = evaluate::resolve_seed_host(site, authority, edge.site_host.as_deref());
     let scheme = edge.client_scheme(site, target);
     let other_scheme = if scheme == "https" { "http" } else { "https" };

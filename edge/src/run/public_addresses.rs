@@ -1,7 +1,9 @@
 //! The hosts and ports at which clients reach an edge.
 
+use std::net::SocketAddr;
 use std::num::NonZeroU16;
 
+use http::uri::Authority;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_edge_base::message::host;
 
@@ -18,6 +20,20 @@ pub(super) fn list_authorities(config: &EdgeConfig) -> Vec<String> {
         .chain(public)
         .map(|authority| host::normalize_authority(&authority).into_owned())
         .collect()
+}
+
+/// Empty unless the edge and `site_host` have the same loopback address, as under `meridian up`.
+pub(super) fn list_site_aliases(
+    listen: SocketAddr,
+    site_host: Option<&str>,
+) -> Vec<(String, Authority)> {
+    let site = site_host.and_then(|host| host.parse::<SocketAddr>().ok());
+    let Some(site) = site.filter(|site| site.ip().is_loopback() && site.ip() == listen.ip()) else {
+        return Vec::new();
+    };
+    let list_names = |at: SocketAddr| [at.to_string(), format!("localhost:{}", at.port())];
+    let pairs = list_names(listen).into_iter().zip(list_names(site));
+    pairs.filter_map(|(own, alias)| Some((own, alias.parse().ok()?))).collect()
 }
 
 /// The port at which clients reach the sites over HTTPS, here or at a proxy in front of this edge.

@@ -36,9 +36,7 @@ async fn start_origin(body: &str) -> ScriptedOrigin {
 impl Tiers {
     async fn start(parent: &str, layout: &[&str], options: &[&str]) -> Self {
         let origin = start_origin("old").await;
-        let cluster =
-            Cluster::without_host_in_key(&[&[origin.url().as_str()], layout, options].concat())
-                .await;
+        let cluster = Cluster::start(&[&[origin.url().as_str()], layout, options].concat()).await;
         let parent = cluster.file().node(parent);
         let child = cluster.file().node("fra-1");
         Self { origin, cluster, parent, child, serial: 0 }

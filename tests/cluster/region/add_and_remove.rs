@@ -47,7 +47,7 @@ async fn new_regions_get_clients_only_while_they_are_ready() {
     let origin = ScriptedOrigin::start().await;
     let page = |text: &'static str| ok(text).header("cache-control", "max-age=3600");
     origin.script("/page", page("old"));
-    let cluster = Cluster::without_host_in_key(&[&origin.url(), "--regions", "iad,nrt"]).await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "iad,nrt"]).await;
     let front = cluster.file().front;
     assert_eq!(from_sydney(&front).await.1, "old");
     origin.script("/page", page("new"));
@@ -99,8 +99,7 @@ async fn warms_with_the_most_used_urls_of_all_edges_that_fit() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok(vec![0_u8; 48 << 10]).header("cache-control", "max-age=3600"));
     let layout = ["--regions", "nrt", "--edges", "2", "--capacity", "1MiB"];
-    let cluster =
-        Cluster::without_host_in_key(&[&[origin.url().as_str()], &layout[..]].concat()).await;
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &layout[..]].concat()).await;
     // The two edges can hold these 24 URLs together, but a new edge only 18.
     let is_popular = |page: &u32| page.is_multiple_of(3);
     let site = cluster.file().site;

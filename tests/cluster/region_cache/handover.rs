@@ -222,9 +222,7 @@ async fn a_dead_owner_uses_up_no_retry() {
 async fn the_error_of_a_shield_reports_a_withdrawal() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page").header("cache-control", "max-age=0, stale-if-error=600"));
-    let cluster =
-        Cluster::without_host_in_key(&[&origin.url(), "--regions", "iad,fra", "--shield", "iad"])
-            .await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "iad,fra", "--shield", "iad"]).await;
     let [shield, child] = ["iad", "fra"].map(|region| cluster.edge(region));
     let refusals = [
         status(404),
@@ -247,16 +245,8 @@ async fn a_hot_copy_made_after_a_post_in_another_region_replaces_no_error() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(public("page"));
     let url = origin.url();
-    let cluster = Cluster::without_host_in_key(&[
-        &url,
-        "--regions",
-        "iad,fra",
-        "--edges",
-        "2",
-        "--shield",
-        "iad",
-    ])
-    .await;
+    let cluster =
+        Cluster::start(&[&url, "--regions", "iad,fra", "--edges", "2", "--shield", "iad"]).await;
     let edges = cluster.file().edges;
     for edge in &edges {
         let has_peer = async || (metric(edge.admin(), "edge_peers").await == 2.0).then_some(());

@@ -176,9 +176,7 @@ async fn visitors_with_variants_of_their_own_are_unknown() {
 #[tokio::test]
 async fn counts_the_shield_and_never_passes_without_an_edge() {
     let origin = start_origin().await;
-    let cluster =
-        Cluster::without_host_in_key(&[&origin.url(), "--regions", "fra,iad", "--shield", "iad"])
-            .await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--shield", "iad"]).await;
     let target = ["--dir", cluster.dir().to_str().unwrap()];
     request_paths(&cluster.edge("iad").url, &["/", "/site.css"]).await;
     let line = "outage --url / /site.css";

@@ -20,8 +20,7 @@ async fn advice_that_would_fail_in_an_outage_is_withheld() {
         &file,
         &format!("origin = '{}'\n{KEYED}{LAST_RESORT}when.path = ['/no-cache']", origin.url()),
     );
-    let cluster =
-        Cluster::without_host_in_key(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
     for (cookie, helps) in [("Cookie: theme=1", true), ("Cookie: session=1", false)] {
         let report = cluster.run_ok(&["outage", "--url", "/no-cache", "--header", cookie]).await;
         assert_eq!(report.contains("meridian seed"), helps, "{report}");
@@ -54,8 +53,7 @@ async fn advice_that_would_fail_in_an_outage_is_withheld() {
 async fn reports_read_the_log_of_up_and_seed_no_error() {
     let origin = start_origin().await;
     origin.script("/missing", status(404));
-    let cluster =
-        Cluster::without_host_in_key(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
     let edge = cluster.edge("fra");
     Client::get_with(&format!("{}/missing", edge.url), &[("cookie", "theme=1")]).await;
     let report = cluster.run_ok(&["outage", "--url", "/missing"]).await;
@@ -98,8 +96,7 @@ async fn a_seed_that_got_a_cookie_is_not_advised_again() {
     let file = home.path().join("site.toml");
     let head = format!("origin = '{}'\n", origin.url());
     save(&file, &head);
-    let cluster =
-        Cluster::without_host_in_key(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
     let edge = cluster.edge("fra");
     Client::get_with(&format!("{}/app.js", edge.url), &[("cookie", "id=1")]).await;
     save(&file, &format!("{head}{LAST_RESORT}"));
@@ -126,8 +123,7 @@ async fn no_rule_is_advised_if_anonymous_clients_would_leave_no_copy() {
             script.header("set-cookie", "session=1")
         });
     }
-    let cluster =
-        Cluster::without_host_in_key(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
     let edge = cluster.edge("fra");
     let session = &[("cookie", "session=1")][..];
     for (path, headers, reason) in [
@@ -163,8 +159,7 @@ async fn reports_on_a_site_whose_visitors_all_have_sessions() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("site.toml");
     save(&file, &format!("origin = '{}'\n{LAST_RESORT}when.path = ['/versioned']", origin.url()));
-    let cluster =
-        Cluster::without_host_in_key(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
+    let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
     let edge = cluster.edge("fra");
     edge.get("/page").await;
     for path in ["/fresh", "/versioned?v=1", "/no-ttl"].repeat(20) {
@@ -190,8 +185,7 @@ async fn a_redirect_to_a_login_form_gets_no_rule_and_no_seed() {
     origin.script("/account", ok("own").header("cache-control", "private"));
     origin.script("/login?next=/edit", ok("form").header("set-cookie", "sessionid=1"));
     let cluster =
-        Cluster::without_host_in_key(&[&origin.url(), "--regions", "fra,iad", "--console", "off"])
-            .await;
+        Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--console", "off"]).await;
     for path in ["/edit", "/old", "/account", "/login?next=/edit"] {
         cluster.edge("fra").get(path).await;
     }
@@ -214,8 +208,7 @@ async fn a_seed_does_not_call_differing_pages_uncached() {
         ok(rand::random::<u64>().to_string()).header("cache-control", "max-age=600")
     });
     let cluster =
-        Cluster::without_host_in_key(&[&origin.url(), "--regions", "fra,iad", "--console", "off"])
-            .await;
+        Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--console", "off"]).await;
     let ended = cluster.run(&["seed", "/nonce"]).await;
     assert!(!ended.status.success() && ended.stderr.contains("all URLs are cached"), "{ended:?}");
 }

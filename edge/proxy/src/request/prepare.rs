@@ -15,6 +15,7 @@ use crate::downstream::request_state::RequestState;
 use crate::request::response_future::ResponseFuture;
 use crate::request::route::decline_request;
 use crate::request::session::{Phase, Session, Step};
+use crate::request::site_alias::apply_site_alias;
 use crate::request::{https, markers, purge_method, trial};
 use crate::site::Site;
 use crate::site::protection::{Protection, find_protection};
@@ -35,6 +36,7 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
             edge, site, request,
         )));
     }
+    apply_site_alias(edge, site, request, state);
     edits.has_hsts = https::needs_hsts(site, request.uri(), request.headers(), state);
     edits.has_alt_svc = https::needs_alt_svc(edge, state);
 
