@@ -13,7 +13,7 @@ import { CLUSTER, conflicts } from './cluster.mjs'
 import { DASHBOARD, DASHBOARD_STATES } from './dashboard.mjs'
 import { AVAILABLE, LAB } from './lab.mjs'
 import { OUTAGE_STATES, checkRealOutage } from './outage.mjs'
-import { objects, pictures } from './pictures.mjs'
+import { objects, pictures, retakeReadme } from './pictures.mjs'
 import { checkInitFolder, checkTokens } from './remote.mjs'
 import { SITES } from './sites.mjs'
 import { STATES } from './states.mjs'
@@ -30,7 +30,7 @@ const FEWER_FRAMES = `{
 }`
 
 const { values: options } = parseArgs({
-  options: { meridian: { type: 'string' }, only: { type: 'string', default: '' }, pictures: { type: 'string' } }
+  options: { meridian: { type: 'string' }, only: { type: 'string', default: '' }, pictures: { type: 'string' }, readme: { type: 'string' } }
 })
 
 // A cluster in three regions, and the link to its console that `up` prints.
@@ -85,10 +85,11 @@ await bounded(LIMIT, async () => {
     for (const [name, check] of wanted) await carryOut(name, (claim, chromium) => check({ chromium, claim, meridian: options.meridian, ...up }))
     await stage.end()
   }
-  if (options.pictures) {
+  if (options.pictures || options.readme) {
     const stage = new Stage(options.meridian)
-    const up = await start(stage, ...await objects(options.meridian))
-    await pictures({ chromium: new Chromium(), meridian: options.meridian, into: options.pictures, ...up })
+    const up = await start(stage, '--replicas', '3', ...await objects(options.meridian))
+    const take = options.readme ? retakeReadme : pictures
+    await take({ chromium: new Chromium(), meridian: options.meridian, into: options.pictures, log: options.readme, ...up })
     await stage.end()
     return 0
   }
