@@ -264,7 +264,7 @@ impl Default for Limits {
             max_header_size: ByteSize::kib(64), // twice the edge's limit: edges add headers
             header_timeout: HumanDuration::secs(10),
             idle_timeout: HumanDuration::secs(75), // edges keep idle connections for 30 s, common proxies for 60 s
-            send_timeout: HumanDuration::secs(30), // a stalled reader keeps a file open
+            send_timeout: HumanDuration::secs(60), // an edge may read at the pace of a slow client
             max_streams: count(128),               // RFC 9113 §6.5.2 advises no less than 100
             body_size: ByteSize::kib(64),          // a hundred detailed faults
             max_ranges: count(16),

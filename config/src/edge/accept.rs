@@ -117,9 +117,9 @@ impl Default for Accept {
             max_ranges: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // document viewers request a few
             header_timeout: HumanDuration::secs(10), // tolerates a slow phone, but not a slowloris attack
             idle_timeout: HumanDuration::secs(60),   // same as browsers
-            send_timeout: HumanDuration::secs(30),   // a stalled reader occupies memory
-            min_rate: ByteSize::bytes(256),          // a tenth of the slowest mobile networks
-            rate_grace: HumanDuration::secs(60),     // outlasts a brief loss of signal
+            send_timeout: HumanDuration::secs(60), // TCP hides a slow reader's progress for half a minute
+            min_rate: ByteSize::bytes(256),        // a tenth of the slowest mobile networks
+            rate_grace: HumanDuration::secs(60),   // outlasts a brief loss of signal
             body_size: ByteSize::tib(1), // bodies are streamed; container image layers take gigabytes
             body_memory: ByteSize::mib(64), // a thousand bodies of the default `retry_buffer` size
             drain_timeout: HumanDuration::secs(10), // below the 30 s that orchestrators allow
