@@ -108,6 +108,8 @@ pub(super) struct Advisor {
     site: String,
     /// The `Host` that the server gets, unless that is its own address.
     host: Option<String>,
+    /// The addresses of `origin_aliases`.
+    aliases: Vec<String>,
     has_preset: bool,
     site_file: Option<PathBuf>,
     removes_via: bool,
@@ -124,6 +126,7 @@ impl Advisor {
             Some(file) if file.explicit_keys.contains("preserve_host") => file.site.preserve_host,
             _ => options.preserve_host,
         };
+        let aliases = file.into_iter().flat_map(|file| &file.site.origin_aliases);
         let rules = file.into_iter().flat_map(|file| &file.site.rule);
         let mut removed = rules.flat_map(|rule| &rule.request_remove);
         Self {
@@ -132,6 +135,7 @@ impl Advisor {
                 .map(ToString::to_string)
                 .or_else(|| preserves_host.then(|| site.clone())),
             site,
+            aliases: aliases.map(|alias| alias.address.clone()).collect(),
             has_preset: options.preset.is_some()
                 || file.is_some_and(|file| file.explicit_keys.contains("preset")),
             site_file: options.site_file.as_ref().map(|file| file.path.clone()),
@@ -145,7 +149,16 @@ impl Advisor {
         let application = APPLICATIONS
             .iter()
             .find(|known| known.patterns.iter().any(|pattern| page.text.contains(pattern)));
-        let warning = self.find_exit(&page).map(|exit| self.format_warning(&exit, application));
+        let warning = self.find_exit(&page).map(|exit| match self.find_inner_port(&page) {
+            Some(alias) if application.is_none_or(|known| known.address_setting.is_none()) => {
+                let setting = self.format_setting(&format!("origin_aliases = [\"{alias}\"]"));
+                format!(
+                    "warning: the application {exit}, so visitors leave the CDN.\n  \
+                     If that is its port inside a container, {setting}"
+                )
+            }
+            _ => self.format_warning(&exit, application),
+        });
         let caching = self.suggest_caching(&page, &site, application).await;
         for text in [warning, caching, self.suggest_compression(&page).await].into_iter().flatten()
         {
@@ -212,15 +225,30 @@ impl Advisor {
         let Some(host) = location.authority().map(|host| host.as_str()) else { return true };
         let is_at =
             |own: &str| [host, &format!("{host}:80"), &format!("{host}:443")].contains(&own);
-        let own = self.server.address.as_str();
-        let with_own_port =
-            |sent: &str| Some(format!("{}:{}", sent.rsplit_once(':')?.0, own.rsplit_once(':')?.1));
-        let is_sent = |sent: &str| is_at(sent) || with_own_port(sent).is_some_and(|it| is_at(&it));
-        let is_origin = is_at(own) || self.host.as_deref().is_some_and(is_sent);
+        let address = self.server.address.as_str();
+        let is_own = |own: &str| {
+            let sent = self.host.as_deref().unwrap_or(address);
+            let names = sent.rsplit_once(':').zip(own.rsplit_once(':'));
+            is_at(own)
+                || names.is_some_and(|((host, _), (_, port))| is_at(&format!("{host}:{port}")))
+        };
+        let is_origin = self.host.as_deref().is_some_and(is_at)
+            || self.aliases.iter().map(String::as_str).chain([address]).any(is_own);
         // Edges map a redirect to the origin back to their own address, unless that would loop.
         let would_loop = location.path_and_query().is_some_and(|to| to.as_str() == page.target)
             && !page.headers.contains_key(SET_COOKIE);
         is_at(&self.site) || is_origin && !would_loop
+    }
+
+    /// The address to which `page` redirects, if that has the host of the request and an unknown port.
+    fn find_inner_port(&self, page: &Page) -> Option<String> {
+        let location = page.location().filter(|to| to.scheme_str() == Some("http"))?;
+        let sent = self.host.as_deref().unwrap_or(self.server.address.as_str());
+        let (host, port) = sent.rsplit_once(':')?;
+        let inner = location.port_u16().unwrap_or(80);
+        let is_other_page = location.path_and_query().is_some_and(|to| to.as_str() != page.target);
+        (location.host() == Some(host) && inner.to_string() != port && is_other_page)
+            .then(|| format!("http://{host}:{inner}"))
     }
 
     /// Describes how visitors of `page` leave the CDN, if they do.
@@ -352,6 +380,7 @@ mod tests {
             server: WebServer::parse("http://127.0.0.1:800").unwrap(),
             site: "127.0.0.1:8079".to_owned(),
             host: None,
+            aliases: vec!["localhost:81".to_owned()],
             has_preset: false,
             site_file: None,
             removes_via: false,
@@ -363,6 +392,8 @@ mod tests {
             (Some("http://127.0.0.1:800/login"), "", None),
             (Some("http://127.0.0.1:8079/"), "", None),
             (Some("/login"), "", None),
+            (Some("http://127.0.0.1/docs/"), "", Some("redirects / to 127.0.0.1")),
+            (Some("http://127.0.0.1:81/docs/"), "", None),
             (None, "<a href='http://localhost:800/a'>", Some("links from / to localhost:800")),
             (None, "<a href='http://127.0.0.1:8000/a'>", None),
         ];
@@ -375,6 +406,9 @@ mod tests {
                 body.as_bytes(),
             );
             assert_eq!(advisor.find_exit(&page).as_deref(), want, "{location:?} {body}");
+            let alias = advisor.find_inner_port(&page).filter(|_| want.is_some());
+            let is_inner = location == Some("http://127.0.0.1/docs/");
+            assert_eq!(alias.as_deref(), is_inner.then_some("http://127.0.0.1:80"), "{location:?}");
         }
     }
 }
