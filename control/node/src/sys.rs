@@ -36,6 +36,10 @@ pub use turmoil::net::TcpStream;
 #[cfg(not(feature = "simulation"))]
 const BACKLOG: i32 = 32_767;
 
+#[cfg(not(feature = "simulation"))]
+static RESOLVER: std::sync::LazyLock<std::sync::Arc<resolver::Resolver>> =
+    std::sync::LazyLock::new(|| resolver::Resolver::new(resolver::query_system, now));
+
 /// Monotonic time on tokio's clock, which tests can pause.
 #[expect(clippy::disallowed_methods, reason = "the only caller")]
 pub fn now() -> Instant {
@@ -348,7 +352,7 @@ pub async fn connect_checked(
             TcpStream::connect(address).await?
         }
         // Boxed, to keep the futures of all callers small.
-        Err(_name) => Box::pin(dial::dial(&resolver::SYSTEM, address, limit, check)).await?,
+        Err(_name) => Box::pin(dial::dial(&RESOLVER, address, limit, check)).await?,
     };
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -358,7 +362,7 @@ pub async fn connect_checked(
 /// no further requests: they may lead to another server.
 #[cfg(not(feature = "simulation"))]
 pub fn find_move(address: &str) -> Option<Instant> {
-    resolver::SYSTEM.find_move(address.rsplit_once(':')?.0)
+    RESOLVER.find_move(address.rsplit_once(':')?.0)
 }
 
 /// Never: the simulation tests what remains if a resolver does not tell.

@@ -11,7 +11,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -36,9 +36,6 @@ const NO_ADDRESS: &str = "the name has no address";
 pub(super) const MAX_NAMES: usize = if cfg!(test) { 8 } else { 32_768 };
 /// Max concurrent lookups. Others are queued.
 const MAX_THREADS: usize = 128;
-
-pub(super) static SYSTEM: LazyLock<Arc<Resolver>> =
-    LazyLock::new(|| Resolver::new(query_system, super::now));
 
 type Query = Box<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
@@ -84,7 +81,7 @@ pub(super) struct Lookup {
 }
 
 /// Queries the system's resolver. Blocks.
-fn query_system(host: &str) -> io::Result<Vec<SocketAddr>> {
+pub(super) fn query_system(host: &str) -> io::Result<Vec<SocketAddr>> {
     // The standard library exposes only the text of `gai_strerror`. These are the messages of glibc
     // and musl.
     const NO_SUCH_NAME: [&str; 4] =
