@@ -113,3 +113,12 @@ async fn draining_moves_clients_without_errors() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn a_client_may_name_its_city() {
+    let cluster = Cluster::start(&["--regions", "iad,nrt"]).await;
+    for place in ["nrt", "tokyo", "Tokyo", "NRT"] {
+        let reply = Client::get_with(&cluster.file().site, &[("meridian-from", place)]).await;
+        assert!(reply.cache_status().starts_with("nrt-1"), "{place}: {reply:?}");
+    }
+}

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 use meridian_config::control::Prefix;
 use meridian_config::control::steering::Steering;
-use meridian_config::places::find_place;
+use meridian_config::places::{find_place, parse_place};
 use meridian_config::shared::Location;
 use meridian_config::units::Region;
 use meridian_control_node::error::NodeError;
@@ -53,8 +53,9 @@ pub fn parse_location(
         let found = prefixes.find(address);
         return found.map_or(ParsedLocation::UnknownAddress(address), ParsedLocation::Found);
     }
-    let Ok(label) = text.parse::<Region>() else { return ParsedLocation::Invalid };
-    match locate_label(&label, region) {
+    let as_label = text.parse().ok().and_then(|label| locate_label(&label, &region));
+    let as_city = || locate_label(&parse_place(text)?.code.parse().ok()?, &region);
+    match as_label.or_else(as_city) {
         Some(client) => ParsedLocation::Found(client),
         None => ParsedLocation::Invalid,
     }
@@ -225,7 +226,8 @@ mod tests {
             ("inf,inf", None),
             ("1,2,3", None),
             ("zzz", None),
-            ("NRT", None),
+            ("NRT", Some((Some("nrt"), Location(35.76, 140.39)))),
+            ("tokyo", Some((Some("nrt"), Location(35.76, 140.39)))),
             ("", None),
             ("nrt\r\nx", None),
         ];
