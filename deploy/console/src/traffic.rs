@@ -99,8 +99,8 @@ pub struct CauseRow {
     pub remedy: Option<Remedy>,
     /// TOML for the end of the site file. Several rows may have the same.
     pub advice: Option<String>,
-    /// The evidence for the advice, why there is none, or what else may help. Indented lines are
-    /// settings that the user must decide on.
+    /// The evidence for the advice, why there is none, or what else may help. An indented line is a
+    /// setting for the top of the site file, or a header for the origin to send.
     pub hint: Option<String>,
 }
 
@@ -139,24 +139,6 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
     }
 }
 
-/// The TOML, if any, and the hint for leaving `inputs` out of the cache key of one site.
-pub(crate) fn advise_on_parameters(
-    edges: &[EdgeTraffic],
-    inputs: String,
-) -> (Option<String>, String) {
-    let row = Detail { cause: Cause::Query, detail: inputs, requests: 0, prefix: String::new() };
-    let mut all = sum::add_edges(edges);
-    all.details.push(row.clone());
-    all.evidence.clear(); // of other parameters
-    match Advisor::new(&all, &[]).advise(&row) {
-        Advice::None => (None, String::new()),
-        Advice::Withheld(reason) => {
-            (None, format!("No advice: {reason}. meridian traffic misses examines that further."))
-        }
-        Advice::Change { toml, hint, .. } => (toml, format!("{hint} Make this change first.")),
-    }
-}
-
 /// `part` as a fraction of `total`; 0 if `total` is 0.
 pub fn compute_share(part: u64, total: u64) -> f64 {
     if total == 0 { 0.0 } else { part as f64 / total as f64 }
@@ -173,7 +155,7 @@ pub fn format_share(share: f64) -> String {
 
 fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
     let details = split_causes(all);
-    let advisor = has_site.then(|| Advisor::new(all, &details));
+    let advisor = has_site.then(|| Advisor::new(all));
     let to_row = |detail: &Detail| {
         let found = match &advisor {
             Some(advisor) => advisor.advise(detail),
@@ -181,10 +163,7 @@ fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
         };
         let (remedy, advice, hint) = match found {
             Advice::None => (None, None, wording::find_note(detail).map(str::to_owned)),
-            Advice::Withheld(reason) => {
-                let note = wording::find_note(detail).unwrap_or_default();
-                (None, None, Some(format!("No rule is advised: {reason}. {note}").trim().into()))
-            }
+            Advice::Withheld(reason) => (None, None, Some(format!("No advice: {reason}."))),
             Advice::Change { remedy, toml, hint } => (Some(remedy), toml, Some(hint)),
         };
         CauseRow {

@@ -44,7 +44,7 @@ pub(crate) struct OutageArgs {
     /// Like --min, but counts only HTML pages, without their assets
     #[arg(long, value_name = "SHARE", value_parser = parse_percentage)]
     pub(crate) min_pages: Option<f64>,
-    /// Print all advice, reasons and regions, with example URLs
+    /// Print all reasons with their advice and example URLs, and all regions
     #[arg(long)]
     pub(crate) details: bool,
     #[command(flatten)]

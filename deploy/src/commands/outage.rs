@@ -11,8 +11,8 @@ mod urls;
 use std::time::Duration;
 
 use meridian_console::outage::report::build_report;
-use meridian_console::outage::{EdgeApi, Failure, Options, QUERY_TIMEOUT, RegionRow, Report};
-use meridian_control_wire::outage::{Fix, OutageQuery, OutageVerdicts};
+use meridian_console::outage::{EdgeApi, Options, QUERY_TIMEOUT, RegionRow, Report};
+use meridian_control_wire::outage::{OutageQuery, OutageVerdicts};
 use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::EdgeTraffic;
 use meridian_control_wire::{EdgeView, Edges};
@@ -20,13 +20,13 @@ use tokio::time::timeout;
 
 use crate::cli::outage::OutageArgs;
 use crate::client::Client;
-use crate::commands::outage::text::{format_report, list_fixes, must_wait};
+use crate::commands::outage::text::{find_edited_site, format_report};
 use crate::commands::run::runtime;
 use crate::commands::traffic::edges::{
     Deployment, describe_error, find_deployment, no_response_error, warn_of_edges,
 };
-use crate::commands::traffic::steps::{Goal, format_flags, format_steps};
-use crate::commands::traffic::text::{MAX_ADVICE, escape_text};
+use crate::commands::traffic::steps::{format_flags, format_steps};
+use crate::commands::traffic::text::escape_text;
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
@@ -57,11 +57,9 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
         ));
     }
     let format = Format::from_flag(args.source.target.json);
-    let mut fixes = list_fixes(&report);
-    fixes.truncate(if args.details { usize::MAX } else { MAX_ADVICE });
-    let steps = describe_edit(&report, &fixes, args, deployment.target.as_ref());
+    let steps = describe_edit(&report, args, deployment.target.as_ref());
     let steps = runtime.block_on(steps).unwrap_or_default();
-    let written = write_result(&report, format, |it| format_report(it, &fixes, &steps, args));
+    let written = write_result(&report, format, |it| format_report(it, &steps, args));
     // A closed pipe is treated as success, so it must not hide this check.
     let checks = [
         ("--min-pages", args.min_pages, &report.pages.regions, "pages"),
@@ -97,16 +95,11 @@ async fn fetch_report(args: &OutageArgs, deployment: &Deployment) -> Result<Repo
 /// How to get the first advised rule into its site. Users of `up URL` have no site file yet.
 async fn describe_edit(
     report: &Report,
-    fixes: &[&Failure],
     args: &OutageArgs,
     target: Option<&Target>,
 ) -> Option<String> {
     let target = target.filter(|_| !args.source.target.json)?;
-    let rules = fixes.iter().filter(|it| it.fix != Some(Fix::Seed) && !must_wait(report, it));
-    let site = rules.clone().find_map(|it| it.site.as_ref())?;
-    let own = rules.filter(|it| it.site.as_ref() == Some(site));
-    let toml = Vec::from_iter(own.filter_map(|it| it.advice.as_deref())).join("\n");
-    let steps = format_steps(Goal::Outage, site, Some(&toml), Some(target), &args.source);
+    let steps = format_steps(find_edited_site(report, args)?, Some(target), &args.source);
     timeout(CONTROL_TIMEOUT, steps).await.ok()
 }
 

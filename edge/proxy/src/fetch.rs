@@ -177,7 +177,7 @@ fn deliver(
     task: &Fetch,
     delivery: Delivery,
     upstream: &Upstream,
-    mut response: Response<UpstreamBody>,
+    response: Response<UpstreamBody>,
     times: &ExchangeTimes,
 ) -> Option<(Storable, UpstreamBody)> {
     let Fetch { context, key, forward, .. } = task;
@@ -196,7 +196,7 @@ fn deliver(
             task.store_sliced(head, length, SlicedBody { status, slices, body }, times);
         }
         Delivery::LeaderOnly(reason) => {
-            diagnosis::examine_unstored(context, key, forward.reason, reason, &mut response, times);
+            diagnosis::examine_unstored(context, key, forward.reason, reason, &response, times);
             not_storable::deliver_to_leader(task, upstream, response, reason, times.received);
         }
         Delivery::UnknownAge => not_storable::deliver_unknown_age(task, response, times.received),

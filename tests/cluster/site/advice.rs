@@ -18,7 +18,6 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 
 use crate::site::advice::cases::{CASES, Case, FRESH, REQUESTS, answer};
-use crate::site::files::wait_for_output;
 
 /// Advice for the edges: its kind, the size of responses, and the number of URLs.
 const EDGE_CASES: [(&str, usize, usize); 2] =
@@ -48,19 +47,22 @@ fn find_between<'t>(text: &'t str, start: &str, end: &str) -> Option<&'t str> {
     Some(text.split_once(start)?.1.split_once(end)?.0)
 }
 
-/// The indented blocks below the lines that contain `heading`.
+/// The blocks below the lines that contain `heading`, which are indented further than those.
 pub(super) fn list_blocks(report: &str, heading: &str) -> Vec<String> {
-    let read_block = |rest: &str| {
-        let lines = rest.lines().skip(1).map_while(|line| line.strip_prefix("    "));
-        lines.map(|line| format!("{line}\n")).collect()
+    let measure_indent = |line: &str| line.len() - line.trim_start().len();
+    let lines = Vec::from_iter(report.lines());
+    let read_block = |(index, first): (usize, &&str)| {
+        let below = lines[index + 1..].iter();
+        let block = below.take_while(|line| measure_indent(line) > measure_indent(first));
+        block.map(|line| format!("{}\n", line.trim_start())).collect()
     };
-    report.split(heading).skip(1).map(read_block).collect()
+    lines.iter().enumerate().filter(|(_, line)| line.contains(heading)).map(read_block).collect()
 }
 
 /// Edits a site file as `text` tells its reader to.
 fn edit_file(mut file: String, text: &str) -> String {
     file.insert_str(0, &list_blocks(text, "to the top of the site file").concat());
-    if let Some(names) = find_between(text, "query settings: add ", " to query.drop") {
+    if let Some(names) = find_between(text, "In the site file, add ", " to query.drop") {
         file = file.replace("drop = [", &format!("drop = [{names}, "));
     }
     file + &list_blocks(text, "to the end of the site file").concat()
@@ -121,19 +123,15 @@ impl<'c> Site<'c> {
     }
 
     async fn send_requests(&self, round: usize) {
-        for (number, request) in self.case.requests.iter().cycle().take(self.case.count).enumerate()
-        {
+        for (number, request) in self.case.requests.iter().cycle().take(REQUESTS).enumerate() {
             self.get(&request.replace('#', &format!("{round}x{number}"))).await;
         }
     }
 
     async fn measure(&self, round: usize) -> Value {
         self.send_requests(round).await;
-        read_report(
-            &[self.case.name, "--dir", self.cluster.dir().to_str().unwrap()],
-            self.case.count,
-        )
-        .await
+        read_report(&[self.case.name, "--dir", self.cluster.dir().to_str().unwrap()], REQUESTS)
+            .await
     }
 
     /// The arguments of the printed `meridian site VERB`.
@@ -146,9 +144,14 @@ impl<'c> Site<'c> {
     }
 
     async fn follow_text(&self, text: &str) {
-        if let Some(line) = list_blocks(text, "make the origin send:").first() {
+        if let Some(line) = list_blocks(text, "Let the application send").first() {
             let (name, value) = line.trim().split_once(": ").unwrap();
-            self.origin.script_default(ok("page").header(name, value));
+            let image = |body: &str| ok(body.to_owned()).header("content-type", "image/png");
+            self.origin.script("/logo", image("logo").header(name, value));
+            let value = value.to_owned();
+            self.origin.script_fn("/avatar", move |seen| {
+                image(seen.header("cookie").unwrap_or("guest")).header("cache-control", &value)
+            });
             // Only a change of the site restarts the counts.
             let file = fs::read_to_string(&self.file).unwrap();
             fs::write(&self.file, format!("cache_status_key = true\n{file}")).unwrap();
@@ -157,23 +160,10 @@ impl<'c> Site<'c> {
         }
         let file = Process::run(&self.read_command(text, "get")).await.stdout;
         fs::write(&self.file, edit_file(file, text)).unwrap();
-        let limit = format!("--requests={}", self.case.count);
-        let logs = tempfile::tempdir().unwrap();
-        let words = [self.read_command(text, "try"), vec![&limit]].concat();
-        let mut trial = Process::start(logs.path(), &words);
-        wait_for_output(&trial, "on live traffic", 1).await;
-        self.send_requests(1).await;
-        let tried = trial.wait().await;
         let put = Process::run(&self.read_command(text, "put")).await;
-        assert!(tried.status.success() && put.status.success(), "{text}: {tried:?} {put:?}");
-        if ["extend-query", "harmless-cookies", "default-ttl"].contains(&self.case.remedy)
-            || self.case.name == "consent"
-        {
-            assert!(text.contains("--dry-run"), "{text}");
-        } else {
-            let warned = find_between(text, "this advice drops ", ", including");
-            assert_eq!(warned, find_between(&put.stdout, "dropped ", " of site"), "{text}");
-        }
+        assert!(put.status.success(), "{text}: {put:?}");
+        let has_dropped = !put.stdout.contains("dropped no cached");
+        assert_eq!(text.contains("empties the cache"), has_dropped, "{text}: {put:?}");
         assert_no_warning(&self.file);
     }
 
@@ -181,6 +171,7 @@ impl<'c> Site<'c> {
     async fn check_advice(&self, omitted: &str) -> Result<(), String> {
         let before = self.measure(0).await;
         let text = self.cluster.run_ok(&["traffic", "misses", self.case.name]).await;
+        assert!(text.lines().count() <= 24, "{text}");
         self.follow_text(&text.replace(omitted, "")).await;
         check_cure(self.case.remedy, &before, &self.measure(2).await)?;
         for request in self.case.uncached {
@@ -197,7 +188,6 @@ impl<'c> Site<'c> {
 async fn advice_for_a_site_removes_its_cause() {
     let cluster = Cluster::start(&[]).await;
     let check = async |case: &Case| Site::add(&cluster, case.name).await.check_advice("").await;
-    // An edge runs at most four trials.
     let results: Vec<_> = stream::iter(CASES).map(check).buffer_unordered(4).collect().await;
     let failures: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -205,42 +195,77 @@ async fn advice_for_a_site_removes_its_cause() {
 
 /// devpi sends both at one URL, without `Vary`.
 #[tokio::test]
-async fn the_advised_default_ttl_gives_no_page_to_an_api_client() {
-    let cluster = Cluster::start(&[]).await;
-    let site = Site::add(&cluster, "only-etag").await;
-    site.check_advice("").await.unwrap();
-    site.origin.script_fn("/project", |seen| ok(seen.header("accept").unwrap().to_owned()));
-    for format in ["text/html", "application/json"].repeat(2) {
-        assert_eq!(site.get(&format!("/project accept: {format}")).await.text(), format);
+async fn default_ttl_is_not_advised_if_one_url_has_pages_and_json() {
+    for (vary, json_path, has_validator, is_advised) in [
+        ("accept-encoding", "/project", false, false),
+        ("accept-encoding", "/project", true, false),
+        ("accept", "/project", false, true),
+        ("accept-encoding", "/api", false, true),
+    ] {
+        let origin = ScriptedOrigin::start().await;
+        origin.script_fn("", move |seen| {
+            let format = seen.header("accept").unwrap();
+            let page = ok("a").header("content-type", format).header("vary", vary);
+            if has_validator { page.header("etag", "\"a\"") } else { page }
+        });
+        let edge = EdgeProcess::start(&origin, |_| {}).await;
+        for (path, format) in [("/project", "text/html"), (json_path, "application/json")].repeat(3)
+        {
+            edge.get_with(path, &[("accept", format)]).await;
+        }
+        let text = Process::run(&["traffic", "misses", "--edge", edge.admin()]).await.stdout;
+        assert_eq!(text.contains("default_ttl"), is_advised, "{text}");
+        assert_eq!(text.contains("Vary: Accept"), !is_advised, "{text}");
     }
-    assert_eq!(site.origin.count("/project"), 2);
 }
 
 #[tokio::test]
 async fn broken_advice_is_caught() {
     let cluster = Cluster::start(&[]).await;
-    for (name, omitted, want) in [
-        ("no-cache", "override_no_store = true", "does not work"),
-        ("no-cache-with-ttl", "private|", "/private is cached"),
-    ] {
-        let error = Site::add(&cluster, name).await.check_advice(omitted).await.unwrap_err();
-        assert!(error.contains(want), "{error}");
-    }
+    let site = Site::add(&cluster, "asset").await;
+    let error = site.check_advice("3600").await;
+    assert!(error.unwrap_err().contains("does not work"));
 }
 
 #[tokio::test]
-async fn no_setting_is_advised_where_it_would_not_help() {
+async fn no_setting_is_advised_where_it_could_harm_or_would_not_help() {
     let cluster = Cluster::start(&[]).await;
     let site = Site::add(&cluster, "parameter").await;
-    let requests =
-        ["/events", "/strict", "/private cookie: _ga=1", "/table", "/table cookie: _ga=1; id=1"];
-    for request in requests.repeat(REQUESTS) {
-        site.get(request).await;
+    let requests = [
+        "/events",
+        "/strict",
+        "/private cookie: _ga=1",
+        "/table",
+        "/table cookie: _ga=1; id=1",
+        "/wiki cookie: DokuWiki=#",
+        "/plain cookie: phpMyAdmin=#",
+        "/vary x-device: #",
+        "/welcome",
+        "/no-cache",
+        "/zero",
+        "/no-validator",
+    ];
+    for (number, request) in requests.repeat(REQUESTS).into_iter().enumerate() {
+        site.get(&request.replace('#', &number.to_string())).await;
     }
     let arguments = ["--dir", cluster.dir().to_str().unwrap()];
     let report = read_report(&arguments, requests.len() * REQUESTS).await;
-    assert!(list_rows(&report).all(|row| row["remedy"].is_null()), "{report:#}");
+    let is_advised = |row: &&Value| !row["remedy"].is_null();
+    // Only a guest can get a page with `default_ttl`.
+    assert!(
+        list_rows(&report).filter(is_advised).all(|it| it["remedy"] == "default-ttl"),
+        "{report:#}"
+    );
     assert!(list_rows(&report).any(|row| row["detail"] == "event-stream"), "{report:#}");
+    for command in [&["traffic", "misses"][..], &["outage"]] {
+        let text = cluster.run_ok(&[command, &["--details"]].concat()).await;
+        for setting in ["cookies.remove", "harmless_cookies =", "set_cookie", "override", " ttl ="]
+        {
+            assert!(!text.contains(setting), "{text}");
+        }
+        let text = cluster.run_ok(command).await;
+        assert!(text.lines().count() <= 24, "{text}");
+    }
 }
 
 #[tokio::test]
@@ -250,9 +275,10 @@ async fn no_report_advises_stripping_a_csrf_token() {
     for _ in 0..REQUESTS {
         site.get("/form").await;
     }
-    for command in [&["outage"][..], &["traffic", "misses"]] {
+    for (command, want) in [(&["outage"][..], "CSRF token"), (&["traffic", "misses"], "csrftoken")]
+    {
         let text = cluster.run_ok(command).await;
-        assert!(text.contains("CSRF token") && !text.contains("[[rule]]"), "{text}");
+        assert!(text.contains(want) && !text.contains("[[rule]]"), "{text}");
     }
 }
 

@@ -29,7 +29,7 @@ const COOKIE: (&str, &str) = ("cookie", "theme=dark");
 const NO_CACHE: &str = "cache-control: no-cache\netag: \"1\"";
 
 /// The path, the origin's headers, and whether a rule can still save it in an outage.
-const PAGES: [(&str, &str, bool); 10] = [
+const PAGES: [(&str, &str, bool); 9] = [
     ("/no-cache", NO_CACHE, true),
     ("/caf%C3%A9%20x", NO_CACHE, true),
     ("/old/page", NO_CACHE, true),
@@ -38,7 +38,6 @@ const PAGES: [(&str, &str, bool); 10] = [
     ("/short", "cache-control: no-cache\nage: 7200\netag: \"1\"", true),
     ("/no-lifetime", "", false),
     ("/no-validator", "cache-control: no-cache", false),
-    ("/set-cookie(1)/", "set-cookie: visit=1", false),
     ("/purged", "cache-control: max-age=600", false),
 ];
 
@@ -90,11 +89,11 @@ fn raise_last_resort(cluster: &Cluster, advice: &str) {
     fs::write(&file, site.to_string()).unwrap();
 }
 
-/// Applies the advice of the short report until there is none, and returns the detailed one.
+/// Applies the advice until there is none, and returns the last report.
 async fn follow_advice(cluster: &Cluster, command: &[&str]) -> String {
     let mut applied = BTreeSet::new();
     loop {
-        let report = cluster.run_ok(command).await;
+        let report = cluster.run_ok(&[command, &["--details"]].concat()).await;
         let rules = list_blocks(&report, "To serve more, add");
         let seeds = list_blocks(&report, "To serve more, run");
         let raises: BTreeSet<_> = report
@@ -102,7 +101,7 @@ async fn follow_advice(cluster: &Cluster, command: &[&str]) -> String {
             .filter_map(|line| Some(line.split_once("raise last_resort to ")?.1.to_owned()))
             .collect();
         if rules.is_empty() && seeds.is_empty() && raises.is_empty() {
-            return cluster.run_ok(&[command, &["--details"]].concat()).await;
+            return report;
         }
         for advice in rules.iter().chain(&seeds).chain(&raises) {
             assert!(applied.insert(advice.clone()), "this had no effect:\n{advice}\n\n{report}");
@@ -134,7 +133,7 @@ async fn the_advice_saves_every_page_before_an_outage() {
     let (origin, cluster) = start_site().await;
     let site = cluster.file().site;
     let report = cluster.run_ok(&["outage", "--min", "75%", "--details"]).await;
-    assert!(report.starts_with("If the origin fails now: 0 of 11 pages still served."), "{report}");
+    assert!(report.starts_with("If the origin fails now: 0 of 10 pages still served."), "{report}");
     assert!(report.contains("    /no-lifetime\n"), "{report}");
     let ended = cluster.run(&["outage", "--min-pages", "1%"]).await;
     assert!(
@@ -147,7 +146,7 @@ async fn the_advice_saves_every_page_before_an_outage() {
 
     for command in [&["outage"][..], &["outage", "--after", "5d"]] {
         let report = follow_advice(&cluster, command).await;
-        assert!(report.contains(": 10 of 11 pages"), "{report}");
+        assert!(report.contains(": 9 of 10 pages"), "{report}");
     }
     cluster.run_ok(&["outage", "--min-pages", "90%"]).await;
     drop(origin);
@@ -164,8 +163,10 @@ async fn in_an_outage_only_what_works_without_the_origin_is_advised() {
     for (path, ..) in PAGES {
         assert!(!is_served(&cluster, path).await, "{path}");
     }
+    let report = cluster.run_ok(&["outage"]).await;
+    assert!(report.lines().count() <= 24 && report.contains("To serve more, add"), "{report}");
     let report = follow_advice(&cluster, &["outage"]).await;
-    assert!(report.starts_with("The origin is down: 6 of 11 pages still served."), "{report}");
+    assert!(report.starts_with("The origin is down: 6 of 10 pages still served."), "{report}");
     for heading in
         ["is back, request", "Once the origin is back, run", "Once the origin is back, add"]
     {
@@ -201,7 +202,7 @@ async fn the_advice_saves_redirects_variants_and_many_pages() {
     let fresh = |page: Script| page.header("cache-control", "max-age=600");
     let redirect = |code, to: &str| status(code).header("location", to);
     origin.script_default(ok("page"));
-    origin.script("/", redirect(302, "/app/"));
+    origin.script("/", fresh(redirect(302, "/app/")));
     origin.script("/welcome", redirect(307, "app/"));
     origin.script("/login", redirect(307, "app/").header("set-cookie", "id=1"));
     origin.script("/moved", fresh(redirect(301, "/again")));
@@ -216,7 +217,7 @@ async fn the_advice_saves_redirects_variants_and_many_pages() {
         &format!("default = true\norigin = '{}'\npreserve_host = true", origin.url()),
     )
     .await;
-    let mut paths = Vec::from(["/", "/welcome", "/moved", "/again", "/variant"].map(str::to_owned));
+    let mut paths = Vec::from(["/", "/moved", "/again", "/variant"].map(str::to_owned));
     for path in &paths {
         assert!(is_served(&cluster, path).await, "{path}");
     }
@@ -228,8 +229,6 @@ async fn the_advice_saves_redirects_variants_and_many_pages() {
     for target in ["/app/", "/target?a=1"] {
         Client::get(&format!("{}{target}", cluster.file().site)).await; // as a browser would
     }
-    follow_advice(&cluster, &["outage"]).await;
-    // The new rules have purged `/variant`, whose last response was private.
     follow_advice(&cluster, &["outage"]).await;
     cluster.run_ok(&["outage", "--min", "100%"]).await;
 
@@ -246,10 +245,12 @@ async fn the_advice_saves_redirects_variants_and_many_pages() {
         paths.push(path);
     }
     follow_advice(&cluster, &["outage"]).await;
-    // A redirect that starts a session is for one client.
-    assert!(is_served(&cluster, "/login").await);
-    let report = cluster.run_ok(&["outage", "--url", "/login"]).await;
-    assert!(!report.contains("[[rule]]"), "{report}");
+    // A redirect without a TTL may be for one client, as one to a login form is.
+    for path in ["/login", "/welcome"] {
+        assert!(is_served(&cluster, path).await);
+        let report = cluster.run_ok(&["outage", "--url", path]).await;
+        assert!(!report.contains("[[rule]]"), "{report}");
+    }
     drop(origin);
     for path in paths.iter().map(String::as_str).chain(["/app/", "/target?a=1"]) {
         assert!(is_served(&cluster, path).await, "{path}");
@@ -257,23 +258,16 @@ async fn the_advice_saves_redirects_variants_and_many_pages() {
 }
 
 #[tokio::test]
-async fn the_advice_saves_visits_with_a_new_click_id() {
+async fn a_new_click_id_gets_no_advice_that_empties_the_cache() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page"));
     let cluster = Cluster::start(&[&origin.url(), "--console", "off"]).await;
-    append_to_site(&cluster, &format!("default = true\norigin = '{}'", origin.url())).await;
     assert!(is_served(&cluster, "/page?fbclid=1").await);
-    let report = cluster.run_ok(&["outage", "--url", "/page?fbclid=2"]).await;
-    assert!(
-        report.contains("drop = [\"fbclid\"]") && !report.contains("meridian seed"),
-        "{report}"
-    );
-    let report = cluster.run_ok(&["outage"]).await;
-    append_to_site(&cluster, &list_blocks(&report, "To serve more, add").concat()).await;
-    assert!(is_served(&cluster, "/page?fbclid=2").await);
-    follow_advice(&cluster, &["outage"]).await;
-    drop(origin);
-    assert!(is_served(&cluster, "/page?fbclid=3").await);
+    for command in [&["outage", "--url", "/page?fbclid=2"][..], &["outage"]] {
+        let report = cluster.run_ok(command).await;
+        assert!(report.contains("tracking-parameter") && report.contains("query.drop"), "{report}");
+        assert!(!report.contains("drop =") && !report.contains("meridian seed"), "{report}");
+    }
 }
 
 #[tokio::test]
@@ -332,9 +326,7 @@ async fn a_seeded_variant_does_not_count_for_browsers() {
         Client::get_with(&url(name), &returning).await;
     }
     let report = follow_advice(&cluster, &["outage"]).await;
-    for want in
-        [": 0 of 3 pages", "negotiation: 67 %", "language: 33 %", "languages = [\"en\", \"de\"]"]
-    {
+    for want in [": 0 of 3 pages", "negotiation: 67 %", "language: 33 %", "site.languages"] {
         assert!(report.contains(want), "{report}");
     }
     let report = cluster.run_ok(&["outage", "--url", &url("accept")]).await;
@@ -411,9 +403,8 @@ async fn an_editor_does_not_hide_why_anonymous_clients_get_no_copy() {
     for headers in [&[][..], &[COOKIE], &[("cookie", "editor=1")]] {
         Client::get_with(&format!("{}/page", cluster.file().site), headers).await;
     }
-    follow_advice(&cluster, &["outage"]).await;
-    drop(origin);
-    assert!(is_served(&cluster, "/page").await);
+    let report = cluster.run_ok(&["outage"]).await;
+    assert!(report.contains("\nset-cookie: ") && !report.contains("no-store"), "{report}");
 }
 
 #[tokio::test]

@@ -37,7 +37,10 @@ async fn pages_count_once_at_the_ports_of_all_edges() {
         served += usize::from(edges[0].get(path).await.status.is_success());
     }
     assert_eq!(read_answer(&report)[..2], [served, PAGES.len()], "{report}");
-    assert!(report.lines().take(5).any(|line| line.contains("meridian seed")), "{report}");
+    assert!(
+        report.contains("\npurged: 25 % of page views") && report.contains(" /a\n"),
+        "{report}"
+    );
     let findings = report.lines().filter(|line| !line.contains("meridian seed"));
     assert_eq!(findings.filter(|line| line.contains("/app.js")).count(), 1, "{report}");
     assert!(edges.iter().all(|edge| !report.contains(&edge.url)), "{report}");
@@ -63,7 +66,7 @@ async fn explain_promises_no_stale_response_after_a_purge() {
 }
 
 #[tokio::test]
-async fn misses_begin_with_the_hit_ratio_and_the_cookie_that_costs_most() {
+async fn misses_begin_with_the_hit_ratio_and_the_cause_that_costs_most() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page").header("vary", "Cookie"));
     let directives = ["private", "no-store", "no-cache"];
@@ -81,7 +84,7 @@ async fn misses_begin_with_the_hit_ratio_and_the_cookie_that_costs_most() {
     }
     let percent = replies.iter().filter(|reply| reply.is_hit()).count() * 100 / replies.len();
     let text = Process::run(&["traffic", "misses", "--edge", edge.admin()]).await.stdout;
-    assert!(text.lines().take(5).any(|line| line.contains("\"consent\"")), "{text}");
+    assert!(text.lines().nth(2).unwrap().contains("the request had a cookie"), "{text}");
     assert_eq!(read_answer(&text), [percent, replies.len()], "{text}");
     let all =
         Process::run(&["traffic", "misses", "--details", "--edge", edge.admin()]).await.stdout;

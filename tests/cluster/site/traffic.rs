@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use http::{HeaderValue, Request};
-use meridian_config::edge::Edge;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
@@ -14,6 +13,8 @@ use meridian_tests::process::{Process, ProcessOutput, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::site::advice::list_blocks;
 
 const HOST: &str = "shop.example";
 
@@ -107,7 +108,11 @@ async fn advice_gives_the_hit_ratio_that_the_trial_predicts() {
     let advice = cause["advice"].as_str().unwrap_or_default();
     assert_eq!(advice, "[query]\ndrop = [\"click\"]", "{cause:#}");
     let text = shop.run(&["traffic", "misses"]).await.stdout;
-    assert!(text.replace("\n    ", "\n").contains(advice) && !text.contains("secret"), "{text}");
+    assert!(
+        list_blocks(&text, "end of the site file") == [format!("{advice}\n")]
+            && !text.contains("secret"),
+        "{text}"
+    );
 
     let file = shop.write_file(advice);
     let mut trial = shop.start_trial(&file).await;
@@ -182,7 +187,7 @@ async fn send_visitors(edge: &EdgeProcess, name: &str) {
 /// The text of `traffic misses`, once it contains `expected`.
 async fn wait_for_misses(edge: &EdgeProcess, expected: &str) -> String {
     eventually(expected, WAIT_TIMEOUT, async || {
-        let ended = Process::run(&["traffic", "misses", "--edge", edge.admin()]).await;
+        let ended = Process::run(&["traffic", "misses", "--details", "--edge", edge.admin()]).await;
         Some(ended.stdout).filter(|text| text.contains(expected))
     })
     .await
@@ -318,29 +323,6 @@ async fn a_trial_accepts_a_page_that_only_repeats_a_click_id() {
         assert_eq!(ended.stdout.contains("bypass = true"), !is_safe, "{ended:?}");
     }
     assert_eq!(origin.all_requests().iter().filter(|seen| seen.path.contains("secret")).count(), 3);
-}
-
-#[tokio::test]
-async fn pages_without_caching_headers_get_the_settings_by_name() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script_default(ok("page"));
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
-    edge.get("/page").await;
-    let text = wait_for_misses(&edge, "default_ttl = ").await;
-    assert!(text.contains("wordpress"), "{text}");
-
-    let set_ttl = |edge: &mut Edge| edge.site[0].default_ttl = Some("5m".parse().unwrap());
-    let edge = EdgeProcess::start(&origin, set_ttl).await;
-    send_visitors(&edge, "PHPSESSID=secret; _ga").await;
-    wait_for_misses(&edge, "No rule is advised: the cookie PHPSESSID may be a session").await;
-    send_visitors(&edge, "theme=secret; _ga").await;
-    let text = wait_for_misses(&edge, "harmless_cookies = [\"theme\"]").await;
-    assert!(!text.contains("_ga") && !text.contains("secret"), "{text}");
-
-    origin.script_default(ok("page").header("vary", "Accept-Language, Cookie"));
-    send_visitors(&edge, "theme").await;
-    let text = wait_for_misses(&edge, "cookies.remove = [\"theme\"]").await;
-    assert!(!text.contains("harmless_cookies ="), "{text}");
 }
 
 #[tokio::test]

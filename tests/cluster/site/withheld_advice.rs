@@ -42,7 +42,7 @@ async fn advice_that_would_fail_in_an_outage_is_withheld() {
     assert!(report.contains("when you save it"), "{report}");
     drop(origin);
     let report = cluster.run_ok(&["traffic", "misses"]).await;
-    assert!(report.contains("DO NOT APPLY") && !report.contains("when you save it"), "{report}");
+    assert!(report.contains("An origin is failing") && !report.contains(" = "), "{report}");
     // The console relies on this field.
     cluster.edge("fra").get("/page").await;
     let report = cluster.run_ok(&["traffic", "misses", "--json"]).await;
@@ -101,11 +101,11 @@ async fn a_seed_that_got_a_cookie_is_not_advised_again() {
     Client::get_with(&format!("{}/app.js", edge.url), &[("cookie", "id=1")]).await;
     save(&file, &format!("{head}{LAST_RESORT}"));
     wait_for_output(cluster.up(), "is applied", 1).await;
-    for (path, can_be_copy) in [("/app.js", true), ("/moved", false)] {
+    for path in ["/app.js", "/moved"] {
         edge.get(path).await;
         let report = cluster.run_ok(&["outage", "--url", path]).await;
         assert!(!report.contains("meridian seed"), "{report}");
-        assert_eq!(report.contains("set_cookie = \"strip\""), can_be_copy, "{report}");
+        assert!(!report.contains("[[rule]]"), "{report}");
     }
 }
 

@@ -100,7 +100,7 @@ async fn planted_causes_are_counted_exactly() {
         let row = find_row(&report["details"], "detail", detail);
         assert_eq!((&row["requests"], &row["prefix"]), (&json!(requests), &json!(prefix)), "{row}");
     }
-    for (input, pairs) in [("?fbclid", 27), ("set-cookie:lang", 29), ("header:x-device", 29)] {
+    for (input, pairs) in [("?fbclid", 27), ("header:x-device", 29)] {
         assert_eq!(find_row(&report["evidence"], "input", input)["equal"], pairs, "{input}");
     }
     assert_eq!(find_row(&report["top"]["errors"], "name", "127.0.0.1/error/a")["value"], 30);

@@ -4,34 +4,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_config::tracking::is_tracking_parameter;
 use meridian_control_wire::outage::{
     AT_SHIELD, Fix, FixDetail, LANGUAGE, NEGOTIATION, NEW_QUERIES, REDIRECT, REDIRECT_TARGET,
     TRACKING_PARAMETER, UNRECORDED,
 };
-use meridian_control_wire::traffic::PARAMETER;
 
 use crate::outage::steering::find_path;
 use crate::outage::{IncompletePage, Options};
-use crate::traffic::advice::{
-    ANONYMOUS_ONLY, READS_ONLY, WITHOUT_CREDENTIALS, is_literal, is_valid, quote_text,
-};
+use crate::traffic::advice::{format_list, is_literal, is_valid};
 use crate::traffic::wording::explain_reason;
 
-/// Max paths in a rule that could name folders instead.
-const MAX_NAMED: usize = 10;
+/// Max paths in one rule.
+const MAX_PATHS: usize = 5;
 
-/// Max URLs in one command.
-const MAX_SEEDED: usize = 30;
-
-/// Max entries that `when.path` accepts.
-const MAX_PATHS: usize = 64;
-
-/// The short TTL changes little while the origin works, but lets a redirect become a copy.
-const CACHE_REDIRECT: &str = r#"when.status = ["302", "303", "307", "308"]
-ttl = "1s"
-browser_ttl = "0s"
-"#;
+/// The URLs of one command end after this many bytes, which are two lines of a terminal.
+const MAX_SEED_LENGTH: usize = 160;
 
 pub(super) const PURGE_AND_SEED: &str = " A request with cookies has fetched it, which makes no copy. \
     To get one, run meridian purge --url URL --wait effective, and then meridian seed URL.";
@@ -46,7 +33,7 @@ pub(super) struct RuleNeeds {
     paths: BTreeMap<String, String>,
     /// The rules that have a `last_resort` already, by URL.
     rules: BTreeMap<String, String>,
-    min_existing_seconds: Option<u64>,
+    has_other_rules: bool,
 }
 
 impl RuleNeeds {
@@ -58,7 +45,7 @@ impl RuleNeeds {
         self.min_days = self.min_days.max(days);
         self.paths.extend(detail.path.clone().map(|path| (url.to_owned(), path)));
         self.rules.extend(detail.rule.clone().map(|rule| (url.to_owned(), rule)));
-        self.min_existing_seconds = self.min_existing_seconds.or(detail.min_last_resort_seconds);
+        self.has_other_rules |= detail.min_last_resort_seconds.is_some();
     }
 
     /// An existing `last_resort` is raised in its place, since a new rule would leave it without effect.
@@ -74,11 +61,6 @@ impl RuleNeeds {
         (!names.is_empty())
             .then(|| format!(" In the site file, raise last_resort to \"{days}d\" in {names}."))
     }
-
-    /// Whether a rule for whole folders would change no other rule's `last_resort`.
-    fn may_widen(&self) -> bool {
-        self.min_existing_seconds.is_none_or(|seconds| seconds / DAY_SECONDS == self.min_days)
-    }
 }
 
 pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
@@ -90,10 +72,6 @@ pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
         "expired" => "The cached response is too old",
         "expires" => "The cached response is served at first, but expires too soon",
         "must-revalidate" => "must-revalidate or s-maxage forbids serving the response stale",
-        "no-cache" if fix.is_none() => {
-            "no-cache forbids serving the response without the origin. \
-             If it is the same for all clients, make the origin send max-age instead"
-        }
         "no-cache" => "no-cache forbids serving the response without the origin",
         "bypass" => "These requests bypass the cache, for example because of a login cookie",
         "control-loss" => {
@@ -103,12 +81,10 @@ pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
             "The URL is cached, but not for the headers or cookies of these requests. \
              meridian traffic misses shows which of them the cache key could omit"
         }
-        "set-cookie" if fix.is_none() => {
-            "The response sets a cookie, which meridian traffic misses names. \
-             No advice: it may be a session or CSRF token, without which forms and logins fail"
-        }
+        "set-cookie" => "The response sets a cookie, which may be a session or CSRF token",
         TRACKING_PARAMETER => {
-            "A tracking parameter is in the cache key, so each new value needs the origin"
+            "Each new value of a tracking parameter needs the origin. \
+             To ignore it, see meridian help site.query.drop"
         }
         NEGOTIATION => {
             "The URL is cached, but not for the Accept or User-Agent of these requests. \
@@ -116,9 +92,7 @@ pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
         }
         LANGUAGE => {
             "The URL is cached, but not for the Accept-Language of these requests. \
-             Each value needs its own copy, which a request with it and without cookies makes. \
-             For one copy per language, list yours at the top of the site file, as in languages = [\"en\", \"de\"]. \
-             A new seed then fetches the first of them"
+             For one copy per language, see meridian help site.languages"
         }
         REDIRECT => "The origin redirects without a TTL",
         REDIRECT_TARGET => "A redirect leads to these URLs, which are not served",
@@ -149,28 +123,11 @@ pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
         other => &format!("The response was not cached: {}", explain_reason(other)),
     };
     let remedy = match fix {
-        Some(Fix::LastResort) => " Use last_resort only for pages that all clients may get.",
-        Some(Fix::CacheRedirect) => " Cache a redirect only if all anonymous clients get it.",
-        Some(Fix::StripCookie) => {
-            " Strip the cookie only if the page is public and works without it."
-        }
+        Some(Fix::LastResort) => " A last_resort rule keeps the guests' copy for an outage.",
         Some(Fix::Seed) => " Seed what fails, or request it without cookies and Accept-Encoding.",
-        None => "",
+        _ => "",
     };
     format!("{cause}.{remedy}")
-}
-
-/// Whether dropping a parameter may fix the requests with this reason.
-pub(super) fn is_due_to_query(reason: &str) -> bool {
-    [TRACKING_PARAMETER, NEW_QUERIES].contains(&reason)
-}
-
-/// The tracking parameters of `urls`, as inputs that are separated by spaces.
-pub(super) fn list_tracking_inputs(urls: &[&str]) -> String {
-    let parameters = urls.iter().flat_map(|url| url.split(['?', '&']).skip(1));
-    let names: BTreeSet<_> = parameters.filter_map(|one| one.split('=').next()).collect();
-    let tracking = names.into_iter().filter(|name| is_tracking_parameter(name));
-    tracking.map(|name| format!("{PARAMETER}{name}")).collect::<Vec<_>>().join(" ")
 }
 
 /// The rule or the command for `urls`, which are sorted by weight.
@@ -180,69 +137,22 @@ pub(super) fn build_advice(
     needs: &RuleNeeds,
     options: &Options,
 ) -> Option<String> {
-    let unruled = urls.iter().filter(|url| needs.lacks_rule(fix, url));
-    let paths = unruled.map(|url| needs.paths.get(*url).map_or(find_path(url), String::as_str));
-    let mut seen = BTreeSet::new();
-    let paths: Vec<&str> = paths.filter(|path| is_literal(path) && seen.insert(*path)).collect();
-    let rule = match fix {
-        Fix::Seed => return format_seed(urls, options),
-        _ if paths.is_empty() => return None,
-        Fix::LastResort if paths.len() > MAX_NAMED && needs.may_widen() => cover_paths(&paths),
-        Fix::LastResort => name_paths(&paths),
-        // Never widened to a directory, which may contain a login form. Such pages rarely have a TTL.
-        Fix::StripCookie => {
-            format!("{}{READS_ONLY}{ANONYMOUS_ONLY}set_cookie = \"strip\"\n", name_paths(&paths))
-        }
-        Fix::CacheRedirect => {
-            format!("{}{READS_ONLY}{WITHOUT_CREDENTIALS}{CACHE_REDIRECT}", name_paths(&paths))
-        }
-    };
-    let rule = format!("[[rule]]\n{rule}last_resort = \"{}d\"", needs.min_days);
+    if fix == Fix::Seed {
+        return format_seed(urls, options);
+    }
+    let mut rule = "[[rule]]\n".to_owned();
+    // A rule for the whole site would replace the site's own limits.
+    if needs.has_other_rules {
+        let unruled = urls.iter().filter(|url| needs.lacks_rule(fix, url));
+        let paths = unruled.map(|url| needs.paths.get(*url).map_or(find_path(url), String::as_str));
+        // As a pattern, `/dir/` causes a warning, because it looks like a prefix.
+        let is_exact = |path: &&str| is_literal(path) && (*path == "/" || !path.ends_with('/'));
+        let paths: BTreeSet<&str> = paths.filter(is_exact).take(MAX_PATHS).collect();
+        paths.first()?;
+        rule += &format!("when.path = {}\n", format_list(paths));
+    }
+    rule += &format!("last_resort = \"{}d\"", needs.min_days);
     is_valid(&rule).then_some(rule)
-}
-
-/// A condition for the top-level directories of `paths` if those are few, else for the entire site.
-fn cover_paths(paths: &[&str]) -> String {
-    let to_pattern = |path: &&str| {
-        let dir = path.match_indices('/').nth(1).and_then(|(end, _)| path.get(..end));
-        dir.map_or((*path).to_owned(), |dir| format!("{dir}/*"))
-    };
-    let patterns: BTreeSet<String> = paths.iter().map(to_pattern).collect();
-    if patterns.len() > MAX_NAMED {
-        return format_condition("path", &["/*".to_owned()].into());
-    }
-    format_condition("path", &patterns)
-}
-
-/// A condition for exactly the first of `paths` that fit.
-fn name_paths(paths: &[&str]) -> String {
-    let named = paths.iter().copied().take(MAX_PATHS);
-    // As a pattern, `/dir/` causes a warning, because it looks like a prefix.
-    let condition = if named.clone().any(|path| path != "/" && path.ends_with('/')) {
-        format_condition("path_regex", &named.map(format_regex).collect())
-    } else {
-        format_condition("path", &named.map(str::to_owned).collect())
-    };
-    match paths.len().saturating_sub(MAX_PATHS) {
-        0 => condition,
-        omitted => format!("{condition}# the next report names {omitted} more\n"),
-    }
-}
-
-fn format_regex(path: &str) -> String {
-    let mut regex = "^".to_owned();
-    for character in path.chars() {
-        if r"\.+()|[]{}^$".contains(character) {
-            regex.push('\\');
-        }
-        regex.push(character);
-    }
-    regex + "$"
-}
-
-fn format_condition(key: &str, values: &BTreeSet<String>) -> String {
-    let quoted: Vec<String> = values.iter().map(|value| quote_text(value)).collect();
-    format!("when.{key} = [{}]\n", quoted.join(", "))
 }
 
 /// The next step for the styles and scripts that `pages` lack.
@@ -258,7 +168,13 @@ fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
     // `seed` treats a URL without a host as a path of the default site.
     let needs_host = options.site.as_deref().is_some_and(|site| site != "default");
     let is_seedable = |url: &&str| is_literal(url) && !(needs_host && url.starts_with('/'));
-    let named: Vec<&str> = urls.iter().copied().filter(is_seedable).take(MAX_SEEDED).collect();
+    let mut length = 0;
+    let has_room = |url: &&str| {
+        let is_first = length == 0;
+        length += url.len() + " ''".len();
+        is_first || length <= MAX_SEED_LENGTH
+    };
+    let named = Vec::from_iter(urls.iter().copied().filter(is_seedable).take_while(has_room));
     if named.is_empty() || !options.can_seed {
         return None;
     }

@@ -4,13 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control_wire::Intent;
-use meridian_control_wire::outage::{
-    Fix, Part, REDIRECT, REDIRECT_TARGET, UNRECORDED, Verdict, is_unknown,
-};
+use meridian_control_wire::outage::{Fix, Part, REDIRECT_TARGET, UNRECORDED, Verdict, is_unknown};
 
 use crate::outage::advice::{
-    PURGE_AND_SEED, RuleNeeds, advise_on_assets, build_advice, format_check, is_due_to_query,
-    list_tracking_inputs, summarize_failure,
+    PURGE_AND_SEED, RuleNeeds, advise_on_assets, build_advice, format_check, summarize_failure,
 };
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
 use crate::outage::views::{PageViews, may_be_view};
@@ -18,7 +15,7 @@ use crate::outage::{
     Edge, EdgeApi, Failure, IncompletePage, Options, PageSummary, RegionRow, Report, UrlRow,
     WeightedUrl,
 };
-use crate::traffic::{advise_on_parameters, compute_share};
+use crate::traffic::compute_share;
 
 const MAX_EXAMPLES: usize = 5;
 
@@ -203,7 +200,7 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
     let mut failures: Vec<Failure> = totals
         .groups
         .iter()
-        .map(|(cause, group)| build_failure(cause, group, &totals, &findings, options))
+        .map(|(cause, group)| build_failure(cause, group, &totals, options))
         .collect();
     failures.sort_by(|one, other| other.share.total_cmp(&one.share));
     let verdicts = findings.edges.iter().flat_map(|edge| &edge.verdicts);
@@ -255,9 +252,8 @@ fn split_requests(url: &WeightedUrl, verdict: &Verdict) -> Vec<Part> {
     parts.push(Part::new(rest, verdict));
     parts.retain(|part| part.requests > 0);
     for part in &mut parts {
-        if part.reason == REDIRECT {
-            part.fix = Some(Fix::CacheRedirect);
-        }
+        // A cookie that the origin sets is its own.
+        part.fix.take_if(|fix| *fix == Fix::StripCookie);
         if part.survives_after(0) && !part.survives_after(MAX_USELESS_SECONDS) {
             part.reason = find_reason(part, MAX_USELESS_SECONDS).to_owned();
             part.seconds_left = Some(0);
@@ -304,7 +300,6 @@ fn build_failure(
     cause: &Cause<'_>,
     group: &Group<'_>,
     totals: &Totals<'_>,
-    findings: &Findings,
     options: &Options,
 ) -> Failure {
     let share = compute_share(group.urls.values().sum(), count_checked(&totals.requests));
@@ -336,18 +331,6 @@ fn build_failure(
     if let Some(target) = urls.first().filter(|_| cause.reason == REDIRECT_TARGET) {
         summary = format!("{summary} To see why: {}", format_check(target, options));
     }
-    // Not in an outage, because another cache key loses the copies.
-    let may_drop =
-        is_due_to_query(&cause.reason) && !is_in_outage && !list_tracking_inputs(&urls).is_empty();
-    if may_drop && let Some(traffic) = cause.site.and_then(|site| findings.traffic.get(site)) {
-        let all = totals.groups.iter();
-        let alike =
-            all.filter(|(other, _)| other.site == cause.site && is_due_to_query(&other.reason));
-        let inputs = list_tracking_inputs(&rank_urls(alike.map(|(_, group)| &group.urls)));
-        let (toml, hint) = advise_on_parameters(traffic, inputs);
-        advice = toml;
-        summary = format!("{summary} {hint}");
-    }
     Failure {
         site: cause.site.map(str::to_owned),
         reason: cause.reason.clone(),
@@ -360,7 +343,7 @@ fn build_failure(
         examples: urls.iter().take(MAX_EXAMPLES).map(|url| (*url).to_owned()).collect(),
         fix: cause.fix,
         advice,
-        needs_origin: cause.needs_origin || may_drop,
+        needs_origin: cause.needs_origin,
     }
 }
 

@@ -14,7 +14,6 @@ use meridian_edge_url::key_targets::KeyTargets;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::task::JoinSet;
 
-use crate::outage::advice::is_due_to_query;
 use crate::outage::steering::{Steering, select_edge, split_assets, split_urls};
 use crate::outage::tiers::combine_verdicts;
 use crate::outage::{Edge, EdgeApi, Options, UrlList, WeightedUrl};
@@ -41,8 +40,6 @@ pub(super) struct Findings {
     pub(super) edges: Vec<EdgeFindings>,
     pub(super) unreachable: Vec<Unreachable>,
     pub(super) unchecked_shields: BTreeSet<String>,
-    /// The traffic at each edge, for the sites that may get advice on their query.
-    pub(super) traffic: BTreeMap<String, Vec<EdgeTraffic>>,
 }
 
 /// The verdicts of one edge, combined with those of owners, shields and siblings.
@@ -111,14 +108,8 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
     survey.follow_requests(&mut assets, &query, steering).await;
     survey.follow_redirects(&mut assets, &query, steering).await;
 
-    let mut traffic = BTreeMap::new();
-    for site in list_query_sites(&verdicts) {
-        let edges = survey.fetch_site_traffic(&site).await;
-        traffic.insert(site, edges);
-    }
-
     let mut findings =
-        Findings { unchecked_shields: survey.unchecked_shields, traffic, ..Findings::default() };
+        Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
     let results = lists.into_iter().zip(verdicts).zip(pages.into_iter().zip(assets));
     for ((index, edge), ((list, verdicts), (pages, assets))) in
         edges.iter().enumerate().zip(results)
@@ -169,14 +160,6 @@ impl<A: EdgeApi> Survey<'_, A> {
             async move { api.get_traffic(&target).await }
         });
         self.run_calls(calls.collect()).await
-    }
-
-    /// An edge that lacks the site has not failed.
-    async fn fetch_site_traffic(&mut self, site: &str) -> Vec<EdgeTraffic> {
-        let errors = self.errors.clone();
-        let traffic = self.fetch_traffic(Some(site), 0).await;
-        self.errors = errors;
-        traffic
     }
 
     /// The query policies of the first edge that reports them. Older edges do not, and then front
@@ -443,14 +426,6 @@ fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
         }
     });
     UrlList { urls: urls.collect(), requests: traffic.totals.requests }
-}
-
-fn list_query_sites(verdicts: &[Vec<Verdict>]) -> BTreeSet<String> {
-    let affected = verdicts.iter().flatten().filter(|verdict| {
-        is_due_to_query(&verdict.reason)
-            || verdict.parts.iter().any(|part| is_due_to_query(&part.reason))
-    });
-    affected.filter_map(|verdict| verdict.site.clone()).collect()
 }
 
 fn list_pages(verdicts: &[Verdict], after_seconds: u64) -> Vec<String> {

@@ -219,16 +219,16 @@ fn a_signed_link_is_checked_at_the_edge_of_its_path() {
 }
 
 #[test]
-fn widens_only_last_resort_rules() {
-    let urls = Vec::from_iter((0..11).map(|number| format!("https://a.example/blog/{number}?x=/")));
-    let urls = Vec::from_iter(["/", "/*"].into_iter().chain(urls.iter().map(String::as_str)));
+fn a_last_resort_rule_names_paths_only_if_the_site_has_other_limits() {
+    let urls = ["/", "/*", "/dir/", "https://a.example/blog/1?x=/"];
     let options = Options { after_seconds: 86_400, ..Options::default() };
-    let mut needs = RuleNeeds::default();
-    needs.add_url("/", &FixDetail::default(), options.after_seconds);
-    let rule = build_advice(Fix::LastResort, &urls, &needs, &options).unwrap();
-    assert_eq!(rule, "[[rule]]\nwhen.path = [\"/\", \"/blog/*\"]\nlast_resort = \"2d\"");
-    assert!(!build_advice(Fix::StripCookie, &urls, &needs, &options).unwrap().contains('*'));
-    assert_eq!(build_advice(Fix::StripCookie, &["/*"], &needs, &options), None);
+    for (limit, condition) in [(None, ""), (Some(0), "when.path = [\"/\", \"/blog/1\"]\n")] {
+        let mut needs = RuleNeeds::default();
+        let detail = FixDetail { min_last_resort_seconds: limit, ..FixDetail::default() };
+        needs.add_url("/", &detail, options.after_seconds);
+        let rule = build_advice(Fix::LastResort, &urls, &needs, &options).unwrap();
+        assert_eq!(rule, format!("[[rule]]\n{condition}last_resort = \"2d\""));
+    }
 }
 
 #[test]

@@ -13,27 +13,15 @@ use serde::Serialize;
 pub enum Remedy {
     /// Leave parameters out of the cache key.
     DropParameters,
-    /// The same, in one of several `query` settings.
+    /// The same, for a site that has a `query` setting.
     ExtendQuery,
-    /// Remove cookies that did not change responses, or that the user knows to be unused.
-    RemoveCookies,
-    /// Remove headers that did not change responses.
-    RemoveHeaders,
     /// Remove the cookies of analytics services.
     RemoveAnalytics,
-    /// List cookies in `harmless_cookies`.
-    HarmlessCookies,
-    /// Remove `Set-Cookie` for anonymous visitors.
-    StripSetCookie,
     /// Refresh in the background.
     StaleWhileRevalidate,
     /// Set `default_ttl`.
     DefaultTtl,
-    /// Replace `max-age=0` for anonymous visitors.
-    OverrideTtl,
-    /// Replace `no-cache` for anonymous visitors.
-    OverrideNoCache,
-    /// Make the origin send a TTL.
+    /// Make the origin send a TTL with static assets.
     OriginTtl,
     /// Raise `cache.capacity`.
     RaiseCapacity,
@@ -44,6 +32,10 @@ pub enum Remedy {
 impl Remedy {
     pub const fn edits_site(self) -> bool {
         !matches!(self, Self::OriginTtl | Self::RaiseCapacity | Self::RaiseMaxBody)
+    }
+
+    pub const fn changes_cache_keys(self) -> bool {
+        matches!(self, Self::DropParameters | Self::ExtendQuery | Self::RemoveAnalytics)
     }
 }
 

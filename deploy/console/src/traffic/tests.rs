@@ -4,7 +4,6 @@ use std::path::Path;
 
 use meridian_config::edge::Site;
 use meridian_config::load::parse_site;
-use meridian_config::site_rule::SetCookie;
 use meridian_control_wire::traffic::{
     Cause, Detail, EdgeTraffic, Evidence, Minute, TopList, TopRow, Totals, UNCHANGED, UnstablePage,
 };
@@ -49,6 +48,7 @@ fn merge_edges(edges: &[&EdgeTraffic]) -> Report {
     let report = merge(answers.collect(), Some("shop"));
     for advice in report.causes.iter().filter_map(|row| row.advice.as_deref()) {
         parse_advice(advice);
+        assert!(advice.lines().count() <= 3, "{advice}");
     }
     report
 }
@@ -102,14 +102,12 @@ fn adds_top_lists_and_minutes() {
 
 #[test]
 fn advice_needs_a_site_and_twenty_pairs_over_all_edges() {
-    for input in ["?a", "cookie:a", "header:x-a", "set-cookie:a"] {
-        let [nine, ten] = [9, 10].map(|pairs| make_edge(&[(input, pairs, "/")]));
-        let short = find_row(&[&nine, &ten], input);
-        assert!(short.advice.is_none() && short.hint.unwrap().contains("only 19 of"), "{input}");
-        assert!(find_row(&[&ten, &ten], input).advice.is_some(), "{input}");
-        let all_sites = merge(vec![(String::new(), Ok(make_edge(&[(input, 20, "/")])))], None);
-        assert_eq!(all_sites.causes[0].advice, None);
-    }
+    let [nine, ten] = [9, 10].map(|pairs| make_edge(&[("?a", pairs, "/")]));
+    let short = find_row(&[&nine, &ten], "?a");
+    assert!(short.advice.is_none() && short.hint.unwrap().contains("only 19 of"));
+    assert!(find_row(&[&ten, &ten], "?a").advice.is_some());
+    let all_sites = merge(vec![(String::new(), Ok(make_edge(&[("?a", 20, "/")])))], None);
+    assert_eq!(all_sites.causes[0].advice, None);
 }
 
 #[test]
@@ -132,8 +130,8 @@ fn tracking_parameters_are_advised_together_and_without_comparisons() {
 
 #[test]
 fn an_unstable_page_blames_no_input_and_hides_no_real_difference() {
-    let inputs = [("cookie:lang", 0, "/"), ("?fbclid", 0, "/"), ("cookie:_ga", 0, "/")];
-    let stable = with_differing(make_edge(&inputs), &["cookie:lang", "?fbclid", "cookie:_ga"]);
+    let inputs = [("?lang", 0, "/"), ("?fbclid", 0, "/"), ("cookie:_ga", 0, "/")];
+    let stable = with_differing(make_edge(&inputs), &["?lang", "?fbclid", "cookie:_ga"]);
     let to_page = |inputs: &Vec<String>| UnstablePage {
         inputs: inputs.clone(),
         path: "/".to_owned(),
@@ -141,11 +139,11 @@ fn an_unstable_page_blames_no_input_and_hides_no_real_difference() {
     };
     let unstable = stable.differing.iter().map(to_page).collect();
     let edge = EdgeTraffic { unstable, ..stable.clone() };
-    let row = find_row(&[&edge], "cookie:lang");
+    let row = find_row(&[&edge], "?lang");
     assert!(row.advice.is_none() && row.hint.unwrap().contains("cannot tell"));
     assert_eq!(find_advice(&edge, "?fbclid").unwrap(), "[query]\ndrop = [\"fbclid\"]");
     assert!(find_advice(&edge, "cookie:_ga").unwrap().ends_with("cookies.remove = [\"_ga\"]"));
-    for input in ["cookie:lang", "?fbclid"] {
+    for input in ["?lang", "?fbclid"] {
         let row = find_row(&[&edge, &stable], input);
         assert!(row.advice.is_none() && row.hint.unwrap().contains("responses differed"));
     }
@@ -153,12 +151,12 @@ fn an_unstable_page_blames_no_input_and_hides_no_real_difference() {
 
 #[test]
 fn never_ignores_all_inputs_of_a_differing_set() {
-    let edge = make_edge(&[("?a", 20, "/"), ("?b", 20, "/"), ("cookie:c", 20, "/")]);
+    let edge = make_edge(&[("?a", 20, "/"), ("?b", 20, "/"), ("cookie:_ga", 20, "/")]);
     let cases: [(&[&str], Option<&[&str]>); 5] = [
         (&["?a ?id"], Some(&["a", "b"])),
         (&["?a ?b"], None),
-        (&["?a cookie:c"], None),
-        (&["?b cookie:c"], Some(&["a"])),
+        (&["?a cookie:_ga"], None),
+        (&["?b cookie:_ga"], Some(&["a"])),
         (&["?a ?b", "?b"], Some(&["a"])),
     ];
     for (sets, want) in cases {
@@ -172,42 +170,54 @@ fn never_ignores_all_inputs_of_a_differing_set() {
 }
 
 #[test]
-fn never_advises_on_wildcards_credentials_or_reserved_names() {
-    let inputs = "?* ?a* ?a|b ?é cookie:* header:* set-cookie:* header:cookie \
-                  header:authorization header:accept-encoding header:host \
-                  cookie:sessionid cookie:csrftoken";
+fn never_advises_on_wildcards_cookies_headers_or_what_the_origin_forbids() {
+    let inputs = "?* ?a* ?a|b ?é cookie:* cookie:DokuWiki cookie:theme header:cookie \
+                  header:x-device set-cookie:lang";
     for input in inputs.split(' ') {
-        assert_eq!(find_advice(&make_edge(&[(input, 500, "/")]), input), None, "{input}");
+        assert_eq!(find_row(&[&make_edge(&[(input, 500, "/")])], input).remedy, None, "{input}");
     }
-    for reason in ["no-store", "private", "authorization", "cookie"] {
-        let mut edge = make_edge(&[]);
-        add_misses(&mut edge, Cause::NotStored, reason, 500, "/");
-        assert_eq!(find_advice(&edge, reason), None, "{reason}");
+    let reasons = "no-store private no-cache max-age-0 no-validator authorization cookie vary-cookie \
+                   credentials";
+    for reason in reasons.split(' ') {
+        for cause in [Cause::NotStored, Cause::Expired] {
+            let mut edge = make_edge(&[]);
+            edge.cookies.insert("phpMyAdmin".to_owned(), 500);
+            add_misses(&mut edge, cause, reason, 500, "/");
+            let row = find_row(&[&edge], reason);
+            assert!(
+                row.remedy.is_none() && !row.hint.unwrap_or_default().contains('='),
+                "{reason}"
+            );
+        }
     }
+}
+
+#[test]
+fn an_analytics_cookie_that_the_origin_sets_is_its_own() {
+    let edge = make_edge(&[("cookie:FPID", 0, "/")]);
+    assert!(find_advice(&edge, "cookie:FPID").is_some());
+    let other = make_edge(&[("set-cookie:FPID", 0, "/")]);
+    assert_eq!(find_row(&[&edge, &other], "cookie:FPID").remedy, None);
 }
 
 #[test]
 fn query_advice_keeps_the_current_setting() {
     let mut edge = make_edge(&[("?a", 20, "/x"), ("?b", 20, "/"), ("?utm_id", 20, "/")]);
     edge.query = Some(json!({"keep": ["a", "b", "id"], "drop": ["utm_*"], "sort": true}));
-    let want = "[[rule]]\nwhen.path = [\"/*\"]\nquery.keep = [\"a\", \"b\", \"id\"]\n\
-                query.drop = [\"utm_*\", \"a\", \"b\"]\nquery.sort = true";
-    assert_eq!(find_advice(&edge, "?a").as_deref(), Some(want));
-    assert_eq!(find_advice(&edge, "?b").as_deref(), Some(want));
-    assert_eq!(find_advice(&edge, "?utm_id"), None);
+    let row = find_row(&[&edge], "?a");
+    assert!(row.advice.is_none() && row.hint.unwrap().ends_with(r#"add "a", "b" to query.drop."#));
+    assert_eq!(find_row(&[&edge], "?utm_id").remedy, None);
 
-    let unknown = EdgeTraffic { query: None, ..edge.clone() };
-    for edges in [&[&unknown][..], &[&edge, &unknown]] {
-        let row = find_row(edges, "?a");
-        assert!(row.advice.is_none() && row.hint.unwrap().contains("several query settings"));
-    }
+    let plain = make_edge(&[("?a", 20, "/")]);
+    let row = find_row(&[&plain, &EdgeTraffic { query: None, ..plain.clone() }], "?a");
+    assert!(row.advice.is_none() && row.hint.unwrap().contains("to query.drop"));
 }
 
 #[test]
 fn each_parameter_is_dropped_only_where_it_was_compared() {
     let edge = make_edge(&[("?a", 20, "/"), ("?page", 20, "/blog/po")]);
-    let want = "[query]\ndrop = [\"a\"]\n\n\
-                [[rule]]\nwhen.path = [\"/blog/*\"]\nquery.drop = [\"a\", \"page\"]";
+    assert_eq!(find_advice(&edge, "?a").unwrap(), "[query]\ndrop = [\"a\"]");
+    let want = "[[rule]]\nwhen.path = [\"/blog/*\"]\nquery.drop = [\"a\", \"page\"]";
     assert_eq!(find_advice(&edge, "?page").as_deref(), Some(want));
 }
 
@@ -223,32 +233,6 @@ fn a_scope_is_matched_literally() {
 }
 
 #[test]
-fn uncached_responses_in_the_scope_withhold_rules_for_cookies_and_headers() {
-    for input in ["cookie:lang", "header:user-agent", "set-cookie:lang"] {
-        let advise = |cause, detail, prefix| {
-            let mut edge = make_edge(&[(input, 20, "/blog/a")]);
-            add_misses(&mut edge, cause, detail, 1, prefix);
-            find_advice(&edge, input)
-        };
-        assert!(advise(Cause::NotStored, "private", "/cart").is_some(), "{input}");
-        assert_eq!(advise(Cause::NotStored, "private", "/blog/admin"), None, "{input}");
-        assert_eq!(advise(Cause::NotStored, "set-cookie:session", "/"), None, "{input}");
-        assert_eq!(advise(Cause::NotStored, "", ""), None, "{input}");
-        assert_eq!(advise(Cause::Rule, "bypass", "/b"), None, "{input}");
-    }
-}
-
-#[test]
-fn strips_cookies_only_for_anonymous_reads() {
-    let advice = find_advice(&make_edge(&[("set-cookie:lang", 20, "/")]), "set-cookie:lang");
-    let rule = parse_advice(&advice.unwrap()).rule.pop().unwrap();
-    assert_eq!(rule.set_cookie, Some(SetCookie::Strip));
-    assert_eq!(rule.when.method, ["GET", "HEAD"]);
-    let tests = rule.when.header.iter().map(|test| (&*test.name, test.present));
-    assert!(tests.eq([("Cookie", Some(false)), ("Authorization", Some(false))]));
-}
-
-#[test]
 fn serves_stale_only_what_rarely_changes() {
     for (unchanged, changed, is_advised) in [(95, 5, true), (94, 6, false), (19, 0, false)] {
         let mut edge = make_edge(&[]);
@@ -256,22 +240,6 @@ fn serves_stale_only_what_rarely_changes() {
         add_misses(&mut edge, Cause::Expired, "", changed, "");
         let want = "[[rule]]\nwhen.path = [\"/news/*\"]\nstale_while_revalidate = \"1m\"";
         assert_eq!(find_advice(&edge, UNCHANGED).as_deref(), is_advised.then_some(want));
-    }
-}
-
-#[test]
-fn overrides_no_cache_only_for_stable_pages_without_users() {
-    for (unchanged, other, prefix, is_advised) in [
-        (20, "credentials", "/docs/b", true),
-        (19, "credentials", "/docs/b", false),
-        (20, "no-ttl", "/docs/b", false),
-        (20, "identity-header", "/", false),
-        (20, "identity-header", "/api/", true),
-    ] {
-        let mut edge = make_edge(&[]);
-        add_misses(&mut edge, Cause::Expired, "no-cache", unchanged, "/docs/a");
-        add_misses(&mut edge, Cause::Expired, other, 5, prefix);
-        assert_eq!(find_advice(&edge, "no-cache").is_some(), is_advised, "{other} {prefix}");
     }
 }
 
@@ -304,9 +272,11 @@ fn failures_have_their_own_cause_whatever_the_version_of_the_edge() {
 fn ordinary_misses_have_a_next_step() {
     let mut edge = make_edge(&[("header:accept-language", 0, "/"), ("?fbclid", 0, "/")]);
     add_misses(&mut edge, Cause::NotStored, "status", 5, "/");
-    for (detail, want) in
-        [("status", "is normal"), ("header:accept-language", "languages = ["), ("?fbclid", "merge")]
-    {
+    for (detail, want) in [
+        ("status", "is normal"),
+        ("header:accept-language", "site.languages"),
+        ("?fbclid", "No response"),
+    ] {
         let hint = find_row(&[&edge], detail).hint.unwrap();
         assert!(hint.contains(want), "{hint}");
     }

@@ -13,6 +13,8 @@ pub const COMPRESSION_REMEDY: &str =
 pub fn summarize_cause(row: &Detail) -> String {
     let detail = row.detail.as_str();
     let text = match (row.cause, detail) {
+        (_, "asset-no-ttl") => "Static assets have no-cache or no TTL".to_owned(),
+        (_, "no-lifetime") => "Responses have no TTL".to_owned(),
         (Cause::First, _) => "The URL was requested for the first time".to_owned(),
         (Cause::Expired, "too-stale") => {
             "The cached response was unchanged, but too old to be served stale".to_owned()
@@ -26,13 +28,10 @@ pub fn summarize_cause(row: &Detail) -> String {
         (Cause::Expired, "max-age-0") => {
             "The response has max-age=0, so each request revalidates it".to_owned()
         }
-        (Cause::Expired, "analytics-no-cache" | "analytics-max-age-0") => {
-            "The response has no TTL, and the request had only analytics cookies".to_owned()
-        }
         (Cause::Expired, "credentials" | "identity-header") => {
             "The response has no TTL, and the request had cookies or credentials".to_owned()
         }
-        (Cause::Expired, "no-ttl" | "no-lifetime") => {
+        (Cause::Expired, "no-ttl" | "analytics-no-cache" | "analytics-max-age-0") => {
             "The response has no TTL, so each request revalidates it".to_owned()
         }
         (Cause::Expired, _) => {
@@ -126,25 +125,20 @@ pub fn explain_reason(reason: &str) -> String {
 /// Whether misses that have no advice are normal, or what only the user can decide about them.
 pub(super) fn find_note(row: &Detail) -> Option<&'static str> {
     Some(match (row.cause, row.detail.as_str()) {
-        (Cause::Purged, _) => {
-            "This is normal after a purge, a site change, or a POST to the URL or one that redirects to it."
+        (Cause::Purged, _) => "This is normal after a purge, a site change, or a POST to the URL.",
+        (Cause::NotStored, "private" | "no-store" | "no-validator")
+        | (Cause::Expired, "no-cache" | "max-age-0") => {
+            "If such pages are the same for all guests, see meridian help hit-ratio."
         }
-        (Cause::NotStored, "private" | "no-store") => {
-            "That is right for logged-in users. If it also applies to public pages, see \
-             \"Applications that forbid caching\" in meridian help hit-ratio."
+        (Cause::NotStored, "cookie" | "vary-cookie" | "credentials") => {
+            "Any cookie may be a login. If you know yours, see meridian help hit-ratio."
         }
-        (Cause::NotStored, "status") => {
-            "This is normal for temporary redirects, as to a login form, and for errors. To cache \
-             one that is the same for all clients, make the origin send Cache-Control: max-age=60."
-        }
+        (Cause::NotStored, "status") => "This is normal for temporary redirects and for errors.",
         (Cause::NotStored, "authorization" | "identity-header" | "event-stream") => {
             "This is normal, and needs no change."
         }
-        (Cause::Variant, inputs)
-            if inputs.split(' ').any(|one| one == "header:accept-language") =>
-        {
-            "For one variant per language, list yours at the top of the site file, the default \
-             first:\n    languages = [\"en\", \"de\"]"
+        (Cause::Variant, inputs) if inputs.contains("header:accept-language") => {
+            "For one variant per language, see meridian help site.languages."
         }
         (Cause::Failed, SERVED_STALE) => "meridian status lists the origins that fail.",
         (Cause::Failed, _) => "meridian traffic top --by errors lists the URLs.",

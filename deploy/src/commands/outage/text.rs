@@ -1,4 +1,4 @@
-//! The outage report for a terminal: the answer, what to do, then what fails and where.
+//! The outage report for a terminal: the answer, then the largest causes, each with its fix.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,20 +7,15 @@ use meridian_console::traffic::format_share;
 use meridian_control_wire::outage::Fix;
 
 use crate::cli::outage::OutageArgs;
-use crate::commands::traffic::text::ReportText;
+use crate::commands::traffic::text::{MAX_ROWS, ReportText};
 use crate::numbers::format_count;
 use crate::table::Table;
 
 /// Below this share of all requests, the checked URLs may not be typical.
 const MIN_COVERAGE: f64 = 0.9;
 
-/// `procedure` says how to apply the rules among `fixes`.
-pub(super) fn format_report(
-    report: &Report,
-    fixes: &[&Failure],
-    procedure: &str,
-    args: &OutageArgs,
-) -> String {
+/// `steps` say how to edit the site.
+pub(super) fn format_report(report: &Report, steps: &str, args: &OutageArgs) -> String {
     if report.share.is_none() {
         return "the edges have had no requests yet: name URLs with --sitemap, --trace or --url"
             .to_owned();
@@ -29,32 +24,36 @@ pub(super) fn format_report(
     text.add_prose(&format_headline(report, args));
     if report.failures.is_empty() && report.incomplete_pages.is_empty() {
         text.add_prose("Nothing to fix.");
-    } else if fixes.is_empty() && report.asset_command.is_none() {
-        text.add_prose("No rule is advised for the rest. The reasons follow.");
-    }
-    // A rule may drop what a seed has cached.
-    let (seeds, rules): (Vec<&Failure>, Vec<_>) =
-        fixes.iter().partition(|failure| failure.fix == Some(Fix::Seed));
-    rules.iter().for_each(|rule| add_fix(&mut text, report, rule));
-    text.add_verbatim(procedure);
-    seeds.iter().for_each(|seed| add_fix(&mut text, report, seed));
-    if let Some(command) = &report.asset_command {
-        text.add_prose("For the missing styles and scripts, run:");
-        text.add_code(command);
-    }
-    if args.after.is_none() && report.regions.iter().any(|row| row.after_1d < row.now) {
-        text.add_prose("More fails in a long outage. For advice on that, add --after 1d.");
     }
     text.end_paragraph();
     add_failures(&mut text, report, args);
-    let [pages, all] = name_units(args);
-    if report.pages.checked > 0 {
-        add_regions(&mut text, pages, &report.pages.regions, args);
-    }
-    if report.pages.checked == 0 || args.details {
-        add_regions(&mut text, all, &report.regions, args);
-    }
+    add_missing_assets(&mut text, report, args);
     text.end_paragraph();
+    text.add_verbatim(steps);
+    if args.after.is_none() && report.regions.iter().any(|row| row.after_1d < row.now) {
+        text.add_prose("More fails in a long outage. For advice on that, add --after 1d.");
+    }
+    let [pages, all] = name_units(args);
+    let has_pages = report.pages.checked > 0;
+    let (unit, regions) =
+        if has_pages { (pages, &report.pages.regions) } else { (all, &report.regions) };
+    let shares: BTreeSet<_> =
+        regions.iter().filter_map(|row| row.share.map(format_share)).collect();
+    if args.details {
+        add_regions(&mut text, unit, regions, args);
+        if has_pages {
+            add_regions(&mut text, all, &report.regions, args);
+        }
+    } else if let Some((share, row)) = rank_regions(regions).first().filter(|_| shares.len() > 1) {
+        let share = format_share(*share);
+        text.add_prose(&format!(
+            "The worst region is {}, which serves {share} of {unit}.",
+            row.region
+        ));
+    }
+    if args.details {
+        text.end_paragraph();
+    }
     add_caveats(&mut text, report, args);
     text.finish()
 }
@@ -93,26 +92,22 @@ fn format_headline(report: &Report, args: &OutageArgs) -> String {
     format!("{start}: {} of {pages} still served{time}{place}{incomplete}.", report.pages.surviving)
 }
 
-/// One failure for each fix: first those that help now, then those that save the most pages.
-pub(super) fn list_fixes(report: &Report) -> Vec<&Failure> {
-    let mut fixes = rank_failures(report);
-    fixes.sort_by_key(|failure| must_wait(report, failure));
-    let mut seen = BTreeSet::new();
-    fixes.retain(|failure| {
-        let step = failure.advice.as_deref().unwrap_or(split_summary(failure).1);
-        has_fix(failure) && seen.insert((&failure.site, step))
-    });
-    fixes
+/// The site of the first rule that the report advises for now.
+pub(super) fn find_edited_site<'r>(report: &'r Report, args: &OutageArgs) -> Option<&'r str> {
+    let shown =
+        rank_failures(report).into_iter().take(if args.details { usize::MAX } else { MAX_ROWS });
+    let mut rules = shown.filter(|it| it.fix == Some(Fix::LastResort) && !must_wait(report, it));
+    rules.find_map(|it| it.site.as_deref())
 }
 
+/// In an outage, what a rule can still save comes first. Otherwise, what costs the most pages.
 fn rank_failures(report: &Report) -> Vec<&Failure> {
     let mut failures = Vec::from_iter(&report.failures);
     failures.sort_by(|one, other| other.page_share.total_cmp(&one.page_share));
+    if !report.sites_in_outage.is_empty() {
+        failures.sort_by_key(|failure| failure.fix.is_none() || must_wait(report, failure));
+    }
     failures
-}
-
-fn has_fix(failure: &Failure) -> bool {
-    failure.fix.is_some() || failure.advice.is_some()
 }
 
 /// The cause, and what to do about it.
@@ -122,28 +117,26 @@ fn split_summary(failure: &Failure) -> (&str, &str) {
 }
 
 /// Whether its fix needs an origin that is down.
-pub(super) fn must_wait(report: &Report, failure: &Failure) -> bool {
+fn must_wait(report: &Report, failure: &Failure) -> bool {
     failure.needs_origin
         && failure.site.as_ref().is_some_and(|site| report.sites_in_outage.contains(site))
 }
 
 fn add_fix(text: &mut ReportText, report: &Report, failure: &Failure) {
-    let (_, remedy) = split_summary(failure);
-    let (Some(advice), Some(site)) = (&failure.advice, &failure.site) else {
-        return text.add_prose(remedy);
-    };
+    let (Some(advice), Some(site)) = (&failure.advice, &failure.site) else { return };
     let goal = if must_wait(report, failure) { "Once the origin is back" } else { "To serve more" };
-    if failure.fix == Some(Fix::Seed) {
-        text.add_prose(&format!("{goal}, run this and check again:"));
-        return text.add_code(advice);
-    }
-    text.add_prose(&format!("{goal}, add to the end of the site file ({site}):"));
+    let step = match failure.fix {
+        Some(Fix::Seed) => "run this and check again".to_owned(),
+        _ if site == "default" => "add to the end of the site file, and check again".to_owned(),
+        _ => format!("add to the end of the site file ({site}), and check again"),
+    };
+    text.add_prose(&format!("  {goal}, {step}:"));
     text.add_code(advice);
-    text.add_prose(&format!("  {remedy}"));
 }
 
 fn add_failures(text: &mut ReportText, report: &Report, args: &OutageArgs) {
     let [pages, all] = name_units(args);
+    let mut printed = BTreeSet::new();
     for failure in text.limit_rows(rank_failures(report)) {
         let Failure { reason, summary, examples, url_count, .. } = failure;
         let mut shares = Vec::new();
@@ -157,32 +150,48 @@ fn add_failures(text: &mut ReportText, report: &Report, args: &OutageArgs) {
         let first = examples.first().map_or("", String::as_str);
         let more = if *url_count > 1 { &format!(" and {} more", url_count - 1) } else { "" };
         text.add_prose(&format!("{reason}: {} {result} ({first}{more})", shares.join(" and ")));
-        let is_brief = has_fix(failure) && !args.details;
+        let is_brief = failure.advice.is_some() && !args.details;
         text.add_prose(&format!("  {}", if is_brief { split_summary(failure).0 } else { summary }));
+        // A site must not have the same rule twice.
+        if printed.insert((&failure.site, &failure.advice)) {
+            add_fix(text, report, failure);
+        }
         if args.details {
             text.add_prose(&format!("  In {}:", failure.regions.join(", ")));
             examples.iter().for_each(|url| text.add_prose(&format!("    {url}")));
         }
     }
+}
+
+fn add_missing_assets(text: &mut ReportText, report: &Report, args: &OutageArgs) {
     let mut assets = BTreeMap::<_, (&String, u64)>::new();
     for (url, reason) in report.incomplete_pages.iter().flat_map(|page| &page.missing) {
         assets.entry(url).or_insert((reason, 0)).1 += 1;
     }
-    for (url, (reason, count)) in text.limit_rows(Vec::from_iter(assets)) {
+    for (url, (reason, count)) in assets.into_iter().take(if args.details { usize::MAX } else { 1 })
+    {
         text.add_prose(&format!("Missing from {}: {url} ({reason})", format_count(count, "page")));
+    }
+    if let Some(command) = &report.asset_command {
+        text.add_prose("  For the missing styles and scripts, run:");
+        text.add_code(command);
     }
 }
 
 /// The regions with requests, the worst first.
+fn rank_regions(regions: &[RegionRow]) -> Vec<(f64, &RegionRow)> {
+    let mut rows = Vec::from_iter(regions.iter().filter_map(|row| Some((row.share?, row))));
+    rows.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+    rows
+}
+
 fn add_regions(text: &mut ReportText, unit: &str, regions: &[RegionRow], args: &OutageArgs) {
     let table = Table::default().text_col(&format!("{unit} served")).num_col("now");
     let mut table = match args.after {
         Some(after) => table.num_col(&format!("after {after}")),
         None => table.num_col("after 1h").num_col("after 1d"),
     };
-    let mut rows = Vec::from_iter(regions.iter().filter_map(|row| Some((row.share?, row))));
-    rows.sort_by(|(one, _), (other, _)| one.total_cmp(other));
-    for (_, row) in text.limit_rows(rows) {
+    for (_, row) in rank_regions(regions) {
         let shares = match args.after {
             Some(_) => vec![row.now, row.share],
             None => vec![row.now, row.after_1h, row.after_1d],

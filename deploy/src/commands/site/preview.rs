@@ -131,16 +131,6 @@ impl Preview {
     }
 }
 
-/// What storing `value` would drop. `None`: not all edges have reported that.
-pub(crate) async fn predict_dropped(
-    target: &Target,
-    site: &SiteName,
-    value: &Value,
-) -> Option<BTreeSet<DroppedPaths>> {
-    let preview = Preview::fetch(target, site, value, false).await.ok()?;
-    (!preview.edges.is_empty() && preview.unknown.is_empty()).then_some(preview.dropped)
-}
-
 /// `meridian site put --dry-run`.
 pub(super) async fn print_preview(
     target: &Target,

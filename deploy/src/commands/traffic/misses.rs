@@ -16,8 +16,8 @@ use crate::cli::traffic::TrafficSource;
 use crate::commands::traffic::edges::{
     Deployment, Edge, fetch_report, find_deployment, run_calls, warn_of_edges,
 };
-use crate::commands::traffic::steps::{Goal, format_steps};
-use crate::commands::traffic::text::{MAX_ADVICE, ReportText, format_unstable};
+use crate::commands::traffic::steps::format_steps;
+use crate::commands::traffic::text::{ReportText, format_unstable};
 use crate::commands::up::outage::confirm_outage;
 use crate::discovery::Search;
 use crate::error::CommandError;
@@ -27,6 +27,9 @@ use crate::target::Target;
 
 /// Max sites, parameters, cookies or headers in one sentence.
 const MAX_NAMES: usize = 6;
+
+/// The width of a share, below which its advice is indented.
+const INDENT: &str = "        ";
 
 /// Max time for finding out whether an origin is failing.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,30 +45,25 @@ pub(super) async fn print_misses(args: &TrafficSource, details: bool) -> Result<
         report = fetch_report(&edges, Some(&site), 0).await?;
     }
     warn_of_edges(&report.unreachable);
-    let mut advice = group_advice(&report.causes);
-    advice.truncate(if details { usize::MAX } else { MAX_ADVICE });
     let mut text = ReportText::new(details);
     add_headline(&mut text, &report);
-    let rows = advice.iter().map(|(row, _)| *row);
-    let edits = Vec::from_iter(rows.filter(|row| row.remedy.is_some_and(Remedy::edits_site)));
-    let mut steps = String::new();
-    if let Some(site) = report.site.as_ref().filter(|_| !edits.is_empty() && !args.target.json) {
-        // Most advice changes cache keys, which drops what is cached.
-        if is_origin_failing(&report, target.as_ref()).await {
-            text.add_prose(
-                "DO NOT APPLY THIS YET: an origin is failing, and such changes can empty the \
-                 cache. For what helps now, run meridian outage.",
-            );
-        } else {
-            let tables = list_distinct(edits.iter().copied().flat_map(list_tables)).join("\n");
-            let toml = edits.iter().copied().all(is_complete).then_some(&*tables);
-            steps = format_steps(Goal::HitRatio, site, toml, target.as_ref(), args).await;
+    let groups = text.limit_rows(group_causes(&report, details));
+    let remedies = Vec::from_iter(groups.iter().filter_map(|group| group.advice?.remedy));
+    let edits_site = !args.target.json && remedies.iter().any(|remedy| remedy.edits_site());
+    // A change of the site can drop what is cached.
+    let must_wait = edits_site && is_origin_failing(&report, target.as_ref()).await;
+    add_causes(&mut text, &report, &groups, must_wait);
+    if must_wait {
+        text.add_prose(
+            "An origin is failing, so leave the site as it is, and run meridian outage.",
+        );
+    } else if let Some(site) = report.site.as_ref().filter(|_| edits_site) {
+        text.add_verbatim(&format_steps(site, target.as_ref(), args).await);
+        if remedies.into_iter().any(Remedy::changes_cache_keys) {
+            text.add_prose("Dropping a parameter or a cookie empties the cache once.");
         }
     }
-    add_advice(&mut text, &report, &advice);
-    text.end_paragraph();
-    text.add_verbatim(&steps);
-    add_causes(&mut text, &report, details);
+    add_remarks(&mut text, &report, details);
     write_result(&report, Format::from_flag(args.target.json), |_| text.finish())
 }
 
@@ -104,106 +102,85 @@ fn add_headline(text: &mut ReportText, report: &Report) {
     if report.site.is_none() {
         let sites = Vec::from_iter(list_busy_sites(report).into_iter().take(MAX_NAMES));
         text.add_prose(&format!("For advice, name a site: {}", sites.join(", ")));
-    } else if report.causes.iter().all(|row| row.remedy.is_none()) {
-        text.add_prose("No change is advised.");
     }
 }
 
-/// One row for each piece of advice, with all requests that it is for. The largest comes first.
-fn group_advice(causes: &[CauseRow]) -> Vec<(&CauseRow, u64)> {
-    let identify = |row: &CauseRow| row.advice.as_ref().or(row.hint.as_ref()).cloned();
-    let mut groups = Vec::<(&CauseRow, u64)>::new();
-    for row in causes.iter().filter(|row| row.remedy.is_some()) {
-        match groups.iter_mut().find(|(first, _)| identify(first) == identify(row)) {
-            Some((_, requests)) => *requests += row.requests,
-            None => groups.push((row, row.requests)),
-        }
+/// The misses that one row of the text stands for.
+struct CauseGroup<'r> {
+    requests: u64,
+    summary: String,
+    /// The largest of its rows that has a fix, or else a hint.
+    advice: Option<&'r CauseRow>,
+}
+
+/// The largest comes first.
+fn group_causes(report: &Report, details: bool) -> Vec<CauseGroup<'_>> {
+    // Requests have their inputs in many combinations, so those rows are merged.
+    let mut merged = BTreeMap::<_, Vec<&CauseRow>>::new();
+    for row in &report.causes {
+        let is_merged = !details && matches!(row.cause, Cause::Query | Cause::Variant);
+        let cause = (details || is_merged).then_some(row.cause);
+        merged.entry((cause, (!is_merged).then_some(&row.summary))).or_default().push(row);
     }
-    groups.sort_by_key(|(_, requests)| Reverse(*requests));
+    let local = "The edge responded itself: redirects, access rules and functions.".to_owned();
+    let mut groups = vec![CauseGroup { requests: report.local, summary: local, advice: None }];
+    for ((cause, summary), rows) in merged {
+        let requests = rows.iter().map(|row| row.requests).sum();
+        let mut summary = summary.cloned().unwrap_or_default();
+        if let Some(cause) = cause {
+            let inputs: BTreeSet<_> =
+                rows.iter().flat_map(|it| it.detail.split_whitespace()).collect();
+            let detail = Vec::from_iter(inputs.into_iter().take(MAX_NAMES)).join(" ");
+            summary = if details {
+                format!("{summary} ({requests}, {})", cause.name())
+            } else {
+                summarize_cause(&Detail { cause, detail, requests, prefix: String::new() })
+            };
+        }
+        let advice = rows.into_iter().min_by_key(|row| (row.remedy.is_none(), row.hint.is_none()));
+        groups.push(CauseGroup { requests, summary, advice });
+    }
+    groups.retain(|group| group.requests > 0);
+    groups.sort_by_key(|group| Reverse(group.requests));
     groups
 }
 
-/// Whether the TOML is the whole change. Otherwise the hint says what to do.
-fn is_complete(row: &CauseRow) -> bool {
-    row.advice.is_some() && row.remedy != Some(Remedy::DefaultTtl)
-}
-
-fn list_tables(row: &CauseRow) -> impl Iterator<Item = &str> {
-    row.advice.iter().flat_map(|advice| advice.split("\n\n"))
-}
-
-fn add_advice(text: &mut ReportText, report: &Report, advice: &[(&CauseRow, u64)]) {
+/// With `must_wait`, changes of the site are left out.
+fn add_causes(text: &mut ReportText, report: &Report, groups: &[CauseGroup<'_>], must_wait: bool) {
     let mut printed = BTreeSet::new();
-    for (row, requests) in advice {
-        let share = format_share(compute_share(*requests, report.requests).max(0.01));
-        let mut gain = format!("Up to {share} more could be hits. ");
-        let hint = row.hint.as_deref().unwrap_or_default();
-        if !is_complete(row) {
-            add_hint(text, &std::mem::take(&mut gain), hint);
-        }
-        // A site must not have the same table twice.
-        let tables = Vec::from_iter(list_tables(row).filter(|table| printed.insert(*table)));
-        if !tables.is_empty() {
-            text.add_prose(&format!("{gain}Add to the end of the site file:"));
-            text.add_code(&tables.join("\n"));
-        }
-        if is_complete(row) {
-            add_hint(text, "  ", hint);
-        }
-    }
-}
-
-fn add_hint(text: &mut ReportText, mut prefix: &str, hint: &str) {
-    for line in hint.lines() {
-        match line.strip_prefix("    ") {
-            Some(code) => text.add_code(code),
-            None => text.add_prose(&format!("{prefix}{line}")),
-        }
-        prefix = "  ";
-    }
-}
-
-fn add_causes(text: &mut ReportText, report: &Report, details: bool) {
-    // Requests have their inputs in many combinations, so those rows are merged.
-    let mut groups = BTreeMap::<_, Vec<&CauseRow>>::new();
-    for row in &report.causes {
-        let is_merged = !details && matches!(row.cause, Cause::Query | Cause::Variant);
-        groups.entry((row.cause, (!is_merged).then_some(&row.summary))).or_default().push(row);
-    }
-    let local = "local: The edge responded itself: redirects, access rules and functions.";
-    let mut causes = vec![(report.local, local.to_owned(), None)];
-    for ((cause, summary), rows) in groups {
-        let inputs = list_distinct(rows.iter().flat_map(|row| row.detail.split_whitespace()));
-        let detail = inputs.get(..MAX_NAMES).unwrap_or(&inputs).join(" ");
-        let merged = summarize_cause(&Detail { cause, detail, requests: 0, prefix: String::new() });
-        let summary = format!("{}: {}", cause.name(), summary.unwrap_or(&merged));
-        let hint = rows.iter().find_map(|row| row.hint.as_ref().filter(|_| row.remedy.is_none()));
-        causes.push((rows.iter().map(|row| row.requests).sum(), summary, hint));
-    }
-    causes.retain(|(requests, ..)| *requests > 0);
-    causes.sort_by_key(|(requests, ..)| Reverse(*requests));
     text.end_paragraph();
-    for (requests, summary, hint) in text.limit_rows(causes) {
-        let share = format_share(compute_share(requests, report.requests));
-        let count = if details { &format!(" ({requests})") } else { "" };
-        text.add_prose(&format!("{share}{count} {summary}"));
-        add_hint(text, "  ", hint.map_or("", String::as_str));
+    for CauseGroup { requests, summary, advice } in groups {
+        let share = format_share(compute_share(*requests, report.requests));
+        text.add_labelled(&format!("{share:>6}  "), summary);
+        let Some(CauseRow { remedy, advice, hint: Some(hint), .. }) = advice else { continue };
+        // A site must not get the same setting twice.
+        let is_new =
+            printed.insert(if remedy.is_some() { format!("{remedy:?}") } else { hint.clone() });
+        if !is_new || must_wait && remedy.is_some_and(Remedy::edits_site) {
+            continue;
+        }
+        let (prose, line) = hint.split_once("\n    ").unwrap_or((hint, ""));
+        let place = if advice.is_some() { " Add to the end of the site file:" } else { "" };
+        text.add_labelled(INDENT, &format!("{prose}{place}"));
+        for line in advice.as_deref().unwrap_or(line).lines() {
+            text.add_code(&format!("{INDENT}{line}"));
+        }
     }
+    text.end_paragraph();
+}
+
+fn add_remarks(text: &mut ReportText, report: &Report, details: bool) {
     if report.errors > 0 {
         text.add_prose(&format!("{} had a 5xx status.", format_count(report.errors, "response")));
     }
-    if let Some(UnstablePage { path, difference, .. }) = report.unstable.first() {
+    if let Some(UnstablePage { path, difference, .. }) = report.unstable.first().filter(|_| details)
+    {
         text.add_verbatim(&format_unstable(path, difference));
     }
     if report.uncompressed > 0 {
         let count = format_count(report.uncompressed, "large text response");
         text.add_verbatim(&format!("The origin sent {count} uncompressed.\n{COMPRESSION_REMEDY}"));
     }
-}
-
-fn list_distinct<'t>(texts: impl Iterator<Item = &'t str>) -> Vec<&'t str> {
-    let mut seen = BTreeSet::new();
-    texts.filter(|text| seen.insert(*text)).collect()
 }
 
 #[cfg(test)]
@@ -216,8 +193,7 @@ mod tests {
     fn format_report(report: &Report) -> String {
         let mut text = ReportText::new(false);
         add_headline(&mut text, report);
-        add_advice(&mut text, report, &group_advice(&report.causes));
-        add_causes(&mut text, report, false);
+        add_causes(&mut text, report, &group_causes(report, false), false);
         text.finish()
     }
 
@@ -234,7 +210,7 @@ mod tests {
         let totals = Totals { requests: 100, hits: 30, causes, ..Totals::default() };
         let traffic = EdgeTraffic { totals, details: details.into(), ..EdgeTraffic::default() };
         let text = format_report(&merge(vec![("fra-1".to_owned(), Ok(traffic))], Some("shop")));
-        for line in ["variant", "70 %", "cookie _ga and the cookie _gid", "analytics", "[[rule]]"] {
+        for line in ["70 %", "cookie _ga and the cookie _gid", "analytics", "[[rule]]"] {
             assert_eq!(text.matches(line).count(), 1, "{line}: {text}");
         }
     }
@@ -259,7 +235,7 @@ mod tests {
         };
         let text = format_report(&merge(vec![("fra-1".to_owned(), Ok(traffic))], Some("shop")));
         assert!(text.starts_with("40 % of 100 requests"), "{text}");
-        assert_eq!(text.matches("[query]\n    drop = [\"a\", \"b\"]\n").count(), 1, "{text}");
+        assert_eq!(text.matches("drop = [\"a\", \"b\"]").count(), 1, "{text}");
         assert!(!text.contains(['\u{1b}', '\u{202e}']) && text.contains(r"\u001b[2J"), "{text:?}");
     }
 }

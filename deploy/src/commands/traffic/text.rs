@@ -6,9 +6,8 @@ use crate::output::escape_except;
 
 const WIDTH: usize = 100;
 
-/// Max rows of each list, and max pieces of advice, without `--details`.
-const MAX_ROWS: usize = 3;
-pub(crate) const MAX_ADVICE: usize = 2;
+/// Max rows of each list without `--details`.
+pub(crate) const MAX_ROWS: usize = 3;
 
 /// A report that fits a screen, unless it has all details. All its text is escaped.
 pub(crate) struct ReportText {
@@ -22,15 +21,21 @@ impl ReportText {
         Self { text: String::new(), has_details, omitted: 0 }
     }
 
-    /// Wraps between sentences where it can, so that commands in them stay whole.
     pub(crate) fn add_prose(&mut self, prose: &str) {
-        let mut line = String::new();
+        self.add_labelled("", prose);
+    }
+
+    /// Wraps between sentences where it can, so that commands in them stay whole. Further lines are
+    /// indented like the text after `label`.
+    pub(crate) fn add_labelled(&mut self, label: &str, prose: &str) {
+        let indent = " ".repeat(label.len().max(2));
+        let mut line = label.to_owned();
         for sentence in escape_text(prose).split_inclusive(". ") {
-            let separator = if sentence.trim().len() + 2 > WIDTH { " " } else { ". " };
+            let separator = if sentence.trim().len() + indent.len() > WIDTH { " " } else { ". " };
             for piece in sentence.split_inclusive(separator) {
-                if line.len() + piece.trim_end().len() > WIDTH && !line.trim().is_empty() {
+                if line.len() + piece.trim_end().len() > WIDTH && line.len() > indent.len() {
                     self.add_verbatim(line.trim_end());
-                    "  ".clone_into(&mut line);
+                    line.clone_from(&indent);
                 }
                 line += piece;
             }

@@ -314,8 +314,8 @@ impl Advisor {
         let cause = cause.map(|cause| format!("{} is not cached: {cause}.", page.target));
         let fix = match application {
             Some(Application { preset: Some(Preset::Wordpress), .. }) if self.has_preset => Some(
-                "Visitors see an edit after up to 5 minutes, or after `meridian purge`. To purge at \
-                 each edit, see `meridian help applications`."
+                "Visitors see an edit after up to 5 minutes, or after `meridian purge`.\n  To purge \
+                 at each edit, see `meridian help applications`."
                     .to_owned(),
             ),
             Some(Application { name, preset: Some(preset), .. }) if !self.has_preset => {

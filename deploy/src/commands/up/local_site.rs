@@ -34,9 +34,14 @@ enum Source {
     Directory(String),
 }
 
-/// The site file that `up` watches, as it was given.
-pub(crate) fn find_watched_file(cluster: &Cluster) -> Option<&str> {
-    cluster.content.as_deref()?.strip_prefix("site file ")
+/// The site file that the `up` in `dir` watches, as it was given, if it has the site `name`.
+pub(crate) fn find_watched_file<'c>(
+    name: &str,
+    cluster: &'c Cluster,
+    dir: &Path,
+) -> Option<&'c str> {
+    let file = cluster.content.as_deref()?.strip_prefix("site file ")?;
+    read_edge_file(cluster, dir)?.site.iter().any(|site| site.name.as_str() == name).then_some(file)
 }
 
 /// A name for a new site file in the current directory. Advice must not overwrite a file.

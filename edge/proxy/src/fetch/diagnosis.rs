@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use http::{HeaderMap, Response, StatusCode, header};
-use meridian_config::tracking::is_session_cookie;
 use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, UNCHANGED};
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
@@ -17,6 +16,7 @@ use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::freshness::LifetimeSource;
@@ -45,6 +45,8 @@ const MAX_KEPT_COOKIES: usize = 32;
 const NO_TTL: &str = "no-ttl";
 /// The request had credentials, and the response has no TTL for anyone.
 const CREDENTIALS: NotStoredReason = NotStoredReason("credentials");
+/// A static asset has a validator, but no TTL.
+const ASSET_WITHOUT_TTL: &str = "asset-no-ttl";
 const EVENT_STREAM: NotStoredReason = NotStoredReason("event-stream");
 const VARY_COOKIE: NotStoredReason = NotStoredReason("vary-cookie");
 const ANALYTICS_COOKIES: NotStoredReason = NotStoredReason("analytics-cookies");
@@ -107,36 +109,61 @@ fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails
     if !head.no_cache && head.lifetime_source == LifetimeSource::Unspecified && !has_identity {
         return always(NotStorable::NoLifetime.token());
     }
-    let has_credentials = has_cookie_or_login(context);
-    let has_only_analytics = has_credentials
-        && !context.identity().has_auth_user()
-        && is_anonymous_visitor(&context.withheld.restore(&context.client.headers));
-    if has_credentials && !has_only_analytics {
-        return always(CREDENTIALS.0);
+    if is_file_without_ttl(head) {
+        return ExpiryDetails { if_changed: NO_TTL, if_unchanged: ASSET_WITHOUT_TTL };
     }
-    if has_identity && !has_only_analytics {
-        return always(NotStorable::IdentityHeader.token());
+    let headers = &context.client.headers;
+    if has_identity && !is_anonymous_visitor(headers) {
+        let has_login =
+            [header::COOKIE, header::AUTHORIZATION].iter().any(|it| headers.contains_key(it));
+        return always(if has_login { CREDENTIALS.0 } else { NotStorable::IdentityHeader.token() });
     }
-    let is_plain = head.status == StatusCode::OK
-        && !head.headers.contains_key("cdn-cache-control")
-        && !head.headers.contains_key("surrogate-control");
-    let [no_cache, max_age_0] = if has_only_analytics {
-        ["analytics-no-cache", "analytics-max-age-0"]
-    } else {
-        ["no-cache", "max-age-0"]
-    };
     let if_unchanged = match head.lifetime_source {
-        _ if is_plain && head.no_cache => no_cache,
-        LifetimeSource::MaxAge | LifetimeSource::SMaxage if is_plain => max_age_0,
+        _ if head.no_cache => "no-cache",
+        LifetimeSource::MaxAge | LifetimeSource::SMaxage => "max-age-0",
         _ => NO_TTL,
     };
     ExpiryDetails { if_changed: NO_TTL, if_unchanged }
 }
 
-/// Includes headers that a rule has removed, as the conditions of an advised rule would.
-fn has_cookie_or_login(context: &RequestContext) -> bool {
-    let mut headers = context.client.headers.iter().chain(context.withheld.iter());
-    headers.any(|(name, _)| *name == header::COOKIE || *name == header::AUTHORIZATION)
+fn is_file_without_ttl(head: &StoredHead) -> bool {
+    head.status == StatusCode::OK
+        && !head.has_ttl()
+        && !head.validators.is_empty()
+        && !head.vary.has_credential()
+        && ContentKind::from_headers(&head.headers).is_static_asset()
+}
+
+/// Blames the missing TTL, and not the client's cookies, if an asset has none for guests either.
+pub(super) fn examine_asset(context: &RequestContext, response: &Response<UpstreamBody>) {
+    let RequestContext { core, client, .. } = context;
+    if !ContentKind::from_headers(response.headers()).is_static_asset() {
+        return;
+    }
+    let now = core.now();
+    let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
+    if predict_for_guest(context, response, &times).is_ok_and(|head| is_file_without_ttl(&head))
+        && let Some(miss) = client.miss.lock().as_mut().filter(|it| it.cause == Cause::NotStored)
+    {
+        miss.detail = ASSET_WITHOUT_TTL.into();
+    }
+}
+
+/// Records whether a response without a TTL is a page or JSON. `default_ttl` would mix those up if
+/// one URL has both.
+fn record_format(context: &RequestContext, key: &CacheKey, response: &HeaderMap) {
+    let is_page = ContentKind::from_headers(response) == ContentKind::Page;
+    let media_type = response.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    if (is_page || media_type.is_some_and(|it| it.contains("json")))
+        && !varies_by(response, "accept")
+    {
+        context.site.traffic.findings.lock().add_format(key.as_str(), is_page);
+    }
+}
+
+fn varies_by(response: &HeaderMap, name: &str) -> bool {
+    let lines = response.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).any(|member| member.trim().eq_ignore_ascii_case(name))
 }
 
 /// Returns false if the miss already has a more specific cause.
@@ -191,20 +218,11 @@ pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReaso
         && client.headers.get(header::ACCEPT).is_some_and(|types| types == "text/event-stream");
     let detail = if is_stream { EVENT_STREAM.0 } else { reason.0 };
     *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, detail));
-    let is_analytics = detail == ANALYTICS_COOKIES.0;
-    let is_due_to_cookie = [NotStorable::Cookie.token(), VARY_COOKIE.0].contains(&detail);
-    if is_analytics || is_due_to_cookie && !client.is_from_peer() {
+    if detail == ANALYTICS_COOKIES.0 {
         let cookies = list_cookies(&client.headers);
         let names = cookies.filter_map(|cookie| cookie.value.and(filter_name(cookie.name)));
-        let blames_all = detail != NotStorable::Cookie.token();
-        let blamed = names.filter(|name| blames_all || !site.config.is_harmless_cookie(name));
-        let mut blamed: Vec<_> = blamed.take(MAX_REQUEST_COOKIES).collect();
-        // Advice on the other cookies would not help a request with a session.
-        if blamed.iter().any(|name| is_session_cookie(name)) {
-            blamed.retain(|name| is_session_cookie(name));
-        }
         let mut findings = site.traffic.findings.lock();
-        blamed.iter().for_each(|name| findings.add_cookie(name));
+        names.take(MAX_REQUEST_COOKIES).for_each(|name| findings.add_cookie(name));
     }
 }
 
@@ -222,9 +240,7 @@ pub(super) fn refine_reason(
     {
         return reason;
     }
-    let lines = response.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
-    let mut names = lines.flat_map(|line| line.split(','));
-    if names.any(|name| name.trim().eq_ignore_ascii_case("cookie")) { VARY_COOKIE } else { reason }
+    if varies_by(response, "cookie") { VARY_COOKIE } else { reason }
 }
 
 /// Decides for all reports whether the cookies of a response may be stripped. One that the
@@ -251,6 +267,9 @@ pub(super) fn compare_stored(
     head: &StoredHead,
     body: &mut UpstreamBody,
 ) {
+    if head.lifetime_source == LifetimeSource::Unspecified {
+        record_format(context, key, &head.headers);
+    }
     let expiry = (reason == Fwd::Stale).then(|| classify_expiry(context, head));
     let mut expiry = expiry.filter(|expiry| record_expiry(context, expiry.if_changed));
     let digest = HeadDigest::new(head.status, &head.headers);
@@ -293,17 +312,19 @@ pub(super) fn compare_stored(
     });
 }
 
-/// Records why a response is not stored. If only `Set-Cookie` prevents that, also compares it with
-/// the last response for its path.
+/// Records why a response is not stored.
 pub(super) fn examine_unstored(
     context: &RequestContext,
     key: &CacheKey,
     forwarded: Fwd,
     reason: NotStoredReason,
-    response: &mut Response<UpstreamBody>,
+    response: &Response<UpstreamBody>,
     times: &ExchangeTimes,
 ) {
-    let RequestContext { site, client, .. } = context;
+    let client = &context.client;
+    if response.status().is_success() && matches!(reason.0, "no-lifetime" | "cookie") {
+        record_format(context, key, response.headers());
+    }
     let is_anonymous = || context.identity().is_empty();
     let is_stream = is_event_stream(response.headers());
     if is_stream || reason.0 != NotStorable::SetCookie.token() {
@@ -318,44 +339,26 @@ pub(super) fn examine_unstored(
         }
         let reason = refine_reason(context, reason, response.headers());
         // Declaring the cookie harmless would not help.
-        if reason.0 == NotStorable::Cookie.token() && !has_ttl_for_guests(context, response, times)
+        if reason.0 == NotStorable::Cookie.token()
+            && predict_for_guest(context, response, times).is_ok_and(|head| head.needs_own_fetch())
         {
             return record_not_stored(context, CREDENTIALS);
         }
         return record_not_stored(context, reason);
     }
     let names = list_set_cookies(response.headers());
-    *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, names.clone()));
-    if !is_anonymous()
-        || has_cookie_or_login(context)
-        || !judge_set_cookies(context, response.headers())
-    {
-        return;
-    }
-    let mut headers = response.headers().clone();
-    headers.remove(header::SET_COOKIE);
-    let view = ResponseView { status: response.status(), headers: &headers };
-    let head =
-        predict_head(site, client.plan.rules(), &client.target, &client.headers, &view, times);
-    let Some(head) = head.ok().filter(|head| head.ttl(times.received) > 0) else { return };
-    let digest = HeadDigest::new(head.status, &head.headers);
-    let Some((entry, previous)) = record_fetch(context, key, &head, digest) else { return };
-    let earlier = previous.filter(|it| it.inputs == entry.inputs).and_then(|it| it.digest);
-    compare_bodies(context, response.body_mut(), digest, entry, earlier, move |context, equal| {
-        names.split(' ').for_each(|name| add_pair(context, name, equal));
-    });
+    *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, names));
 }
 
-fn has_ttl_for_guests(
+fn predict_for_guest(
     context: &RequestContext,
     response: &Response<UpstreamBody>,
     times: &ExchangeTimes,
-) -> bool {
+) -> Result<StoredHead, NotStorable> {
     let RequestContext { site, client, .. } = context;
     let view = ResponseView { status: response.status(), headers: response.headers() };
     let guest = &remove_cookies(&client.headers);
-    let head = predict_head(site, client.plan.rules(), &client.target, guest, &view, times);
-    !head.is_ok_and(|head| head.needs_own_fetch())
+    predict_head(site, client.plan.rules(), &client.target, guest, &view, times)
 }
 
 /// Whether the origin forbids caching a public URL for a visitor with only analytics cookies. Some

@@ -39,7 +39,7 @@ use crate::collapse::flight::{FetchResult, Hop};
 use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
 use crate::fetch::apply::apply_uncached;
 use crate::fetch::body::check_size;
-use crate::fetch::diagnosis::excuse_cookies;
+use crate::fetch::diagnosis::{examine_asset, excuse_cookies};
 use crate::fetch::guest_check::expected::{
     Expected, Part, describe_response, locate_body, predict_guest_head, remove_asset_cookie,
 };
@@ -60,6 +60,7 @@ pub(crate) fn follow_uncached(
     forward: &Forward<CacheObject>,
     response: &mut Response<UpstreamBody>,
 ) {
+    examine_asset(visit, response);
     // Only the edge next to the origin checks, and its children then get its copy.
     if visit.identity().is_anonymous()
         || response.status().is_server_error()
