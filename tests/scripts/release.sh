@@ -158,6 +158,7 @@ run_release_part() { # PART
         logins)
             require_program
             step 'applications with a login' tests/interop/logins/run --install
+            step 'advice for real applications' tests/interop/logins/run --advice
             ;;
         deployments)
             require_build 'build the static program' build_static_program

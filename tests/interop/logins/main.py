@@ -4,13 +4,14 @@ import argparse
 import concurrent.futures
 import pathlib
 
+from advice import DEFAULT_NAMES, test_advice
 from application import Application
 from applications import Datasette, DokuWiki, Gitea, Jupyter, JupyterAtLocalhost, Radicale
 from caches import CACHES, start_cache, start_relay
 from checks import check_direct_play, check_direct_visitors, compare_visits
 from frameworks import Django, Express, FastApi, FastApiWithKey, Flask
 from measure import measure_caches
-from php_applications import PhpMyAdmin, Roundcube, WordPress
+from php_applications import PhpMyAdmin, PlainWordPress, Roundcube, WordPress
 from report import OPTIMUM, Report, Result
 from stage import Stage
 from story import Story
@@ -31,6 +32,7 @@ APPLICATIONS = {
     "phpmyadmin": PhpMyAdmin(),
     "roundcube": Roundcube(),
 }
+ADVISED = APPLICATIONS | {"wordpress-plain": PlainWordPress()}
 
 
 def play_story(stage: Stage, application: Application, cache: str | None) -> Story:
@@ -71,11 +73,17 @@ def main() -> None:
     parser.add_argument("meridian")
     parser.add_argument("packages", type=pathlib.Path)
     parser.add_argument("names", nargs="*")
+    parser.add_argument("--advice", action="store_true")
     parser.add_argument("--expiring", action="store_true")
     parser.add_argument("--no-story", action="store_true")
     options = parser.parse_intermixed_args()
-    if unknown := set(options.names) - set(APPLICATIONS):
+    if unknown := set(options.names) - set(ADVISED if options.advice else APPLICATIONS):
         parser.error(f"unknown application: {', '.join(unknown)}")
+    if options.advice:
+        for name in options.names or DEFAULT_NAMES:
+            with Stage(options.meridian, options.packages) as stage:
+                test_advice(name, stage, ADVISED[name])
+        return
     report = Report()
     for name in options.names or APPLICATIONS:
         print(name, flush=True)

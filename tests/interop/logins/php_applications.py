@@ -25,6 +25,7 @@ wp_insert_post(['import_id' => {note}, 'post_author' => $author, 'post_title' =>
 class WordPress(Application):
     """A plugin starts a PHP session, as many shops and forms do. Each user has a private post."""
 
+    plugin = "<?php add_action('init', fn () => session_start());"
     public_pages = ["/", "/hello-world/"]
     more_pages = ["/sample-page/"]
     private_pages = ["/wp-admin/profile.php", *(f"/note-{note}/" for note in NOTE_IDS.values())]
@@ -36,7 +37,7 @@ class WordPress(Application):
                           for user, note in NOTE_IDS.items())
         # Until an administrator has visited, each admin page would test the compression.
         setup = authors + "update_site_option('can_compress_scripts', 0);"
-        root = install_wordpress(stage, home, "<?php add_action('init', fn () => session_start());", setup)
+        root = install_wordpress(stage, home, self.plugin, setup)
         serve_php(stage, root, "FallbackResource /index.php")
 
     def log_in(self, client: Client) -> None:
@@ -48,6 +49,12 @@ class WordPress(Application):
 
     def log_out(self, client: Client) -> None:
         client.send("/wp-login.php?action=logout", {"_wpnonce": client.find_latest(r"action=logout.*?_wpnonce=(\w+)")})
+
+
+class PlainWordPress(WordPress):
+    """Without a session, its public pages have no caching headers."""
+
+    plugin = "<?php"
 
 
 DATABASE = """

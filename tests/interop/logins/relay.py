@@ -1,4 +1,4 @@
-"""A relay in front of an application. It records requests, and can delay them, refuse them or shorten TTLs."""
+"""A relay in front of an application. It records requests, and can delay them, refuse them or change TTLs."""
 
 import contextlib
 import dataclasses
@@ -13,6 +13,7 @@ from support import free_port
 
 # The time at which the relay sent a response. It shows a hit in the same way for every cache.
 SENT_HEADER = "X-Relayed-At"
+ASSET_TYPES = ("text/css", "text/javascript", "application/javascript", "image/", "font/")
 HOP_HEADERS = {"connection", "keep-alive", "transfer-encoding"}
 
 
@@ -48,6 +49,10 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
             body = response.read()
         if self.server.max_ttl:
             shorten_ttl(response.headers, self.server.max_ttl)
+        if response.headers.get_content_type().startswith(ASSET_TYPES):
+            for name, value in self.server.asset_headers.items():
+                del response.headers[name]
+                response.headers[name] = value
         self.send_response_only(response.status)
         for name, value in response.getheaders():
             if name.lower() not in HOP_HEADERS:
@@ -72,6 +77,7 @@ class Relay(http.server.ThreadingHTTPServer):
         self.target = target
         self.delay = 0
         self.max_ttl = None
+        self.asset_headers = {}  # for all assets, including those of one user
         self.requests = []
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
