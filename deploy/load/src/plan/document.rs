@@ -20,8 +20,16 @@ pub fn describe_plan(plan: &Plan, shows_policies: bool) -> Document {
     );
     let title =
         if columns.len() > 1 { "Hit ratio by memory and TTL" } else { "Hit ratio by memory" };
-    let mut sections =
-        vec![build_table(title, plan.unit, &columns, |ratios| format_share(ratios.hit_ratio))];
+    let mut table =
+        build_table(title, plan.unit, &columns, |ratios| format_share(ratios.hit_ratio));
+    // Bytes show why a size is recommended that adds few hits.
+    let bytes = list_byte_ratios(plan);
+    let cells = bytes.iter().map(|(_, share)| format_share(*share));
+    if !bytes.is_empty() {
+        let cells = ["by bytes".to_owned()].into_iter().chain(cells);
+        table.rows.iter_mut().zip(cells).for_each(|(row, cell)| row.push(cell));
+    }
+    let mut sections = vec![table];
     sections.extend(list_tier_tables(plan, shows_policies));
     let mut details = vec![Section::from_lines("Misses and bytes", describe_traffic(plan))];
     if shows_policies {
@@ -35,6 +43,12 @@ pub fn describe_plan(plan: &Plan, shows_policies: bool) -> Document {
 
     let colours = Colour::SERIES.into_iter().cycle();
     let mut chart = plot_by_memory(plan.unit, columns.into_iter().zip(colours));
+    chart.lines.extend((!bytes.is_empty()).then(|| Curve {
+        colour: Colour::REQUESTS,
+        name: "by bytes".to_owned(),
+        points: bytes.iter().map(|(memory, share)| (*memory as f64, Some(share * 100.0))).collect(),
+        is_limit: true, // it assumes a 304 for each expired response
+    }));
     if let Some(Recommendation { memory, ratios, .. }) = plan.recommendation {
         chart.marks.push((memory as f64, "recommended".to_owned()));
         chart.dot =
@@ -50,6 +64,13 @@ pub fn describe_plan(plan: &Plan, shows_policies: bool) -> Document {
         doubts: list_doubts(plan),
         details,
     }
+}
+
+/// The byte hit ratio of each size, with the recommended TTL.
+fn list_byte_ratios(plan: &Plan) -> Vec<(u64, f64)> {
+    let column = plan.recommendation.and_then(|best| plan.view.grid.find_column(best.ttl_seconds));
+    let points = column.into_iter().flat_map(|column| &column.points);
+    points.filter_map(|point| Some((point.memory, point.ratios.byte_hit_ratio?))).collect()
 }
 
 fn name_ttl(plan: &Plan, ttl_seconds: Option<u64>) -> String {

@@ -11,6 +11,10 @@ const TTL_TOLERANCE: f64 = 0.03;
 /// The hit ratio that a smaller cache may cost.
 const MEMORY_TOLERANCE: f64 = 0.01;
 
+/// The byte hit ratio that it may cost. A small cache keeps the many small objects, and so most
+/// hits, while it fetches each large file again and again.
+const BYTES_TOLERANCE: f64 = 0.03;
+
 /// The smallest cache that is recommended.
 pub(super) const MIN_BYTES: u64 = 1 << 20;
 
@@ -26,10 +30,14 @@ impl Column {
         self.points.iter().map(|point| point.ratios.hit_ratio).fold(0.0, f64::max)
     }
 
-    /// The smallest cache that has nearly all hits of this TTL.
+    /// The smallest cache that has nearly all hits of this TTL, by requests and by bytes.
     pub(super) fn find_enough_memory(&self) -> Option<Point> {
         let min = self.find_max_ratio() - MEMORY_TOLERANCE;
-        self.points.iter().find(|point| point.ratios.hit_ratio >= min).copied()
+        let read_bytes = |point: &Point| point.ratios.byte_hit_ratio.unwrap_or_default();
+        let min_bytes = self.points.iter().map(read_bytes).reduce(f64::max)? - BYTES_TOLERANCE;
+        let is_enough =
+            |point: &&Point| point.ratios.hit_ratio >= min && read_bytes(point) >= min_bytes;
+        self.points.iter().find(is_enough).or(self.points.last()).copied()
     }
 }
 
