@@ -64,6 +64,15 @@ pub(crate) struct SimulatedCache<'a> {
     sampled: Traffic,
     lru: OnceLock<Vec<(u64, f64)>>,
     bounds: OnceLock<(Bound, Bound)>,
+    by_file: OnceLock<Vec<IndexedRequest>>,
+}
+
+/// A request with its position in the stream.
+struct IndexedRequest {
+    index: usize,
+    object: u32,
+    time: f64,
+    read: Read,
 }
 
 impl<'a> SimulatedCache<'a> {
@@ -86,6 +95,7 @@ impl<'a> SimulatedCache<'a> {
             sampled,
             lru,
             bounds,
+            by_file: OnceLock::new(),
         }
     }
 
@@ -151,7 +161,8 @@ impl<'a> SimulatedCache<'a> {
     /// Whether each request finds its object at a single edge, fresh or not.
     fn record_presence(&self, policy: Policy, capacity: u64, reuse: &[Freshness]) -> Vec<bool> {
         let mut cache = self.build_cache(policy, capacity);
-        let is_stored = |object: u32| reuse.get(object as usize).is_some_and(Freshness::is_stored);
+        let stored = Vec::from_iter(reuse.iter().map(Freshness::is_stored));
+        let is_stored = |object: u32| stored.get(object as usize) == Some(&true);
         self.requests
             .objects
             .iter()
@@ -159,10 +170,30 @@ impl<'a> SimulatedCache<'a> {
             .collect()
     }
 
+    /// The requests of each file together, in their order. The age of a file depends on no other,
+    /// and a replay in this order reads its tables from start to end. In the order of time, a long
+    /// log waits for the memory at each request.
+    fn sort_by_file(&self) -> Vec<IndexedRequest> {
+        let requests = self.requests.iter().enumerate();
+        let mut requests =
+            Vec::from_iter(requests.map(|(index, (object, time, _, read))| IndexedRequest {
+                index,
+                object,
+                time,
+                read,
+            }));
+        requests.sort_by_cached_key(|request| {
+            let reuse = self.trace.reuse.get(request.object as usize);
+            reuse.and_then(|reuse| reuse.file).unwrap_or(request.object)
+        });
+        requests
+    }
+
     fn replay_ages(&self, presence: &[bool], reuse: &[Freshness]) -> Traffic {
         let mut ages = Ages::new(reuse);
         let mut hits = Traffic::default();
-        for (index, (object, time, _, read)) in self.requests.iter().enumerate() {
+        let requests = self.by_file.get_or_init(|| self.sort_by_file());
+        for &IndexedRequest { index, object, time, read } in requests {
             if read.is_invalidated {
                 ages.invalidate(object);
             }

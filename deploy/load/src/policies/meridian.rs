@@ -20,16 +20,24 @@ pub(super) const POPULAR: usize = 1;
 /// Objects requested once get at most the capacity divided by this, when the cache is full.
 pub(super) const NEW_QUOTA_DIVISOR: u64 = 5;
 
-pub(super) struct Meridian<'a> {
-    sizes: &'a [u64],
+/// All that is known of an object, in one place: in a long log, each table is a wait for the memory.
+#[derive(Clone, Copy, Default)]
+struct Entry {
+    rank: Rank,
+    size: u64,
+    /// The value of `halvings` when it was evicted.
+    evicted_at: u32,
+    /// The use count, which outlasts an eviction.
+    uses: u8,
+    is_cached: bool,
+}
+
+pub(super) struct Meridian {
+    entries: Vec<Entry>,
     capacity: u64,
     /// Size of each queue.
     used: [u64; 2],
-    cached: Vec<bool>,
     count: usize,
-    /// Use counts, including those of evicted objects.
-    uses: Vec<u32>,
-    ranks: Vec<Rank>,
     /// Objects by their rank when they were queued. As at the edge, a hit does not reorder a queue.
     queues: [BinaryHeap<Reverse<(Rank, u32)>>; 2],
     /// Per queue, the score of the last evicted object (GDSF's ageing term). The floor of
@@ -41,8 +49,6 @@ pub(super) struct Meridian<'a> {
     /// How often that has happened. Halving all counts each time would be quadratic, so an object
     /// catches up when it returns.
     halvings: u32,
-    /// The value of `halvings` when each object was evicted.
-    evicted_at: Vec<u32>,
 }
 
 /// Score of an object after `uses` requests, without the floor: uses^1.75 / size^0.75, and less for
@@ -55,37 +61,33 @@ pub(super) fn compute_score(uses: u32, size: u64, capacity: u64) -> f64 {
 }
 
 /// The queue of an object after `uses` requests.
-fn queue_for(uses: u32) -> usize {
+fn queue_for(uses: u8) -> usize {
     if uses > 1 { POPULAR } else { NEW }
 }
 
-impl<'a> Meridian<'a> {
-    pub(super) fn new(capacity: u64, sizes: &'a [u64]) -> Self {
+impl Meridian {
+    pub(super) fn new(capacity: u64, sizes: &[u64]) -> Self {
         Self {
-            sizes,
+            entries: sizes.iter().map(|&size| Entry { size, ..Entry::default() }).collect(),
             capacity,
             used: [0; 2],
-            cached: vec![false; sizes.len()],
             count: 0,
-            uses: vec![0; sizes.len()],
-            ranks: vec![(0, 0); sizes.len()],
             queues: Default::default(),
             floors: [0.0; 2],
             now: 0,
             inserted: 0,
             halvings: 0,
-            evicted_at: vec![0; sizes.len()],
         }
     }
 
     /// Counts a request, and returns the object's queue.
     fn record_use(&mut self, object: u32) -> usize {
-        let index = object as usize;
-        self.uses[index] = (self.uses[index] + 1).min(MAX_USES);
-        let queue = queue_for(self.uses[index]);
-        let score = compute_score(self.uses[index], self.sizes[index], self.capacity);
+        let entry = &mut self.entries[object as usize];
+        entry.uses += u8::from(u32::from(entry.uses) < MAX_USES);
+        let queue = queue_for(entry.uses);
+        let score = compute_score(entry.uses.into(), entry.size, self.capacity);
         // Non-negative floats are ordered like their bits.
-        self.ranks[index] = ((self.floors[queue] + score).to_bits(), self.now);
+        entry.rank = ((self.floors[queue] + score).to_bits(), self.now);
         queue
     }
 
@@ -95,13 +97,14 @@ impl<'a> Meridian<'a> {
             self.inserted = 0;
             self.halvings += 1;
         }
-        let missed = self.halvings - self.evicted_at[index];
-        self.uses[index] = self.uses[index].checked_shr(missed).unwrap_or(0);
+        let entry = &mut self.entries[index];
+        entry.uses = entry.uses.checked_shr(self.halvings - entry.evicted_at).unwrap_or(0);
     }
 
     fn enqueue(&mut self, queue: usize, object: u32) {
-        self.queues[queue].push(Reverse((self.ranks[object as usize], object)));
-        self.used[queue] += self.sizes[object as usize];
+        let Entry { rank, size, .. } = self.entries[object as usize];
+        self.queues[queue].push(Reverse((rank, object)));
+        self.used[queue] += size;
     }
 
     /// Evicts the next object, or requeues it if it was used since it was queued.
@@ -111,15 +114,15 @@ impl<'a> Meridian<'a> {
         let (_, from) =
             if is_full { first(NEW) } else { first(NEW).into_iter().chain(first(POPULAR)).min() }?;
         let Reverse((queued, object)) = self.queues[from].pop()?;
-        let index = object as usize;
-        self.used[from] -= self.sizes[index];
-        let queue = queue_for(self.uses[index]);
-        if queue != from || self.ranks[index] > queued {
+        let entry = &mut self.entries[object as usize];
+        self.used[from] -= entry.size;
+        let queue = queue_for(entry.uses);
+        if queue != from || entry.rank > queued {
             self.enqueue(queue, object);
             return Some(());
         }
-        self.cached[index] = false;
-        self.evicted_at[index] = self.halvings;
+        entry.is_cached = false;
+        entry.evicted_at = self.halvings;
         self.count -= 1;
         let score = f64::from_bits(queued.0);
         self.floors[from] = self.floors[from].max(score);
@@ -130,28 +133,28 @@ impl<'a> Meridian<'a> {
     }
 }
 
-impl Cache for Meridian<'_> {
+impl Cache for Meridian {
     fn access(&mut self, object: u32) -> bool {
         let index = object as usize;
         self.now += 1;
-        if self.cached[index] {
+        if self.entries[index].is_cached {
             self.record_use(object);
             return true;
         }
-        if self.sizes[index] > self.capacity {
+        if self.entries[index].size > self.capacity {
             return false;
         }
         self.age_count(index);
         let queue = self.record_use(object);
         self.enqueue(queue, object);
-        self.cached[index] = true;
+        self.entries[index].is_cached = true;
         self.count += 1;
         while self.used[NEW] + self.used[POPULAR] > self.capacity && self.evict_next().is_some() {}
         false
     }
 
     fn contains(&self, object: u32) -> bool {
-        self.cached[object as usize]
+        self.entries[object as usize].is_cached
     }
 }
 
@@ -164,9 +167,9 @@ mod tests {
     fn ageing_touches_only_the_requested_object() {
         let mut cache = Meridian::new(10, &[1; 1_000]);
         (0..1_000).for_each(|object| assert!(!cache.access(object)));
-        assert!(cache.halvings > 0 && cache.uses.iter().all(|uses| *uses == 1));
+        assert!(cache.halvings > 0 && cache.entries.iter().all(|entry| entry.uses == 1));
         assert!(!cache.access(0));
-        assert_eq!(cache.uses[0], 1, "its first use is forgotten");
+        assert_eq!(cache.entries[0].uses, 1, "its first use is forgotten");
     }
 
     #[test]
