@@ -20,12 +20,105 @@ fn save(home: &TempDir, name: &str, text: &str) -> String {
     file.to_str().unwrap().to_owned()
 }
 
-async fn forecast(log: &str) -> Value {
+/// What `load plan` prints for these files.
+async fn run_plan(logs: &[&str], options: &[&str]) -> String {
     let home = tempdir().unwrap();
-    let ended =
-        Process::run(&["load", "plan", &save(&home, "log", log), "--ttl", "1h", "--json"]).await;
-    assert!(ended.status.success(), "{log}: {ended:?}");
-    serde_json::from_str::<Value>(&ended.stdout).unwrap()["forecast"].take()
+    let files = logs.iter().enumerate().map(|(index, log)| save(&home, &index.to_string(), log));
+    let files = Vec::from_iter(files);
+    let mut arguments = vec!["load", "plan", "--ttl", "1h"];
+    arguments.extend(files.iter().map(String::as_str).chain(options.iter().copied()));
+    let ended = Process::run(&arguments).await;
+    assert!(ended.status.success(), "{logs:?}: {ended:?}");
+    ended.stdout
+}
+
+async fn read_plan(logs: &[&str]) -> Value {
+    serde_json::from_str(&run_plan(logs, &["--json"]).await).unwrap()
+}
+
+async fn forecast(log: &str) -> Value {
+    read_plan(&[log]).await["forecast"].take()
+}
+
+fn format_entry(target: &str, status: u16) -> String {
+    format!("10.0.0.1 - - [10/Oct/2000:13:55:36 +0000] \"GET {target} HTTP/1.1\" {status} 9\n")
+}
+
+#[tokio::test]
+async fn the_recommended_size_keeps_the_large_files() {
+    // An icon has nearly all requests, and a download nearly all bytes.
+    let round = "1,/icon,100\n".repeat(199) + "1,/download,5000000\n";
+    let log = format!("t,key,size\n{}", round.repeat(10));
+    let best = &read_plan(&[&log]).await["recommendation"];
+    assert_eq!(best["memory"], 8 << 20, "{best}");
+    assert!(best["byte_hit_ratio"].as_f64().unwrap() > 0.9, "{best}");
+    let text = run_plan(&[&log], &[]).await;
+    let last_cell =
+        |row: &str| text.lines().find(|line| line.starts_with(row))?.rsplit("  ").next();
+    let cells = ["  memory", "  4 MiB", "  8 MiB"].map(last_cell);
+    assert_eq!(cells, ["by bytes", "0.4 %", "90 %"].map(Some), "the table shows why: {text}");
+}
+
+#[tokio::test]
+async fn a_post_is_no_hit_under_any_heading() {
+    for heading in ["time,request_verb,request_url,elb_status_code", "t,method,key,status"] {
+        let rows = "1,GET,/a,200\n2,POST,/a,200\n3,GET,/a,200\n4,GET,/b,404\n".repeat(2);
+        let plan = read_plan(&[&format!("{heading}\n{rows}")]).await;
+        assert_eq!([&plan["total"]["requests"], &plan["other_requests"]], [4, 4], "{heading}");
+    }
+    let text = run_plan(&["time,action,url,status\n1,POST,/a?b,200\n2,POST,/a?b,200"], &[]).await;
+    assert!(text.contains("no method: assuming GET"), "{text}");
+}
+
+#[tokio::test]
+async fn caddy_counts_each_request_once() {
+    let entry = |logger: &str| {
+        let request = r#"{"method":"GET","host":"shop.example","uri":"/a"}"#;
+        format!(
+            "{{\"ts\":971211336,\"logger\":\"{logger}\",\"request\":{request},\"status\":200}}\n"
+        )
+    };
+    let log = ["http.handlers.rewrite", "http.handlers.reverse_proxy", "http.log.access.log0"];
+    let plan = read_plan(&[&log.map(entry).concat().repeat(2)]).await;
+    assert_eq!([&plan["total"]["requests"], &plan["other_requests"]], [2, 0]);
+}
+
+#[tokio::test]
+async fn a_plan_reads_the_json_files_of_docker() {
+    let wrap = |stream: &str, line: &str| {
+        let line = Value::from(line);
+        format!("{{\"log\":{line},\"stream\":\"{stream}\",\"time\":\"2000-10-10T13:55:36.1Z\"}}\n")
+    };
+    let start =
+        wrap("stdout", "/docker-entrypoint.sh: Configuration complete; ready for start up\n")
+            + &wrap("stderr", "2000/10/10 13:55:35 [notice] 1#1: start worker process 29\n")
+                .repeat(8);
+    let json = r#"{"msec":971211336,"request":"GET /a HTTP/1.1","status":200}"#;
+    for (stream, entry) in [("stdout", format_entry("/a", 200)), ("stderr", format!("{json}\n"))] {
+        let plan = read_plan(&[&(start.clone() + &wrap(stream, &entry).repeat(4))]).await;
+        assert_eq!(plan["forecast"]["hit_ratio"], 0.75, "{entry}");
+        assert_eq!(plan["other_requests"], 0, "{entry}");
+    }
+}
+
+#[tokio::test]
+async fn several_files_give_the_result_of_their_concatenation() {
+    let [path, url, part] = [("/a", 200), ("https://shop.example/a", 200), ("/a", 206)]
+        .map(|(target, status)| format_entry(target, status));
+    let logs = [
+        ("a host in one file", [&*path, &url], 0.5, 9),
+        ("a download in both", [&part, &part], 0.5, 18),
+        ("one heading", ["url,time,bytes\n/a,1,9\n", "/a,2,9\n"], 0.5, 9),
+        ("other headings", ["url,time,bytes\n/a,1,9\n", "size;t;key\n9;2;/a\n"], 0.5, 9),
+        ("a sorted table", ["/a,1,9\nurl,time,bytes\n", "/a,2,9\n"], 0.5, 9),
+        ("later times first", ["t,key,size\n5000,/a,9\n", "t,key,size\n0,/a,9\n"], 0.0, 9),
+    ];
+    for (name, files, hits, size) in logs {
+        for plan in [read_plan(&files).await, read_plan(&[&files.concat()]).await] {
+            assert_eq!(plan["forecast"]["hit_ratio"], hits, "{name}");
+            assert_eq!(plan["total"]["working_set"], size, "{name}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -129,7 +222,12 @@ async fn huge_files_name_their_limit_within_a_gibibyte() {
     let table = create_sparse("geo.csv", &"192.0.2.0/24,DE\n".repeat(10_000));
     create_sparse("geo.mmdb", "");
     let check = |name: &str, text: String| format!("check {}", save(&home, name, &text));
+    let list = save(&home, "list.txt", &"/a\n".repeat(16_000_000));
+    let nested = save(&home, "map.xml", &"<a>".repeat(16_000_000));
     let rows = [
+        (format!("seed --manifest {list} --control http://127.0.0.1:1"), "2000000 lines"),
+        (format!("seed --sitemap {nested} --control http://127.0.0.1:1"), "10000 nested"),
+        (format!("load --paths {list} --target http://127.0.0.1:1"), "5000000 paths"),
         (check("a", SITE.to_owned() + &"[[rule]]\nttl='1s'\n".repeat(900_000)), "100000 tables"),
         (check("b", format!("{SITE}hosts=[{}]", "'a',".repeat(4_000_000))), "2000000 keys"),
         (check("c", format!("{EDGE}geoip.file = 'geo.csv'")), "256MiB"),

@@ -108,6 +108,7 @@ fn write_rows(file: &Path, objects: impl Iterator<Item = Object>) -> Result<(), 
 /// `#`.
 pub fn read_paths(file: &Path) -> Result<Vec<ListedObject>, LoadError> {
     const MAX_SIZE: u64 = 256 << 20;
+    const MAX_PATHS: usize = 5_000_000;
     let text = read_text_file(file, MAX_SIZE).map_err(|error| {
         let source = match error {
             TextError::Read(source) => source,
@@ -115,12 +116,14 @@ pub fn read_paths(file: &Path) -> Result<Vec<ListedObject>, LoadError> {
         };
         LoadError::File { verb: "read", file: file.into(), source }
     })?;
+    let lines = (1..).zip(text.lines().map(str::trim));
+    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    if let Some((line, _)) = lines.clone().nth(MAX_PATHS) {
+        let rule = format!("a list must have at most {MAX_PATHS} paths: replay it with --trace");
+        return Err(LoadError::Paths { file: file.into(), line, rule });
+    }
     let mut paths = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
+    for (number, line) in lines {
         let path = key_to_path(line);
         let line_error = |rule| LoadError::Paths { file: file.into(), line: number, rule };
         paths.push(ListedObject { path: path.map_err(line_error)?, size: None });

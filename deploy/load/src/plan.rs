@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use meridian_config::edge::Cache;
 use meridian_config::units::{ByteSize, Region};
-use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::reader::{Reader, SkippedLines};
 use meridian_origin_trace::summary::Summary;
 
@@ -386,10 +385,9 @@ fn read_traces(
     let mut assigner = CacheAssigner::new(&options.shares, edges)?;
     let mut number = 0_u64;
     let mut skipped = SkippedLines::default();
-    let mut empty = LoadError::options("there is no trace to read");
-    for file in sort_log_files(&options.traces)? {
-        let mut reader = Reader::open(file)?;
-        clock.start_file();
+    let mut previous = None;
+    for file in sort_log_files(&options.traces) {
+        let mut reader = Reader::open_after(file, previous)?;
         while let Some(row) = reader.next_row_or_write()? {
             number += u64::from(!row.is_write);
             if number.is_multiple_of(10_000) {
@@ -418,10 +416,11 @@ fn read_traces(
         }
         skipped.merge(reader.skipped());
         summary.merge(reader.summarize());
-        empty = reader.no_requests_error().into();
+        previous = Some(reader);
     }
     if number == 0 {
-        return Err(empty);
+        let last = previous.ok_or_else(|| LoadError::options("there is no trace to read"))?;
+        return Err(last.no_requests_error().into());
     }
     if options.ttl.is_some() {
         clock.require_times()?;
@@ -436,26 +435,26 @@ fn read_traces(
 }
 
 /// Sorts log files by their first request, because the names of rotated logs sort differently.
-/// Files without dates keep their order.
-fn sort_log_files(files: &[PathBuf]) -> Result<Vec<&PathBuf>, TraceError> {
+/// Files without dates keep their order, as do parts that cannot be read without their heading.
+fn sort_log_files(files: &[PathBuf]) -> Vec<&PathBuf> {
     let given = files.iter().collect();
     // Pipes can be read only once.
     if files.len() < 2 || files.iter().any(|file| !file.is_file()) {
-        return Ok(given);
+        return given;
     }
     let mut dated = Vec::new();
     for file in files {
-        match Reader::open(file)?
-            .next_row()?
-            .map(|row| row.time.ok().filter(|time| *time > MIN_UNIX_TIME))
-        {
+        let Ok(first) = Reader::open(file).and_then(|mut reader| reader.next_row()) else {
+            return given;
+        };
+        match first.map(|row| row.time.ok().filter(|time| *time > MIN_UNIX_TIME)) {
             Some(Some(time)) => dated.push((time, file)),
-            Some(None) => return Ok(given),
+            Some(None) => return given,
             None => dated.push((0.0, file)), // an empty file
         }
     }
     dated.sort_by(|(one, _), (other, _)| one.total_cmp(other));
-    Ok(dated.into_iter().map(|(_, file)| file).collect())
+    dated.into_iter().map(|(_, file)| file).collect()
 }
 
 /// Assigns requests to the caches of regions.

@@ -3,17 +3,18 @@
 use std::borrow::Cow;
 use std::net::IpAddr;
 
-use meridian_config::rows::{SEPARATORS, detect_separator, is_comment};
+use meridian_config::rows::{detect_separator, is_comment};
 
-use crate::fields::{Column, ColumnNames, Field, log_column, trace_column};
+use crate::fields::{Column, ColumnNames, Field};
 use crate::log_entry::{LogEntry, ParsedLine};
 use crate::path::key_to_path;
-use crate::table::{Table, split_line};
+use crate::table::{Table, parse_log_header, parse_trace_header, split_line};
 use crate::time::parse_datetime;
 use crate::w3c::{self, W3cParser};
 use crate::{alb, clf, edge_log, haproxy, json, local_log};
 
 /// The format of a file, with the parser state from its lines so far.
+#[derive(Clone)]
 pub(crate) enum Format {
     Empty,
     Table(Box<Table>),
@@ -40,6 +41,12 @@ impl Format {
             Self::Haproxy => self.classify_entry(haproxy::parse_entry(line)),
             Self::Node => edge_log::parse_line(line),
         }
+    }
+
+    /// Whether one of `lines` is a request in this format.
+    pub(crate) fn can_read(&self, lines: &str) -> bool {
+        let mut format = self.clone();
+        lines.lines().any(|line| matches!(format.parse_line(line), ParsedLine::Row(_)))
     }
 
     fn classify_entry(&self, entry: Option<LogEntry<'_>>) -> ParsedLine {
@@ -95,7 +102,7 @@ pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> 
         return Err((1, rule));
     }
     let lines: Vec<&str> = head.lines().take(MAX_PROBE_LINES).collect();
-    for (line, number) in lines.iter().zip(1..) {
+    for (index, line) in lines.iter().enumerate() {
         let format = if w3c::is_header(line) {
             Format::Extended(W3cParser::default())
         } else if is_json(line) {
@@ -110,22 +117,23 @@ pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> 
             Format::Local
         } else if edge_log::is_event(line) {
             Format::Node
-        } else if let Some((mut table, _)) = parse_header(line, trace_column, &[Field::Key]) {
-            table.probe_times(&lines);
-            return Ok((Format::Table(Box::new(table)), number));
+        } else if let Some(table) = parse_trace_header(line) {
+            return Ok(start_table(table, &lines, index));
+        } else if let Some((table, _)) = parse_log_header(line)
+            && lines.get(index + 1).is_some_and(|next| table.has_request(next))
+        {
+            return Ok(start_table(table, &lines, index));
         } else {
             continue;
         };
         return Ok((format, 0));
     }
     // A title line may also contain a column name, so choose the line with the most of them.
-    let log = [Field::Target, Field::RequestLine];
     let headers = lines.iter().enumerate().filter_map(|(index, line)| {
-        parse_header(line, log_column, &log).map(|(table, names)| (names, index, table))
+        parse_log_header(line).map(|(table, names)| (names, index, table))
     });
-    if let Some((_, index, mut table)) = headers.rev().max_by_key(|(names, ..)| *names) {
-        table.probe_times(&lines);
-        return Ok((Format::Table(Box::new(table)), index as u64 + 1));
+    if let Some((_, index, table)) = headers.rev().max_by_key(|(names, ..)| *names) {
+        return Ok(start_table(table, &lines, index));
     }
     let headerless = detect_headerless(&lines);
     // The first request may follow many other events.
@@ -133,6 +141,13 @@ pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> 
         return Ok((Format::Json(ColumnNames::default()), 0));
     }
     headerless
+}
+
+/// The format for the header at `index`, and the lines to skip. After a `sort`, rows are above it.
+fn start_table(mut table: Table, lines: &[&str], index: usize) -> (Format, u64) {
+    table.probe_times(lines);
+    let first = lines.iter().take(index).position(|line| table.has_request(line));
+    (Format::Table(Box::new(table)), first.unwrap_or(index + 1) as u64)
 }
 
 /// An error message if the file is compressed. (Gzip is supported, and is decompressed before
@@ -160,27 +175,6 @@ fn is_json(line: &str) -> bool {
     }
     // Behind a prefix, it may be the message of another service.
     matches!(json::parse_line(line, &mut ColumnNames::default()), ParsedLine::Row(_))
-}
-
-/// Parses `line` as a header. If it has one of the `required` columns, returns the table and the
-/// number of recognised names.
-fn parse_header(
-    line: &str,
-    lookup: fn(&str) -> Option<Column>,
-    required: &[Field],
-) -> Option<(Table, usize)> {
-    let tables = SEPARATORS.into_iter().filter_map(|separator| {
-        let names = split_line(line, separator);
-        if names.iter().any(|name| name.contains('/')) {
-            return None; // a data row with paths, not a header
-        }
-        let columns: Vec<Option<Column>> = names.iter().map(|name| lookup(name)).collect();
-        let known = columns.iter().flatten();
-        let is_header = known.clone().any(|(field, _)| required.contains(field));
-        let count = known.count();
-        is_header.then(|| (Table::new(separator, columns, &names), count))
-    });
-    tables.rev().max_by_key(|(_, known)| *known)
 }
 
 /// Detects a table without a header, if its values identify the columns unambiguously.

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use meridian_config::rows::normalize_name;
 
-use crate::log_entry::{LogEntry, ParsedLine, split_request_line};
+use crate::log_entry::{LogEntry, ParsedLine, classify_request, parse_status, split_request_line};
 use crate::path::{find_host, key_to_path};
 use crate::row::{NO_TIME, Row};
 use crate::time::{is_rounded_timestamp, parse_timestamp};
@@ -100,19 +100,22 @@ pub(crate) fn trace_column(name: &str) -> Option<Column> {
         "key" => (Field::Key, 0),
         "host" => (Field::Host, 2),
         "size" => (Field::Size, 0),
-        "sizebytes" | "sizeinbytes" => (Field::Size, 1),
+        "sizebytes" | "sizeinbytes" | "bytes" => (Field::Size, 1),
         "lifetime" => (Field::Ttl, 0),
         "region" => (Field::Region, 0),
         "client" => (Field::Client, 0),
         "t" => (Field::Time, 0),
         "time" | "timestamp" => (Field::Time, 1),
         "date" => (Field::Date, 0),
-        _ => return None,
+        _ => {
+            return log_column(name)
+                .filter(|(field, _)| matches!(field, Field::Method | Field::Status));
+        }
     })
 }
 
 /// Maps a name in a log to its field. Covers nginx's variables, Caddy, W3C names (CloudFront, IIS),
-/// Cloudflare's Logpush, Fastly, AWS load balancers, Traefik, OpenTelemetry and Meridian's edges.
+/// Cloudflare's Logpush, Fastly, AWS load balancers, Athena, Traefik, OpenTelemetry and Meridian's edges.
 pub(crate) fn log_column(name: &str) -> Option<Column> {
     Some(match normalize_name(name).as_str() {
         "request" | "requestline" => (Field::RequestLine, 0),
@@ -120,7 +123,9 @@ pub(crate) fn log_column(name: &str) -> Option<Column> {
         "uri" | "csuristem" => (Field::Target, 1),
         "url" | "requesturl" | "csuri" | "urlfull" => (Field::Target, 2),
         "path" | "requestpath" | "urlpath" | "clientrequestpath" => (Field::Target, 3),
-        "httphost" | "xhostheader" | "clientrequesthost" | "requesthost" => (Field::Host, 0),
+        "httphost" | "xhostheader" | "hostheader" | "clientrequesthost" | "requesthost" => {
+            (Field::Host, 0)
+        }
         "cshost" | "serveraddress" | "vhost" | "virtualhost" | "urldomain" => (Field::Host, 1),
         "host" => (Field::Host, 2),
         "servername" | "domain" | "domainname" | "authority" => (Field::Host, 3),
@@ -128,16 +133,19 @@ pub(crate) fn log_column(name: &str) -> Option<Column> {
         "range" | "httprange" | "csrange" | "scrangestart" => (Field::Range, 1),
         "outcome" | "meridianoutcome" | "upstreamcachestatus" => (Field::Outcome, 0),
         "cachecachestatus" | "cfcachestatus" => CLOUDFLARE_OUTCOME,
-        "cache" | "cachestatus" | "xedgeresulttype" | "responsestate" | "fastlyinfostate" => {
-            (Field::Outcome, 2)
-        }
+        "cache" | "cachestatus" | "xedgeresulttype" | "resulttype" | "responsestate"
+        | "fastlyinfostate" => (Field::Outcome, 2),
         "fastlyisedge" => (Field::IsEdge, 0),
         "args" | "querystring" | "csuriquery" => (Field::Query, 0),
         "query" | "urlquery" => (Field::Query, 1),
         "requestmethod" | "method" | "csmethod" | "httprequestmethod" => (Field::Method, 0),
-        "clientrequestmethod" | "httpmethod" | "verb" => (Field::Method, 1),
+        "clientrequestmethod" | "httpmethod" | "verb" | "requestverb" | "httpverb" => {
+            (Field::Method, 1)
+        }
         "edgeresponsestatus" | "downstreamstatus" | "httpstatus" | "httpstatuscode"
-        | "responsestatus" | "responsecode" | "elbstatuscode" => (Field::Status, 1),
+        | "responsestatus" | "responsecode" | "elbstatuscode" | "elbresponsecode" => {
+            (Field::Status, 1)
+        }
         "status" | "scstatus" | "statuscode" | "httpresponsestatuscode" => (Field::Status, 0),
         "bodybytessent" | "sccontentlen" | "httpresponsebodysize" => (Field::Sent, 0),
         "edgeresponsebodybytes" | "downstreamcontentsize" | "responsebodysize" | "bodysize" => {
@@ -146,12 +154,16 @@ pub(crate) fn log_column(name: &str) -> Option<Column> {
         "edgeresponsebytes" | "responsesize" | "responsebytes" => (Field::Sent, 2),
         "size" | "bytes" | "bytessent" | "scbytes" | "sentbytes" => (Field::Sent, 1),
         "region" => (Field::Region, 0),
-        "remoteaddr" | "remoteip" | "cip" | "peer" | "clienthost" => (Field::Client, 1),
+        "remoteaddr" | "remoteip" | "cip" | "peer" | "clienthost" | "requestip" => {
+            (Field::Client, 1)
+        }
         "clientip" | "client" | "clientaddress" => (Field::Client, 0),
         "msec" | "timeiso8601" | "ts" => (Field::Time, 0),
         "time" | "timestamp" => (Field::Time, 1),
         "timelocal" => (Field::Time, 2),
-        "edgestarttimestamp" | "datetime" | "timestart" => (Field::Time, 3),
+        "edgestarttimestamp" | "datetime" | "timestart" | "requesttimestamp" | "t" => {
+            (Field::Time, 3)
+        }
         "date" => (Field::Date, 0),
         "datelocal" => (Field::Date, 1),
         _ => return None,
@@ -210,8 +222,12 @@ impl<'a> Fields<'a> {
 
     /// Parses these values as a row of a trace.
     pub(crate) fn parse_trace_row(&self) -> ParsedLine {
+        let status = self.get(Field::Status).and_then(parse_status);
+        let Some(is_write) = classify_request(self.get(Field::Method), status) else {
+            return ParsedLine::Ignored;
+        };
         match self.to_row() {
-            Ok(row) => ParsedLine::Row(row),
+            Ok(row) => ParsedLine::Row(Row { is_write, ..row }),
             Err(rule) => ParsedLine::Invalid(rule),
         }
     }

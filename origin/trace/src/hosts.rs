@@ -2,7 +2,7 @@
 //! HTTP/1.1 and a URL for HTTP/2, and scanners send URLs to any server.
 //!
 //! # Invariants
-//! - All such requests of a file have a host, or none has. Otherwise a page would count twice.
+//! - All such requests of a log have a host, or none has. Otherwise a page would count twice.
 
 use http::uri::Authority;
 
@@ -18,9 +18,11 @@ pub(crate) enum UrlHosts {
 }
 
 impl UrlHosts {
-    /// Decides from `head`, the first lines of a file.
-    pub(crate) fn detect(head: &str) -> Self {
-        let Ok((mut format, _)) = detect_format(head) else { return Self::Ignored };
+    /// Decides from `head`, the first lines of a file, unless an earlier file has decided.
+    pub(crate) fn or_detect(self, head: &str) -> Self {
+        let (Self::Used(None), Ok((mut format, _))) = (&self, detect_format(head)) else {
+            return self;
+        };
         let mut hosts = head.lines().filter_map(|line| match format.parse_line(line) {
             ParsedLine::Row(row) if row.lacks_host_column => Some(row.host),
             _ => None,

@@ -35,6 +35,11 @@ pub(crate) fn parse_line(line: &str, names: &mut ColumnNames) -> ParsedLine {
             return ParsedLine::Invalid(format!("{rule}: {error}"));
         }
     };
+    // With `debug`, Caddy's handlers log each request again, as does its error log.
+    let logger = object.get("logger").and_then(Value::as_str).unwrap_or_default();
+    if logger.starts_with("http.") && !logger.contains("access") {
+        return ParsedLine::NoPath;
+    }
     let mut fields = Fields::default();
     if object.contains_key("key") {
         collect_fields(&object, trace_column, 0, names, &mut fields);

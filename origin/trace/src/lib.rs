@@ -3,7 +3,7 @@
 //!
 //! Modules in reading order:
 //! - [`reader`] reads a file row by row; [`row`] one request; [`error`] why a file is unreadable
-//! - `detect` finds the format from the first lines
+//! - `detect` finds the format from the first lines; `docker` unwraps the lines of a container
 //! - `table`, `clf`, `w3c`, `json`, `edge_log`, `local_log`, `alb`, `haproxy`: one format each
 //! - `fields` the names of columns and keys, and their values; `log_entry` which log entries are
 //!   used; `hosts` logs with both paths and URLs
@@ -18,6 +18,7 @@
 mod alb;
 mod clf;
 mod detect;
+mod docker;
 mod edge_log;
 pub mod error;
 mod fields;

@@ -53,33 +53,41 @@ pub(crate) fn split_request_line(line: &str) -> (&str, &str) {
     (method, target.rsplit_once(" HTTP/").map_or(target, |(target, _)| target))
 }
 
+/// Exports may have the reason phrase: `200 OK`.
+pub(crate) fn parse_status(text: &str) -> Option<u64> {
+    text.split(' ').next().and_then(parse_integer).or_else(|| is_missing(text).then_some(0))
+}
+
+fn is_cacheable(status: Option<u64>) -> bool {
+    status.is_none_or(|status| matches!(status, 200 | 203 | 206 | 304))
+}
+
+/// Whether a request invalidates its URL, instead of reading it. `None` if it does neither.
+pub(crate) fn classify_request(method: Option<&str>, status: Option<u64>) -> Option<bool> {
+    let is_method = |name: &str| method.unwrap_or("GET").eq_ignore_ascii_case(name);
+    let is_write = ["POST", "PUT", "PATCH", "DELETE"].into_iter().any(is_method)
+        && status.is_none_or(|status| (200..400).contains(&status));
+    (is_write || is_cacheable(status) && is_method("GET")).then_some(is_write)
+}
+
 impl LogEntry<'_> {
     pub(crate) fn classify(self) -> ParsedLine {
         if self.method == Some("OPTIONS") && self.target == "*" {
             return ParsedLine::Empty; // a server's own probe, and no part of the site's traffic
         }
-        // Exports may have the reason phrase: `200 OK`.
-        let parse_status = |text: &str| {
-            let code = text.split(' ').next().and_then(parse_integer);
-            let code = code.or_else(|| is_missing(text).then_some(0));
-            code.ok_or_else(|| format!("status {text:?} is not a number, such as 200"))
-        };
-        let status = match self.status.map(parse_status).transpose() {
-            Ok(status) => status,
-            Err(rule) => return ParsedLine::Invalid(rule),
-        };
-        let is_cacheable = status.is_none_or(|status| matches!(status, 200 | 203 | 206 | 304));
+        let status = self.status.and_then(parse_status);
+        if let Some(text) = self.status.filter(|_| status.is_none()) {
+            return ParsedLine::Invalid(format!("status {text:?} is not a number, such as 200"));
+        }
         let is_word =
             |text: &str| text.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'-');
-        if let Some(method) = self.method.filter(|method| is_cacheable && !is_word(method)) {
+        if let Some(method) = self.method.filter(|method| is_cacheable(status) && !is_word(method))
+        {
             return ParsedLine::Invalid(format!("{method:?} is not a method, such as GET"));
         }
-        let is_method = |name: &str| self.method.unwrap_or("GET").eq_ignore_ascii_case(name);
-        let is_write = ["POST", "PUT", "PATCH", "DELETE"].into_iter().any(is_method)
-            && status.is_none_or(|status| (200..400).contains(&status));
-        if !(is_write || is_cacheable && is_method("GET")) {
+        let Some(is_write) = classify_request(self.method, status) else {
             return ParsedLine::Ignored;
-        }
+        };
         if self.target.contains(char::REPLACEMENT_CHARACTER) {
             return ParsedLine::Invalid(format!("path {:?} is not UTF-8", self.target));
         }

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use meridian_config::text::{Input, decode_utf8};
 
 use crate::detect::{Format, detect_format};
+use crate::docker::unwrap_line;
 use crate::error::TraceError;
 use crate::hosts::UrlHosts;
 use crate::log_entry::ParsedLine;
@@ -84,18 +85,28 @@ impl Reader {
     /// # Errors
     /// If it is unreadable, or in an unknown format.
     pub fn open(file: &Path) -> Result<Self, TraceError> {
-        if file == Path::new("-") {
-            return Self::new(io::stdin(), Path::new("standard input"));
-        }
-        let open = File::open(file);
-        Self::new(open.map_err(|source| TraceError::Read { file: file.into(), source })?, file)
+        Self::open_after(file, None)
     }
 
-    /// Reads a trace from `reader`; `file` is its name in errors. Blocks.
+    /// Like `open`, but reads as if `file` were appended to that of `previous`. Counts start again.
     ///
     /// # Errors
-    /// If it is unreadable, or in an unknown format.
-    pub fn new(reader: impl Read + Send + 'static, file: &Path) -> Result<Self, TraceError> {
+    /// As `open`.
+    pub fn open_after(file: &Path, previous: Option<Self>) -> Result<Self, TraceError> {
+        if file == Path::new("-") {
+            return Self::new(io::stdin(), Path::new("standard input"), previous);
+        }
+        let open =
+            File::open(file).map_err(|source| TraceError::Read { file: file.into(), source });
+        Self::new(open?, file, previous)
+    }
+
+    /// `file` is the name of `reader` in errors.
+    fn new(
+        reader: impl Read + Send + 'static,
+        file: &Path,
+        previous: Option<Self>,
+    ) -> Result<Self, TraceError> {
         let to_error = |source| TraceError::Read { file: file.into(), source };
         let mut input = decode_utf8(reader).map_err(to_error)?;
         let mut head = Vec::new();
@@ -106,9 +117,16 @@ impl Reader {
         let is_truncated = head.len() as u64 == PROBE_LEN;
         let lines =
             text.rsplit_once('\n').filter(|_| is_truncated).map_or(&*text, |(lines, _)| lines);
-        let (format, header_lines) = detect_format(lines)
+        let lines = Vec::from_iter(lines.lines().map(|line| unwrap_line(line).text)).join("\n");
+        let (format, downloads, hosts) = previous.map_or_else(
+            || (Format::Empty, Downloads::default(), UrlHosts::Used(None)),
+            |previous| (previous.format, previous.downloads, previous.hosts),
+        );
+        // `split` leaves the heading in the first part.
+        let (format, header_lines) = detect_format(&lines)
+            .or_else(|error| if format.can_read(&lines) { Ok((format, 0)) } else { Err(error) })
             .map_err(|(line, rule)| TraceError::Row { file: file.into(), line, rule })?;
-        let hosts = UrlHosts::detect(lines);
+        let hosts = hosts.or_detect(&lines);
         // Put the probed bytes back in front, because standard input cannot be rewound.
         let chained: Input<'static> = Box::new(Cursor::new(head.clone()).chain(input));
         let mut lines = Lines::new(chained, &head);
@@ -123,7 +141,7 @@ impl Reader {
             format,
             file: file.into(),
             summary: Summary::default(),
-            downloads: Downloads::default(),
+            downloads,
             hosts,
             without_path: 0,
             skipped,
@@ -153,11 +171,7 @@ impl Reader {
             let has_line = self.lines.advance();
             let has_line =
                 has_line.map_err(|source| TraceError::Read { file: self.file.clone(), source })?;
-            let parsed = if has_line {
-                self.format.parse_line(&String::from_utf8_lossy(self.lines.line()))
-            } else {
-                self.format.finish()
-            };
+            let parsed = if has_line { self.parse_line() } else { self.format.finish() };
             match parsed {
                 ParsedLine::Row(mut row) => {
                     self.hosts.unify_host(&mut row);
@@ -180,6 +194,15 @@ impl Reader {
             if !has_line {
                 return self.check_error_rate().map(|()| None);
             }
+        }
+    }
+
+    fn parse_line(&mut self) -> ParsedLine {
+        let line = String::from_utf8_lossy(self.lines.line());
+        let line = unwrap_line(&line);
+        match self.format.parse_line(&line.text) {
+            ParsedLine::Invalid(_) if line.is_stderr => ParsedLine::NoPath, // nginx's error log
+            parsed => parsed,
         }
     }
 
@@ -248,7 +271,9 @@ impl Reader {
                     .into()
             }
             (_, ignored) if ignored == self.without_path => {
-                "no line has a path under a known name: call it `url`, `uri` or `path`".into()
+                "no line has a path under a known name: turn on the access log, or call it `url`, \
+                 `uri` or `path`"
+                    .into()
             }
             (_, ignored) => format!("none of its {ignored} lines is an answered GET").into(),
         };

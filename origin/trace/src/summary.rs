@@ -54,7 +54,7 @@ impl Gap {
             ),
             Self::FileSize => ("file size", "assuming that a file ends with its furthest range"),
             Self::Client => ("client", "assuming a random region"),
-            Self::Method => ("method", "assuming GET"),
+            Self::Method => ("method", "assuming GET, so POSTs count as cacheable"),
             Self::Status => ("status", "assuming 200, so errors count as cacheable"),
         }
     }
@@ -188,7 +188,7 @@ impl Summary {
         // A few ranges do not change a result.
         let is_common = |gap| self.gaps.get(&gap).is_some_and(|count| count * 20 > self.requests);
         self.describe_gaps(|gap| {
-            matches!(gap, Gap::Time | Gap::Range | Gap::Status) && is_common(gap)
+            matches!(gap, Gap::Time | Gap::Range | Gap::Method | Gap::Status) && is_common(gap)
         })
     }
 

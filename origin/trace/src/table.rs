@@ -1,11 +1,11 @@
 //! Tables with a header: CSV, also with semicolons, tabs or pipes.
 //!
-//! A table with a column `key` is a trace made for Meridian: every row is a request. Others are
+//! A table with a column `key` is a trace made for Meridian. Others are
 //! logs, whose columns have the names of a web server's log fields.
 
 use std::borrow::Cow;
 
-use meridian_config::rows::{is_comment, split_row};
+use meridian_config::rows::{SEPARATORS, is_comment, split_row};
 
 use crate::fields::{Column, ColumnNames, Field, Fields, log_column, trace_column};
 use crate::log_entry::ParsedLine;
@@ -20,7 +20,37 @@ pub(crate) fn split_line(line: &str, separator: u8) -> Vec<Cow<'_, str>> {
     split_row(line, Some(separator)).map(|(cells, _)| cells).unwrap_or_default()
 }
 
+pub(crate) fn parse_trace_header(line: &str) -> Option<Table> {
+    parse_header(line, trace_column, &[Field::Key]).map(|(table, _)| table)
+}
+
+pub(crate) fn parse_log_header(line: &str) -> Option<(Table, usize)> {
+    parse_header(line, log_column, &[Field::Target, Field::RequestLine])
+}
+
+/// Parses `line` as a header. If it has one of the `required` columns, returns the table and the
+/// number of recognised names.
+fn parse_header(
+    line: &str,
+    lookup: fn(&str) -> Option<Column>,
+    required: &[Field],
+) -> Option<(Table, usize)> {
+    let tables = SEPARATORS.into_iter().filter_map(|separator| {
+        let names = split_line(line, separator);
+        if names.iter().any(|name| name.contains('/')) {
+            return None; // a data row with paths, not a header
+        }
+        let columns: Vec<Option<Column>> = names.iter().map(|name| lookup(name)).collect();
+        let known = columns.iter().flatten();
+        let is_header = known.clone().any(|(field, _)| required.contains(field));
+        let count = known.count();
+        is_header.then(|| (Table::new(separator, columns, &names), count))
+    });
+    tables.rev().max_by_key(|(_, known)| *known)
+}
+
 /// Reads the rows below a header.
+#[derive(Clone)]
 pub(crate) struct Table {
     separator: u8,
     columns: Vec<Option<Column>>,
@@ -64,12 +94,18 @@ impl Table {
         });
     }
 
+    /// Whether `line` is a complete row with a request, and so no title.
+    pub(crate) fn has_request(&self, line: &str) -> bool {
+        split_line(line, self.separator).len() == self.columns.len()
+            && matches!(self.clone().parse_line(line), ParsedLine::Row(_))
+    }
+
     pub(crate) fn parse_line(&mut self, line: &str) -> ParsedLine {
         let mut pending = std::mem::take(&mut self.pending);
         let text = if !pending.is_empty() {
             pending.extend(["\n", line]);
             &pending
-        } else if is_comment(line) {
+        } else if is_comment(line) || self.replace_header(line) {
             return ParsedLine::Empty;
         } else {
             line
@@ -82,7 +118,7 @@ impl Table {
     }
 
     fn parse_cells(&mut self, cells: &[Cow<'_, str>]) -> ParsedLine {
-        if cells.iter().all(|cell| cell.is_empty()) || self.replace_header(cells) {
+        if cells.iter().all(|cell| cell.is_empty()) {
             return ParsedLine::Empty;
         }
         let mut fields = Fields::default();
@@ -116,20 +152,21 @@ impl Table {
         }
     }
 
-    /// Takes the columns from `cells` if they are another header, as in concatenated files.
-    fn replace_header(&mut self, cells: &[Cow<'_, str>]) -> bool {
-        let lookup = if self.is_trace() { trace_column } else { log_column };
-        let names_path = |cell: &Cow<'_, str>| {
-            matches!(lookup(cell), Some((Field::Key | Field::Target | Field::RequestLine, _)))
-        };
-        let is_data = |cell: &Cow<'_, str>| {
-            cell.contains('/') || cell.starts_with(|c: char| c.is_ascii_digit())
-        };
-        let is_header = !cells.iter().any(is_data) && cells.iter().any(names_path);
-        if is_header {
-            self.columns = cells.iter().map(|cell| self.names.record(cell, lookup(cell))).collect();
+    /// Takes the columns from `line` if it is another header, as in concatenated files.
+    fn replace_header(&mut self, line: &str) -> bool {
+        let mut cells = line.split(SEPARATORS.map(char::from));
+        let is_number = |cell: &str| cell.trim_matches([' ', '"']).starts_with(char::is_numeric);
+        if line.contains('/') || cells.any(is_number) {
+            return false;
         }
-        is_header
+        let header = parse_trace_header(line).or_else(|| Some(parse_log_header(line)?.0));
+        let Some(Self { separator, columns, names, .. }) = header else { return false };
+        self.separator = separator;
+        self.columns = columns;
+        for (name, column) in names.0 {
+            self.names.record(&name, column);
+        }
+        true
     }
 
     /// Reports and discards a row that is unfinished.

@@ -9,7 +9,7 @@ use crate::values::split_words;
 const HEADER: &str = "#Fields:";
 
 /// Parses the lines after the header; a later header replaces it, as in concatenated files.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct W3cParser {
     columns: Vec<Option<Column>>,
     pub(crate) names: ColumnNames,

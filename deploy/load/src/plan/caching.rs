@@ -129,13 +129,11 @@ impl<'a> TtlSources<'a> {
 /// Times below this one (in 1973) are relative to the start of a trace.
 pub(super) const MIN_UNIX_TIME: f64 = 1e8;
 
-/// Puts the rows of all files on one time axis.
+/// Gives each row a time, and counts those that have none.
 #[derive(Default)]
 pub(super) struct TraceClock {
     /// The time of the last row that has one.
     now: Option<f64>,
-    /// Offset added to the times of the current file, once its first time is known.
-    offset: Option<f64>,
     timed: u64,
     untimed: u64,
     /// The first row without a time, and the cause.
@@ -143,10 +141,6 @@ pub(super) struct TraceClock {
 }
 
 impl TraceClock {
-    pub(super) fn start_file(&mut self) {
-        self.offset = None;
-    }
-
     /// The time of `row`, or else of the previous row. `locate` adds the file and line to an error
     /// message.
     pub(super) fn read_time(
@@ -156,11 +150,7 @@ impl TraceClock {
     ) -> Option<f64> {
         match &row.time {
             Ok(time) => {
-                // If a file has relative times that start again at 0, it continues where the
-                // previous file ended.
-                let before = self.now.filter(|now| *time <= MIN_UNIX_TIME && time < now);
-                let offset = *self.offset.get_or_insert(before.map_or(0.0, |now| now - time));
-                self.now = Some(time + offset);
+                self.now = Some(*time);
                 self.timed += 1;
             }
             Err(cause) => {

@@ -22,6 +22,9 @@ use crate::url_input;
 /// Max decompressed size of lists and sitemaps: the limit of the sitemap protocol.
 pub(super) const MAX_LIST_SIZE: u64 = 50 << 20;
 
+/// Max lines of a list. Short lines take many times their size in memory.
+const MAX_LINES: usize = 2_000_000;
+
 /// Names of the column with URLs, the most precise first.
 const URL_COLUMNS: [&str; 14] = [
     "url", "urls", "pageurl", "fullurl", "loc", "link", "href", "address", "path", "pagepath",
@@ -44,7 +47,10 @@ pub(super) struct UrlList {
 /// Reads a list. Ignores empty lines and lines that start with `#`.
 pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
     let lines: Vec<(usize, &str)> =
-        list_lines(text).filter(|(_, line)| !is_comment(line)).collect();
+        list_lines(text).filter(|(_, line)| !is_comment(line)).take(MAX_LINES + 1).collect();
+    if lines.len() > MAX_LINES {
+        return Err(format!("must have at most {MAX_LINES} lines: split it"));
+    }
     let Some((above, entries @ [(_, first), ..])) = lines
         .iter()
         .position(|(_, line)| is_entry(line) || has_url(line))
@@ -161,7 +167,8 @@ fn parse_table(
         let invalid = |rule: String| format!("line {}: {rule}", row.line);
         let named = |names: &[&str]| header.as_ref().and_then(|row: &Row| row.find_column(names));
         let column = *columns.get_or_insert_with(|| {
-            let has_url_cell = |column: &usize| is_url(row.cell(*column));
+            let has_url_cell =
+                |column: &usize| row.cell(*column).is_empty() || is_url(row.cell(*column));
             let first = row.cells.iter().position(|cell| is_absolute(cell));
             named(&URL_COLUMNS).filter(has_url_cell).or(first).unwrap_or(0)
         });
@@ -282,6 +289,7 @@ mod tests {
             "sep=;\nClicks;Page URL;Title\n7;/a?b=1,2;/A\n8;http://h/b;\"B; b\"\n",
             "Report 2026\n\nClicks\tSeite\n7\t/a?b=1,2\n8\thttp://h/b\n",
             "\"/a?b=1,2\";\"7\"\n\"http://h/b\";\"8\"\n",
+            "referrer;url\n/r;\n/r;/a?b=1,2\n/r;http://h/b\n",
             "Home;/a?b=1,2\nB;http://h/b\n",
         ];
         for text in texts {

@@ -29,6 +29,9 @@ const MAX_SITEMAPS: usize = 1_000;
 
 const MAX_REDIRECTS: usize = 10;
 
+/// Max open elements of XML. High enough to recognise a web page with unclosed ones.
+const MAX_DEPTH: usize = 10_000;
+
 /// Max pages: what the control plane accepts by default.
 const MAX_PAGES: usize = 500_000;
 
@@ -239,6 +242,9 @@ impl SitemapParser {
     /// The position of an invalid URL, and the reason.
     fn on_event(&mut self, event: &Event<'_>, position: u64) -> Result<(), (u64, String)> {
         match (event, &mut self.link) {
+            (Event::Start(_), _) if self.stack.len() >= MAX_DEPTH => {
+                return Err((position, format!("must have at most {MAX_DEPTH} nested elements")));
+            }
             (Event::Start(element), _) => {
                 let name = element.local_name().as_ref().to_owned();
                 if name == "loc" {

@@ -12,7 +12,7 @@ use crate::error::TraceError;
 use crate::row::Row;
 
 fn open(bytes: impl Into<Vec<u8>>) -> Result<Reader, TraceError> {
-    Reader::new(Cursor::new(bytes.into()), Path::new("t.csv"))
+    Reader::new(Cursor::new(bytes.into()), Path::new("t.csv"), None)
 }
 
 /// All rows, and what was left out.
@@ -493,7 +493,7 @@ fn an_endless_line_is_one_unreadable_line() {
     let line = "10.0.0.1 - - [10/Oct/2000:13:55:36 -0700] \"GET /a HTTP/1.1\" 200 9\n";
     let long = std::io::repeat(b'x').take(1 << 24);
     let input = line.as_bytes().chain(long).chain(&b"\n"[..]).chain(line.as_bytes());
-    let mut reader = Reader::new(input, Path::new("t.log")).unwrap();
+    let mut reader = Reader::new(input, Path::new("t.log"), None).unwrap();
     assert!(reader.next_row().unwrap().is_some() && reader.next_row().unwrap().is_some());
     assert_eq!((reader.lines.number, reader.skipped().unreadable), (3, 1));
     assert!(reader.next_row().unwrap().is_none());
@@ -528,7 +528,7 @@ fn empty_files_hold_no_request() {
 fn sizes_in_logs_are_read_or_refused() {
     let read_size = |size: &str| {
         let log = format!("url,status,bytes\n/a,200,\"{size}\"\n");
-        let mut reader = Reader::new(Cursor::new(log), "log".as_ref()).unwrap();
+        let mut reader = Reader::new(Cursor::new(log), "log".as_ref(), None).unwrap();
         reader.next_row().map(|row| row.unwrap().sent).map_err(|error| error.to_string())
     };
     assert_eq!((read_size("1,500"), read_size("n/a")), (Ok(Some(1_500)), Ok(None)));
