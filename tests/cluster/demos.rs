@@ -189,6 +189,14 @@ async fn broken_outage_stands_beside_the_protected_one() {
     assert_eq!(phases.first().unwrap(), &[100, 0], "percent, with and without: {ended:?}");
     let lines = find_numbers(&ended.stdout, "");
     assert_eq!([lines[0][0], lines[1][0]], [100, 0], "the answer: {ended:?}");
+    assert_eq!(find_numbers(&ended.stdout, "timeouts"), [[4, 60]], "its own, and the default");
+}
+
+#[tokio::test]
+async fn flapping_has_as_many_outages_without_the_breaker() {
+    let ended = play(&["flapping", "--seconds", "1"]).await;
+    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+    assert_eq!(find_numbers(&ended.stdout, "whole demo")[0], [2, 2], "{ended:?}");
 }
 
 #[tokio::test]

@@ -72,7 +72,6 @@ fn max_probe_rounds(mut cool_down: Duration, max: Duration, time: Duration) -> u
 /// Sums over all outages.
 #[derive(Debug, Default)]
 struct FlapStats {
-    outages: u32,
     /// The traffic of all phases, and of the recoveries alone.
     all: ClientStats,
     up: ClientStats,
@@ -110,16 +109,15 @@ pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
     let mut flaps = FlapStats::default();
     for number in 1..=schedule.flaps {
         run_flap(&mut load, report, schedule, number, &mut flaps).await?;
-        if flaps.only_probing < number {
-            break; // the verdict is clear
-        }
     }
 
     let rate = flaps.max_rate_down.round();
-    report.set_answer(rate, "requests per second reached the failing origin in its worst outage");
+    let outages = schedule.flaps;
+    let rest = format!("requests per second reached the origin in the worst of {outages} outages");
+    report.set_answer(rate, &rest);
     report.show("origin is down", "origin requests per second", rate);
     report.show("it is up again", "uncached pages served", format_served(&flaps.up.unique));
-    report.show("whole demo", "outages", flaps.outages);
+    report.show("whole demo", "outages", outages);
     report.show("whole demo", "cached pages served", format_served(&flaps.all.cached));
     let zero = Bound::Exactly(0.0);
     report.check_count("before: failed requests", normal.traffic.total().errors as f64, zero);
@@ -155,9 +153,7 @@ async fn run_flap(
     let text = format!("Outage {number}: all pages expire, and the origin resets connections.");
     report.begin_phase("down", &text);
     let is_broken = report.broken;
-    let is_done = |phase: &Phase| {
-        has_lasted(phase) && (phase.is_only_probing() || (is_broken && phase.should_have_tripped()))
-    };
+    let is_done = |phase: &Phase| has_lasted(phase) && (is_broken || phase.is_only_probing());
     let (down, _) = load.measure_until(report, is_done).await;
     flaps.only_probing += u32::from(down.is_only_probing());
     let while_down = cluster.origin_requests().await? - requests;
@@ -181,7 +177,6 @@ async fn run_flap(
     flaps.all.merge(&down.traffic);
     flaps.all.merge(&up.traffic);
     flaps.up.merge(&up.traffic);
-    flaps.outages = number;
     Ok(())
 }
 

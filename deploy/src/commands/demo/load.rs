@@ -148,12 +148,6 @@ impl Phase {
         had_failures && self.admitted == 0 && self.last_stats.all_open()
     }
 
-    /// Whether the breakers have had far more time and failures than they need to open.
-    pub(crate) fn should_have_tripped(&self) -> bool {
-        let failing = self.samples.iter().filter(|sample| sample.errors > 0);
-        failing.count() >= 8 && self.traffic.unique.errors >= 60
-    }
-
     /// The maximum over all samples.
     pub(crate) fn max(&self, metric: impl Fn(&Sample) -> u64) -> f64 {
         self.samples.iter().map(metric).max().unwrap_or(0) as f64

@@ -25,6 +25,10 @@ cool_down_max = \"2s\"
 ramp_up = \"3s\"
 ";
 
+/// What the times in the table would be without [`SETTINGS`].
+const TIMEOUT_CAVEAT: &str =
+    "This demo cuts the timeouts to 4 s. With the defaults, as under `up`, an error can take 60 s.";
+
 /// The TTL of the origin's files.
 const TTL: Duration = Duration::from_secs(60);
 
@@ -83,6 +87,9 @@ pub(crate) async fn run(dir: Option<&Path>, report: &mut Report) -> Result<(), C
 
     let results = Results { edges, normal, down, open, recovery, after };
     results.show(report);
+    if dir.is_none() {
+        report.results.caveat = Some(TIMEOUT_CAVEAT);
+    }
     results.check_outage(report, has_opened, open_for);
     results.check_recovery(report, has_closed, healed.elapsed());
     Ok(())

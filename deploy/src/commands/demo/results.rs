@@ -12,6 +12,8 @@ pub(crate) struct Results {
     pub(crate) answer: String,
     pub(crate) unprotected_figure: Option<String>,
     pub(crate) cells: Vec<Cell>,
+    /// What its figures rest on, directly below the table.
+    pub(crate) caveat: Option<&'static str>,
 }
 
 #[derive(Debug)]

@@ -7,7 +7,9 @@ use crate::commands::demo::width::wrap_text;
 
 pub(crate) fn render(report: &Report, has_details: bool) -> String {
     let summary = wrap_text(&summarize_report(report).join("\n")) + "\n";
-    let mut parts = vec![summary, format_table(&report.results.build_table())];
+    let mut table = format_table(&report.results.build_table());
+    table.extend(report.results.caveat.map(|caveat| format!("{caveat}\n")));
+    let mut parts = vec![summary, table];
     if has_details || !report.ok {
         parts.push(format_table(&list_checks(report, has_details)));
     }
