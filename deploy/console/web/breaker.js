@@ -32,10 +32,10 @@ export function wire({ width, height, y, at, label, round = false }) {
 /// `{ at, took, failed }`, with `took` null while its client waits; each phase of the breaker `{ from, phase }`;
 /// each turn `{ at, text }` is what was done to the origin. All times are seconds.
 export function waits({ width, height, span = 40 }) {
-  const left = 58, rise = (seconds) => height - (Math.log10(Math.max(seconds, 0.001) * 1000) / 4.1) * (height - 40);
+  const left = 68, rise = (seconds) => height - (Math.log10(Math.max(seconds, 0.001) * 1000) / 4.1) * (height - 40);
   const marks = { miss: s("path", { class: "dots miss" }), fail: s("path", { class: "crosses fail" }), wait: s("path", { class: "dots wait" }) };
   const strip = s("g", { class: "strip" }), turned = s("g", { class: "turned" });
-  const element = s("svg", { class: "waits", viewBox: `0 0 ${width} ${height + 58}`, role: "img", "aria-label": `Latency of each request over the last ${span} seconds` },
+  const element = s("svg", { class: "waits", viewBox: `0 0 ${width} ${height + 44}`, role: "img", "aria-label": `Latency of each request over the last ${span} seconds` },
     [[0.001, "1 ms"], [0.01, "10 ms"], [0.1, "0.1 s"], [1, "1 s"], [10, "10 s"]].map(([seconds, text]) => [
       s("path", { class: "rule", d: `M${left} ${rise(seconds).toFixed(1)}H${width}` }),
       s("text", { x: left - 10, y: rise(seconds) + 5, "text-anchor": "end" }, text)]),
@@ -52,8 +52,7 @@ export function waits({ width, height, span = 40 }) {
     strip.replaceChildren(...phases.flatMap(({ from, phase }, index) => {
       const begin = Math.max(left, x(from)), end = x(phases[index + 1]?.from ?? now);
       if (end <= left) return [];
-      const text = end - begin > phase.length * 8 + 8 && s("text", { x: begin + 2, y: height + 54 }, phase.replace("-", " "));
-      return [s("path", { class: phase, d: `M${begin.toFixed(1)} ${height + 32}H${end.toFixed(1)}` }), text].filter(Boolean);
+      return [s("path", { class: phase, d: `M${begin.toFixed(1)} ${height + 32}H${end.toFixed(1)}` })];
     }));
     turned.replaceChildren(...turns.filter(({ at }) => x(at) > left).flatMap(({ at, text }) => [
       s("path", { d: `M${x(at).toFixed(1)} 22V${height}` }), s("text", { x: x(at), y: 16, "text-anchor": x(at) > width - 20 ? "end" : "middle" }, text)]));

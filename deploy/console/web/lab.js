@@ -16,7 +16,7 @@ const EXPERIMENTS = {
   cap: { link: "CAP", title: "CAP theorem: refuse or answer?", columns: ["CP", "AP"], lines: cities,
     text: "A replica that is cut off cannot know whether its value is still the newest. It may refuse, or answer with what it has.",
     ways: ["A replica that is cut off", ["cp", "Refuses (CP)"], ["ap", "Answers (AP)"]] },
-  copies: { link: "Cache busting", title: "Cache busting: who sees the fix?", columns: ["Found"], lines: cities,
+  copies: { link: "Cache busting", title: "Cache busting: who sees the fix?", columns: ["Found"], lines: cities, everywhere: true,
     text: "Each region keeps a copy of the page, which may be old for a minute. A purge removes the copies." },
   orders: { link: "Idempotency", title: "Idempotency: is a retry safe?", columns: ["Found"],
     lines: () => ["Client", "Edge", "Order book"].map((name) => ({ id: name, name })),
@@ -38,7 +38,7 @@ function patients(signal) {
     cable.element.append(...lines);
     return (...texts) => lines.forEach((line, at) => { line.textContent = texts[at]; });
   });
-  const heights = waits({ width, height: small ? 260 : 360 });
+  const heights = waits({ width, height: small ? 260 : 360, span: small ? 20 : 40 });
   let told = null, heard = 0, flights = [], queue = [], pace = [];
   // Each dot is a request that the origin has counted, on its way from the edge.
   const fly = (now) => {
@@ -59,13 +59,15 @@ function patients(signal) {
     clients("Clients", small ? "10/s" : "10 requests/s");
     edge("Edge", name);
     blade(...PHASES[phase] ?? [phase, ""]);
-    origin("Origin", waiting > 2 && small ? `${state}, ${waiting} waiting` : `${state}, ${rate}${small ? "" : " requests"}/s${waiting > 2 ? `, ${waiting} waiting` : ""}`);
+    origin("Origin", waiting > 2 && small ? `${waiting} waiting` : `${state}, ${rate}${small ? "" : " requests"}/s${waiting > 2 ? `, ${waiting} waiting` : ""}`);
     draw();
   };
   show({ now: 0, requests: [], phases: [], turns: [], edge: "" });
-  animate(signal, (now) => { if (told.requests.length > 0 && !calm.matches) { draw(); fly(now); } });
+  animate(signal, (now) => { if (heights.element.isConnected && told.requests.length > 0 && !calm.matches) { draw(); fly(now); } });
   const legend = h("ul", { class: "legend" }, h("li", { class: "miss" }, "answered by the origin"), h("li", { class: "fail" }, "error"), h("li", { class: "wait" }, "waiting"));
-  return { elements: [cable.element, h("div", { class: "between" }, h("h2", {}, "Latency of each request"), legend), heights.element], show };
+  const states = h("ul", { class: "legend states" }, Object.entries(PHASES).map(([phase, [text]]) =>
+    h("li", {}, s("svg", { class: "strip", viewBox: "0 0 18 8", "aria-hidden": "true" }, s("path", { class: phase, d: "M0 4H18" })), text.toLowerCase())));
+  return { elements: [cable.element, h("div", { class: "between" }, h("h2", {}, `Latency of each request, last ${small ? 20 : 40} s`), legend), heights.element, states], show };
 }
 
 export function labPage(page, { path, signal }) {
@@ -117,7 +119,7 @@ export function labPage(page, { path, signal }) {
     }
     const life = lifelines(lines, { wall, look: (index) => { looking = index; draw(); } });
     const heads = (row) => Object.fromEntries(row.heads.map((head, at) => [lines[at].id, head]));
-    drawing = { of, show: (rows) => life.show(rows.map((row) => ({ ...row, heads: heads(row) })), looking) };
+    drawing = { of, show: (rows) => life.show(rows.map((row) => ({ ...row, heads: heads(row), ...(about.everywhere && { on: "all" }) })), looking) };
     stage.replaceChildren(life.element, moment);
   };
   const draw = () => {
@@ -145,6 +147,8 @@ export function labPage(page, { path, signal }) {
     stage));
   draw();
   on("waits", signal, (told) => { if (view?.running) drawing.move?.({ ...told, edge: view.lines[1].name }); });
+  // The chart is drawn for one width, which changes when a phone or a tablet is turned.
+  narrow.addEventListener("change", () => { drawing = null; draw(); }, { signal });
   on("state", signal, () => { if (!view) draw(); });
   // What is watched is kept alive: 45 s after the last page has left, the console heals what the experiment broke.
   watch(signal, "/v1/lab", show);

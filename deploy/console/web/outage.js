@@ -6,13 +6,14 @@ import { copyAdvice } from "./traffic-causes.js";
 import { buildQuery, describeUnreachable, getCluster } from "./traffic-common.js";
 
 /**
- * @typedef {{ region: string } & Record<"now" | "after_1h" | "after_1d", number | null>} Region
+ * @typedef {{ region: string } & Record<"now" | "after_1h" | "share", number | null>} Region
  * @typedef {{ share: number, page_share: number, is_unknown: boolean, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
  * @typedef {{ url: string, regions: string[], missing: Record<string, string> }} Page
  * @typedef {{ pages: { checked: number, surviving: number, regions: Region[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], drained_edges: string[], varies_by?: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
  */
 
-const TIMES = [["", "Now"], ["1h", "After 1 h"], ["1d", "After 1 d"]];
+// Not a day, the default limit of stale responses: there, a minute decides between all and nothing.
+const TIMES = [["", "Now"], ["1h", "After 1 h"], ["12h", "After 12 h"]];
 const MAX_ASSETS = 20;
 
 /** @param {string} url */
@@ -41,15 +42,19 @@ function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, page
 /**
  * @param {string} title
  * @param {Region[]} regions
+ * @param {number} columns
  */
-const drawShares = (title, regions) => [h("h2", {}, title),
-  h("table", {}, h("thead", {}, h("tr", {}, h("td"), TIMES.map(([, name]) => h("th", { scope: "col" }, name)))),
+const drawShares = (title, regions, columns) => [h("h2", {}, title),
+  h("table", {}, h("thead", {}, h("tr", {}, h("td"), TIMES.slice(0, columns).map(([, name]) => h("th", { scope: "col" }, name)))),
     h("tbody", {}, regions.map((row) => h("tr", {}, h("th", { scope: "row" }, row.region),
-      [row.now, row.after_1h, row.after_1d].map((share) => h("td", {}, percent(share)))))))];
+      [row.now, row.after_1h, row.share].slice(0, columns).map((share) => h("td", {}, percent(share)))))))];
 
-/** @param {Report} report */
-const drawReport = ({ pages: summary, regions, failures, incomplete_pages: pages }) => [
-  h("section", {}, summary.checked > 0 && drawShares("Page views answered", summary.regions), drawShares("All requests answered", regions),
+/**
+ * @param {Report} report
+ * @param {number} columns
+ */
+const drawReport = ({ pages: summary, regions, failures, incomplete_pages: pages }, columns) => [
+  h("section", {}, summary.checked > 0 && drawShares("Page views answered", summary.regions, columns), drawShares("All requests answered", regions, columns),
     pages.length > 0 && h("h2", {}, `${many(pages.length, "page")} with missing styles or scripts`),
     Object.entries(Object.assign({}, ...pages.map(({ missing }) => missing))).slice(0, MAX_ASSETS).map(([asset, reason]) =>
       h("p", {}, linkUrl(asset), ` (${reason}) on ${many(pages.filter(({ missing }) => asset in missing).length, "page")}`))),
@@ -80,7 +85,7 @@ export function outagePage(page, { signal }) {
     note.append(...report.unchecked_shields.map((name) => ` The shield or peer ${name} was not queried.`));
     if (report.varies_by?.length) note.append(` Some responses vary by ${report.varies_by.join(", ")}, and fail for clients whose value is not cached.`);
     if (report.drained_edges.length > 0) note.append(` Drained: ${report.drained_edges.join(", ")}. The figures show what their clients get at other edges.`);
-    results.append(...drawReport(report));
+    results.append(...drawReport(report, after === "12h" ? 3 : 2));
   };
   const check = async () => {
     const own = ++latest;

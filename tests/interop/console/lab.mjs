@@ -139,6 +139,8 @@ async function copies (place) {
   await digit(screen, 1)
   claim('a fix is not seen', await said(screen, 'v2 is deployed'), await screen.text())
   await matches('v1,v1,v1')
+  const lanes = await screen.see("new Set([...document.querySelectorAll('.record .event.old')].map(one => one.getBoundingClientRect().left)).size")
+  claim('each region has its old copy on its own line', lanes === 3, lanes)
   await next(screen)
   claim('until the purge', await said(screen, 'purged in') && await purged(), await screen.text())
   await matches('v2,v2,v2')
@@ -200,6 +202,10 @@ async function sick (place) {
   const screen = await enter(place, 'lab/breaker')
   await next(screen)
   claim('clients ask', await asking(screen), await screen.text())
+  await screen.resize(390, 844)
+  const isLegible = "Math.min(...[...document.querySelectorAll('.waits text')].map(one => one.getBoundingClientRect().height)) >= 12"
+  claim('in a window that shrinks to 390 px, the labels keep their size', await screen.becomes(isLegible), await screen.text())
+  await screen.resize(1440, 900)
   const { edges: [edge], origins: [origin] } = await stage(place)
   const breaker = async () => (await json(`${edge.admin}/v1/origins/origin-1/breaker`)).phase
   const opens = async text => {

@@ -41,7 +41,7 @@ async function checkPage ({ chromium, claim, cdn, site }) {
   for (const text of ['1 of 2 pages survive', '75.0 %', 'since the edges started', 'last_resort = "1d"', '/site.css (not-cached)']) {
     claim(`the page shows ${text}`, await showsText(screen, text), await screen.text())
   }
-  await screen.press('After 1 d')
+  await screen.press('After 12 h')
   claim('and what fails later', await showsText(screen, 'expires'), await screen.text())
   const complaints = await troubles(screen)
   claim('the browser complains about nothing', complaints.length === 0, complaints.join('\n'))
