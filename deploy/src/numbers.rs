@@ -1,8 +1,16 @@
 //! Formats counts, shares, durations and sizes for the output of commands.
 
+use std::time::SystemTime;
+
 /// Formats a count with its noun: `1 edge`, `2 edges`.
 pub(crate) fn format_count(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The time of a report: `2026-01-31 12:00 UTC`.
+pub(crate) fn format_now() -> String {
+    let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace('T', " ");
+    format!("{} UTC", now.rsplit_once(':').map_or("", |(minute, _)| minute))
 }
 
 pub(crate) fn format_percent(share: f64) -> String {

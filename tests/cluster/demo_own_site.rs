@@ -121,6 +121,10 @@ async fn measures_each_url_and_what_last_resort_saves() {
     for text in ["1 of 5 pages still load", "saves 2 of 4 failing URLs", "/css/b.css"] {
         assert!(ended.stdout.contains(text) && page.contains(text), "{text}: {ended:?}");
     }
+    assert!(
+        page.contains("<h1>After 1s") && page.contains("<polyline"),
+        "answer and chart: {page}"
+    );
     assert!(page.contains("&lt;script&gt;") && !page.contains("<script"), "{page}");
 
     let (ended, _) = run_demo(&format_url(&origin), &["--details"]).await;

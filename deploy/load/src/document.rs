@@ -1,49 +1,57 @@
-//! What a plan, a load test or a comparison says, as text or as an HTML page.
+//! What a report says, as text or as an HTML page.
 //!
 //! # Invariants
 //! - Both forms have the same order: the answer, what to do, the evidence, doubts, details.
 
 use crate::columns::{Align, align_columns};
 use crate::page::plot::{Plot, render_chart, render_plots};
-use crate::page::{escape_html, render_paragraphs, render_section, render_shell, render_table};
+use crate::page::{escape_html, render_paragraphs, render_shell, render_table};
 
 /// Max width of a sentence in the terminal.
 const MAX_WIDTH: usize = 100;
 
-/// A report for people.
+/// A report for people. In its sentences, backticks enclose code.
 #[derive(Debug, Default)]
 pub struct Document {
     /// The kind of report, and its input.
-    pub(crate) title: String,
+    pub title: String,
     /// The result, in one sentence.
-    pub(crate) answer: String,
-    pub(crate) advice: Vec<String>,
+    pub answer: String,
+    /// What to do.
+    pub advice: Vec<String>,
     /// Values with their captions, which only the page shows.
-    pub(crate) figures: Vec<(String, String)>,
-    pub(crate) plots: Vec<Plot<'static>>,
-    pub(crate) sections: Vec<Section>,
+    pub figures: Vec<(String, String)>,
+    /// The charts behind the answer, which only the page shows.
+    pub plots: Vec<Plot<'static>>,
+    /// The evidence.
+    pub sections: Vec<Section>,
     /// Only those that this input raises.
-    pub(crate) doubts: Vec<String>,
+    pub doubts: Vec<String>,
     /// Printed with `--details`, and folded away on the page.
-    pub(crate) details: Vec<Section>,
+    pub details: Vec<Section>,
 }
 
-/// A title over sentences, a table or plots.
+/// A title over sentences, a table or plots. The page omits one that has none of them.
 #[derive(Debug, Default)]
-pub(crate) struct Section {
-    pub(crate) title: String,
-    pub(crate) lines: Vec<String>,
+pub struct Section {
+    /// Its title.
+    pub title: String,
+    /// Its sentences.
+    pub lines: Vec<String>,
     /// The first row is the header.
-    pub(crate) rows: Vec<Vec<String>>,
-    pub(crate) plots: Vec<Plot<'static>>,
+    pub rows: Vec<Vec<String>>,
+    /// Its plots.
+    pub plots: Vec<Plot<'static>>,
 }
 
 impl Section {
-    pub(crate) fn from_lines(title: &str, lines: Vec<String>) -> Self {
+    /// A section of sentences.
+    pub fn from_lines(title: &str, lines: Vec<String>) -> Self {
         Self { title: title.to_owned(), lines, ..Self::default() }
     }
 
-    pub(crate) fn from_rows(title: &str, header: &[&str], mut rows: Vec<Vec<String>>) -> Self {
+    /// A section with a table.
+    pub fn from_rows(title: &str, header: &[&str], mut rows: Vec<Vec<String>>) -> Self {
         rows.insert(0, header.iter().map(|name| (*name).to_owned()).collect());
         Self { title: title.to_owned(), rows, ..Self::default() }
     }
@@ -63,7 +71,7 @@ impl Section {
     }
 
     fn render_html(&self) -> String {
-        render_paragraphs(&self.lines) + &render_table(1, &self.rows) + &render_plots(&self.plots)
+        render_paragraphs(&self.lines) + &render_table(&self.rows) + &render_plots(&self.plots)
     }
 }
 
@@ -86,7 +94,7 @@ impl Document {
     pub fn render_html(&self) -> String {
         let [title, answer] = [&self.title, &self.answer].map(|text| escape_html(text));
         let mut body = format!(
-            "<main class=\"report\"><p class=\"subject\"><b>Meridian</b> {title}</p>\
+            "<main><p class=\"subject\"><b>Meridian</b> {title}</p>\
              <h1>{answer}</h1>\n<div class=\"figures\">"
         );
         for (value, caption) in &self.figures {
@@ -97,11 +105,13 @@ impl Document {
             [only] => render_chart(only),
             several => render_plots(several),
         };
-        for section in &self.sections {
-            body += &render_section(&section.title, &section.render_html());
+        let is_shown = |section: &&Section| section.has_content() || !section.plots.is_empty();
+        for section in self.sections.iter().filter(is_shown) {
+            let title = escape_html(&section.title);
+            body += &format!("<section><h2>{title}</h2>\n{}</section>\n", section.render_html());
         }
         body += &format!("<div class=\"doubts\">{}</div>\n", render_paragraphs(&self.doubts));
-        for section in self.details.iter().filter(|section| section.has_content()) {
+        for section in self.details.iter().filter(is_shown) {
             let title = escape_html(&section.title);
             let content = section.render_html();
             body += &format!("<details><summary>{title}</summary>{content}</details>\n");

@@ -1,5 +1,5 @@
 //! Self-contained HTML pages with text, tables and plots, without scripts or external files, for
-//! the reports of `meridian load` and `meridian demo`.
+//! [`crate::document`].
 //!
 //! # Invariants
 //! - Text is always escaped ([`escape_html`]), unless the caller passes markup.
@@ -14,11 +14,6 @@ pub mod scale;
 const STYLE: &str = include_str!("page/style.css");
 
 /// A complete page; `body` is markup, `title` is text.
-pub fn render_document(title: &str, body: &str) -> String {
-    render_shell(title, &format!("<h1>{}</h1>\n{body}", escape_html(title)))
-}
-
-/// A complete page whose `body` has its own heading.
 pub(crate) fn render_shell(title: &str, body: &str) -> String {
     let title = escape_html(title);
     format!(
@@ -28,28 +23,30 @@ pub(crate) fn render_shell(title: &str, body: &str) -> String {
     )
 }
 
-/// A section with a heading; `body` is markup.
-pub fn render_section(title: &str, body: &str) -> String {
-    format!("<section><h2>{}</h2>\n{body}</section>\n", escape_html(title))
-}
-
-/// A paragraph for each text. Backticks enclose code.
-pub fn render_paragraphs(texts: &[String]) -> String {
+/// A paragraph for each text. Backticks enclose code, which is a block if it has several lines.
+pub(crate) fn render_paragraphs(texts: &[String]) -> String {
     let mut markup = String::new();
     for text in texts {
         let mut text = escape_html(text);
         while let [before, code, after] = Vec::from_iter(text.splitn(3, '`'))[..] {
-            text = format!("{before}<code>{code}</code>{after}");
+            let class = if code.contains('\n') { " class=\"block\"" } else { "" };
+            text = format!("{before}<code{class}>{code}</code>{after}");
         }
         markup += &format!("<p>{text}</p>\n");
     }
     markup
 }
 
-/// A table with a header row. The first `text_columns` columns hold text, the others numbers.
-pub fn render_table(text_columns: usize, rows: &[Vec<String>]) -> String {
+/// A table with a header row. The first column holds text, as does one with mostly words or paths.
+pub(crate) fn render_table(rows: &[Vec<String>]) -> String {
     let Some((header, rows)) = rows.split_first() else { return String::new() };
-    let class = |column: usize| if column < text_columns { " class=\"words\"" } else { "" };
+    let is_text = |column: usize| {
+        let cells = rows.iter().filter_map(|row| row.get(column)).filter(|cell| !cell.is_empty());
+        let is_word = |cell: &&String| cell.starts_with(|c: char| c.is_alphabetic() || c == '/');
+        column == 0 || 2 * cells.clone().filter(is_word).count() > cells.count()
+    };
+    let texts = Vec::from_iter((0..header.len()).map(is_text));
+    let class = |column| if texts.get(column) == Some(&true) { " class=\"words\"" } else { "" };
     let names = header.iter().enumerate();
     let names: String = names
         .map(|(index, name)| format!("<th{}>{}</th>", class(index), escape_html(name)))
@@ -84,7 +81,7 @@ fn is_wide(header: &[String], rows: &[Vec<String>]) -> bool {
 }
 
 /// Escapes text for HTML. Bidirectional overrides and control characters are replaced with U+FFFD.
-pub fn escape_html(text: &str) -> String {
+pub(crate) fn escape_html(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         match character {
@@ -104,7 +101,7 @@ pub fn escape_html(text: &str) -> String {
 mod tests {
     use super::plot::{Colour, Curve, Plot, render_plots};
     use super::scale::Scale;
-    use super::{render_document, render_paragraphs, render_section, render_table};
+    use super::{render_paragraphs, render_shell, render_table};
 
     #[test]
     fn escapes_text() {
@@ -119,9 +116,8 @@ mod tests {
             dot: Some(((0.5, 1.0), "<e>".to_owned())),
         };
         let rows = [vec!["<f>".to_owned()], vec!["<g>".to_owned()]];
-        let words = render_section("<i>", &render_paragraphs(&["<j>".to_owned()]));
-        let page =
-            render_document("<h>", &(render_plots(&[plot]) + &render_table(1, &rows) + &words));
+        let words = render_paragraphs(&["<i> `<j>`".to_owned()]);
+        let page = render_shell("<h>", &(render_plots(&[plot]) + &render_table(&rows) + &words));
         for letter in ["a", "c", "d", "e", "f", "g", "h", "i", "j", "1"] {
             assert!(page.contains(&format!("&lt;{letter}&gt;")), "{letter} in {page}");
             assert!(!page.contains(&format!("<{letter}>")), "{letter} in {page}");
@@ -139,8 +135,8 @@ mod tests {
     #[test]
     fn wide_tables_become_lists_on_phones() {
         let rows = |columns| vec![vec!["requests".to_owned(); columns]; 2];
-        assert!(render_table(1, &rows(3)).starts_with("<table><thead>"));
-        let wide = render_table(1, &rows(9));
+        assert!(render_table(&rows(3)).starts_with("<table><thead>"));
+        let wide = render_table(&rows(9));
         assert!(wide.starts_with("<table class=\"wide\">"), "{wide}");
         assert_eq!(wide.matches("data-name=\"requests\"").count(), 9);
     }

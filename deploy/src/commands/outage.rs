@@ -1,10 +1,11 @@
 //! `meridian outage`: what each region would serve if the origin failed now.
 //!
-//! - [`urls`] reads the user's URLs · [`text`] formats the report
+//! - [`urls`] reads the user's URLs · [`stages`] the times into an outage · [`text`] formats the report
 //!
 //! # Invariants
 //! - `--min` and `--min-pages` never pass if the report is empty or lacks an edge.
 
+pub(crate) mod stages;
 mod text;
 mod urls;
 

@@ -102,7 +102,7 @@ struct PlotLayout {
 }
 
 /// Renders plots side by side, as many as fit on the page.
-pub fn render_plots(all: &[Plot<'_>]) -> String {
+pub(crate) fn render_plots(all: &[Plot<'_>]) -> String {
     let all: String = all.iter().map(|plot| plot.render(MIN_HEIGHT)).collect();
     format!("<div class=\"plots\">{all}</div>\n")
 }

@@ -3,13 +3,15 @@
 //! # Invariants
 //! - Text of the report is escaped: it never becomes markup.
 
-use meridian_load::page::plot::{Colour, Curve, Plot, render_plots};
+use meridian_load::document::{Document, Section};
+use meridian_load::page::plot::{Colour, Curve, Plot};
 use meridian_load::page::scale::{Scale, format_number};
-use meridian_load::page::{render_document, render_paragraphs, render_section, render_table};
 
 use crate::commands::demo::edge_stats::BREAKER_STATES;
 use crate::commands::demo::report::{Report, Sample, Step};
+use crate::commands::demo::results::Results;
 use crate::commands::demo::text::{list_checks, summarize_report};
+use crate::numbers::format_now;
 
 /// A line of a plot: its colour, name and value.
 type Series = (Colour, &'static str, fn(&Sample) -> Option<f64>);
@@ -47,23 +49,40 @@ const RESOURCES: [Series; 2] = [
 const MAX_GAP: f64 = 2.5;
 
 pub(crate) fn render(report: &Report) -> String {
-    let mut body = render_paragraphs(&summarize_report(report));
-    body += &render_rows(report.results.build_table());
-    if !report.timeline.is_empty() {
-        body += &render_section("Second by second", &render_plots(&build_plots(report)));
-    }
+    let mut advice = summarize_report(report);
+    let mut results = build_table("Results", report.results.build_table());
+    results.lines.extend(report.results.caveat.map(str::to_owned));
+    let mut plots =
+        if report.timeline.is_empty() { Vec::new() } else { build_plots(report).into() };
+    let title = "Second by second".to_owned();
+    let others =
+        Section { title, plots: plots.split_off(plots.len().min(1)), ..Section::default() };
     let describe = |step: &Step| format!("{:.0} s, {}: {}", step.at, step.phase, step.text);
-    let steps: Vec<_> = report.marks.iter().map(describe).collect();
-    body += &render_section("Steps", &render_paragraphs(&steps));
-    let checks = render_rows(list_checks(report, true));
-    let open = if report.ok { "" } else { " open" };
-    body += &format!("<details{open}><summary>Checks</summary>\n{checks}</details>\n");
-    render_document(&format!("meridian demo {}", report.demo), &body)
+    let steps = Section::from_lines("Steps", report.marks.iter().map(describe).collect());
+    let document = Document {
+        title: format!("Demo {}, {}", report.demo, format_now()),
+        answer: advice.remove(0),
+        advice,
+        figures: list_figures(report),
+        plots,
+        sections: vec![results, build_table("Failed checks", list_checks(report, false)), others],
+        doubts: Vec::new(),
+        details: vec![steps, build_table("Checks", list_checks(report, true))],
+    };
+    document.render_html()
+}
+
+/// The figure of the answer, with and without the protection.
+fn list_figures(report: &Report) -> Vec<(String, String)> {
+    let Results { figure, unprotected_figure, .. } = &report.results;
+    let runs = report.story.columns.zip(unprotected_figure.as_ref());
+    let Some(([with, without], unprotected)) = runs else { return Vec::new() };
+    vec![(figure.clone(), with.to_owned()), (unprotected.clone(), without.to_owned())]
 }
 
 /// Joins the two columns of text, because a phone has room for only one. An empty first cell
 /// repeats the one above.
-fn render_rows(mut rows: Vec<Vec<String>>) -> String {
+fn build_table(title: &str, mut rows: Vec<Vec<String>>) -> Section {
     let mut group = String::new();
     for (index, row) in rows.iter_mut().enumerate() {
         let first = row.remove(0);
@@ -74,7 +93,7 @@ fn render_rows(mut rows: Vec<Vec<String>>) -> String {
             *label = if index == 0 { String::new() } else { format!("{group} – {label}") };
         }
     }
-    render_table(1, &rows)
+    Section { title: title.to_owned(), rows, ..Section::default() }
 }
 
 fn build_plots(report: &Report) -> [Plot<'static>; 6] {

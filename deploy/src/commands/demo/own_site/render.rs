@@ -10,12 +10,14 @@ use std::path::Path;
 
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::outage::Fix;
-use meridian_load::page::{
-    escape_html, render_document, render_paragraphs, render_section, render_table,
-};
+use meridian_load::document::{Document, Section};
+use meridian_load::page::plot::Plot;
 
 use crate::commands::demo::own_site::report::{Kind, Report, Row};
+use crate::commands::demo::results::format_share;
 use crate::commands::demo::width::{truncate_lines, wrap_text};
+use crate::commands::outage::stages::{STAGES, plot_stages};
+use crate::numbers::format_now;
 use crate::table::Table;
 
 /// Max rows of a table in the terminal, without `--details`.
@@ -67,36 +69,65 @@ fn format_table(cells: &[Vec<String>], max_rows: usize) -> String {
 }
 
 pub(super) fn format_page(report: &Report) -> String {
-    let class = if report.urls.iter().any(Row::is_lost) { "failed" } else { "ok" };
-    let mut summary = summarize_outcome(report);
-    let headline = escape_html(&summary.remove(0));
-    let mut body = format!("<p class=\"{class}\">{headline}</p>\n{}", render_paragraphs(&summary));
-    body.extend(suggest_rule(report).map(|rule| format!("<pre>{}</pre>\n", escape_html(&rule))));
-    body.push_str(&render_table(1, &count_served(report)));
-    let tables = [
-        ("Why URLs fail", list_causes(report)),
-        ("Pages that lose styles or scripts", list_degraded_pages(report)),
-        ("URLs that fail", list_urls(report, Row::is_lost)),
-        ("URLs that survive", list_urls(report, |row| row.survives)),
-        ("URLs that failed before the outage", list_urls(report, |row| row.kind == Kind::Broken)),
-    ];
-    for (title, cells) in tables.iter().filter(|(_, cells)| cells.len() > 1) {
-        body.push_str(&render_section(
-            title,
-            &format!("<div class=\"urls\">{}</div>", render_table(usize::MAX, cells)),
-        ));
-    }
+    let mut advice = summarize_outcome(report);
+    advice.extend(suggest_rule(report).map(|rule| format!("`{rule}`")));
+    let table = |title: &str, rows| Section { title: title.to_owned(), rows, ..Section::default() };
     let method = format!(
         "Each URL was requested through a local edge, without cookies. Then the edge's link to the site was cut, and each \
          URL was requested again: at once, and after the cache was made {} older. URLs that failed went through the same \
-         steps at a second edge with last_resort = \"{}\". Other hosts, and URLs that scripts compute, were not requested.",
+         steps at a second edge with last_resort = \"{}\". Other hosts, and URLs that scripts compute, were not requested. \
+         The chart and the column \"lasts\" are the edge's forecast.",
         report.after, report.last_resort
     );
-    body.push_str(&render_section(
-        "What was done",
-        &(render_paragraphs(&[method]) + &render_paragraphs(&report.notes)),
-    ));
-    render_document(&format!("If {} goes down", report.site), &body)
+    let document = Document {
+        title: format!("Outage of {}, {}", report.site, format_now()),
+        answer: advice.remove(0),
+        advice,
+        figures: list_figures(report),
+        plots: vec![plot_forecast(report)],
+        sections: vec![
+            table("URLs in each phase", count_served(report)),
+            table("Why URLs fail", list_causes(report)),
+            table("Pages that lose styles or scripts", list_degraded_pages(report)),
+        ],
+        doubts: report.notes.clone(),
+        details: vec![
+            table("URLs that fail", list_urls(report, Row::is_lost)),
+            table("URLs that survive", list_urls(report, |row| row.survives)),
+            table("URLs that failed before", list_urls(report, |row| row.kind == Kind::Broken)),
+            Section::from_lines("What was done", vec![method]),
+        ],
+    };
+    document.render_html()
+}
+
+fn is_complete(row: &Row) -> bool {
+    row.survives && row.lost_assets.is_empty()
+}
+
+fn list_figures(report: &Report) -> Vec<(String, String)> {
+    let pages = report.urls.iter().filter(|row| row.kind == Kind::Page);
+    let count = |is_counted: fn(&Row) -> bool| {
+        format_share(pages.clone().filter(|row| is_counted(row)).count(), pages.clone().count())
+    };
+    vec![
+        (count(is_complete), format!("pages complete after {}", report.after)),
+        (count(|row| row.survives), format!("answered after {}", report.after)),
+        (count(|row| row.survives || row.is_saved()), "answered with last_resort".to_owned()),
+    ]
+}
+
+fn plot_forecast(report: &Report) -> Plot<'static> {
+    let lines = [(Kind::Page, "pages"), (Kind::Asset, "CSS and JS")].map(|(kind, name)| {
+        let rows = Vec::from_iter(report.urls.iter().filter(|row| row.kind == kind));
+        let shares = STAGES.map(|time| {
+            let lasts =
+                |row: &&&Row| row.seconds_left.is_none_or(|left| left > time.get().as_secs());
+            (!rows.is_empty()).then(|| rows.iter().filter(lasts).count() as f64 / rows.len() as f64)
+        });
+        (name, shares)
+    });
+    plot_stages(lines)
 }
 
 /// Summarizes the result in at least one sentence.
@@ -106,7 +137,7 @@ fn summarize_outcome(report: &Report) -> Vec<String> {
     let mut lines = vec![format!(
         "After {} without the origin, {} of {} pages still load with their styles and scripts.",
         report.after,
-        count(|row| row.kind == Kind::Page && row.survives && row.lost_assets.is_empty()),
+        count(|row| row.kind == Kind::Page && is_complete(row)),
         count(|row| row.kind == Kind::Page),
     )];
     let saved = count(Row::is_saved);
