@@ -47,6 +47,9 @@ pub(crate) struct OutageArgs {
     /// Print all reasons with their advice and example URLs, and all regions
     #[arg(long)]
     pub(crate) details: bool,
+    /// Also write the report to this HTML file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) report: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) source: TrafficSource,
 }

@@ -1,18 +1,22 @@
 //! `meridian outage`: what each region would serve if the origin failed now.
 //!
-//! - [`urls`] reads the user's URLs · [`stages`] the times into an outage · [`text`] formats the report
+//! - [`urls`] reads the user's URLs · [`stages`] the times into an outage
+//! - [`forecast`] the report at each of them · [`text`] and [`page`] format it
 //!
 //! # Invariants
 //! - `--min` and `--min-pages` never pass if the report is empty or lacks an edge.
 
+mod forecast;
+mod page;
 pub(crate) mod stages;
 mod text;
 mod urls;
 
 use std::time::Duration;
 
+use meridian_config::units::HumanDuration;
 use meridian_console::outage::report::build_report;
-use meridian_console::outage::{EdgeApi, Options, QUERY_TIMEOUT, RegionRow, Report};
+use meridian_console::outage::{EdgeApi, Options, QUERY_TIMEOUT, RegionRow, Report, UrlList};
 use meridian_control_wire::outage::{OutageQuery, OutageVerdicts};
 use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::EdgeTraffic;
@@ -21,6 +25,7 @@ use tokio::time::timeout;
 
 use crate::cli::outage::OutageArgs;
 use crate::client::Client;
+use crate::commands::outage::forecast::Forecast;
 use crate::commands::outage::text::{find_edited_site, format_report};
 use crate::commands::run::runtime;
 use crate::commands::traffic::edges::{
@@ -31,7 +36,7 @@ use crate::commands::traffic::text::escape_text;
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
-use crate::output::{Format, print_notice, write_result};
+use crate::output::{Format, print_notice, write_file, write_result};
 use crate::target::Target;
 
 /// Runtime threads. Several, because parsing the responses of the edges takes most of the time.
@@ -46,7 +51,7 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
     let source = &args.source;
     let deployment =
         runtime.block_on(find_deployment(&source.single, &source.target, Search::Machine))?;
-    let report = runtime.block_on(fetch_report(args, &deployment))?;
+    let (report, forecast) = runtime.block_on(fetch_report(args, &deployment))?;
     if report.edges == 0 {
         return Err(no_response_error(&report.unreachable));
     }
@@ -60,7 +65,10 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
     let format = Format::from_flag(args.source.target.json);
     let steps = describe_edit(&report, args, deployment.target.as_ref());
     let steps = runtime.block_on(steps).unwrap_or_default();
-    let written = write_result(&report, format, |it| format_report(it, &steps, args));
+    let written = write_result(&report, format, |it| format_report(it, &forecast, &steps, args));
+    if let Some(file) = &args.report {
+        write_file(file, &page::format_page(&report, &forecast, args))?;
+    }
     // A closed pipe is treated as success, so it must not hide this check.
     let checks = [
         ("--min-pages", args.min_pages, &report.pages.regions, "pages"),
@@ -73,24 +81,38 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
     written
 }
 
-async fn fetch_report(args: &OutageArgs, deployment: &Deployment) -> Result<Report, CommandError> {
+async fn fetch_report(
+    args: &OutageArgs,
+    deployment: &Deployment,
+) -> Result<(Report, Forecast), CommandError> {
     let source = &args.source;
     let registry = match &deployment.target {
         Some(target) if deployment.edges.len() > 1 => fetch_registry(target).await,
         _ => Vec::new(),
     };
-    let options = Options {
+    let list = urls::read_urls(args).await?;
+    let build_options = |after: Option<HumanDuration>, lists_urls| Options {
         site: source.site.as_ref().map(ToString::to_string),
-        urls: urls::read_urls(args).await?,
+        urls: list.as_ref().map(|list| UrlList { urls: list.urls.clone(), ..*list }),
         headers: args.headers.clone(),
-        after_seconds: args.after.map_or(0, |after| after.get().as_secs()),
+        after_seconds: after.map_or(0, |after| after.get().as_secs()),
         flags: format_flags(deployment.target.as_ref(), source),
         can_seed: deployment.target.is_some(),
         sitemap: args.sitemap.clone(),
-        lists_urls: source.target.json,
-        registry,
+        lists_urls,
+        registry: registry.clone(),
     };
-    Ok(build_report(&deployment.edges, options).await)
+    let report =
+        build_report(&deployment.edges, build_options(args.after, source.target.json)).await;
+    let is_shown = args.report.is_some() || args.after.is_none() && !source.target.json;
+    if !is_shown || report.share.is_none() {
+        return Ok((report, Forecast::default()));
+    }
+    // Do not wait for the same edges again.
+    let mut edges = deployment.edges.clone();
+    edges.retain(|edge| report.unreachable.iter().all(|failed| failed.edge != edge.name));
+    let fetch_stage = async |time| build_report(&edges, build_options(Some(time), false)).await;
+    Ok((report, Forecast::fetch(fetch_stage).await))
 }
 
 /// How to get the first advised rule into its site. Users of `up URL` have no site file yet.

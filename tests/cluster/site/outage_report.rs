@@ -88,6 +88,42 @@ async fn reports_traffic_and_missing_assets_without_origin_requests() {
     );
 }
 
+#[tokio::test]
+async fn the_answer_says_for_how_long_it_holds() {
+    let origin = ScriptedOrigin::start().await;
+    let page =
+        |control| ok("page").header("content-type", "text/html").header("cache-control", control);
+    origin.script("/", page("max-age=600"));
+    origin.script("/news", page("max-age=500, must-revalidate"));
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let target = ["--edge", edge.admin()];
+    request_paths(edge.url(), &["/", "/news"]).await;
+    wait_for_report(target, "outage", |report| report["pages"]["surviving"] == 2).await;
+
+    let file = edge.home().join("report.html");
+    let text = run(target, "outage --details").await.stdout;
+    let answer = "2 of 2 pages still served. That holds for 1m to 10m.";
+    assert!(text.lines().next().unwrap().ends_with(answer), "{text}");
+    assert!(
+        text.contains("Within 10m, /news fails.") && !text.contains("Nothing to fix"),
+        "{text}"
+    );
+    let mut table = text.lines().skip_while(|line| !line.starts_with("page views served"));
+    let last = [table.next(), table.next()].map(|line| line.unwrap().rsplit("  ").next().unwrap());
+    assert_eq!(last, ["after 12h", "50 %"], "{text}");
+    let text = run(target, "outage --url /").await.stdout;
+    assert!(text.contains("at least 12h.\nNothing to fix."), "{text}");
+
+    let ended = run(target, &format!("outage --json --report {}", file.display())).await;
+    assert!(ended.status.success(), "{ended:?}");
+    let page = fs::read_to_string(&file).unwrap();
+    let figure = "<b>50 %</b>of page views served after 1h";
+    for part in [&format!("{answer}</h1>"), figure, "<polyline", ">/news</td>"] {
+        assert!(page.contains(part), "{part}: {page}");
+    }
+    assert_fails(target, "outage --report /nonexistent/report.html", 1, "write the report").await;
+}
+
 /// An edge before an origin with versioned assets, as `WordPress` has, and with public and private
 /// pages under one path, as wikis have.
 async fn start_application() -> (ScriptedOrigin, EdgeProcess) {

@@ -7,6 +7,8 @@ use meridian_console::traffic::format_share;
 use meridian_control_wire::outage::Fix;
 
 use crate::cli::outage::OutageArgs;
+use crate::commands::outage::forecast::{Forecast, SelectRegions, select_regions};
+use crate::commands::outage::stages::LONG_OUTAGE;
 use crate::commands::traffic::text::{MAX_ROWS, ReportText};
 use crate::numbers::format_count;
 use crate::table::Table;
@@ -14,35 +16,39 @@ use crate::table::Table;
 /// Below this share of all requests, the checked URLs may not be typical.
 const MIN_COVERAGE: f64 = 0.9;
 
+pub(super) const NO_REQUESTS: &str =
+    "the edges have had no requests yet: name URLs with --sitemap, --trace or --url";
+
 /// `steps` say how to edit the site.
-pub(super) fn format_report(report: &Report, steps: &str, args: &OutageArgs) -> String {
+pub(super) fn format_report(
+    report: &Report,
+    forecast: &Forecast,
+    steps: &str,
+    args: &OutageArgs,
+) -> String {
     if report.share.is_none() {
-        return "the edges have had no requests yet: name URLs with --sitemap, --trace or --url"
-            .to_owned();
+        return NO_REQUESTS.to_owned();
     }
     let mut text = ReportText::new(args.details);
-    text.add_prose(&format_headline(report, args));
-    if report.failures.is_empty() && report.incomplete_pages.is_empty() {
-        text.add_prose("Nothing to fix.");
+    text.add_prose(&format_headline(report, forecast, args));
+    if let Some(outlook) = describe_outlook(report, forecast, args) {
+        text.add_prose(&outlook);
     }
     text.end_paragraph();
     add_failures(&mut text, report, args);
     add_missing_assets(&mut text, report, args);
     text.end_paragraph();
     text.add_verbatim(steps);
-    if args.after.is_none() && report.regions.iter().any(|row| row.after_1d < row.now) {
-        text.add_prose("More fails in a long outage. For advice on that, add --after 1d.");
-    }
     let [pages, all] = name_units(args);
     let has_pages = report.pages.checked > 0;
-    let (unit, regions) =
-        if has_pages { (pages, &report.pages.regions) } else { (all, &report.regions) };
+    let unit = if has_pages { pages } else { all };
+    let regions = select_regions(report);
     let shares: BTreeSet<_> =
         regions.iter().filter_map(|row| row.share.map(format_share)).collect();
     if args.details {
-        add_regions(&mut text, unit, regions, args);
+        add_regions(&mut text, unit, report, select_regions, forecast, args);
         if has_pages {
-            add_regions(&mut text, all, &report.regions, args);
+            add_regions(&mut text, all, report, |report| &report.regions, forecast, args);
         }
     } else if let Some((share, row)) = rank_regions(regions).first().filter(|_| shares.len() > 1) {
         let share = format_share(*share);
@@ -54,17 +60,37 @@ pub(super) fn format_report(report: &Report, steps: &str, args: &OutageArgs) -> 
     if args.details {
         text.end_paragraph();
     }
-    add_caveats(&mut text, report, args);
+    list_caveats(report, args).iter().for_each(|caveat| text.add_prose(caveat));
     text.finish()
 }
 
 /// What the shares of pages, and of all URLs, count.
-fn name_units(args: &OutageArgs) -> [&'static str; 2] {
+pub(super) fn name_units(args: &OutageArgs) -> [&'static str; 2] {
     let has_weights = args.sitemap.is_none() && args.urls.is_empty();
     if has_weights { ["page views", "all requests"] } else { ["pages", "all URLs"] }
 }
 
-fn format_headline(report: &Report, args: &OutageArgs) -> String {
+/// What a longer outage adds to the failures, or that there are none at all.
+pub(super) fn describe_outlook(
+    report: &Report,
+    forecast: &Forecast,
+    args: &OutageArgs,
+) -> Option<String> {
+    if let Some(loss) = forecast.describe_first_loss().filter(|_| args.after.is_none()) {
+        return Some(format!("{loss} For advice on a long outage, add --after {LONG_OUTAGE}."));
+    }
+    let is_complete = report.failures.is_empty() && report.incomplete_pages.is_empty();
+    is_complete.then(|| "Nothing to fix.".to_owned())
+}
+
+/// What is served, and for how long.
+pub(super) fn format_headline(report: &Report, forecast: &Forecast, args: &OutageArgs) -> String {
+    let serves_any = report.pages.share.or(report.share).is_some_and(|share| share > 0.0);
+    let duration = forecast.describe_duration().filter(|_| serves_any && args.after.is_none());
+    Vec::from_iter([format_served(report, args)].into_iter().chain(duration)).join(" ")
+}
+
+fn format_served(report: &Report, args: &OutageArgs) -> String {
     let sites: Vec<&str> = report.sites_in_outage.iter().map(String::as_str).collect();
     let start = match sites[..] {
         [] => "If the origin fails now".to_owned(),
@@ -101,7 +127,7 @@ pub(super) fn find_edited_site<'r>(report: &'r Report, args: &OutageArgs) -> Opt
 }
 
 /// In an outage, what a rule can still save comes first. Otherwise, what costs the most pages.
-fn rank_failures(report: &Report) -> Vec<&Failure> {
+pub(super) fn rank_failures(report: &Report) -> Vec<&Failure> {
     let mut failures = Vec::from_iter(&report.failures);
     failures.sort_by(|one, other| other.page_share.total_cmp(&one.page_share));
     if !report.sites_in_outage.is_empty() {
@@ -117,7 +143,7 @@ fn split_summary(failure: &Failure) -> (&str, &str) {
 }
 
 /// Whether its fix needs an origin that is down.
-fn must_wait(report: &Report, failure: &Failure) -> bool {
+pub(super) fn must_wait(report: &Report, failure: &Failure) -> bool {
     failure.needs_origin
         && failure.site.as_ref().is_some_and(|site| report.sites_in_outage.contains(site))
 }
@@ -185,16 +211,26 @@ fn rank_regions(regions: &[RegionRow]) -> Vec<(f64, &RegionRow)> {
     rows
 }
 
-fn add_regions(text: &mut ReportText, unit: &str, regions: &[RegionRow], args: &OutageArgs) {
+fn add_regions(
+    text: &mut ReportText,
+    unit: &str,
+    report: &Report,
+    select: SelectRegions,
+    forecast: &Forecast,
+    args: &OutageArgs,
+) {
+    let regions = select(report);
     let table = Table::default().text_col(&format!("{unit} served")).num_col("now");
     let mut table = match args.after {
         Some(after) => table.num_col(&format!("after {after}")),
-        None => table.num_col("after 1h").num_col("after 1d"),
+        None => table.num_col("after 1h").num_col(&format!("after {LONG_OUTAGE}")),
     };
     for (_, row) in rank_regions(regions) {
         let shares = match args.after {
             Some(_) => vec![row.now, row.share],
-            None => vec![row.now, row.after_1h, row.after_1d],
+            None => {
+                vec![row.now, row.after_1h, forecast.find_share(LONG_OUTAGE, select, &row.region)]
+            }
         };
         let cells = shares.into_iter().flatten().map(format_share);
         table.add_row([row.region.clone()].into_iter().chain(cells));
@@ -203,28 +239,29 @@ fn add_regions(text: &mut ReportText, unit: &str, regions: &[RegionRow], args: &
     text.add_verbatim(&table.to_string());
 }
 
-fn add_caveats(text: &mut ReportText, report: &Report, args: &OutageArgs) {
+pub(super) fn list_caveats(report: &Report, args: &OutageArgs) -> Vec<String> {
+    let mut lines = Vec::new();
     if !report.sites_in_outage.is_empty() {
-        text.add_prose("If the origin is back, request an uncached page, and check again.");
+        lines.push("If the origin is back, request an uncached page, and check again.".to_owned());
     }
     for name in report.varies_by.iter().filter(|_| args.headers.is_empty()) {
-        text.add_prose(&format!(
+        lines.push(format!(
             "Some responses vary by {name}, and fail for other values: try --header '{name}: VALUE'."
         ));
     }
     if !report.drained_edges.is_empty() {
         let edges = report.drained_edges.join(", ");
-        text.add_prose(&format!("Drained: {edges}. Their clients count at other edges."));
+        lines.push(format!("Drained: {edges}. Their clients count at other edges."));
     }
     let [pages, all] = name_units(args);
     if args.details || report.coverage < MIN_COVERAGE {
         let urls = format_count(report.checked_urls as u64, "URL");
         let edges = format_count(report.edges as u64, "edge");
         let share = format_share(report.coverage);
-        text.add_prose(&format!("Checked {urls} at {edges}, covering {share} of {all}."));
+        lines.push(format!("Checked {urls} at {edges}, covering {share} of {all}."));
     }
     if !args.details || args.sitemap.is_some() || !args.urls.is_empty() {
-        return;
+        return lines;
     }
     let select = |reasons: &'static [&str]| {
         report.failures.iter().filter(move |failure| reasons.contains(&&*failure.reason))
@@ -238,7 +275,8 @@ fn add_caveats(text: &mut ReportText, report: &Report, args: &OutageArgs) {
     ] {
         if share > 0.0 {
             let share = format_share(share);
-            text.add_prose(&format!("{condition}, up to {share} of {unit} more may be served."));
+            lines.push(format!("{condition}, up to {share} of {unit} more may be served."));
         }
     }
+    lines
 }
