@@ -54,6 +54,7 @@ use meridian_config::control::consistency::DataClass;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::response::{ApiResponse, without_body};
 use meridian_control_node::sys;
+use meridian_control_replication::net::replica_client::check_recipient;
 use meridian_control_replication::store::{Barrier, ReadLevel};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::endpoint::RouteMatch;
@@ -145,6 +146,7 @@ async fn dispatch(
     connection: &Connection,
     wait: Duration,
 ) -> Result<ApiResponse, ApiError> {
+    check_recipient(request.headers(), &context.config.name)?;
     let (route, name) = match matched {
         RouteMatch::Route(route, name) => (route, name),
         RouteMatch::MethodNotAllowed(_, allowed) => {

@@ -5,23 +5,41 @@
 //! # Invariants
 //! - Only `[peers]` and joins resolve names, so that a link between two replicas can be cut.
 //! - The error of a failed request says whether the replica may have received it.
+//! - No other replica answers in place of the named one, even if it has taken over its address.
 
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use meridian_config::shared::Peers as Addresses;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_client::client::pool::{Pool, Retry};
 use meridian_control_client::client::{self, ApiClient};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::problem::ErrorCode;
 use parking_lot::Mutex;
 
 /// Max idle connections per replica.
 const MAX_IDLE: usize = 32;
+
+/// The replica that a request is for. Another one repeats it in its refusal.
+const RECIPIENT: HeaderName = HeaderName::from_static("meridian-to-replica");
+
+/// Checks that a request with these `headers` is for the replica `own`.
+///
+/// # Errors
+/// If it names another one. The 421 also ends its connection.
+pub fn check_recipient(headers: &HeaderMap, own: &NodeName) -> Result<(), ApiError> {
+    let Some(other) = headers.get(RECIPIENT).filter(|name| *name != own.as_str()) else {
+        return Ok(());
+    };
+    let error = ApiError::new(ErrorCode::Misdirected, format!("this is the replica {own}"));
+    Err(error.with_header(RECIPIENT, other.clone()))
+}
 
 /// The client for all other replicas.
 #[derive(Debug)]
@@ -85,15 +103,23 @@ impl ReplicaClient {
     pub async fn call(
         &self,
         name: &NodeName,
-        request: Request<Bytes>,
+        mut request: Request<Bytes>,
         max_size: usize,
         limit: Duration,
     ) -> Result<Response<Bytes>, CallError> {
         let address =
             self.address(name).ok_or_else(|| CallError::NoAddress { name: name.clone() })?;
         let client = ApiClient::with_identity(address.as_str(), &self.identity, NodeRole::Control);
+        if let Ok(recipient) = HeaderValue::from_str(name.as_str()) {
+            request.headers_mut().insert(RECIPIENT, recipient);
+        }
         let result =
             self.pool.call(name.as_str(), &client, request, max_size, sys::now() + limit).await;
+        if result.as_ref().is_ok_and(|response| response.headers().contains_key(RECIPIENT)) {
+            self.pool.remove(name.as_str()); // its other connections lead there too
+            let source = io::Error::other("another replica answers there");
+            return Err(CallError::Connect { name: name.clone(), address, source });
+        }
         result.map_err(|error| {
             let name = name.clone();
             match error {
