@@ -340,7 +340,8 @@ async fn requests_cached_urls_with_their_host() {
 async fn requests_the_sitemap_if_nothing_is_cached() {
     let (origin, cluster, _home) = start_own_server("hosts = [\"shop.example\"]").await;
     let dir = cluster.dir().to_str().unwrap();
-    let refused = Process::run(&["load", "--dir", dir]).await;
+    // Visitors cannot stand in at a fixed rate.
+    let refused = Process::run(&["load", "--rate", "100", "--dir", dir]).await;
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     for cause in ["the edges list no cached URL", "/sitemap.xml: 404", "use --sitemap, --paths"] {
         assert!(refused.stderr.contains(cause), "{cause}: {refused:?}");

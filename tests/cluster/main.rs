@@ -31,6 +31,7 @@ mod http2_pings;
 mod https_origin;
 mod joined;
 mod load_generator;
+mod load_visitors;
 mod local_ca;
 mod logins;
 mod memory_accounting;

@@ -2,7 +2,7 @@
 //! connection.
 //!
 //! # Invariants
-//! - Bodies are counted and discarded.
+//! - Bodies are counted and discarded, except by [`Client::fetch`].
 //! - A request is retried only if a reused connection broke before the first byte of the response:
 //!   the server had closed it while idle (RFC 9112 §9.3.1).
 
@@ -17,7 +17,7 @@ use h2::Reason;
 use h2::client::{Builder, SendRequest};
 use http::header::{HeaderValue, RANGE, USER_AGENT};
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{Request, StatusCode, Uri};
+use http::{HeaderMap, Request, StatusCode, Uri};
 use hyper::rt::Executor;
 use hyper_util::rt::TokioExecutor;
 use meridian_control_node::stream::{BufferedSocket, Stream};
@@ -34,6 +34,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// HTTP/2 flow-control windows, per stream and per connection.
 const HTTP2_WINDOWS: [u32; 2] = [2 << 20, 5 << 20];
+
+/// Max bytes of a body that [`Client::fetch`] returns.
+pub(crate) const MAX_KEPT_BODY: usize = 4 << 20;
 
 /// The headers that differ between the requests of a replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,6 +104,7 @@ struct Http1Client {
     header_bytes: Vec<u8>,
     /// Buffer for a request.
     request: Vec<u8>,
+    keeps_headers: bool,
 }
 
 /// An HTTP/2 connection shared by several clients; opened by the first that needs it.
@@ -154,6 +158,31 @@ impl Client {
         outcome
     }
 
+    /// Like `get`, with more header `lines`. Also returns the headers and the start of the body.
+    pub(crate) async fn fetch(
+        &mut self,
+        path: &PathAndQuery,
+        lines: &str,
+    ) -> Result<(ResponseSummary, HeaderMap, Vec<u8>), RequestError> {
+        let Transport::Http1(client) = &mut self.transport else {
+            return Err(RequestError::Io(io::ErrorKind::Unsupported.into()));
+        };
+        client.keeps_headers = true;
+        client.set_headers(lines.as_bytes());
+        let mut bytes = 0;
+        let mut body = Vec::new();
+        let collect = |chunk: &[u8]| {
+            bytes += chunk.len() as u64;
+            body.extend_from_slice(chunk.get(..MAX_KEPT_BODY - body.len()).unwrap_or(chunk));
+            Ok(())
+        };
+        let sending = client.send_get(&self.server, path, None, collect);
+        let sent = tokio::time::timeout(self.timeout, sending).await;
+        let (head, retried) = sent.unwrap_or(Err(RequestError::Timeout))?;
+        let summary = ResponseSummary::new(head.status, head.cache_status, bytes, retried);
+        Ok((summary, *head.headers.unwrap_or_default(), body))
+    }
+
     async fn exchange(
         &mut self,
         path: &PathAndQuery,
@@ -196,13 +225,21 @@ impl Client {
 
 impl Http1Client {
     fn new(host: &HeaderValue) -> Self {
-        let header_bytes: [&[u8]; 3] = [b"\r\nUser-Agent: ", AGENT_NAME.as_bytes(), b"\r\n\r\n"];
-        Self {
+        let mut client = Self {
             connection: None,
             host: host.clone(),
-            header_bytes: header_bytes.concat(),
+            header_bytes: Vec::new(),
             request: Vec::new(),
-        }
+            keeps_headers: false,
+        };
+        client.set_headers(b"");
+        client
+    }
+
+    /// Sets further header lines, each after a line break.
+    fn set_headers(&mut self, lines: &[u8]) {
+        self.header_bytes =
+            [b"\r\nUser-Agent: ", AGENT_NAME.as_bytes(), lines, b"\r\n\r\n"].concat();
     }
 
     fn encode_request(&mut self, path: &PathAndQuery, headers: Option<&RequestHeaders>) {
@@ -248,6 +285,7 @@ impl Http1Client {
         let mut fresh = Connection::new(
             connect(server, HttpVersion::Http1).await.map_err(RequestError::Connect)?,
         );
+        fresh.keeps_headers = self.keeps_headers;
         match fresh.send_request(&self.request, on_chunk).await {
             Ok(head) => {
                 self.connection = Some(fresh);
@@ -398,10 +436,7 @@ async fn fetch_once(
     };
     let mut client = Http1Client::new(&host);
     if let Some(credentials) = credentials {
-        client.header_bytes.truncate(client.header_bytes.len().saturating_sub(2)); // drops the empty line that ends the headers
-        client
-            .header_bytes
-            .extend([b"Authorization: ", credentials.as_bytes(), b"\r\n\r\n"].concat());
+        client.set_headers(&[b"\r\nAuthorization: ", credentials.as_bytes()].concat());
     }
     let result = tokio::time::timeout(timeout, client.send_get(server, path, None, collect)).await;
     let result = result.map_err(|_elapsed| format!("no answer within {timeout:?}"))?;

@@ -58,7 +58,9 @@ pub(crate) struct EdgeCounters {
     /// Requests that were due while no connection was free.
     pub(crate) queued: u64,
     /// When the last fetch for a path ended.
-    fetched_at: HashMap<u64, Instant, RandomState>,
+    pub(crate) fetched_at: HashMap<u64, Instant, RandomState>,
+    /// The paths that were already cached at their first response.
+    pub(crate) found: Vec<u64>,
     /// Fetches that overlapped with another one for the same path.
     pub(crate) duplicate_fetches: u64,
     /// Counts since the last timeline step.
@@ -182,7 +184,7 @@ pub(crate) fn new_histogram() -> Histogram<u64> {
         .expect("1 us to an hour at three digits is a valid histogram")
 }
 
-fn micros(time: Duration) -> u64 {
+pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(MAX_MICROS).clamp(1, MAX_MICROS)
 }
 
@@ -211,6 +213,7 @@ impl EdgeCounters {
             lag: new_histogram(),
             queued: 0,
             fetched_at: HashMap::default(),
+            found: Vec::new(),
             duplicate_fetches: 0,
             window: WindowCounters::new(),
         }
@@ -227,11 +230,19 @@ impl EdgeCounters {
         self.window.requests += 1;
         self.lag.saturating_record(micros(timing.lag));
         self.queued += u64::from(timing.queued);
-        self.paths.insert(job.key);
+        let is_new = self.paths.insert(job.key);
         let response = match outcome {
             Ok(response) => response,
             Err(error) => return self.record_error(error_kind(&error), job),
         };
+        if is_new
+            && matches!(
+                response.claim,
+                CacheClaim::Hit | CacheClaim::Forwarded(ForwardReason::Stale)
+            )
+        {
+            self.found.push(job.key);
+        }
         self.retried += u64::from(response.retried);
         self.responses += 1;
         self.response_bytes += response.bytes;

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::ready;
 
-use http::StatusCode;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use meridian_control_node::stream::Stream;
 use meridian_edge_http::http1::body::{BodyDecoder, Part};
 use meridian_edge_http::http1::head::parse_head;
@@ -26,11 +26,29 @@ use crate::cache_status::CacheStatus;
 const BUFFER_SIZE: usize = 64 << 10;
 const LIMITS: HeadLimits = HeadLimits { headers: 128, bytes: 64 << 10 };
 
+/// The headers that a visitor's browser reads.
+const BROWSER_HEADERS: [&str; 12] = [
+    "age",
+    "cache-control",
+    "cache-status",
+    "content-encoding",
+    "content-type",
+    "date",
+    "etag",
+    "expires",
+    "last-modified",
+    "location",
+    "set-cookie",
+    "vary",
+];
+
 /// An open connection.
 pub(crate) struct Connection {
     stream: Stream,
     /// The connection has completed a response and can be reused.
     is_reusable: bool,
+    /// Fills [`ResponseHead::headers`], which costs time.
+    pub(crate) keeps_headers: bool,
 }
 
 /// The parsed head of a response.
@@ -38,6 +56,7 @@ pub(crate) struct Connection {
 pub(crate) struct ResponseHead {
     pub(crate) status: StatusCode,
     pub(crate) cache_status: CacheStatus,
+    pub(crate) headers: Option<Box<HeaderMap>>,
     /// The connection can be reused.
     keep_alive: bool,
 }
@@ -53,7 +72,7 @@ pub(crate) enum SendError {
 
 impl Connection {
     pub(crate) const fn new(stream: Stream) -> Self {
-        Self { stream, is_reusable: false }
+        Self { stream, is_reusable: false, keeps_headers: false }
     }
 
     /// Whether another request can be sent: the last response allowed keep-alive, and nothing has
@@ -72,7 +91,8 @@ impl Connection {
     ) -> Result<ResponseHead, SendError> {
         // Cleared first, so that a failed or cancelled call leaves the connection unusable.
         let is_reused = std::mem::take(&mut self.is_reusable);
-        let mut parser = ResponseParser::default();
+        let mut parser =
+            ResponseParser { keeps_headers: self.keeps_headers, ..ResponseParser::default() };
         let sent = async {
             self.stream.write_all(request).await?;
             self.stream.flush().await // TLS buffers a part of what is written
@@ -118,6 +138,7 @@ fn is_closed(error: &io::Error) -> bool {
 /// Parses a response incrementally.
 #[derive(Default)]
 struct ResponseParser {
+    keeps_headers: bool,
     /// Some bytes have arrived.
     has_data: bool,
     /// Buffered bytes of an incomplete head or chunk framing.
@@ -173,16 +194,25 @@ impl ResponseParser {
         }
         let head = parse_head(input, false, LIMITS, |raw| {
             let values = |name| raw.list_values(name).flat_map(str::from_utf8);
-            Ok((raw.status, CacheStatus::from_headers(raw.status, values)))
+            let headers = self.keeps_headers.then(|| {
+                let mut headers = HeaderMap::new();
+                for name in BROWSER_HEADERS {
+                    for value in raw.list_values(name).flat_map(HeaderValue::from_bytes) {
+                        headers.append(name, value);
+                    }
+                }
+                Box::new(headers)
+            });
+            Ok((raw.status, CacheStatus::from_headers(raw.status, values), headers))
         });
         let Some(head) = head.map_err(malformed)? else { return Ok(None) };
-        let (status, cache_status) = head.response;
+        let (status, cache_status, headers) = head.response;
         if status == StatusCode::SWITCHING_PROTOCOLS {
             return Err(malformed("unexpected protocol switch"));
         }
         if !status.is_informational() {
             self.head = Some((
-                ResponseHead { status, cache_status, keep_alive: !head.must_close },
+                ResponseHead { status, cache_status, headers, keep_alive: !head.must_close },
                 head.decoder,
             ));
         }

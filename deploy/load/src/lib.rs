@@ -1,5 +1,5 @@
-//! The load generator behind `meridian load`. It requests objects with a Zipf distribution, or
-//! replays a trace, against the edges of several regions, in a closed or open loop. It reports the
+//! The load generator behind `meridian load`. It browses like visitors, requests objects with a Zipf
+//! distribution, or replays a trace, against the edges of several regions. It reports the
 //! share of requests that reached the origin, the cache status that the edges reported ("claimed"),
 //! and what a simulation predicts.
 //!
@@ -13,7 +13,8 @@
 //!   [`timeline`] statistics over time
 //! - `workers` runs all connections; `upstream_counts` reads the origin's counters; `origin_series`
 //!   polls them; [`run`](mod@run) a complete run; `summary` computes its report
-//! - [`report`] the results; [`compare`](mod@compare) compares two reports
+//! - `visitors` take the place of the stream and the workers; [`crawl`] finds their URLs
+//! - [`report`] the results; [`thresholds`] checks them; [`compare`](mod@compare) compares two reports
 //! - [`plan`](mod@plan) simulates a trace offline with other caches: `requests` the sampled trace,
 //!   [`slices`] ranges and large files,
 //!   [`policies`] eviction, `expiry` TTLs, `region_cache` edges that act as one cache,
@@ -32,7 +33,8 @@
 //! multi-thread runtime with as many workers as the machine can spare, with time and I/O enabled.
 //!
 //! # Invariants
-//! - Equal options, including the seed, give equal requests in equal order within each region.
+//! - Equal options, including the seed, give equal requests in equal order within each region,
+//!   except for visitors, who follow the responses.
 //! - Memory grows only with the number of distinct objects: 8 bytes for each at each edge, 24 more
 //!   if it is fetched, and 16 more if its size is unknown. A replay needs 60 more.
 
@@ -44,6 +46,7 @@ pub mod client_stats;
 pub mod columns;
 pub mod compare;
 mod counters;
+pub mod crawl;
 pub mod document;
 pub mod endpoint;
 pub mod error;
@@ -73,9 +76,11 @@ mod simulated_cache;
 pub mod sizes;
 pub mod slices;
 mod summary;
+pub mod thresholds;
 mod tiers;
 pub mod timeline;
 pub mod ttls;
 mod upstream_counts;
+mod visitors;
 mod workers;
 mod workload;

@@ -107,6 +107,15 @@ pub enum Pacing {
     },
 }
 
+impl Pacing {
+    pub(crate) const fn think_time(self) -> Duration {
+        match self {
+            Self::ClosedLoop { think_time } => think_time,
+            Self::Rate { .. } | Self::Trace { .. } => Duration::ZERO,
+        }
+    }
+}
+
 /// The protocol of connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
@@ -201,6 +210,11 @@ pub enum Workload {
         /// The file: a table or a log.
         file: PathBuf,
     },
+    /// Visitors who browse the site, in a closed loop over HTTP/1.1.
+    Visitors {
+        /// How many browse at a time.
+        count: NonZeroU32,
+    },
 }
 
 /// Objects for a Zipf distribution.
@@ -214,8 +228,7 @@ pub enum Objects {
         /// Their sizes; a response of another size is counted as an error.
         sizes: Option<SizeDistribution>,
     },
-    /// A list, shuffled by the seed, because its own order is usually alphabetical and unrelated to
-    /// popularity.
+    /// A list, whose order is assumed to be its popularity.
     Listed(Vec<ListedObject>),
 }
 
@@ -263,6 +276,15 @@ impl fmt::Display for Alpha {
 }
 
 impl Options {
+    /// The scheme and host of the site, as clients name it.
+    pub(crate) fn find_site(&self) -> (&'static str, &str) {
+        let edge =
+            self.regions.iter().flat_map(|region| &region.edges).next().map(|edge| &edge.url);
+        let host = self.host.as_deref().or(self.default_host.as_deref());
+        let scheme = if edge.is_some_and(|url| url.tls().is_some()) { "https" } else { "http" };
+        (scheme, host.or(edge.map(Endpoint::address)).unwrap_or_default())
+    }
+
     /// Checks for contradictions before anything is opened.
     pub(crate) fn validate(&self) -> Result<(), LoadError> {
         if self.regions.is_empty() {

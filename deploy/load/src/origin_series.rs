@@ -16,6 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct OriginSeries {
     /// Seconds since the start, and the requests until then.
     points: Vec<(f64, u64)>,
+    latest: Option<CounterSnapshot>,
     /// The counters were reset, so the result is unusable.
     pub(crate) was_reset: bool,
 }
@@ -68,8 +69,10 @@ impl OriginSeries {
         now: &CounterSnapshot,
     ) {
         let last = self.points.last().map_or(0, |(_, requests)| *requests);
-        match now.total_since(before).filter(|count| count.requests >= last) {
-            Some(count) => self.points.push((seconds, count.requests)),
+        let latest = self.latest.replace(now.clone());
+        match now.total_since(latest.as_ref().unwrap_or(before)).and(now.total_since(before)) {
+            // An attempt that was counted while it was connecting may have failed since.
+            Some(count) => self.points.push((seconds, count.requests.max(last))),
             None => self.was_reset = true,
         }
     }
@@ -95,8 +98,10 @@ mod tests {
 
     #[test]
     fn interpolates_between_readings() {
-        let growth =
-            OriginSeries { points: vec![(1.0, 10), (2.0, 10), (4.0, 30)], was_reset: false };
+        let growth = OriginSeries {
+            points: vec![(1.0, 10), (2.0, 10), (4.0, 30)],
+            ..OriginSeries::default()
+        };
         let rows = [(0.0, 1.0, Some(10.0)), (0.5, 1.0, Some(5.0)), (1.0, 3.0, Some(10.0))];
         for (from, to, want) in rows {
             assert_eq!(growth.requests_between(from, to), want, "{from} to {to}");

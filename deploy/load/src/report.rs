@@ -30,6 +30,21 @@ pub(crate) mod plots;
 pub struct Report {
     /// Version of the format: 1.
     pub version: u32,
+    /// The host of the site, or else the address of the first edge.
+    #[serde(default)]
+    pub site: String,
+    /// When the measurement started, as in RFC 3339.
+    #[serde(default)]
+    pub started_at: String,
+    /// The order of a list of URLs was taken as their popularity.
+    #[serde(default)]
+    pub assumes_popularity: bool,
+    /// What visitors saw, if the run had them.
+    #[serde(default)]
+    pub visitors: Option<VisitorStats>,
+    /// A sentence for each threshold that failed.
+    #[serde(default)]
+    pub failed_thresholds: Vec<String>,
     /// Description of the workload.
     pub workload: String,
     /// What was understood of a trace: a heading, the columns, and what is assumed for missing ones.
@@ -226,15 +241,72 @@ pub struct Latency {
     pub max: f64,
 }
 
+/// What visitors saw.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct VisitorStats {
+    /// Visitors who came.
+    pub visits: u64,
+    /// Pages that they saw, also from their browser's cache.
+    pub page_views: u64,
+    /// Responses for pages, including redirects.
+    pub pages: HitCounts,
+    /// Responses for styles, scripts and images.
+    pub assets: HitCounts,
+    /// Time from the request for a page to the end of its last asset, without pages from a browser's cache.
+    pub page_seconds: Option<Latency>,
+    /// The URLs or folders with the most misses.
+    pub top_misses: Vec<MissGroup>,
+    /// An asset on another host, which was not requested.
+    pub external_asset: Option<String>,
+    /// Where the start page redirects to, if no page was reached.
+    pub redirect: Option<String>,
+}
+
+/// Successful responses of one kind.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HitCounts {
+    /// All of them.
+    pub responses: u64,
+    /// Those that the cache reported as hits.
+    pub hits: u64,
+    /// Those that it reported as misses.
+    pub misses: u64,
+}
+
+impl HitCounts {
+    pub(crate) fn compute_hit_ratio(self) -> Option<f64> {
+        fraction(self.hits, self.hits + self.misses)
+    }
+}
+
+/// Misses with one cause, for one URL or in one folder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissGroup {
+    /// A path without its query, or a folder with `*`.
+    pub path: String,
+    /// The cause, for people.
+    pub cause: String,
+    /// Their number.
+    pub requests: u64,
+}
+
+impl Report {
+    /// The hit ratio at the pace of the trace. Without TTLs, the pace changes nothing, and the
+    /// measurement is the better figure.
+    pub(crate) fn find_paced_hit_ratio(&self) -> Option<f64> {
+        Some(self.real_pace.filter(|pace| pace.models_expiry)?.ratios.hit_ratio)
+    }
+}
+
 impl TrafficStats {
     /// Number of failed requests.
     pub fn failed(&self) -> u64 {
         self.errors.values().sum()
     }
 
-    /// The measured hit ratio, or else the claimed one.
+    /// The measured hit ratio, or else the claimed one. Zero if the origin got more requests than the cache.
     pub(crate) fn find_hit_ratio(&self) -> Option<f64> {
-        self.hit_ratio.or(self.claimed_hit_ratio)
+        Some(self.hit_ratio.or(self.claimed_hit_ratio)?.max(0.0))
     }
 
     /// Computes the statistics; `origin` is absent if requests were not counted there.
@@ -297,7 +369,7 @@ impl TrafficStats {
 }
 
 impl Latency {
-    fn from_histogram(micros: &Histogram<u64>) -> Option<Self> {
+    pub(crate) fn from_histogram(micros: &Histogram<u64>) -> Option<Self> {
         let value_at = |quantile| micros.value_at_quantile(quantile) as f64 / 1e6;
         (!micros.is_empty()).then(|| Self {
             p50: value_at(0.5),
@@ -332,7 +404,7 @@ const QUANTILES: [f64; 22] = [
     0.9975, 0.999, 0.9995, 0.9999, 1.0,
 ];
 
-fn fraction(part: u64, total: u64) -> Option<f64> {
+pub(crate) fn fraction(part: u64, total: u64) -> Option<f64> {
     (total > 0).then(|| part as f64 / total as f64)
 }
 
@@ -393,7 +465,7 @@ mod tests {
         let figures = TrafficStats::new(
             &tally,
             3,
-            Some(UpstreamCount { requests: 1, bytes: Some(100) }),
+            Some(UpstreamCount { requests: 1, bytes: Some(100), unsent: 0 }),
             2.0,
         );
         assert_eq!(figures.hit_ratio, Some(0.75));
@@ -421,7 +493,7 @@ mod tests {
         let figures = TrafficStats::new(
             &tally(&[(10, CacheClaim::Hit)], 0),
             1,
-            Some(UpstreamCount { requests: 3, bytes: Some(10) }),
+            Some(UpstreamCount { requests: 3, bytes: Some(10), unsent: 0 }),
             1.0,
         );
         assert_eq!((figures.hit_ratio, figures.byte_hit_ratio), (Some(-2.0), Some(0.0)));

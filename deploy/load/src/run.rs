@@ -1,7 +1,7 @@
 //! A complete run: checks, requests, report.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use meridian_control_node::sys::platform::read_cpu_wait;
 use rustix::time::{ClockId, clock_gettime};
@@ -20,9 +20,12 @@ use crate::predict::{Observed, RealPace, SimulatedRun, simulate, simulate_real_p
 use crate::progress::Progress;
 use crate::report::Report;
 use crate::summary::{Measurements, UpstreamTotals, build_report};
+use crate::timeline::Timeline;
 use crate::upstream_counts::{self, CounterSource, fetch_cache_settings};
+use crate::visitors::crowd::Crowd;
+use crate::visitors::spawn_visitors;
 use crate::workers::{RunCounters, RunLength, WorkerPool, run_workers};
-use crate::workload::{JobSource, Survey, scan_trace, zipf_requests};
+use crate::workload::{JobSource, Survey, plan_requests, scan_trace};
 
 /// Runs the load and returns a report. Once `stop` is cancelled, sends no more requests and reports
 /// the results so far. Fails only if the run is impossible; failed requests are just counted.
@@ -46,47 +49,50 @@ pub async fn run(
         if options.caches.is_none() { fetch_cache_settings(&options).await } else { None };
     let source = CounterSource::from_options(&options);
 
-    let allowed = if warm_up == 0 { u64::MAX } else { warm_up };
-    let queue = Arc::new(JobQueue::new(JobSource::from_survey(&options, &survey)?, allowed));
-    let mut pool = WorkerPool::new(&options)?;
+    let mut clients = Clients::new(&options, &survey)?;
     let mut observed = Observed::default();
     if warm_up > 0 {
         let unmeasured = RunCounters::new(&options.regions);
         let length = RunLength { requests: warm_up, duration: None };
-        (pool, _) = run_workers(pool, &queue, &unmeasured, length, progress, &stop).await?;
+        clients.send_requests(&unmeasured, length, progress, &stop).await?;
         if stop.is_cancelled() {
             return Err(LoadError::options("stopped during warm-up: nothing was measured"));
         }
         unmeasured.collect_objects(&mut observed);
-        queue.resume();
     }
     let before = if warm_up > 0 { source.read_settled().await? } else { source.read().await? };
 
     let counters = RunCounters::new(&options.regions);
     let purges = upstream_counts::fetch_purge_count(&options).await;
     let causes = upstream_counts::read_miss_causes(&options).await;
+    let started_at = SystemTime::now();
     let started = Instant::now();
     let cpu_time = processor_time();
     let cpu_wait = read_cpu_wait();
-    let length = RunLength { requests: planned - warm_up, duration: options.duration };
-    let running = run_workers(pool, &queue, &counters, length, progress, &stop);
+    let requests = if planned == u64::MAX { planned } else { planned - warm_up };
+    let length = RunLength { requests, duration: options.duration };
+    let running = clients.send_requests(&counters, length, progress, &stop);
     let (result, series) = OriginSeries::record_during(running, &source, &before).await;
-    let (_, timeline) = result?;
+    let timeline = result?;
     let duration = started.elapsed();
     let cpu_time = processor_time().saturating_sub(cpu_time);
     let cpu_wait = read_cpu_wait().saturating_sub(cpu_wait);
-    if let Some(error) = queue.take_error() {
-        return Err(error);
-    }
     let counted = UpstreamTotals::finish(source, before, duration, series).await;
     observed.sent = warm_up + counters.progress().0;
-    let caches = options.caches.or(reported.map(|(caches, _)| caches));
+    let visitors = match &clients {
+        Clients::Visitors(crowd) => Some(crowd.counters.lock().build_stats()),
+        Clients::Workers(..) => None,
+    };
+    // The requests of visitors cannot be generated again for a simulation.
+    let caches =
+        options.caches.or(reported.map(|(caches, _)| caches)).filter(|_| visitors.is_none());
     counters.collect_objects(&mut observed);
     let (simulated, real_pace) =
         run_predictions(&options, caches, survey.clone(), observed).await?;
     let measured = Measurements {
         estimated: fetch_estimates(&options).await,
         counters: &counters,
+        started_at,
         duration,
         timeline,
         cpu_time,
@@ -94,14 +100,59 @@ pub async fn run(
         purges: upstream_counts::fetch_purge_count(&options).await.saturating_sub(purges),
         threads: Handle::current().metrics().num_workers(),
         stopped: stop.is_cancelled(),
-        was_warm: warm_up == 0 && reported.is_some_and(|(_, is_warm)| is_warm),
+        was_warm: warm_up == 0
+            && reported.is_some_and(|(_, is_warm)| is_warm)
+            && counters.has_earlier_content(),
     };
     let mut report = build_report(&options, &measured, counted, simulated);
     report.misses_by_cause = upstream_counts::count_causes_since(&options, causes).await;
     report.notes.extend(survey.skipped.notes());
     report.input = survey.input;
     report.real_pace = real_pace;
+    report.visitors = visitors;
     Ok(report)
+}
+
+/// Who sends the requests.
+enum Clients {
+    Workers(WorkerPool, Arc<JobQueue>),
+    Visitors(Arc<Crowd>),
+}
+
+impl Clients {
+    fn new(options: &Arc<Options>, survey: &Survey) -> Result<Self, LoadError> {
+        if let Workload::Visitors { count } = options.workload {
+            return Ok(Self::Visitors(Arc::new(Crowd::new(options, count)?)));
+        }
+        let allowed = if options.warm_up == 0 { u64::MAX } else { options.warm_up };
+        let queue = JobQueue::new(JobSource::from_survey(options, survey)?, allowed);
+        Ok(Self::Workers(WorkerPool::new(options)?, Arc::new(queue)))
+    }
+
+    /// Runs the warm-up, or the measurement.
+    async fn send_requests(
+        &mut self,
+        counters: &RunCounters,
+        length: RunLength,
+        progress: &dyn Progress,
+        stop: &CancellationToken,
+    ) -> Result<Timeline, LoadError> {
+        match self {
+            Self::Visitors(crowd) => {
+                let spawn = |context: &_| spawn_visitors(crowd, context);
+                Ok(run_workers(spawn, counters, length, progress, stop).await?.1)
+            }
+            Self::Workers(pool, queue) => {
+                let idle = WorkerPool(std::mem::take(&mut pool.0));
+                let spawn = |context: &_| idle.spawn_workers(queue, context);
+                let (finished, timeline) =
+                    run_workers(spawn, counters, length, progress, stop).await?;
+                pool.0 = finished;
+                queue.resume();
+                queue.take_error().map_or(Ok(timeline), Err)
+            }
+        }
+    }
 }
 
 /// Checks that every edge accepts connections.
@@ -123,7 +174,7 @@ fn processor_time() -> Duration {
 /// Reads an entire trace, on a blocking thread.
 async fn survey_workload(options: &Arc<Options>) -> Result<Survey, LoadError> {
     let Workload::Trace { file } = &options.workload else {
-        return Ok(Survey { requests: zipf_requests(options), ..Survey::default() });
+        return Ok(Survey { requests: plan_requests(options), ..Survey::default() });
     };
     let file = file.clone();
     let options = Arc::clone(options);

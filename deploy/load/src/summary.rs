@@ -1,7 +1,7 @@
 //! Computes the report from all counters.
 
 use std::collections::HashSet;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crate::counters::EdgeCounters;
 use crate::estimate::Estimate;
@@ -14,6 +14,7 @@ use crate::report::{
 };
 use crate::timeline::{Timeline, steady_since};
 use crate::upstream_counts::{CounterSnapshot, CounterSource, UpstreamCount};
+use crate::visitors::visit::PAGES_PER_VISIT;
 use crate::workers::RunCounters;
 
 /// Upstream requests during the run, if they were counted.
@@ -80,6 +81,7 @@ impl UpstreamTotals {
 /// Everything that the run measured.
 pub(crate) struct Measurements<'a> {
     pub(crate) counters: &'a RunCounters,
+    pub(crate) started_at: SystemTime,
     pub(crate) duration: Duration,
     pub(crate) timeline: Timeline,
     /// Processor time of this process.
@@ -93,7 +95,7 @@ pub(crate) struct Measurements<'a> {
     pub(crate) stopped: bool,
     /// The edges' hit ratio estimates for other memory sizes, and for other disk sizes.
     pub(crate) estimated: [Option<Estimate>; 2],
-    /// The caches were not empty at the start.
+    /// The caches had URLs of this run at its start.
     pub(crate) was_warm: bool,
 }
 
@@ -145,6 +147,14 @@ pub(crate) fn build_report(
         .map(|(simulated, origin)| simulated.attribute_causes(&total.counters, origin.requests));
     Report {
         version: 1,
+        site: options.find_site().1.to_owned(),
+        started_at: humantime::format_rfc3339_seconds(measured.started_at).to_string(),
+        assumes_popularity: matches!(
+            &options.workload,
+            Workload::Zipf { objects: Objects::Listed(list), alpha } if list.len() > 1 && alpha.get() > 0.0
+        ),
+        visitors: None,
+        failed_thresholds: Vec::new(),
         workload: describe_workload(&options.workload),
         input: Vec::new(),
         real_pace: None,
@@ -270,6 +280,11 @@ fn build_notes(
                 counters.queued
             ),
         ),
+        (
+            total.origin.is_some_and(|origin| origin.unsent > 0),
+            "the origin refused or closed connections: copies that were served instead count as hits"
+                .to_owned(),
+        ),
         (lost, "some hit ratios are not measured: counters were reset during the run".to_owned()),
         (
             others > 0,
@@ -303,7 +318,7 @@ fn explain_missing(options: &Options, stats: &TrafficStats) -> Option<String> {
             "the origin lacks /o/1 to /o/{count}: omit --objects to request the site's URLs, or run \
              `meridian load objects objects.csv --objects {count}` and `meridian up --fresh --trace objects.csv`"
         )),
-        Workload::Zipf { .. } => None,
+        Workload::Zipf { .. } | Workload::Visitors { .. } => None,
     }
 }
 
@@ -375,6 +390,9 @@ fn describe_protocol(protocol: Protocol) -> String {
 fn describe_workload(workload: &Workload) -> String {
     match workload {
         Workload::Trace { file } => format!("trace {}", file.display()),
+        Workload::Visitors { count } => {
+            format!("{count} visitors at a time, {PAGES_PER_VISIT} pages each")
+        }
         Workload::Zipf { objects: Objects::Listed(list), alpha } => {
             format!("zipf over {} listed objects, alpha {alpha}", list.len())
         }

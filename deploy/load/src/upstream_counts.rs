@@ -35,6 +35,11 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(50);
 /// Max wait for the counters to stop changing, because there may be other traffic.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The starts of the labels of `edge_fetch_errors_total` for attempts that got no connection. A proxy in
+/// front of a stopped origin, such as Docker's, accepts one and closes it.
+const CONNECT_ERRORS: [&str; 5] =
+    ["connection_refused", "connection_terminated", "connection_timeout", "dns_", "tls_"];
+
 /// Upstream traffic of one edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub(crate) struct UpstreamCount {
@@ -42,6 +47,10 @@ pub(crate) struct UpstreamCount {
     /// Absent if bytes are not counted.
     #[serde(rename = "body_bytes", default)]
     pub(crate) bytes: Option<u64>,
+    /// Attempts that got no connection. An edge's counter includes them in `requests`; a difference
+    /// of two counts does not.
+    #[serde(skip)]
+    pub(crate) unsent: u64,
 }
 
 /// Where requests are counted.
@@ -161,7 +170,7 @@ impl CounterSnapshot {
 
 impl Default for UpstreamCount {
     fn default() -> Self {
-        Self { requests: 0, bytes: Some(0) }
+        Self { requests: 0, bytes: Some(0), unsent: 0 }
     }
 }
 
@@ -170,6 +179,7 @@ impl UpstreamCount {
         Self {
             requests: self.requests + other.requests,
             bytes: self.bytes.zip(other.bytes).map(|(own, other)| own + other),
+            unsent: self.unsent + other.unsent,
         }
     }
 
@@ -180,7 +190,9 @@ impl UpstreamCount {
             Some(known) => known,
             None => None,
         };
-        Some(Self { requests: self.requests.checked_sub(before.requests)?, bytes })
+        let unsent = self.unsent.checked_sub(before.unsent)?;
+        let requests = self.requests.checked_sub(before.requests)?.saturating_sub(unsent);
+        Some(Self { requests, bytes, unsent })
     }
 }
 
@@ -196,7 +208,8 @@ async fn fetch_origin_counts(
         fetch_admin(server, path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
     if let Some(requests) = parse_stub_status(&body) {
         // nginx also counts our own requests for its status page.
-        let total = UpstreamCount { requests: requests.saturating_sub(read_count), bytes: None };
+        let total =
+            UpstreamCount { requests: requests.saturating_sub(read_count), bytes: None, unsent: 0 };
         return Ok(OriginRequests { total, by: BTreeMap::new() });
     }
     serde_json::from_slice(&body).map_err(|error| to_error(error.to_string()))
@@ -283,9 +296,28 @@ fn subtract_causes(
 
 async fn fetch_edge_counts(admin: &Endpoint) -> Result<UpstreamCount, LoadError> {
     let EdgeStatus { origins, .. } = fetch_edge_status(admin).await?;
-    let attempts = origins.iter().map(|origin| origin.attempts).sum();
+    // A replay follows an attempt on a connection that the origin had closed.
+    let attempts =
+        origins.iter().map(|origin| origin.attempts.saturating_sub(origin.replays)).sum();
     let bytes = origins.iter().map(|origin| origin.body_bytes).sum();
-    Ok(UpstreamCount { requests: attempts, bytes: Some(bytes) })
+    let has_failures = origins.iter().any(|origin| origin.failures > 0);
+    let unsent = if has_failures { fetch_connect_errors(admin).await? } else { 0 };
+    Ok(UpstreamCount { requests: attempts, bytes: Some(bytes), unsent })
+}
+
+/// Only the metrics have the failures of an edge by their cause.
+async fn fetch_connect_errors(admin: &Endpoint) -> Result<u64, LoadError> {
+    let to_error =
+        |reason| LoadError::Admin { what: "the edge's metrics", url: admin.clone(), reason };
+    let path = PathAndQuery::from_static("/metrics");
+    let body =
+        fetch_admin(admin, &path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
+    let parse_line = |line: &str| {
+        let (_, error) = line.strip_prefix("edge_fetch_errors_total{")?.split_once(",error=\"")?;
+        CONNECT_ERRORS.iter().find(|start| error.starts_with(**start))?;
+        error.rsplit(' ').next()?.parse::<u64>().ok()
+    };
+    Ok(String::from_utf8_lossy(&body).lines().filter_map(parse_line).sum())
 }
 
 /// The status of an edge from its admin listener.
@@ -335,7 +367,8 @@ mod tests {
                 "by":{"fra-1":{"requests":6,"body_bytes":60},"iad-1":{"requests":5,"body_bytes":9},
                 "probe":{"requests":1,"body_bytes":1}}}"#,
         );
-        let count = |requests, bytes| Some(UpstreamCount { requests, bytes: Some(bytes) });
+        let count =
+            |requests, bytes| Some(UpstreamCount { requests, bytes: Some(bytes), unsent: 0 });
         assert_eq!(after.total_since(&before), count(11, 100));
         assert_eq!(after.edge_since(&before, "fra-1"), count(4, 40));
         assert_eq!(after.edge_since(&before, "iad-1"), count(5, 9));
@@ -351,7 +384,7 @@ mod tests {
             b"Active connections: 1 \nserver accepts handled requests\n 10 10 23 \nReading: 0";
         assert_eq!(parse_stub_status(text), Some(23));
         assert_eq!(parse_stub_status(b"{}"), None);
-        let blind = |requests| UpstreamCount { requests, bytes: None };
+        let blind = |requests| UpstreamCount { requests, bytes: None, unsent: 0 };
         assert_eq!(blind(9).minus(blind(4)), Some(blind(5)));
         assert_eq!(blind(4).minus(blind(9)), None);
     }

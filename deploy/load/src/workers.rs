@@ -38,7 +38,7 @@ const STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// Pause after a refused connection, so that an edge that is down for a second fails only that
 /// second's share of the workload.
-const REFUSED_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 
 /// The counters of all edges, by region and edge as in the options.
 #[derive(Clone)]
@@ -88,6 +88,15 @@ impl RunCounters {
         });
     }
 
+    /// Whether a response came from a cache that no request of this run had filled.
+    pub(crate) fn has_earlier_content(&self) -> bool {
+        self.0.iter().any(|region| {
+            let edges = Vec::from_iter(region.iter().map(Mutex::lock));
+            let mut found = edges.iter().flat_map(|edge| &edge.found);
+            found.any(|key| !edges.iter().any(|edge| edge.fetched_at.contains_key(key)))
+        })
+    }
+
     /// Counts since the last call.
     fn take_window(&self) -> WindowCounters {
         let mut all = WindowCounters::default();
@@ -97,10 +106,10 @@ impl RunCounters {
 }
 
 /// All workers with their connections.
-pub(crate) struct WorkerPool(Vec<Worker>);
+pub(crate) struct WorkerPool(pub(crate) Vec<Worker>);
 
 /// Sends requests sequentially, to any edge of its region.
-struct Worker {
+pub(crate) struct Worker {
     region: usize,
     /// One client per edge.
     clients: Vec<Client>,
@@ -113,7 +122,7 @@ struct Worker {
 }
 
 /// The caches whose hits count as those of the client's edge.
-enum Members {
+pub(crate) enum Members {
     /// The hashed names of the members of the region cache.
     Named(Vec<u64>),
     /// The cache behind the client's edge, whatever its name: those of external targets are unknown.
@@ -121,7 +130,7 @@ enum Members {
 }
 
 impl Members {
-    fn new(options: &Options, region: &RegionTarget) -> Self {
+    pub(crate) fn new(options: &Options, region: &RegionTarget) -> Self {
         if options.is_third_party && region.is_one_cache() {
             return Self::Any;
         }
@@ -130,7 +139,7 @@ impl Members {
     }
 
     /// Replaces the claim of the client's edge by that of the owner, if the response is from there.
-    fn apply_owner_claim(&self, response: ResponseSummary) -> ResponseSummary {
+    pub(crate) fn apply_owner_claim(&self, response: ResponseSummary) -> ResponseSummary {
         let owner = response.upstream.filter(|upstream| match self {
             Self::Named(names) => names.contains(&upstream.name),
             Self::Any => true,
@@ -161,6 +170,14 @@ impl WorkerPool {
         }
         Ok(Self(workers))
     }
+
+    pub(crate) fn spawn_workers(
+        self,
+        queue: &Arc<JobQueue>,
+        context: &RunContext,
+    ) -> JoinSet<Worker> {
+        self.0.into_iter().map(|worker| worker.run(Arc::clone(queue), context.clone())).collect()
+    }
 }
 
 impl Worker {
@@ -185,11 +202,7 @@ impl Worker {
                 None => Ok(Client::new(&edge.url, &value, options.timeout)),
             }
         };
-        let think_time = if let Pacing::ClosedLoop { think_time } = options.pacing {
-            think_time
-        } else {
-            Duration::ZERO
-        };
+        let think_time = options.pacing.think_time();
         let is_timed =
             !matches!(options.pacing, Pacing::ClosedLoop { .. }) || !think_time.is_zero();
         let alarm = is_timed.then(Alarm::new).transpose().map_err(LoadError::Timer)?;
@@ -204,8 +217,8 @@ impl Worker {
     }
 
     /// Sends requests until the stream ends or `stop` is cancelled.
-    async fn run(mut self, context: WorkerContext) -> Self {
-        let WorkerContext { queue, counters, started_at, stop } = context;
+    async fn run(mut self, queue: Arc<JobQueue>, context: RunContext) -> Self {
+        let RunContext { counters, started_at, stop, .. } = context;
         while let Some(Some(job)) = stop.run_until_cancelled(queue.next_job(self.region)).await {
             let dequeued_at = Instant::now();
             let due = job.due.map(|after| started_at + after);
@@ -232,7 +245,11 @@ impl Worker {
             let refused = matches!(outcome, Err(RequestError::Connect(_)));
             counters.with_edge(self.region, job.edge, |edge| edge.record(&job, times, outcome));
             // Scheduled requests need no extra pause after a refused connection.
-            let pause = if refused && due.is_none() { REFUSED_PAUSE } else { self.next_pause() };
+            let pause = if refused && due.is_none() {
+                REFUSED_PAUSE
+            } else {
+                draw_pause(self.think_time, &mut self.random)
+            };
             let continues = match &mut self.alarm {
                 _ if pause.is_zero() => true,
                 Some(alarm) => {
@@ -247,28 +264,29 @@ impl Worker {
         }
         self
     }
-
-    /// Random pause before the next request, exponentially distributed.
-    fn next_pause(&mut self) -> Duration {
-        if self.think_time.is_zero() {
-            return Duration::ZERO;
-        }
-        self.think_time.mul_f64(-(1.0 - self.random.random::<f64>()).ln())
-    }
 }
 
-/// State shared by all workers.
+/// A random pause, exponentially distributed.
+pub(crate) fn draw_pause(average: Duration, random: &mut ChaCha8Rng) -> Duration {
+    if average.is_zero() {
+        return Duration::ZERO;
+    }
+    average.mul_f64(-(1.0 - random.random::<f64>()).ln())
+}
+
+/// State shared by all workers or visitors.
 #[derive(Clone)]
-struct WorkerContext {
-    queue: Arc<JobQueue>,
-    counters: RunCounters,
+pub(crate) struct RunContext {
+    pub(crate) counters: RunCounters,
+    pub(crate) length: RunLength,
     started_at: Instant,
-    stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
 }
 
 /// When a run ends: at whichever of these comes first.
 #[derive(Clone, Copy)]
 pub(crate) struct RunLength {
+    /// `u64::MAX` if there is no limit.
     pub(crate) requests: u64,
     pub(crate) duration: Option<Duration>,
 }
@@ -276,7 +294,9 @@ pub(crate) struct RunLength {
 impl RunLength {
     /// The requests of the whole run, if it goes on at its rate so far.
     fn estimate_requests(self, done: u64, elapsed: Duration) -> u64 {
-        let Some(duration) = self.duration else { return self.requests };
+        let Some(duration) = self.duration else {
+            return if self.requests == u64::MAX { done } else { self.requests };
+        };
         let total = u128::from(done) * duration.as_millis() / elapsed.as_millis().max(1);
         u64::try_from(total).unwrap_or(u64::MAX).min(self.requests).max(done)
     }
@@ -284,25 +304,17 @@ impl RunLength {
 
 /// Runs all workers until the run ends, and reports progress. After `stop` it waits at most
 /// [`STOP_GRACE`] for requests in flight; workers that are still running then are not returned.
-pub(crate) async fn run_workers(
-    pool: WorkerPool,
-    queue: &Arc<JobQueue>,
+pub(crate) async fn run_workers<T: 'static>(
+    spawn: impl FnOnce(&RunContext) -> JoinSet<T>,
     counters: &RunCounters,
     length: RunLength,
     progress: &dyn Progress,
     stop: &CancellationToken,
-) -> Result<(WorkerPool, Timeline), LoadError> {
+) -> Result<(Vec<T>, Timeline), LoadError> {
     let started_at = Instant::now();
-    let context = WorkerContext {
-        queue: Arc::clone(queue),
-        counters: counters.clone(),
-        started_at,
-        stop: stop.child_token(),
-    };
-    let mut tasks = JoinSet::new();
-    for worker in pool.0 {
-        tasks.spawn(worker.run(context.clone()));
-    }
+    let context =
+        RunContext { counters: counters.clone(), length, started_at, stop: stop.child_token() };
+    let mut tasks = spawn(&context);
     let mut finished = Vec::new();
     let mut timeline = Timeline::default();
     let mut next = started_at + TIMELINE_STEP;
@@ -341,5 +353,5 @@ pub(crate) async fn run_workers(
     }
     report_progress();
     timeline.add(started_at.elapsed().as_secs_f64(), counters.take_window());
-    Ok((WorkerPool(finished), timeline))
+    Ok((finished, timeline))
 }

@@ -14,7 +14,6 @@ use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::{Reader, SkippedLines};
 use meridian_origin_trace::row::Row;
 use rand::rngs::ChaCha8Rng;
-use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
@@ -177,7 +176,7 @@ impl JobSource {
     /// [`scan_trace`].
     pub(crate) fn new(options: &Options, requests: u64) -> Result<Self, LoadError> {
         let placement = Placement::new(&options.regions, &options.shares)?;
-        let mut random = ChaCha8Rng::seed_from_u64(options.seed);
+        let random = ChaCha8Rng::seed_from_u64(options.seed);
         let seed = options.seed;
         let schedule = Schedule::new(options.pacing, seed);
         let (objects, alpha, sizes) = match &options.workload {
@@ -189,9 +188,10 @@ impl JobSource {
                 (ObjectSet::Numbered(count.get()), alpha, sizes.clone())
             }
             Workload::Zipf { objects: Objects::Listed(list), alpha } => {
-                let mut list = list.clone();
-                list.shuffle(&mut random);
-                (ObjectSet::Listed(list), alpha, None)
+                (ObjectSet::Listed(list.clone()), alpha, None)
+            }
+            Workload::Visitors { .. } => {
+                return Err(LoadError::options("visitors follow no stream"));
             }
         };
         let ranks = build_zipf(objects.count(), alpha.get())?;
@@ -395,9 +395,10 @@ pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<Survey, LoadE
     })
 }
 
-/// Number of requests in a run with a Zipf distribution.
-pub(crate) fn zipf_requests(options: &Options) -> u64 {
-    let default = if options.duration.is_some() { u64::MAX } else { ZIPF_REQUESTS };
+/// Max requests of a run without a trace.
+pub(crate) fn plan_requests(options: &Options) -> u64 {
+    let has_visitors = matches!(options.workload, Workload::Visitors { .. });
+    let default = if options.duration.is_some() || has_visitors { u64::MAX } else { ZIPF_REQUESTS };
     options.requests.map_or(default, std::num::NonZeroU64::get)
 }
 
@@ -421,7 +422,7 @@ mod tests {
     use rand::SeedableRng;
     use rand::rngs::ChaCha8Rng;
 
-    use super::{Job, JobSource, ObjectKind, build_zipf, sample_rank, scan_trace, zipf_requests};
+    use super::{Job, JobSource, ObjectKind, build_zipf, plan_requests, sample_rank, scan_trace};
     use crate::mix::RequestMix;
     use crate::options::{
         EdgeTarget, ListedObject, Objects, Options, Pacing, Protocol, RegionTarget, Workload,
@@ -501,14 +502,14 @@ mod tests {
     fn equal_seeds_give_equal_streams() {
         let one = options(numbered(500));
         let other = Options { seed: 8, ..one.clone() };
-        assert_eq!(zipf_requests(&one), 1_000);
+        assert_eq!(plan_requests(&one), 1_000);
         assert_eq!(all(&one, 1_000), all(&one, 1_000));
         assert_ne!(all(&one, 1_000), all(&other, 1_000));
         assert_eq!(all(&one, 1_000).len(), 1_000);
     }
 
     #[test]
-    fn lists_are_shuffled_and_keep_their_sizes() {
+    fn lists_keep_their_order_and_sizes() {
         let list: Vec<ListedObject> = (0..40)
             .map(|at| ListedObject { path: format!("/{at}").parse().unwrap(), size: Some(at) })
             .collect();
@@ -524,7 +525,7 @@ mod tests {
             counts.into_iter().max_by_key(|(_, count)| *count).unwrap().0
         };
         let favourites: std::collections::HashSet<String> = (0..8).map(favourite).collect();
-        assert!(favourites.len() > 4, "{favourites:?}");
+        assert_eq!(Vec::from_iter(favourites), ["/0"]);
     }
 
     #[test]

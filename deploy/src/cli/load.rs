@@ -33,16 +33,21 @@ const RUN_HELP: &str = "\
 The hit ratio is measured by comparing the responses that clients received with those that the origin
 sent. --details compares it with the Cache-Status headers and a simulation of the same requests.
 
-Without --trace, --objects, --paths or --sitemap, the command requests all files that a Meridian
-origin lists. In front of another server it requests the URLs that the edges have cached, or else the
-pages of the site's sitemap.
+With --visitors, each visitor starts at /, loads 5 pages with their styles, scripts and images, and
+keeps its own cookies and browser cache. With --duration or --requests, a new visitor replaces each
+one who leaves.
+
+Without --visitors, --trace, --objects, --paths or --sitemap, the command requests all files that a
+Meridian origin lists. In front of another server it requests the URLs that the edges have cached, or
+else the pages of the site's sitemap. If it finds none, it sends visitors.
 
 By default, each connection waits for a response before it sends the next request (closed loop),
 which measures maximum throughput. With --rate or --speed, requests start on schedule and latency is
 measured from the scheduled time (open loop), which shows what users would experience.
 
 Examples:
-  meridian load --requests 20000
+  meridian load --visitors 20
+  meridian load --visitors 50 --duration 30s --min-hits 90% --max-errors 0% --max-p99 200ms
   meridian load --rate 5000 --duration 30s --warm-up 20000 --report load.html
 
   meridian load objects trace.csv --objects 10000 --sizes lognormal:median=13KiB,p99=270KiB
@@ -72,16 +77,20 @@ pub(crate) enum LoadCommand {
 /// `meridian load run`.
 #[derive(Debug, Args)]
 pub(crate) struct LoadRunArgs {
+    /// Browse the site with this many visitors at a time, each with its own cookies and browser cache
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = parse_visitors)]
+    #[arg(conflicts_with_all = ["trace", "objects", "paths", "sitemap", "connections"])]
+    pub(crate) visitors: Option<NonZeroU32>,
     /// Replay this trace or access log; `meridian load plan --help` lists the formats
     #[arg(long, value_name = "FILE", conflicts_with_all = ["objects", "paths", "alpha", "sizes"])]
     pub(crate) trace: Option<PathBuf>,
     /// Request the numbered objects /o/1 to /o/N, with Zipf-distributed popularity
     #[arg(long, value_name = "N", conflicts_with = "paths", allow_negative_numbers = true)]
     pub(crate) objects: Option<NonZeroU64>,
-    /// Request the paths in this file, one per line, with Zipf-distributed popularity
+    /// Request the paths in this file, one per line, the most popular first
     #[arg(long, value_name = "FILE")]
     pub(crate) paths: Option<PathBuf>,
-    /// Request the pages of this sitemap, with Zipf-distributed popularity
+    /// Request the pages of this sitemap, whose order is taken as their popularity
     #[arg(long, value_name = "URL|FILE", conflicts_with_all = ["trace", "objects", "paths"])]
     pub(crate) sitemap: Option<String>,
     /// Skew of the popularity: 0 for equal, 0.6 to 1.2 for typical web traffic [default: 0.9]
@@ -90,7 +99,7 @@ pub(crate) struct LoadRunArgs {
     /// Expected sizes of the numbered objects, as in `load objects`; other sizes count as errors
     #[arg(long, value_name = "SIZES", requires = "objects")]
     pub(crate) sizes: Option<SizeDistribution>,
-    /// Number of requests [default: 100000, or the whole trace]
+    /// Number of requests [default: 100000, the whole trace, or one visit by each visitor]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) requests: Option<NonZeroU64>,
     /// Run for this time instead of a number of requests; a trace may end earlier
@@ -132,9 +141,54 @@ pub(crate) struct LoadRunArgs {
     #[arg(long, hide = true)]
     pub(crate) steps: bool,
     #[command(flatten)]
+    pub(crate) thresholds: ThresholdArgs,
+    #[command(flatten)]
     pub(crate) foreign: ExternalArgs,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
+}
+
+impl LoadRunArgs {
+    /// The first given option that applies only to a list of URLs or a trace.
+    pub(crate) fn find_list_option(&self) -> Option<&'static str> {
+        let given = [
+            ("--alpha", self.alpha.is_some()),
+            ("--http2", self.http2.is_some()),
+            ("--rate", self.pace.rate.is_some()),
+            ("--once", self.mix.once > 0.0),
+            ("--scan", self.mix.scan > 0.0),
+            ("--private", self.mix.private > 0.0),
+            ("--missing", self.mix.missing > 0.0),
+            ("--flash-crowd", self.mix.flash_crowd > 0.0),
+            ("--store", self.foreign.store.is_some()),
+            ("--disk", self.foreign.disk.is_some()),
+            ("--policy", self.foreign.policy.is_some()),
+        ];
+        given.into_iter().find_map(|(flag, is_given)| is_given.then_some(flag))
+    }
+}
+
+/// Each visitor has up to six connections to an edge.
+const MAX_VISITORS: u32 = 10_000;
+
+fn parse_visitors(text: &str) -> Result<NonZeroU32, String> {
+    let count = text.parse().ok().filter(|count: &NonZeroU32| count.get() <= MAX_VISITORS);
+    count.ok_or_else(|| format!("must be 1 to {MAX_VISITORS}"))
+}
+
+/// Limits for CI.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Thresholds (the exit code is 1 if one fails)")]
+pub(crate) struct ThresholdArgs {
+    /// Min hit ratio, such as 90%
+    #[arg(long, value_name = "SHARE", value_parser = parse_percentage)]
+    pub(crate) min_hits: Option<f64>,
+    /// Max share of failed requests, such as 0.1%
+    #[arg(long, value_name = "SHARE", value_parser = parse_percentage)]
+    pub(crate) max_errors: Option<f64>,
+    /// Max latency of 99 % of the successful requests, such as 200ms
+    #[arg(long, value_name = "TIME")]
+    pub(crate) max_p99: Option<HumanDuration>,
 }
 
 /// Timing of the requests.
@@ -156,7 +210,7 @@ pub(crate) struct PaceArgs {
         allow_negative_numbers = true
     )]
     pub(crate) speed: Option<f64>,
-    /// Average think time between a response and the next request on a connection
+    /// Average think time between a response and the next request on a connection, or between the pages of a visitor
     #[arg(long, value_name = "TIME")]
     pub(crate) think: Option<HumanDuration>,
 }

@@ -5,7 +5,7 @@ mod plan;
 
 use std::fs::Metadata;
 use std::io;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::Path;
 use std::process;
 use std::thread;
@@ -31,6 +31,7 @@ use meridian_load::progress::Progress;
 use meridian_load::report::Report;
 use meridian_load::report::document::describe_run;
 use meridian_load::run::run;
+use meridian_load::thresholds::Thresholds;
 use meridian_load::timeline::Step;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -38,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::load::{
     ExternalArgs, ExternalTarget, LoadArgs, LoadCommand, LoadObjectsArgs, LoadPlanArgs,
-    LoadRunArgs, MixArgs, PaceArgs, parse_region_shares,
+    LoadRunArgs, MixArgs, PaceArgs, ThresholdArgs, parse_region_shares,
 };
 use crate::client::Client;
 use crate::commands::load::paths::{HostPaths, discover_paths, read_sitemap};
@@ -135,7 +136,7 @@ fn read_report(file: &Path) -> Result<Report, CommandError> {
 fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
     open_files::raise_limit(); // each client needs a connection
     let workers = args.threads.or_else(|| thread::available_parallelism().ok());
-    let report = runtime(workers.map_or(1, NonZeroUsize::get))?.block_on(async {
+    let mut report = runtime(workers.map_or(1, NonZeroUsize::get))?.block_on(async {
         let options = build_options(args).await?;
         if !args.steps {
             warn_of_debug_build(); // the console shows this stream as the cause of a failure
@@ -163,16 +164,32 @@ fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
         bar.0.finish_and_clear();
         Ok::<_, CommandError>(report?)
     })?;
+    let ThresholdArgs { min_hits, max_errors, max_p99 } = args.thresholds;
+    let thresholds = Thresholds { min_hits, max_errors, max_p99: max_p99.map(HumanDuration::get) };
+    report.failed_thresholds = thresholds.list_failures(&report);
     let document = describe_run(&report);
     print_report(&report, &document, args.target.json, args.details, args.report.as_deref())?;
     check_report(&report)
 }
 
-/// Fails if no request of the run succeeded.
+/// Fails if no request of the run succeeded, visitors reached no page, or a threshold failed.
 fn check_report(report: &Report) -> Result<(), CommandError> {
     if report.total.requests > 0 && report.total.served == 0 {
         let text = format!("none of {} requests succeeded", report.total.requests);
         return Err(CommandError::Failed(text));
+    }
+    let stranded = report.visitors.as_ref().filter(|visitors| visitors.page_views == 0);
+    if let Some(visitors) = stranded {
+        let cause = visitors.redirect.as_ref().map(|url| {
+            format!(": / redirects to {url:?}. Name that host with --host, or its listener with --target")
+        });
+        return Err(CommandError::Failed(format!(
+            "no visitor reached a page{}",
+            cause.unwrap_or_default()
+        )));
+    }
+    if !report.failed_thresholds.is_empty() {
+        return Err(CommandError::Failed(report.failed_thresholds.join("; ")));
     }
     Ok(())
 }
@@ -347,6 +364,12 @@ async fn build_workload(
     regions: &[RegionTarget],
     site_host: Option<&str>,
 ) -> Result<(Workload, Option<String>), CommandError> {
+    if let Some(count) = args.visitors {
+        if let Some(flag) = args.find_list_option() {
+            return Err(CommandError::Usage(format!("{flag} cannot be used with --visitors")));
+        }
+        return Ok((Workload::Visitors { count }, None));
+    }
     if let Some(file) = &args.trace {
         let is_pipe = |found: Metadata| !found.is_file() && !found.is_dir();
         if file == Path::new("-") || file.metadata().is_ok_and(is_pipe) {
@@ -365,7 +388,17 @@ async fn build_workload(
         (None, None, None, None) => {
             let edge = regions.iter().flat_map(|region| &region.edges).next();
             let edge = edge.ok_or_else(|| CommandError::Failed("there is no edge".to_owned()))?;
-            with_host(discover_paths(args, admins, &edge.url.to_string(), site_host).await?)
+            let Some(found) =
+                discover_paths(args, admins, &edge.url.to_string(), site_host).await?
+            else {
+                let regions = u32::try_from(regions.len()).ok().and_then(NonZeroU32::new);
+                let count = args.connections.saturating_mul(regions.unwrap_or(NonZeroU32::MIN));
+                print_notice(&format!(
+                    "found no cached URLs and no sitemap: browsing with --visitors {count}"
+                ));
+                return Ok((Workload::Visitors { count }, None));
+            };
+            with_host(found)
         }
     };
     Ok((Workload::Zipf { objects, alpha: args.alpha.unwrap_or_default() }, host))

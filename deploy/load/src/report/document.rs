@@ -8,7 +8,7 @@ use crate::format::{
 };
 use crate::predict::{Cause, Prediction};
 use crate::report::plots::{plot_prediction, plot_run};
-use crate::report::{CountedBy, Latency, Report, TrafficStats};
+use crate::report::{CountedBy, Latency, MissGroup, Report, TrafficStats, VisitorStats};
 
 /// The report of a run.
 pub fn describe_run(report: &Report) -> Document {
@@ -27,14 +27,24 @@ pub fn describe_run(report: &Report) -> Document {
     });
     let mut causes = Section::from_lines("Predictions and causes", list_causes(report));
     causes.plots.extend(plot_prediction(report));
+    let mut advice = Vec::from_iter(report.failed_thresholds.iter().map(|text| format!("{text}.")));
+    advice.push(state_answer(report));
+    advice.extend(list_advice(report));
+    let visitors = report.visitors.as_ref();
+    let mut sections = Vec::from_iter(visitors.and_then(build_miss_list));
+    sections.push(Section::from_rows("Measured in this run", &header, rows.collect()));
+    let external = visitors.and_then(|visitors| visitors.external_asset.as_ref());
+    let external =
+        external.map(|url| format!("assets on other hosts were left out, such as {url}"));
+    let time = report.started_at.get(..16).unwrap_or_default().replace('T', " ");
     Document {
-        title: format!("Load test: {}", report.workload),
-        answer: state_answer(report),
-        advice: list_advice(report),
+        title: format!("Load test of {}, {time} UTC: {}", report.site, report.workload),
+        answer: advice.remove(0),
+        advice,
         figures: list_figures(report),
-        plots: plot_run(&report.timeline),
-        sections: vec![Section::from_rows("Measured in this run", &header, rows.collect())],
-        doubts: report.notes.iter().map(|note| format!("Note: {note}.")).collect(),
+        plots: plot_run(report),
+        sections,
+        doubts: report.notes.iter().chain(&external).map(|note| format!("Note: {note}.")).collect(),
         details: vec![
             build_hit_table(report),
             build_latency_table(report),
@@ -47,14 +57,22 @@ pub fn describe_run(report: &Report) -> Document {
 
 fn state_answer(report: &Report) -> String {
     let total = &report.total;
-    let requests = format_count(total.requests, "request");
+    let mut requests = format_count(total.requests, "request");
+    if let Some(visitors) = &report.visitors {
+        requests += &format!(" by {}", format_count(visitors.visits, "visitor"));
+    }
+    let assumption = if report.assumes_popularity {
+        ",\n  assuming that the first URLs of the list are the most popular"
+    } else {
+        ""
+    };
     let hits = total.find_hit_ratio().map(format_share);
     let caches = match report.regions.len() {
         1 => "one cache".to_owned(),
         regions => format!("a cache in each of {regions} regions"),
     };
     if total.failed() > 0 {
-        let others = hits.map(|hits| format!("; {hits} of the others were hits"));
+        let others = hits.map(|hits| format!("; {hits} of the others were hits{assumption}"));
         let failed = format_thousands(total.failed());
         return format!("{failed} of {requests} failed{}.", others.unwrap_or_default());
     }
@@ -62,20 +80,50 @@ fn state_answer(report: &Report) -> String {
         return format!("{hits} of {requests} would be hits at the log's own pace, with {caches}.");
     }
     match hits {
-        Some(hits) => format!("{hits} of {requests} were hits and none failed, with {caches}."),
+        Some(hits) => {
+            format!("{hits} of {requests} were hits and none failed, with {caches}{assumption}.")
+        }
         None => format!("None of {requests} failed. To count hits, add --origin-stats."),
     }
 }
 
-/// Without TTLs, the pace changes nothing, and the measurement is the better figure.
 fn format_real_pace(report: &Report) -> Option<String> {
-    let pace = report.real_pace.filter(|pace| pace.models_expiry)?;
-    Some(format_share(pace.ratios.hit_ratio))
+    report.find_paced_hit_ratio().map(format_share)
+}
+
+fn describe_visits(visitors: &VisitorStats, total: &TrafficStats) -> Vec<String> {
+    let kinds = [("Pages", visitors.pages), ("Assets", visitors.assets)];
+    let kinds = kinds.iter().filter_map(|(kind, counts)| {
+        let hits = format_share(counts.compute_hit_ratio()?);
+        Some(format!("{kind}: {hits} of {} were hits.", format_thousands(counts.responses)))
+    });
+    let mut lines = vec![Vec::from_iter(kinds).join(" ")];
+    let excess = total.claimed_hit_ratio.zip(total.hit_ratio).map(|(claimed, all)| claimed - all);
+    if excess.is_some_and(|excess| excess > 0.02) {
+        lines.push(
+            "The total is lower: the cache also sent requests of its own to the origin.".to_owned(),
+        );
+    }
+    if visitors.page_seconds.is_some() {
+        let [p50, _, p99, ..] = format_latency(visitors.page_seconds);
+        lines.push(format!("A whole page with its assets: median {p50}, p99 {p99}."));
+    }
+    lines.retain(|line| !line.is_empty());
+    lines
+}
+
+fn build_miss_list(visitors: &VisitorStats) -> Option<Section> {
+    let lines = visitors.top_misses.iter().map(|MissGroup { path, cause, requests }| {
+        format!("{} for `{path}`: {cause}", format_count(*requests, "request"))
+    });
+    visitors.top_misses.first()?;
+    Some(Section::from_lines("What costs the origin most", lines.collect()))
 }
 
 fn list_advice(report: &Report) -> Vec<String> {
     let total = &report.total;
-    let mut lines = Vec::new();
+    let mut lines =
+        report.visitors.as_ref().map(|of| describe_visits(of, total)).unwrap_or_default();
     for (kind, count) in &total.errors {
         let example = total.error_examples.get(kind).map(|path| format!(", such as {path}"));
         lines.push(format!("{count} {kind}{}", example.unwrap_or_default()));
@@ -113,9 +161,8 @@ fn list_advice(report: &Report) -> Vec<String> {
 /// What to do about the largest cause of misses.
 fn explain_misses(report: &Report) -> Option<&'static str> {
     if report.total.find_hit_ratio()? >= 0.99 {
-        return Some(
-            "Real traffic may hit less often. To find out: `meridian load plan access.log`",
-        );
+        let advice = "Real visitors may hit less often. To find out: `meridian load --visitors 20`";
+        return report.visitors.is_none().then_some(advice);
     }
     let largest = report.causes.iter().max_by_key(|part| part.requests);
     match largest.map(|part| part.cause) {
@@ -137,9 +184,12 @@ fn explain_misses(report: &Report) -> Option<&'static str> {
 fn list_figures(report: &Report) -> Vec<(String, String)> {
     let total = &report.total;
     let [.., p99, _, _] = format_latency(total.latency_seconds);
+    let visitors = report.visitors.as_ref();
+    let page_time = visitors.and_then(|visitors| visitors.page_seconds);
     let figures = [
         (format_real_pace(report), "hits at the log's own pace"),
         (total.find_hit_ratio().map(format_share), "hits in this run"),
+        (page_time.map(|time| format_duration(time.p50)), "a whole page, median"),
         (Some(format!("{:.0}", total.requests_per_second)), "requests per second"),
         (Some(p99), "latency, p99"),
         (Some(format_thousands(total.failed())), "errors"),
@@ -247,9 +297,14 @@ fn describe_method(report: &Report) -> Vec<String> {
         CountedBy::Nobody => "nowhere",
     };
     let Report { workload, seed, warm_up, pace, connections, protocol, machine, .. } = report;
+    let clients = if report.visitors.is_some() {
+        "connections of their own".to_owned()
+    } else {
+        format!("{connections} connections per region")
+    };
     vec![
         format!("{workload}, seed {seed}, after a warm-up of {warm_up} requests"),
-        format!("{pace}, {connections} connections per region, {protocol}"),
+        format!("{pace}, {clients}, {protocol}"),
         format!("hits are measured {counter}, and claimed by Cache-Status"),
         format!("measured on {machine}"),
     ]

@@ -22,7 +22,14 @@ const ORIGIN: Metric = |step, seconds| {
     Some((1.0 - step.hit_ratio?) * step.requests.saturating_sub(step.errors) as f64 / seconds)
 };
 
-pub(super) fn plot_run(steps: &[Step]) -> Vec<Plot<'static>> {
+/// A run with fewer steps is too short for plots over time.
+const MIN_STEPS: usize = 5;
+
+pub(super) fn plot_run(report: &Report) -> Vec<Plot<'static>> {
+    let steps = &report.timeline;
+    if steps.len() < MIN_STEPS {
+        return Vec::from_iter(plot_latency(report));
+    }
     let line = |name, colour, metric| trace_metric(steps, name, colour, metric);
     let latency = vec![line("p50", Colour::REQUESTS, P50), line("p99", Colour::STALE, P99)];
     let rates = vec![
@@ -36,6 +43,30 @@ pub(super) fn plot_run(steps: &[Step]) -> Vec<Plot<'static>> {
         plot_over_time("Requests per second", rates, 0.0),
     ];
     plots.into_iter().flatten().collect()
+}
+
+/// The latency of hits and misses by percentile. `None` if no request succeeded.
+fn plot_latency(report: &Report) -> Option<Plot<'static>> {
+    report.latency.first()?;
+    let lines = Vec::from_iter(report.latency.iter().map(|of| {
+        let (name, colour) = match of.outcome.as_str() {
+            "hit" => ("hits", Colour::HITS),
+            "collapsed" => ("collapsed", Colour::STALE),
+            "forwarded" => ("misses", Colour::ATTEMPTS),
+            _ => ("unknown", Colour::REQUESTS),
+        };
+        let points = of.curve.iter().map(|(share, seconds)| (share * 100.0, Some(seconds * 1e3)));
+        Curve { colour, name: name.to_owned(), points: points.collect(), is_limit: false }
+    }));
+    let values = lines.iter().flat_map(|line| &line.points).filter_map(|(_, value)| *value);
+    Some(Plot {
+        title: "Latency in milliseconds, by percentile",
+        x_axis: (Scale::Linear(100.0), |share| format!("{} %", format_number(share))),
+        y_axis: (Scale::log10(values), format_number),
+        lines,
+        marks: Vec::new(),
+        dot: None,
+    })
 }
 
 pub(crate) fn plot_comparison(before: &[Step], after: &[Step]) -> Vec<Plot<'static>> {

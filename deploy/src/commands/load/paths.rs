@@ -30,13 +30,13 @@ pub(super) struct HostPaths {
 
 /// Finds paths in the caches of the edges, or else in the site's sitemap. `admins` are the edges'
 /// admin listeners, `cache_url` is the client URL of one edge, and `site_host` the host that
-/// visitors use.
+/// visitors use. Returns `None` if there are no paths, and the options allow visitors instead.
 pub(super) async fn discover_paths(
     args: &LoadRunArgs,
     admins: &[Client],
     cache_url: &str,
     site_host: Option<&str>,
-) -> Result<HostPaths, CommandError> {
+) -> Result<Option<HostPaths>, CommandError> {
     let host = args.foreign.host.as_deref();
     let mut tried = Vec::new();
     if !admins.is_empty() {
@@ -46,7 +46,7 @@ pub(super) async fn discover_paths(
         urls.retain(|url| url.path() != ROBOTS && !is_sitemap(url.path()));
         urls.retain(|url| host.is_none_or(|host| url.host().is_none() || has_host(url, host)));
         if let Some(found) = select_host(&urls, host, "that the edges have cached") {
-            return Ok(found);
+            return Ok(Some(found));
         }
         let for_host = host.map(|host| format!(" for {host}")).unwrap_or_default();
         tried.push(format!("the edges list no cached URL{for_host}"));
@@ -57,9 +57,12 @@ pub(super) async fn discover_paths(
     }
     for path in list_sitemap_paths(&cache).await {
         match sitemap::read_pages_at(&cache, &path).await {
-            Ok(pages) => return select_pages(&pages, host, &path),
+            Ok(pages) => return select_pages(&pages, host, &path).map(Some),
             Err(error) => tried.push(format!("{path}: {}", describe_failure(&error))),
         }
+    }
+    if args.find_list_option().is_none() {
+        return Ok(None);
     }
     let cause = if admins.is_empty() {
         ""
@@ -145,14 +148,18 @@ fn select_pages(
 }
 
 /// Selects the URLs of the `wanted` host if there are any, or else of the host with the most URLs,
-/// and prints the choice. Sizes stay unknown, because those of generated pages change.
+/// in their order, and prints the choice. Sizes stay unknown, because those of generated pages change.
 fn select_host(urls: &[Uri], wanted: Option<&str>, source: &str) -> Option<HostPaths> {
     let is_wanted = |url: &Uri| wanted.is_some_and(|host| has_host(url, host));
     let has_wanted = urls.iter().any(is_wanted);
-    let mut by_host: BTreeMap<Option<&str>, BTreeSet<&str>> = BTreeMap::new();
+    let mut by_host: BTreeMap<Option<&str>, Vec<&str>> = BTreeMap::new();
+    let mut seen = BTreeSet::new();
     for url in urls.iter().filter(|url| !has_wanted || is_wanted(url)) {
         let path = url.path_and_query().map_or("/", |path| path.as_str());
-        by_host.entry(url.authority().map(|host| host.as_str())).or_default().insert(path);
+        let host = url.authority().map(|host| host.as_str());
+        if seen.insert((host, path)) {
+            by_host.entry(host).or_default().push(path);
+        }
     }
     let (host, paths) = by_host.iter().min_by_key(|(_, paths)| Reverse(paths.len()))?;
     let host = wanted.or(*host);
@@ -179,9 +186,9 @@ mod tests {
             let paths: Vec<_> = found.paths.iter().map(|one| one.path.as_str()).collect();
             format!("{} {}", found.host.unwrap(), paths.join(" "))
         };
-        assert_eq!(select(None), "b:81 / /2?x");
+        assert_eq!(select(None), "b:81 /2?x /");
         assert_eq!(select(Some("A")), "A /1");
-        assert_eq!(select(Some("staging")), "staging / /2?x");
+        assert_eq!(select(Some("staging")), "staging /2?x /");
         assert!(select_host(&[], None, "").is_none());
     }
 

@@ -14,14 +14,15 @@ use std::time::Duration;
 use http::StatusCode;
 use meridian_config::text::read_all_text;
 use meridian_config::units::{ByteSize, HumanDuration};
-use meridian_origin_release::references::{Syntax, list_references};
+use meridian_load::crawl::{extract_path, find_references, resolve_url};
+use meridian_origin_release::references::Syntax;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::cli::demo::OwnSiteArgs;
 use crate::client::error::ClientError;
 use crate::commands::demo::own_site::cdn::{Cdn, MAX_BODY, Response};
 use crate::commands::demo::own_site::robots::Robots;
-use crate::commands::demo::own_site::target::{Target, extract_path};
+use crate::commands::demo::own_site::target::Target;
 use crate::commands::load::paths::{SITEMAPS, parse_robots};
 use crate::commands::seed::sitemap;
 use crate::error::CommandError;
@@ -35,6 +36,7 @@ const MAX_SITEMAPS: usize = 10;
 const MAX_REDIRECTS: usize = 5;
 /// Requests between two lines of progress.
 const PROGRESS_STEP: usize = 50;
+const OTHER_HOST: &str = "the host is not the site's (see --host)";
 
 /// Sends one request at a time to the site.
 pub(super) struct Fetcher<'a> {
@@ -235,7 +237,7 @@ impl Crawler<'_> {
     }
 
     fn resolve_redirect(&self, path: &str, response: &Response) -> Option<String> {
-        let next = self.target.resolve_url(path, &response.read_header("location"));
+        let next = resolve_url(&self.target.start, path, &response.read_header("location"));
         next.filter(|next| response.status.is_redirection() && next != path)
     }
 
@@ -251,8 +253,7 @@ impl Crawler<'_> {
             else {
                 return;
             };
-            let Some(path) =
-                self.resolve_or_skip("/", &url).filter(|path| seen.insert(path.clone()))
+            let Some(path) = self.resolve_or_skip(&url).filter(|path| seen.insert(path.clone()))
             else {
                 continue;
             };
@@ -266,7 +267,7 @@ impl Crawler<'_> {
                     guesses.clear();
                     maps.extend(map.nested.into_iter().take(MAX_REQUESTS));
                     for page in &map.pages {
-                        if let Some(path) = self.resolve_or_skip("/", &page.url) {
+                        if let Some(path) = self.resolve_or_skip(&page.url) {
                             self.queue_page(path);
                         }
                     }
@@ -277,13 +278,13 @@ impl Crawler<'_> {
         }
     }
 
-    fn resolve_or_skip(&mut self, base: &str, url: &str) -> Option<String> {
-        let path = self.target.resolve_url(base, url);
+    fn resolve_or_skip(&mut self, url: &str) -> Option<String> {
+        let path = resolve_url(&self.target.start, "/", url);
         if path.is_none()
             && let Ok(url) = self.target.start.join(url)
             && url.has_host()
         {
-            self.skip_path(url.into(), "the host is not the site's (see --host)");
+            self.skip_path(url.into(), OTHER_HOST);
         }
         path
     }
@@ -334,15 +335,12 @@ impl Crawler<'_> {
         let syntax = syntax.filter(|_| response.status.is_success());
         let mut dependencies: BTreeSet<_> =
             self.resolve_redirect(&path, response).into_iter().collect();
-        let base = path.split('?').next().unwrap_or_default();
-        let references = syntax
-            .map(|syntax| list_references(syntax, base, &String::from_utf8_lossy(&response.body)));
-        for reference in references.into_iter().flatten().take(MAX_REQUESTS) {
-            if !reference.is_link {
-                dependencies.extend(self.resolve_or_skip(&reference.base, &reference.url));
-            } else if let Some(page) = self.target.resolve_url(&reference.base, &reference.url) {
-                self.queue_page(page);
-            }
+        if let Some(syntax) = syntax {
+            let text = String::from_utf8_lossy(&response.body);
+            let found = find_references(&self.target.start, &path, syntax, &text);
+            dependencies.extend(found.assets);
+            found.links.into_iter().for_each(|link| self.queue_page(link));
+            found.external.into_iter().for_each(|url| self.skip_path(url, OTHER_HOST));
         }
         let cache_control = response.read_header("cache-control");
         let location = response.read_header("location");

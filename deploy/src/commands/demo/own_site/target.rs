@@ -3,7 +3,8 @@
 use meridian_config::edge::Site;
 use meridian_config::origin_url::OriginUrl;
 use meridian_config::tls::ClearText;
-use url::{Position, Url};
+use meridian_load::crawl::extract_path;
+use url::Url;
 
 use crate::cli::demo::OwnSiteArgs;
 use crate::commands::site::test::build_site;
@@ -42,14 +43,6 @@ impl Target {
             || CommandError::Usage(format!("--host {host:?}: must be a host such as shop.example"));
         Ok(Self { server, site, start: start.ok_or_else(invalid)? })
     }
-
-    /// The path and query of `url` in a document at `base`, or `None` if it leaves the site.
-    pub(super) fn resolve_url(&self, base: &str, url: &str) -> Option<String> {
-        let url = self.start.join(base).ok()?.join(url).ok()?;
-        let is_same_site =
-            matches!(url.scheme(), "http" | "https") && url.authority() == self.start.authority();
-        is_same_site.then(|| extract_path(&url))
-    }
 }
 
 fn parse_url(text: &str) -> Result<Url, &'static str> {
@@ -59,9 +52,4 @@ fn parse_url(text: &str) -> Result<Url, &'static str> {
         return Err("must have no user or password: the demo requests only public pages");
     }
     Ok(url)
-}
-
-/// Returns the path and query, percent-encoded and so safe to print in a terminal.
-pub(super) fn extract_path(url: &Url) -> String {
-    url[Position::BeforePath..Position::AfterQuery].to_owned()
 }

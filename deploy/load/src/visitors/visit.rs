@@ -1,0 +1,285 @@
+//! One visit: its pages, and the requests that a browser sends for them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::io::Read as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use flate2::read::GzDecoder;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http::{HeaderMap, StatusCode};
+use meridian_origin_release::references::Syntax;
+use parking_lot::Mutex;
+use rand::SeedableRng;
+use rand::rngs::ChaCha8Rng;
+use rand::seq::IteratorRandom;
+use tokio::time::{Instant, sleep};
+
+use crate::client::{Client, MAX_KEPT_BODY, RequestError};
+use crate::counters::RequestTiming;
+use crate::crawl::{References, find_references, resolve_url};
+use crate::hash::hash;
+use crate::visitors::browser_cache::{CachedContent, Content, FAVICON};
+use crate::visitors::cookies::{CookieJar, strip_query};
+use crate::visitors::crowd::Crowd;
+use crate::workers::{Members, REFUSED_PAUSE, RunContext, draw_pause};
+use crate::workload::{Job, ObjectKind};
+
+/// Pages that a visitor opens before leaving.
+pub(crate) const PAGES_PER_VISIT: usize = 5;
+/// Requests at a time, as in browsers over HTTP/1.1.
+const MAX_CONNECTIONS: usize = 6;
+const MAX_REDIRECTS: usize = 5;
+/// Max assets of one page.
+const MAX_ASSETS: usize = 500;
+const MAX_PARSED_BODIES: usize = 1_000;
+
+/// The parser finds every file that a page could need. These marks hide from it what a desktop
+/// browser does not load: other sizes of an image, source maps, and icons for other devices.
+const UNUSED_MARKS: [&str; 4] =
+    ["srcset=", "sourceMappingURL=", "rel=\"apple-touch-", "rel=\"mask-icon"];
+/// Browsers request [`FAVICON`] for a page that has none of these.
+const ICON_MARKS: [&str; 4] = ["rel=\"icon", "rel='icon", "rel=icon", "shortcut icon"];
+const FONT_ENDINGS: [&str; 5] = [".woff2", ".woff", ".ttf", ".otf", ".eot"];
+
+pub(super) struct Visit<'a> {
+    crowd: &'a Crowd,
+    context: &'a RunContext,
+    region: usize,
+    number: u64,
+    cookies: Mutex<CookieJar>,
+    cache: Mutex<HashMap<String, CachedContent>>,
+    /// The current page did not come from `cache`.
+    has_requested_page: AtomicBool,
+    /// Clients without a request, each with the index of its edge.
+    idle: Mutex<Vec<(usize, Client)>>,
+}
+
+impl<'a> Visit<'a> {
+    pub(super) fn new(
+        crowd: &'a Crowd,
+        context: &'a RunContext,
+        region: usize,
+        number: u64,
+    ) -> Self {
+        Self {
+            crowd,
+            context,
+            region,
+            number,
+            cookies: Mutex::default(),
+            cache: Mutex::default(),
+            has_requested_page: AtomicBool::new(false),
+            idle: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn browse(&self) {
+        let options = &self.crowd.options;
+        let mut random = ChaCha8Rng::seed_from_u64(hash(&(options.seed, self.number)));
+        let mut path = "/".to_owned();
+        let mut links = BTreeSet::new();
+        self.crowd.counters.lock().visits += 1;
+        for number in 1..=PAGES_PER_VISIT {
+            // After an error, a download or a dead end, the visitor goes back to the last page.
+            if let Some(found) = self.load_page(&path).await.filter(|found| !found.is_empty()) {
+                links = found;
+            }
+            links.remove(&path);
+            let next = links.iter().choose(&mut random).filter(|_| number < PAGES_PER_VISIT);
+            let Some(next) = next else { return };
+            path.clone_from(next);
+            let pause = draw_pause(options.pacing.think_time(), &mut random);
+            self.context.stop.run_until_cancelled(sleep(pause)).await;
+        }
+    }
+
+    /// Loads a page with its assets, and returns its links.
+    async fn load_page(&self, path: &str) -> Option<BTreeSet<String>> {
+        let started = Instant::now();
+        self.has_requested_page.store(false, Ordering::Relaxed);
+        let (path, page) = self.follow_redirects(path.to_owned(), true).await?;
+        if !page.status.is_success() {
+            return None;
+        }
+        let mut known = page.references.assets.clone();
+        let mut waiting = Vec::from_iter(known.iter().rev().cloned());
+        let mut running = FuturesUnordered::new();
+        loop {
+            while running.len() < MAX_CONNECTIONS
+                && let Some(asset) = waiting.pop()
+            {
+                running.push(self.follow_redirects(asset, false));
+            }
+            let Some(loaded) = running.next().await else { break };
+            for asset in loaded.iter().flat_map(|(_, content)| &content.references.assets) {
+                if known.len() < MAX_ASSETS && known.insert(asset.clone()) {
+                    waiting.push(asset.clone());
+                }
+            }
+        }
+        let is_cut_short = self.context.stop.is_cancelled() || !self.crowd.has_requests_left();
+        let is_timed = self.has_requested_page.load(Ordering::Relaxed) && !is_cut_short;
+        let elapsed = is_timed.then(|| started.elapsed());
+        self.crowd.counters.lock().record_page(elapsed, &page.references);
+        Some(page.references.links.iter().filter(|link| **link != path).cloned().collect())
+    }
+
+    /// Returns the last path on the site, with its content.
+    async fn follow_redirects(&self, mut path: String, is_page: bool) -> Option<(String, Content)> {
+        for _ in 0..=MAX_REDIRECTS {
+            let content = self.load_content(&path, is_page).await?;
+            let location = content.read_header("location");
+            if !content.status.is_redirection() || location.is_empty() {
+                return Some((path, content));
+            }
+            self.crowd.counters.lock().last_redirect = Some(location.to_owned());
+            path = resolve_url(&self.crowd.site, &path, location)?;
+        }
+        None
+    }
+
+    /// Takes a response from the browser's cache, or else requests it.
+    async fn load_content(&self, path: &str, is_page: bool) -> Option<Content> {
+        let now = SystemTime::now();
+        let cookie = self.cookies.lock().format_header(path, now);
+        let cached = match self.cache.lock().get(path) {
+            // Browsers remember that a site has no icon.
+            Some(cached) if path == FAVICON && cached.content.status == StatusCode::NOT_FOUND => {
+                return None;
+            }
+            Some(cached) if cached.is_fresh(&cookie, now) => return Some(cached.content.clone()),
+            cached => cached.map(|cached| cached.content.clone()),
+        };
+        let lines = format_headers(is_page, &cookie, cached.as_ref());
+        let mut content = self.send_request(path, &lines, is_page).await?;
+        let received = SystemTime::now();
+        let headers = content.headers.get_all("set-cookie");
+        for header in headers.iter().filter_map(|header| header.to_str().ok()) {
+            self.cookies.lock().store_cookie(path, header, received);
+        }
+        if let Some(mut cached) = cached.filter(|_| content.status == StatusCode::NOT_MODIFIED) {
+            cached.headers.remove("age");
+            cached.headers.extend(content.headers);
+            content = cached;
+        }
+        let cached = CachedContent { content: content.clone(), cookie, received };
+        self.cache.lock().insert(path.to_owned(), cached);
+        Some(content)
+    }
+
+    /// Sends and counts one request. `None` if there is no response, or the run is over.
+    async fn send_request(&self, path: &str, lines: &str, is_page: bool) -> Option<Content> {
+        let Crowd { options, placement, host, .. } = self.crowd;
+        let region = options.regions.get(self.region)?;
+        let edge = placement.select_edge(self.region, path, options.seed, self.number);
+        let job = Job {
+            region: self.region,
+            edge,
+            path: path.parse().ok()?,
+            size: None,
+            key: hash(path),
+            due: None,
+            kind: if path == FAVICON { ObjectKind::Missing } else { ObjectKind::Cacheable },
+            logged: None,
+        };
+        if self.context.stop.is_cancelled() || !self.crowd.take_request() {
+            return None;
+        }
+        self.has_requested_page.fetch_or(is_page, Ordering::Relaxed);
+        let url = &region.edges.get(edge)?.url;
+        let idle = self.idle.lock().extract_if(.., |(index, _)| *index == edge).next();
+        let mut client =
+            idle.map_or_else(|| Client::new(url, host, options.timeout), |idle| idle.1);
+        let sent_at = Instant::now();
+        let outcome = client.fetch(&job.path, lines).await;
+        let latency = sent_at.elapsed();
+        self.idle.lock().push((edge, client));
+
+        let mut content = None;
+        let outcome = outcome.map(|(summary, headers, body)| {
+            let summary = Members::new(options, region).apply_owner_claim(summary);
+            let references = self.parse_body(path, summary.status, &headers, &body);
+            let content = content.insert(Content { status: summary.status, headers, references });
+            self.crowd.counters.lock().record_response(path, is_page, &summary, content);
+            summary
+        });
+        let is_refused = matches!(outcome, Err(RequestError::Connect(_)));
+        let lag = Duration::ZERO;
+        let timing = RequestTiming { sent_at, response_time: latency, latency, lag, queued: false };
+        self.context
+            .counters
+            .with_edge(self.region, edge, |edge| edge.record(&job, timing, outcome));
+        if is_refused {
+            sleep(REFUSED_PAUSE).await;
+        }
+        content
+    }
+
+    fn parse_body(
+        &self,
+        path: &str,
+        status: StatusCode,
+        headers: &HeaderMap,
+        body: &[u8],
+    ) -> Arc<References> {
+        let content_type = headers.get("content-type").and_then(|value| value.to_str().ok());
+        let syntax = content_type.and_then(Syntax::from_content_type);
+        // Which of its imports a script loads shows only when it runs.
+        let syntax = syntax.filter(|syntax| *syntax != Syntax::JavaScript && status.is_success());
+        let Some(syntax) = syntax else { return Arc::default() };
+        let key = hash(&(path, body));
+        if let Some(known) = self.crowd.parsed.lock().get(&key) {
+            return Arc::clone(known);
+        }
+        let mut decoded = Vec::new();
+        let is_gzip = headers.get("content-encoding").is_some_and(|coding| coding == "gzip");
+        if is_gzip {
+            // The start of a body that is too large still has references.
+            let _incomplete =
+                GzDecoder::new(body).take(MAX_KEPT_BODY as u64).read_to_end(&mut decoded);
+        }
+        let mut text = String::from_utf8_lossy(if is_gzip { &decoded } else { body }).into_owned();
+        for mark in UNUSED_MARKS {
+            text = text.replace(mark, &mark.replace('=', "-unused="));
+        }
+        let mut references = find_references(&self.crowd.site, path, syntax, &text);
+        let assets = references.assets.into_iter().filter(|asset| is_always_loaded(syntax, asset));
+        references.assets = assets.take(MAX_ASSETS).collect();
+        if syntax == Syntax::Html && !ICON_MARKS.iter().any(|mark| text.contains(mark)) {
+            references.assets.insert(FAVICON.to_owned());
+        }
+        let references = Arc::new(references);
+        let mut parsed = self.crowd.parsed.lock();
+        if parsed.len() < MAX_PARSED_BODIES {
+            parsed.insert(key, Arc::clone(&references));
+        }
+        references
+    }
+}
+
+/// Styles name many more fonts and images than a page uses, and only a layout would show which.
+fn is_always_loaded(syntax: Syntax, asset: &str) -> bool {
+    let path = strip_query(asset);
+    match syntax {
+        Syntax::Html => !FONT_ENDINGS.iter().any(|ending| path.ends_with(ending)),
+        Syntax::Css | Syntax::JavaScript => path.ends_with(".css"),
+    }
+}
+
+/// The header lines of a request, each after a line break.
+fn format_headers(is_page: bool, cookie: &str, cached: Option<&Content>) -> String {
+    let cached = cached.filter(|cached| cached.find_member("cache-control", "no-store").is_none());
+    let validator = |name| cached.map_or("", |cached| cached.read_header(name));
+    let headers = [
+        ("Accept", if is_page { "text/html,application/xhtml+xml,*/*;q=0.8" } else { "*/*" }),
+        ("Accept-Encoding", "gzip"),
+        ("Accept-Language", "en-US,en;q=0.9"),
+        ("Cookie", cookie),
+        ("If-None-Match", validator("etag")),
+        ("If-Modified-Since", validator("last-modified")),
+    ];
+    let present = headers.iter().filter(|(_, value)| !value.is_empty());
+    present.flat_map(|(name, value)| ["\r\n", name, ": ", value]).collect()
+}
