@@ -7,6 +7,7 @@ import check_flask
 import check_nextjs
 import check_oauth2_proxy
 import check_video
+import check_visitors
 import check_vite
 import check_wagtail
 import check_wordpress
@@ -20,6 +21,7 @@ CHECKS = {
     "flask": check_flask,
     "oauth2-proxy": check_oauth2_proxy,
     "video": check_video,
+    "visitors": check_visitors,
 }
 
 meridian, packages, *names = sys.argv[1:]
