@@ -87,11 +87,11 @@ async fn the_first_hint_of_up_gets_the_home_page_cached() {
     let output = cluster.up().stderr();
     assert!(output.contains("/ is not cached: it has no TTL") && !output.contains('>'), "{output}");
     cluster.edge("fra").get("/").await;
-    let load = cluster.run(&["load", "--requests", "1"]).await;
+    let load = cluster.run(&["load", "--rate", "1"]).await;
     assert!(load.stderr.contains("meridian traffic misses"), "{load:?}");
 
     let lines = output.lines().filter(|line| line.contains(" = "));
-    let lines = Vec::from_iter(lines.map(|line| line.rsplit_once("  ").unwrap().1));
+    let lines = Vec::from_iter(lines);
     let file = cluster.home().join("site.toml");
     save(&file, &lines.join("\n"));
     cluster.crash_and_restart(&[file.to_str().unwrap()]).await;

@@ -24,7 +24,7 @@ MAX_ROUNDS = 8
 # Without these, a report that advises nothing would pass.
 MUST_GAIN = {"flask", "wordpress-plain"}
 
-EVENT_PREFIX = re.compile(r"^\d\d:\d\d:\d\d  up {10}")
+EVENT = re.compile(r"^\d\d:\d\d:\d\d  up {10}(.*(?:\n  .*)*)", re.MULTILINE)
 CODE = re.compile(r"^ {4,}(\[.*\]|[\w.]+ = .*|[\w-]+: \S+|meridian .*)$")
 
 
@@ -61,7 +61,7 @@ class Reader:
             ended = subprocess.run([self.stage.meridian, *shlex.split(command)[1:]], cwd=self.stage.folder,
                                    capture_output=True, text=True)
             claim("the pasted command is valid", ended.returncode in (0, 1), ended)
-        events = [EVENT_PREFIX.sub("", line) for line in log.read_text().splitlines() if EVENT_PREFIX.match(line)]
+        events = EVENT.findall(log.read_text())
         claim("up has no warning", not any(line.startswith("warning") for line in events), events)
         return "\n".join(events)
 

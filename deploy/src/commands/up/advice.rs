@@ -162,7 +162,8 @@ impl Advisor {
         let caching = self.suggest_caching(&page, &site, application).await;
         for text in [warning, caching, self.suggest_compression(&page).await].into_iter().flatten()
         {
-            text.lines().for_each(|line| report::print_event("up", line));
+            // Only the first line gets the time, so that the others can be pasted whole.
+            report::print_event("up", &text);
         }
     }
 
