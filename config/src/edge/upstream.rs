@@ -134,7 +134,7 @@ pub struct Upstream {
     pub retry_buffer: ByteSize,
     /// Waits for the end of a request body without a length, and forwards it with
     /// `Content-Length`. Use it for an origin that rejects chunked uploads. A body larger than
-    /// `accept.body_memory` gets a 413, and one that does not fit beside others a 503. gRPC, Connect
+    /// `accept.body_memory` gets a 413, and one for which too little of it is free a 503. gRPC, Connect
     /// streams, event streams and requests with trailers never wait.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub buffer_uploads: bool,
