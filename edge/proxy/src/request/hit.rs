@@ -129,9 +129,9 @@ pub(super) fn build_response(
     now: Instant,
 ) -> Response<Body> {
     let view = RequestView { method: request.method(), headers: request.headers() };
-    let mut response = from_store::serve_hit(core, site, &view, cached, now);
+    let authority = host::authority(request.uri(), view.headers);
+    let mut response = from_store::serve_hit(core, site, &view, authority, cached, now);
     if response.status().is_redirection() {
-        let authority = host::authority(request.uri(), view.headers);
         restore_query(site, state.plan.rules(), request.uri().query(), authority, &mut response);
     }
     if cached.stored.body().source().is_some()

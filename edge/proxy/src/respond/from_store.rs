@@ -39,6 +39,7 @@ pub(crate) fn serve_hit(
     core: &Core,
     site: &Site,
     request: &RequestView<'_>,
+    client_host: Option<&str>,
     hit: &CacheHit<'_>,
     now: Instant,
 ) -> Response<Body> {
@@ -53,16 +54,9 @@ pub(crate) fn serve_hit(
     let status = CacheStatus { hit: true, ttl: Some(ttl), detail, ..status };
     let mut response = respond::from_stored(core, site, recipient, request, stored, age, &status);
     if let Recipient::Client = recipient {
-        let resource = resource(key);
-        let target = resource.split_targets().next().map_or("", |url| url.target);
-        rewrite_origin_links(
-            site,
-            request.method,
-            target,
-            scheme(key),
-            Some(resource.host).filter(|host| !host.is_empty()),
-            response.headers_mut(),
-        );
+        let target = resource(key).split_targets().next().map_or("", |url| url.target);
+        let headers = response.headers_mut();
+        rewrite_origin_links(site, request.method, target, scheme(key), client_host, headers);
     }
     let mut response = core.count_response(site, hit_outcome(ttl), response);
     shield_headers::add_for_cached(core, recipient, request.headers, key, stored, &mut response);
@@ -83,7 +77,8 @@ pub(crate) fn serve_late_hit(
     let matched = client.plan.rules();
     let recipient = client.recipient();
     let hit = CacheHit { key, stored, age, ttl, matched, recipient };
-    let mut response = serve_hit(core, site, &context.view(), &hit, now);
+    let authority = client.authority.as_deref();
+    let mut response = serve_hit(core, site, &context.view(), authority, &hit, now);
     context.restore_query(&mut response);
     context.report_source(stored.head(), stored.mark().tags(), &mut response);
     response
