@@ -1,7 +1,7 @@
 //! Lets periodic work happen at the same moments, in all tasks and processes of a machine. An idle node
 //! pays for waking up, not for the work. Machines boot at different times, so they still take turns.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -11,6 +11,12 @@ const STEPS: [u32; 5] = [500, 250, 125, 100, 50];
 const MAX_PERIOD: Duration = Duration::from_secs(2);
 /// A caller this close to a tick has woken for it.
 const TOLERANCE: Duration = Duration::from_millis(2);
+
+/// Monotonic time on tokio's clock, which tests can pause.
+#[expect(clippy::disallowed_methods, reason = "the only caller")]
+pub fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}
 
 /// How long to sleep in a loop with this `period`. The first sleep may be shorter.
 pub fn align_period(period: Duration) -> Duration {
