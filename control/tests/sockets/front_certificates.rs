@@ -139,7 +139,7 @@ async fn a_front_door_has_the_certificates_and_answers_of_edges() {
     assert!(!shows(&stranger, &authority, "shop.example").await);
     wait_for_problem(&stranger, "encryption_key_refused").await;
     let status = ask(door.admin, "GET", "/v1/status").send().await;
-    assert!(!status.text().contains("encryption_key"));
+    assert!(!status.ok_text().contains("encryption_key"));
     let target = "/v1/tls";
     assert_eq!(replica.get(target).await.status, 401);
     let guessed = ask(replica.address, "GET", target).bearer(CONFIGURER).send().await;

@@ -99,6 +99,12 @@ impl Answer {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
 
+    /// The body of a 200. An error would pass every check for what a body lacks.
+    pub(crate) fn ok_text(&self) -> &str {
+        assert_eq!(self.status, 200, "{self:?}");
+        self.text()
+    }
+
     pub(crate) fn text(&self) -> &str {
         std::str::from_utf8(&self.body).unwrap()
     }

@@ -80,7 +80,7 @@ async fn secrets_are_encrypted_and_in_no_response_or_backup() {
         "{started:?}"
     );
     assert!(!is_on_disk(&replica.folder.path().join("data"), SECRET));
-    assert!(!read(at, "/v1/config?secrets=stored").await.text().contains("shop"));
+    assert!(!read(at, "/v1/config?secrets=stored").await.ok_text().contains("shop"));
     for method in ["GET", "PUT"] {
         assert_eq!(
             ask(at, method, "/v1/config/site_rollout/shop").bearer(CONFIGURER).send().await.status,

@@ -159,7 +159,7 @@ async fn both_sides_of_a_partition_stay_in_the_history() {
     for at in [here, there] {
         await_history(at, "3 ops 3d, 2 ops 2d, 1 ops 1d -> 2").await;
     }
-    assert!(!send(here, "GET", "/v1/conflicts").await.text().contains("site_history"));
+    assert!(!send(here, "GET", "/v1/conflicts").await.ok_text().contains("site_history"));
     assert_eq!(roll_back(here, json!({"to": 1})).await.status, 412);
     put_site(here, build_site(4)).await;
     await_history(there, "4 ops 4d, 3 ops 3d, 2 ops 2d, 1 ops 1d -> 3").await;
@@ -267,7 +267,7 @@ async fn a_lost_host_is_reported_without_its_revision() {
                 put_site(at, build_site(1)).await;
                 assert_eq!(send(at, "DELETE", history).await.status, 204);
                 let stored = send(at, "GET", "/v1/config?secrets=stored").await;
-                assert!(!stored.text().contains("alias.example"), "{mode}: {stored:?}");
+                assert!(!stored.ok_text().contains("alias.example"), "{mode}: {stored:?}");
             }
             await_streamed_site(at, &edge, &build_site(1)).await;
             let reset = read_reset(at, &edge).await;

@@ -1,5 +1,6 @@
 //! Functions as people know them: written after the public documentation of platforms that run the same form.
 
+use crate::call::FunctionBody;
 use crate::tests::world::{World, code, functions, generous, reply};
 
 #[tokio::test]
@@ -194,12 +195,19 @@ async fn requests_of_a_kind_get_one_address() {
           },
         };"#;
     let (world, functions, code) = (World::echo(), functions(generous()), code("shop", source));
-    for query in ["b=2&utm_source=x&a=1", "a=1&b=2", "utm_medium=y&a=1&b=2"] {
+    let rows = [
+        ("b=2&utm_source=x&a=1", "origin"),
+        ("a=1&b=2", "cache"),
+        ("utm_medium=y&a=1&b=2", "cache"),
+    ];
+    for (query, source) in rows {
         let asked = format!("GET http://shop.example/list?{query} user-agent:Mobile");
-        let (_, _, body) = world.answer(&functions, &code, &asked).await;
+        let (_, headers, body) = world.answer(&functions, &code, &asked).await;
         assert_eq!(body, "GET http://shop.example/list?a=1&b=2");
-        assert_eq!(world.sent("x-device").unwrap(), "phone");
+        assert_eq!(headers["x-from"], source, "{query}");
     }
+    assert_eq!(world.asked(), ["GET http://shop.example/list?a=1&b=2"]);
+    assert_eq!(world.sent("x-device").unwrap(), "phone");
 }
 
 #[tokio::test]
@@ -274,15 +282,17 @@ async fn work_goes_on_after_the_answer() {
         };"#;
     let (told, heard) = std::sync::mpsc::channel();
     let world = World::new(move |call| {
-        if call.url.contains("log") {
-            told.send(()).unwrap();
+        if let FunctionBody::Bytes(body) = &call.body {
+            told.send(body.clone()).unwrap();
         }
         Ok(reply("200\n\nall"))
     });
     let (functions, code) = (functions(generous()), code("shop", source));
     let (_, _, body) = world.answer(&functions, &code, "GET http://shop.example/").await;
     assert_eq!(body, "answered");
-    tokio::task::spawn_blocking(move || heard.recv().unwrap()).await.unwrap();
+    let logged = tokio::task::spawn_blocking(move || heard.recv_timeout(generous().timeout));
+    let body = logged.await.unwrap().expect("the function sends its log after the response");
+    assert_eq!(body, "all");
 }
 
 #[tokio::test]

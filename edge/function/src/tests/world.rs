@@ -1,5 +1,6 @@
 //! What functions ask for, in place of an edge.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -7,8 +8,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, StatusCode};
 
 use crate::call::{
-    CacheCall, CallOutcome, FunctionBody, FunctionCode, FunctionError, FunctionRequest,
-    FunctionResponse, Host, HostFuture, LogLevel,
+    CacheAction, CacheCall, CallOutcome, FunctionBody, FunctionCode, FunctionError,
+    FunctionRequest, FunctionResponse, Host, HostFuture, LogLevel,
 };
 use crate::limits::Limits;
 use crate::pool::{FunctionPool, Options};
@@ -26,6 +27,8 @@ pub(super) struct World {
     bodies: Mutex<Vec<Bytes>>,
     asked: Mutex<Vec<FunctionRequest>>,
     lines: Mutex<Vec<String>>,
+    /// The bodies in the Cache API, by URL.
+    cached: Mutex<HashMap<String, String>>,
 }
 
 /// Limits that no busy machine reaches.
@@ -102,7 +105,13 @@ impl World {
     ) -> Arc<Self> {
         let (bodies, asked, lines) =
             (Mutex::new(vec![Bytes::new()]), Mutex::default(), Mutex::default());
-        Arc::new(Self { answers: Box::new(answers), bodies, asked, lines })
+        Arc::new(Self {
+            answers: Box::new(answers),
+            bodies,
+            asked,
+            lines,
+            cached: Mutex::default(),
+        })
     }
 
     /// With an origin that says what it was asked.
@@ -194,9 +203,18 @@ impl Host for World {
 
     fn use_cache(
         &self,
-        _call: CacheCall,
+        call: CacheCall,
     ) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
-        Box::pin(async { Ok(None) })
+        let mut cached = self.cached.lock().unwrap();
+        let found = match call.action {
+            CacheAction::Match => cached.get(&call.url).cloned(),
+            CacheAction::Delete => cached.remove(&call.url),
+            CacheAction::Put(response) => {
+                cached.insert(call.url, self.text(&response.body));
+                None
+            }
+        };
+        Box::pin(async move { Ok(found.map(|body| reply(&format!("200 x-from:cache\n\n{body}")))) })
     }
 
     fn open_body(&self, number: u32) -> Result<BodyStream, String> {
