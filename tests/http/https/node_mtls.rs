@@ -218,7 +218,9 @@ impl Network {
             .await;
         }
         eventually("an edge uses its shield", WAIT_TIMEOUT, async || {
-            ask().await?.header("cache-status")?.contains("iad-1").then_some(())
+            // Until the front door knows the nearer edge, it sends clients to the shield itself.
+            let edges = ask().await?.cache_statuses();
+            (edges.contains("iad-1") && edges.contains("fra-1")).then_some(())
         })
         .await;
         eventually("each listener is used", WAIT_TIMEOUT, async || {
