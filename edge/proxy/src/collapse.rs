@@ -17,7 +17,6 @@
 pub(crate) mod flight;
 pub(crate) mod inline_fetch;
 pub(crate) mod shared_body;
-pub(crate) mod shared_fetch;
 pub(crate) mod slice_runs;
 
 use std::collections::{HashMap, VecDeque};
@@ -30,9 +29,7 @@ use std::time::{Duration, Instant};
 use foldhash::fast::RandomState;
 use http::HeaderMap;
 use meridian_edge_cache::purge::epochs::{Epochs, RequiredEpoch, Stamp, Tags};
-use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::decide::Forward;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
@@ -54,6 +51,9 @@ pub(crate) enum FetchPurpose {
     /// Clients. After the last one disconnects, the fetch continues only if the rest is worth
     /// caching.
     Clients,
+    /// Like `Clients`, for further slices, which they reach only through the head of their file. If
+    /// those counted as purged after a site change, a long download would fetch each many times.
+    Slices,
     /// A background fill: the store needs the complete body.
     Background,
     /// Like `Background`, to find out whether a guest gets what a client with cookies got. It goes
@@ -72,13 +72,6 @@ pub(crate) struct JoinFilter<'a> {
 
 impl JoinFilter<'_> {
     pub(crate) const ANY: Self = Self { tried: &[], needs_own_fetch: false };
-
-    /// Adds what the cached response shows.
-    pub(crate) fn with_cached(mut self, forward: &Forward<CacheObject>) -> Self {
-        let cached = forward.validate.as_ref().or(forward.stale.as_ref());
-        self.needs_own_fetch |= cached.is_some_and(|cached| cached.head().needs_own_fetch());
-        self
-    }
 }
 
 /// The leader's handle to a `Flight`. Dropping it completes the `Flight` and removes it from the
@@ -100,6 +93,11 @@ impl LeaderGuard {
     /// Registers the leader's own client as a waiter.
     pub(crate) fn add_waiter(&self) -> WaiterGuard {
         WaiterGuard::new(&self.flight)
+    }
+
+    /// Ends a fetch that is not needed. Followers may have joined, and a plain drop would fail them.
+    pub(crate) fn finish_cached(self) {
+        self.flight.complete(FetchResult::AlreadyCached);
     }
 }
 
@@ -293,18 +291,7 @@ impl Collapser {
             Some(FetchResult::Shared(partial)) => {
                 partial.head.vary.matches(request).then(|| Arc::clone(partial))
             }
-            None
-            | Some(
-                FetchResult::Complete(_)
-                | FetchResult::Validated(_)
-                | FetchResult::ValidatedForLeader(_)
-                | FetchResult::AlreadyCached
-                | FetchResult::Cancelled
-                | FetchResult::Sliced { .. }
-                | FetchResult::Private
-                | FetchResult::ServerError { .. }
-                | FetchResult::Failed(_),
-            ) => None,
+            _ => None,
         })
     }
 

@@ -1,24 +1,21 @@
-//! A fetch that clients share, in five steps:
+//! The origin's side of a cache miss: read [`run`] from top to bottom. The client's side is
+//! [`crate::miss`].
 //!
-//! 1. **join**: a request joins a running fetch, or leads a new one
-//!    ([`crate::collapse::shared_fetch`])
-//! 2. **send**: sends the request to the URL's owner, shields and origins ([`task`], [`attempts`])
-//! 3. **judge**: decides whether the response may be cached
-//! 4. **apply**: outdates or withdraws older responses ([`apply`])
-//! 5. **deliver**: hands the response to the [waiting requests](waiting_request), and caches its
-//!    [`body`]
+//! A fetch runs once for all requests that wait in its [`Flight`](crate::collapse::flight::Flight),
+//! and ends by giving them one [`FetchResult`]. It builds no response for a client.
 //!
-//! The first step runs in each request. The others, [`run`], run once and outlive the leader's
-//! client.
+//! *Upstream* is the origin, or another edge on the way: the *owner* of the URL in this region, or a
+//! *shield* in front of the origin. *Siblings* are the other edges of the region. The fetch's *stamp*
+//! and *ticket* show later whether a purge, or a refusal by the origin, has come in between.
 
-mod affinity;
+pub(crate) mod affinity;
 pub(crate) mod apply;
 pub(crate) mod attempts;
 pub(crate) mod body;
 pub(crate) mod diagnosis;
 pub(crate) mod disk_read;
-mod failure_ttl;
-pub(crate) mod fallback;
+pub(crate) mod failure_ttl;
+pub(crate) mod fallback_search;
 mod for_function;
 pub(crate) mod guest_check;
 mod guest_request;
@@ -35,235 +32,293 @@ pub(crate) mod slice_run;
 mod source_rank;
 mod span;
 pub(crate) mod storing;
-pub(crate) mod task;
 mod uncompressed;
 mod upstream_order;
-pub(crate) mod waiting_request;
 
 use std::sync::Arc;
 
-use http::header::SET_COOKIE;
-use http::response::Parts;
 use http::{Response, StatusCode};
-use http_body::Body as _;
 use meridian_edge_base::error::FetchError;
-use meridian_edge_base::message::header_kinds::HeaderKinds;
-use meridian_edge_cache::purge::epochs::PurgeState;
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState};
+use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::commit::NewEntry;
+use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_http::batch::join_batch;
-use meridian_edge_semantics::age::age_value;
+use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::verdict::{Draft, Source, Storable, Verdict};
+use meridian_edge_semantics::verdict::{Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
-use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::flight::FetchResult;
-use crate::downstream::client_request::{ClientRequest, Recipient};
-use crate::fetch::apply::{Uncacheable, apply_uncached};
-use crate::fetch::attempts::UpstreamResponse;
-use crate::fetch::body::check_size;
+use crate::collapse::{FetchPurpose, LeaderGuard};
+use crate::fetch::attempts::{UpstreamResponse, send_upstream};
+use crate::fetch::fallback_search::{has_stale_fallback, lacks_fallback};
 use crate::fetch::request_head::Purpose;
-use crate::fetch::slice_run::SlicedBody;
-use crate::fetch::storing::list_surrogate_headers;
-use crate::fetch::task::{Fetch, ReceivedHead};
-use crate::respond::negotiate::vary_if_compressible;
-use crate::respond::{forbid_caching, shield_headers};
-use crate::site::Site;
+use crate::fetch::send_options::SendOptions;
+use crate::fetch::storing::{build_entry, check_size, prepare_head};
+use crate::respond::negotiate;
 use crate::state::request_context::RequestContext;
 
-/// The recipients of a response.
-enum Delivery {
-    /// All waiting requests, and the cache.
-    Shared(Draft),
-    /// Like `Shared`, but cached in slices. Includes the length of the file.
-    Sliced(Draft, u64),
-    LeaderOnly(NotStoredReason),
-    /// The leader only: a shield has not reported which purges it has applied, so the response may
-    /// already have been purged.
-    UnknownAge,
+/// A request to upstream that clients may share.
+pub(crate) struct Fetch {
+    /// The request that started it.
+    pub(crate) context: RequestContext,
+    /// The key of the complete response, even if only a range is fetched.
+    pub(crate) key: CacheKey,
+    pub(crate) forward: Forward<CacheObject>,
+    /// If it is dropped without a result, the waiting requests get an error.
+    pub(crate) leader: LeaderGuard,
 }
 
-/// Fetches a complete response for the requests that have joined `task`.
-pub(crate) async fn run(task: Fetch) {
-    let sending = task.send_request(|validated| match validated {
-        Some(stored) => Purpose::Validate(&stored.head().validators),
-        None => Purpose::Store,
-    });
-    if let Some(received) = sending.await {
-        // Under load, yields so that ready fetches take the next step together.
-        join_batch().await;
-        handle_response(&task, received).await;
-    }
+/// A response whose body has not been read.
+pub(crate) struct ReceivedHead<'t> {
+    pub(crate) reply: UpstreamResponse,
+    /// The stored response whose validators were sent.
+    pub(crate) validated: Option<&'t CacheObject>,
+    pub(crate) times: ExchangeTimes,
 }
 
-/// Handles a non-partial response: decides whether it may be cached, updates older entries, and
-/// delivers it.
-pub(crate) async fn handle_response(task: &Fetch, received: ReceivedHead<'_>) {
-    let ReceivedHead { reply: UpstreamResponse { mut response, upstream }, validated, times } =
-        received;
-    let fill = ShieldFill::from_response(&response);
-    // A shield's last-resort copy is not the origin's answer, so it must not change this cache.
-    if fill.is_some_and(ShieldFill::is_last_resort) {
-        return not_storable::deliver_to_leader(
-            task,
-            &upstream,
-            response,
-            NotStoredReason::LAST_RESORT,
-            times.received,
-        );
-    }
-    if response.status() == StatusCode::NOT_MODIFIED {
-        let Some(stored) = validated else { return fail_unexpected_304(task, &upstream) };
-        return task.apply_not_modified(stored, response.headers(), fill, &times);
-    }
-    let verdict = task.judge(Source::Get, &response_view(&response), fill, &times);
-    let delivery = apply_verdict(task, verdict, &mut response, fill, &times);
-    if let Some((head, body)) = deliver(task, delivery, &upstream, response, &times) {
-        task.store_body(&upstream, head, body, &times).await;
-    }
+/// Fetches a complete response.
+pub(crate) async fn run(fetch: Fetch) {
+    // 1. Send the request. Without a response, the waiting requests already have the error.
+    let Some(received) = fetch.send_request(Purpose::for_complete).await else { return };
+    // Under load, yields so that ready fetches take the next steps together.
+    join_batch().await;
+    fetch.handle_response(received).await;
 }
 
-/// Applies `verdict` to the cached entries, checks this edge's limits, and returns who gets the
-/// response.
-#[inline]
-fn apply_verdict(
-    task: &Fetch,
-    verdict: Verdict,
-    response: &mut Response<UpstreamBody>,
-    fill: Option<ShieldFill>,
-    times: &ExchangeTimes,
-) -> Delivery {
-    let Fetch { context, key, leader, .. } = task;
-    let is_age_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
-    let draft = match task.apply(verdict, fill) {
-        Ok(draft) => draft,
-        Err(Uncacheable { reason, last_resort }) => {
-            // A copy of unknown age could bring a purged page back during an outage.
-            if let Some(copy) = last_resort
-                && !is_age_unknown
-            {
-                last_resort::take_copy(task, *copy, response, times);
+impl Fetch {
+    /// Takes the steps after the first. A fetch of a range calls it too, unless it gets a 206.
+    pub(crate) async fn handle_response(&self, received: ReceivedHead<'_>) {
+        let Self { context, key, forward, leader } = self;
+        let ReceivedHead { mut reply, validated, times } = received;
+        let status = reply.response.status();
+        let fill = ShieldFill::from_response(&reply.response);
+        // A shield's last-resort copy is not the origin's answer, so it must not change this cache.
+        if fill.is_some_and(ShieldFill::is_last_resort) {
+            return self.deliver_to_leader(reply, NotStoredReason::LAST_RESORT, &times);
+        }
+        if status == StatusCode::NOT_MODIFIED {
+            let Some(stored) = validated else {
+                let upstream = reply.upstream.name.clone();
+                let reason = "304 to a request without conditions";
+                return self.fail(FetchError::HttpProtocolError { upstream, reason });
+            };
+            return self.apply_not_modified(stored, reply.response.headers(), fill, &times);
+        }
+        // A shield that has not reported its purges may have sent a purged response.
+        let is_age_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
+
+        // 2. Judge: may the response be cached and shared, and what does it mean for older ones?
+        let verdict = context.judge(Source::Get, &view(&reply.response), fill, &times);
+
+        // 3. Apply that to the older responses, which may be outdated or withdrawn now.
+        let draft = match self.apply(verdict, fill) {
+            Ok(draft) => draft,
+            Err(uncacheable) => {
+                if let Some(copy) = uncacheable.last_resort.filter(|_| !is_age_unknown) {
+                    self.take_last_resort_copy(*copy, &mut reply.response, &times);
+                }
+                let reason = NotStoredReason(uncacheable.reason.token());
+                return self.deliver_uncached(reply, reason, &times);
             }
-            return Delivery::LeaderOnly(NotStoredReason(reason.token()));
-        }
-    };
-    // Even a cacheable 5xx must not replace a page that could be served stale.
-    if response.status().is_server_error() && (is_age_unknown || has_older_response(task)) {
-        return Delivery::LeaderOnly(NotStoredReason::SERVER_ERROR);
-    }
-    if is_age_unknown {
-        return Delivery::UnknownAge;
-    }
-    if let Some(length) = task.find_sliced_length(&draft, response.headers(), response.body()) {
-        return Delivery::Sliced(draft, length);
-    }
-    if let Err(too_large) = check_size(&context.core, response.body()) {
-        // The verdict assumed that this response replaces the older one. Judge it again as one that
-        // is not cached, so that the older one is outdated.
-        let ticket = leader.flight.ticket();
-        apply_uncached(context, key, ticket, Source::Pass, &response_view(response), fill, times);
-        return Delivery::LeaderOnly(too_large);
-    }
-    Delivery::Shared(draft)
-}
+        };
 
-/// Hands the response to its recipients. A shared one is returned, since its body has to be
-/// awaited.
-#[inline]
-fn deliver(
-    task: &Fetch,
-    delivery: Delivery,
-    upstream: &Upstream,
-    response: Response<UpstreamBody>,
-    times: &ExchangeTimes,
-) -> Option<(Storable, UpstreamBody)> {
-    let Fetch { context, key, forward, .. } = task;
-    let finish = |draft: Draft, response: Response<UpstreamBody>| {
-        let (Parts { headers, .. }, mut body) = response.into_parts();
-        let head = draft.finish(|| headers);
+        // 4. Check this edge's own limits. Even a cacheable 5xx must not replace a good page.
+        if status.is_server_error() && (is_age_unknown || self.has_older_response()) {
+            return self.deliver_uncached(reply, NotStoredReason::SERVER_ERROR, &times);
+        }
+        if is_age_unknown {
+            return self.deliver_unknown_age(reply.response, times.received);
+        }
+        let sliced_length = self.find_sliced_length(&draft, &reply.response);
+        if sliced_length.is_none()
+            && let Err(too_large) = check_size(&context.core, reply.response.body())
+        {
+            // The verdict assumed that this response replaces the older one, which is outdated now.
+            let ticket = leader.flight.ticket();
+            context.apply_uncached(key, ticket, Source::Pass, &view(&reply.response), fill, &times);
+            return self.deliver_uncached(reply, too_large, &times);
+        }
+
+        // 5. Cache it, and give it to all waiting requests. They read the body while it arrives.
+        let (parts, mut body) = reply.response.into_parts();
+        let head = draft.finish(|| parts.headers);
         diagnosis::compare_stored(context, key, forward.reason, &head, &mut body);
-        (head, body)
-    };
-    match delivery {
-        Delivery::Shared(draft) => return Some(finish(draft, response)),
-        Delivery::Sliced(draft, length) => {
-            let status = response.status();
-            let (head, body) = finish(draft, response);
-            let slices = 0..length.div_ceil(context.site.ranges.slice_size);
-            task.store_sliced(head, length, SlicedBody { status, slices, body }, times);
+        match sliced_length {
+            Some(length) => self.store_in_slices(head, length, body, &times),
+            None => self.store_body(&reply.upstream, head, body, &times).await,
         }
-        Delivery::LeaderOnly(reason) => {
-            diagnosis::examine_unstored(context, key, forward.reason, reason, &response, times);
-            not_storable::deliver_to_leader(task, upstream, response, reason, times.received);
-        }
-        Delivery::UnknownAge => not_storable::deliver_unknown_age(task, response, times.received),
     }
-    None
+
+    /// Sends the request, with the validators of the cached response if there is one. `None`: it
+    /// got no response, and the fetch has failed.
+    pub(crate) async fn send_request<'t>(
+        &'t self,
+        purpose: impl Fn(Option<&'t CacheObject>) -> Purpose<'t> + Send + Sync,
+    ) -> Option<ReceivedHead<'t>> {
+        let Self { context, key, forward, leader } = self;
+        let core = &context.core;
+        // If a change has replaced and purged the site meanwhile, that purge must also cover this
+        // fetch, which still uses the old settings.
+        if leader.purpose != FetchPurpose::Slices {
+            leader.flight.backdate(context.site.retired.get());
+        }
+        leader.flight.set_ticket(|| core.issue_ticket(key));
+        leader.flight.set_leader(context.identity(), forward);
+        diagnosis::record_removal(context, key, forward);
+        // Read the clock after the `Flight` has taken its stamp.
+        let sent = core.now();
+        let mut validated = self.select_validated();
+        // Tries the URL's owner, shields and origins in turn, within one deadline and their circuit
+        // breakers. It retries a failure, unless the leader can get a stale response instead.
+        let options = SendOptions::for_flight(leader, has_stale_fallback(context, key, forward));
+        let send = |purpose| send_upstream(context, RequestBody::Empty, purpose, options);
+        let mut reply = send(purpose(validated)).await;
+        if let (Ok(reply_304), Some(stored)) = (&reply, validated)
+            && confirms_other_response(&reply_304.response, stored)
+        {
+            validated = None;
+            reply = send(purpose(None)).await;
+        }
+        // After a failure, load a copy from the disk or a sibling. Before the verdict, so that a 5xx
+        // is not cached over it. Boxed, so that the future of every fetch stays small.
+        if sibling::needs_search(context, &reply) {
+            let is_missing = lacks_fallback(context, key, forward);
+            Box::pin(sibling::load_fallbacks(context, key, is_missing)).await;
+        }
+        match reply {
+            Ok(reply) => {
+                let times = reply.times(sent, core.now());
+                Some(ReceivedHead { reply, validated, times })
+            }
+            Err(error) => {
+                self.fail(error);
+                None
+            }
+        }
+    }
+
+    /// Gives a cacheable response to the waiting requests, and caches it when it is complete.
+    pub(crate) async fn store_body(
+        &self,
+        upstream: &Upstream,
+        mut head: Storable,
+        body: UpstreamBody,
+        times: &ExchangeTimes,
+    ) {
+        let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
+        core.edge.collapse.clear_uncacheable(key);
+        let UpstreamBody::Complete(bytes) = body else {
+            // Boxed, so that the future of a small response stays small.
+            return Box::pin(self.stream_body(upstream, head, body, times)).await;
+        };
+        let surrogate = prepare_head(site, head.edit(), times);
+        let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head);
+        let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
+        let entry = build_entry(site, key, head, &surrogate, StoredBody::One(bytes), mark);
+
+        leader.flight.complete(FetchResult::Complete(self.insert_complete(entry)));
+    }
+
+    fn insert_complete(&self, entry: NewEntry) -> CacheObject {
+        let RequestContext { core, site, client, .. } = &self.context;
+        if self.leader.flight.is_transient() {
+            return CacheObject::clone(&entry);
+        }
+        // Most URLs are not requested again, so a gzip stream is enough for now. But a disk record
+        // is written only once, and waits for a compressed copy that was queued before the commit.
+        // A delta is only sent if it is smaller than that copy.
+        if core.edge.disk.is_some()
+            || entry.is_dictionary()
+            || !negotiate::accepts_gzip_stream(site, &self.context.view())
+        {
+            negotiate::precompress(core, site, &client.headers, Some(&entry));
+        }
+        core.record_for_estimate(self.key.as_str(), || entry.weight());
+        core.edge.store.commit(self.leader.flight.ticket(), entry, &client.headers)
+    }
+
+    /// Ends the fetch without a response.
+    fn fail(&self, error: FetchError) {
+        // The fetch has yielded its permit. The origin has not failed, so followers try again.
+        if let FetchError::Cancelled = error {
+            return self.leader.flight.complete(FetchResult::Cancelled);
+        }
+        // Requests that come within `failure_ttl` get this result too, without another attempt.
+        self.remember_error(&error);
+        self.leader.flight.complete(FetchResult::Failed(error.into()));
+    }
+
+    /// Like `deliver_to_leader`, and lets traffic reports explain the origin's response.
+    fn deliver_uncached(
+        &self,
+        reply: UpstreamResponse,
+        reason: NotStoredReason,
+        times: &ExchangeTimes,
+    ) {
+        let Self { context, key, forward, .. } = self;
+        diagnosis::examine_unstored(context, key, forward.reason, reason, &reply.response, times);
+        self.deliver_to_leader(reply, reason, times);
+    }
+
+    /// Ends the fetch with a response that is not cached. Only the leader gets it; of a 5xx, the
+    /// followers learn the status.
+    fn deliver_to_leader(
+        &self,
+        mut reply: UpstreamResponse,
+        reason: NotStoredReason,
+        times: &ExchangeTimes,
+    ) {
+        let Self { context, key, forward, leader } = self;
+        let status = reply.response.status();
+        self.record_uncached(reason, &mut reply.response, times.received);
+        if status.is_server_error() {
+            // Followers, and requests within `failure_ttl`, share the failure. Otherwise a failing
+            // origin would get all their requests at once.
+            self.remember_server_error(&reply.response);
+            leader.flight.set_private_response(reply.response);
+            let upstream = Arc::from(reply.upstream.name.as_str());
+            leader.flight.complete(FetchResult::ServerError { upstream, status });
+            // If all clients have left, the unread body must not hold its connection.
+            return leader.flight.release_failed_response();
+        }
+        // Requests for this URL stop waiting for each other, unless it has a response for other clients.
+        if !forward.is_for_others() {
+            context.core.edge.collapse.mark_uncacheable(key, times.received.mono);
+        }
+        leader.flight.complete_private(reply.response);
+    }
+
+    /// Whether caching an error could hide a good response, including one on a disk that is slow or
+    /// still loading.
+    fn has_older_response(&self) -> bool {
+        let RequestContext { core, site, .. } = &self.context;
+        let store = &core.edge.store;
+        let key = self.key.as_str();
+        let is_good = |old: &CacheObject| {
+            !old.head().status.is_server_error()
+                && store.purge_state(key, old) != PurgeState::Purged
+        };
+        self.forward.stale.iter().chain(&store.variants(key)).any(is_good)
+            || disk_read::find_disk(core, site, key).is_some()
+            || core.edge.disk.as_ref().is_some_and(|disk| disk.is_loading())
+    }
 }
 
-fn fail_unexpected_304(task: &Fetch, upstream: &Upstream) {
-    let reason = "304 to a request without conditions";
-    let error = FetchError::HttpProtocolError { upstream: upstream.name.clone(), reason };
-    task.leader.flight.complete(FetchResult::Failed(Arc::new(error)));
+/// Whether `response` is a 304 for another response than `stored`, so that the body is needed.
+fn confirms_other_response(response: &Response<UpstreamBody>, stored: &CacheObject) -> bool {
+    response.status() == StatusCode::NOT_MODIFIED
+        && (!stored.head().validators.is_confirmed_by(response.headers())
+            || source_rank::has_other_source(response.headers(), stored))
 }
 
-fn response_view<B>(response: &Response<B>) -> ResponseView<'_> {
+fn view(response: &Response<UpstreamBody>) -> ResponseView<'_> {
     ResponseView { status: response.status(), headers: response.headers() }
-}
-
-/// Whether caching an error could hide a good response, including one on a disk that is slow or
-/// still loading.
-fn has_older_response(task: &Fetch) -> bool {
-    let RequestContext { core, site, .. } = &task.context;
-    let store = &core.edge.store;
-    let key = task.key.as_str();
-    let is_good = |old: &CacheObject| {
-        !old.head().status.is_server_error() && store.purge_state(key, old) != PurgeState::Purged
-    };
-    task.forward.stale.iter().chain(&store.variants(key)).any(is_good)
-        || disk_read::find_disk(core, site, key).is_some()
-        || core.edge.disk.as_ref().is_some_and(|disk| disk.is_loading())
-}
-
-/// Prepares a response that this edge does not cache for its only recipient.
-pub(crate) fn prepare_uncached(
-    site: &Site,
-    client: &ClientRequest,
-    mut response: Response<UpstreamBody>,
-) -> Response<UpstreamBody> {
-    let affinity_cookie = affinity::take_cookie(&mut response);
-    // The client's own edge applies the rules, so it needs the origin's headers.
-    if let Recipient::Edge(child) = client.recipient() {
-        shield_headers::add_for_origin(child, affinity_cookie, &mut response);
-        return response;
-    }
-    if ShieldFill::from_response(&response).is_some_and(|fill| fill.verdict == HopVerdict::Error) {
-        return response; // like an error of this edge
-    }
-    let status = response.status();
-    let matched = client.plan.rules();
-    let effects = (!matched.is_empty())
-        .then(|| site.rules.response_effects(matched, &site.policy, status, response.headers()));
-    if !site.expose_surrogate_headers {
-        for name in list_surrogate_headers(site, HeaderKinds::classify(response.headers())) {
-            response.headers_mut().remove(name);
-        }
-    }
-    if let Some(effects) = effects {
-        effects.strip_headers(response.headers_mut());
-        let age = age_value(response.headers());
-        effects.edits.apply(response.headers_mut(), age);
-        if ShieldFill::from_response(&response).is_some_and(ShieldFill::is_last_resort) {
-            forbid_caching(response.headers_mut());
-        }
-    }
-    if let Some(cookie) = affinity_cookie {
-        response.headers_mut().append(SET_COOKIE, cookie);
-    }
-    let length = response.body().size_hint().exact();
-    vary_if_compressible(site, status, response.headers_mut(), length);
-    response
 }

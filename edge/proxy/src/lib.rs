@@ -1,7 +1,7 @@
 //! The caching proxy: takes a request from its client connection to its response.
 //!
 //! Start reading at `request/driver.rs`, which runs the phases of a request. A hit is answered in
-//! `request/hit.rs`, and a miss in `request/miss.rs`, with a [`fetch`]. Rules and cache keys are in
+//! `request/hit.rs`, and a miss in `miss.rs` and `fetch.rs`. Rules and cache keys are in
 //! [`meridian_edge_site`].
 //!
 //! Each module only imports from those below it in this list, which `tests/repo/tidy` checks:
@@ -11,8 +11,11 @@
 //! - [`access_rules`] access control and other rules that run before the cache lookup
 //! - [`handover`] moves cached responses to their new owners
 //! - [`seeding`] prefills the cache
-//! - [`range`] ranges and slices
-//! - [`fetch`] sends requests to origins, judges their responses, and receives the bodies
+//! - [`range`] misses that fetch only a part of a response
+//! - [`miss`] the client's side of a miss: waits for a fetch, and responds
+//! - [`pass`] requests for one client, such as a POST, and what they invalidate
+//! - [`slices`] the bodies of large files
+//! - [`fetch`] the origin's side of a miss: sends the request, and caches the response
 //! - [`respond`] builds responses from the cache, an arriving body or upstream, and errors
 //! - [`state`] global and per-core state
 //! - [`http3`] client connections over QUIC
@@ -33,11 +36,14 @@ pub mod function_runtime;
 pub mod handover;
 mod http3;
 pub mod listeners;
-pub mod range;
+mod miss;
+mod pass;
+mod range;
 pub mod request;
 pub mod respond;
 pub mod seeding;
 pub mod site;
+pub mod slices;
 pub mod state;
 pub mod tls;
 pub mod traffic;

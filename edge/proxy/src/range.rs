@@ -1,15 +1,11 @@
-//! How to fetch a range that is not stored: as the complete response, as that part, or in slices.
+//! A miss that fetches only a part of its response: one range, or the slices of a large file. If that
+//! is not possible, it goes on as a [usual miss](crate::miss).
 
-pub(crate) mod disk_fallback;
 pub(crate) mod head_fetch;
+pub(crate) mod outcome;
 mod range_fetch;
-pub(crate) mod recovery;
-mod slice_body;
-mod slice_fetch;
-mod slice_source;
-pub mod slices;
 
-use http::header;
+use http::{Response, header};
 use meridian_config::edge::RangeFill;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_cache::store::CacheObject;
@@ -17,30 +13,39 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::ranges::{RangeSpec, requested_ranges};
 
-use crate::range::slices::{find_head, is_cached};
+use crate::downstream::body::Body;
+use crate::miss::{Miss, serve_miss};
+use crate::range::outcome::RangeOutcome;
 use crate::respond::MAX_RANGES;
 use crate::respond::control_lag_policy::must_revalidate;
-use crate::respond::range_outcome::RangeOutcome;
+use crate::slices;
 use crate::state::request_context::RequestContext;
 
-/// Serves a request with a partial fetch, if the site allows that.
-///
-/// Boxed, because every request that waits for a fetch contains this future, and few need it.
-pub(crate) async fn try_serve(
+/// What is fetched in place of the complete response.
+#[derive(Clone, Copy)]
+pub(crate) enum Part {
+    Slices,
+    Range(RangeSpec),
+    /// What the client has requested, for it alone.
+    Uncached,
+}
+
+/// `None`: the complete response is fetched.
+pub(crate) fn choose_part(
     context: &RequestContext,
     key: &CacheKey,
     forward: &Forward<CacheObject>,
-) -> RangeOutcome {
+) -> Option<Part> {
     let RequestContext { core, site, client, .. } = context;
     if !client.kinds.contains(HeaderKinds::RANGE)
         && site.ranges.fill != RangeFill::Slices
         && forward.validate.is_none()
         && forward.reason != Fwd::Partial
     {
-        return RangeOutcome::FetchFull;
+        return None;
     }
     if forward.is_for_others() {
-        return RangeOutcome::FetchFull; // the cached parts are not for this client either
+        return None; // the cached parts are not for this client either
     }
     let specs = requested_ranges(&client.headers, MAX_RANGES);
     let now = core.mono();
@@ -50,34 +55,67 @@ pub(crate) async fn try_serve(
             Some(stored) => stored.body().is_complete(),
             None => specs.is_empty() && site.ranges.fill != RangeFill::Slices,
         };
-        return if is_complete { RangeOutcome::FetchFull } else { RangeOutcome::Pass };
+        return if is_complete { None } else { Some(Part::Uncached) };
     }
-    if client.is_signed() && !is_cached(core, key, client) {
-        return RangeOutcome::FetchFull; // an added `Range` header would break the signature
+    if client.is_signed() && !slices::is_cached(core, key, client) {
+        return None; // an added `Range` header would break the signature
     }
     if forward.reason != Fwd::Partial && core.edge.collapse.is_uncacheable(key, now) {
-        return RangeOutcome::FetchFull; // a stored part means that the complete response was too large
+        return None; // a stored part means that the complete response was too large
     }
     // Only a file that is cached in slices has bytes beyond `slice_above`.
     let is_large = matches!(specs.first(), Some(RangeSpec::From(first) | RangeSpec::Between(first, _)) if *first >= site.ranges.slice_above);
-    if site.ranges.fill == RangeFill::Slices || is_large || is_sliced(context, key) {
-        return Box::pin(head_fetch::serve(context, key, forward)).await;
+    if site.ranges.fill == RangeFill::Slices || is_large || slices::is_auto_sliced(context, key) {
+        return Some(Part::Slices);
     }
     let is_conditional = client.headers.contains_key(header::IF_RANGE);
     let is_pass = site.ranges.fill == RangeFill::Pass;
     match specs[..] {
-        [] => RangeOutcome::FetchFull,
+        [] => None,
         [spec] if !is_conditional && (is_pass || is_far_ahead(context, key, forward, spec)) => {
-            Box::pin(range_fetch::serve(context, key, forward, spec)).await
+            Some(Part::Range(spec))
         }
-        _ if is_pass => RangeOutcome::Pass,
-        _ => RangeOutcome::FetchFull,
+        _ if is_pass => Some(Part::Uncached),
+        _ => None,
     }
 }
 
-/// Whether `range_fill = "auto"` has chosen slices for this file.
-pub(crate) fn is_sliced(context: &RequestContext, key: &CacheKey) -> bool {
-    context.site.ranges.fill == RangeFill::Auto && find_head(context, key).is_some()
+pub(crate) async fn serve_part(miss: Miss<'_>, part: Part) -> Response<Body> {
+    match fetch_part(miss.context, miss.key, &miss.forward, part).await {
+        RangeOutcome::Done(response) => *response,
+        RangeOutcome::Pass => Box::pin(miss.forward_alone()).await,
+        RangeOutcome::FetchFull => serve_miss(miss).await,
+    }
+}
+
+/// Serves a rehearsal from what this edge, the owner, the shield and siblings have cached. It shares no fetch.
+pub(crate) async fn rehearse_miss(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: Forward<CacheObject>,
+) -> Response<Body> {
+    let has_parts = forward.reason == Fwd::Partial
+        || forward.stale.as_ref().is_some_and(|old| !old.body().is_complete());
+    if has_parts
+        && let Some(part) = choose_part(context, key, &forward)
+        && let RangeOutcome::Done(response) = fetch_part(context, key, &forward, part).await
+    {
+        return *response;
+    }
+    Miss::new(context, key, forward).forward_alone().await
+}
+
+async fn fetch_part(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+    part: Part,
+) -> RangeOutcome {
+    match part {
+        Part::Slices => head_fetch::serve(context, key, forward).await,
+        Part::Range(spec) => range_fetch::serve(context, key, forward, spec).await,
+        Part::Uncached => RangeOutcome::Pass,
+    }
 }
 
 /// Whether the range begins so late that fetching everything before it would take too long.

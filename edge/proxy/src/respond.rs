@@ -9,7 +9,6 @@ pub mod from_store;
 pub(crate) mod gzip;
 pub(crate) mod negotiate;
 mod problem_body;
-pub(crate) mod range_outcome;
 pub(crate) mod shield_headers;
 
 use std::collections::VecDeque;

@@ -1,7 +1,7 @@
 //! The running sites of an edge, by host. [`meridian_edge_site`] has their rules and cache keys; the
 //! modules here add what needs the cache, a function, or other state of the edge.
 
-pub mod fallback;
+pub mod fallback_check;
 pub mod function;
 pub mod guest_budget;
 pub mod protection;

@@ -1,5 +1,7 @@
 //! Which clients a cached response is for. [`crate::verdict::judge`] decides that once, and
 //! [`admits`] applies it to every use: a hit, a shared fetch, a revalidation and a stale response.
+//! No other field of a head admits a client: `authorized` and `is_personal` only keep a response
+//! out of deltas, guests' refreshes, disks and other edges.
 //!
 //! Applications send personal pages without any caching header, so only a TTL that the origin or a
 //! rule has stated shows that clients with and without credentials see the same.
@@ -7,7 +9,7 @@
 use http::HeaderMap;
 
 use crate::cache_control::CacheControl;
-use crate::cache_meta::Audience;
+use crate::cache_meta::{Audience, CacheMeta};
 use crate::content_kind::ContentKind;
 use crate::freshness::LifetimeSource;
 use crate::identity::Credentials;
@@ -32,6 +34,21 @@ impl Audience {
             return Self::Anyone;
         }
         Self::Anonymous
+    }
+}
+
+impl CacheMeta {
+    pub const fn audience(&self) -> Audience {
+        self.audience
+    }
+
+    pub fn limit_audience(&mut self, max: Audience) {
+        self.audience = self.audience.max(max);
+    }
+
+    /// Whether another edge may judge the response like a guest's, if its client has only cookies.
+    pub fn is_for_anyone(&self) -> bool {
+        self.audience == Audience::Anyone && self.fits_last_resort && !self.is_personal
     }
 }
 

@@ -34,7 +34,8 @@ pub struct CacheMeta {
     pub vary: Vary,
     /// Source of the lifetime.
     pub lifetime_source: LifetimeSource,
-    pub audience: Audience,
+    /// Only the verdict sets it; other crates can only narrow it.
+    pub(crate) audience: Audience,
     /// The edge has seen a newer response that it could not cache, so this one only replaces
     /// failures.
     pub is_superseded: bool,
@@ -58,7 +59,7 @@ pub struct CacheMeta {
     /// copy.
     pub last_resort: CompactDuration,
     /// The response qualifies as a last-resort copy, even if no rule asked for one when it arrived.
-    pub is_public: bool,
+    pub fits_last_resort: bool,
     /// The header edits of site rules, if any matched.
     pub edits: Option<Box<AppliedEdits>>,
     /// Never written to disk, because the site forbids it or it may be personal.
@@ -105,7 +106,7 @@ impl Hash for CacheMeta {
         let Self { status, lifetime_source, authorized, must_revalidate, no_cache, .. } = self;
         (status, lifetime_source, authorized, must_revalidate, no_cache).hash(state);
         (self.stale_while_revalidate, self.stale_if_error, self.stale_if_disconnected).hash(state);
-        (self.immutable, self.memory_only, self.last_resort, self.is_public).hash(state);
+        (self.immutable, self.memory_only, self.last_resort, self.fits_last_resort).hash(state);
         (self.audience, self.is_superseded).hash(state);
         self.vary.names().for_each(|name| name.hash(state));
         self.edits.as_ref().map(|edits| (edits.rule_set, &edits.original)).hash(state);
@@ -128,7 +129,7 @@ mod tests {
             let amended = AppliedEdits { rules: Vec::new(), rule_set: 1, original, browser: None };
             hasher.hash_one(CacheMeta {
                 last_resort: CompactDuration::default(),
-                is_public: false,
+                fits_last_resort: false,
                 status: StatusCode::OK,
                 vary: Vary::default(),
                 lifetime_source: LifetimeSource::Expires,

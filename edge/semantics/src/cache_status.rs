@@ -137,7 +137,7 @@ mod tests {
                 r#""a cache"; key="k\"\\%C3%BC"; detail="a b""#,
             ),
             (CacheStatus { cache: "", detail: Some("1x"), ..base }, r#"""; detail="1x""#),
-            (CacheStatus { hit: true, fwd: Some(Fwd::Miss), ..base }, "fra-1; hit"),
+            (CacheStatus { hit: true, fwd: Some(Fwd::ForOthers), ..base }, "fra-1; hit"),
             (CacheStatus { ttl: Some(i64::MIN), ..base }, "fra-1; ttl=-999999999999999"),
         ];
         for (status, want) in rows {

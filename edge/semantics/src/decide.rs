@@ -70,7 +70,7 @@ pub struct Forward<S> {
 impl<S> Forward<S> {
     /// Whether a response is stored, but only for clients without this one's credentials.
     pub fn is_for_others(&self) -> bool {
-        self.reason == Fwd::Miss
+        self.reason == Fwd::ForOthers
     }
 
     /// `stale`, if it may also replace a response that has not failed.
@@ -90,8 +90,8 @@ pub enum Fwd {
     UriMiss,
     /// Nothing stored that `Vary` selects.
     VaryMiss,
-    /// The stored response is not for this client: see [`crate::audience`].
-    Miss,
+    /// The stored response is not for this client: see [`crate::audience`]. Its token is `miss`.
+    ForOthers,
     /// The request's directives require it.
     Request,
     /// The stored response is stale, or needs validation.
@@ -108,7 +108,7 @@ impl Fwd {
             Self::Method => "method",
             Self::UriMiss => "uri-miss",
             Self::VaryMiss => "vary-miss",
-            Self::Miss => "miss",
+            Self::ForOthers => "miss",
             Self::Request => "request",
             Self::Stale => "stale",
             Self::Partial => "partial",
@@ -160,7 +160,12 @@ pub fn check_audience<F, S: AsRef<StoredHead<F>> + Clone>(
     let stale = stale.filter(|stale| admits(stale.as_ref(), client, Usage::Failure, policy));
     let directives = ClientDirectives::new(request, policy);
     let store = *request.method == Method::GET && !directives.obeyed.no_store;
-    directives.forward(Forward { reason: Fwd::Miss, validate: None, stale: stale.cloned(), store })
+    directives.forward(Forward {
+        reason: Fwd::ForOthers,
+        validate: None,
+        stale: stale.cloned(),
+        store,
+    })
 }
 
 fn decide_with<F, S: AsRef<StoredHead<F>> + Clone>(

@@ -15,7 +15,7 @@ impl<F> StoredHead<F> {
 
     /// Whether the response is a last-resort copy if the current rules ask for one.
     pub fn may_be_last_resort(&self) -> bool {
-        self.is_public || self.has_last_resort()
+        self.fits_last_resort || self.has_last_resort()
     }
 
     /// Whether the response is usable only as a last-resort copy: it needs validation, but has no

@@ -103,13 +103,14 @@ impl PersistedHead {
     }
 
     /// Restores the head with these `headers`, for a response that arrived `elapsed` before `now`.
-    /// `None` if the data is invalid.
+    /// `None` if the data is invalid, or `find_audience` has none.
     pub fn restore<F>(
         &self,
         headers: F,
         language: LanguagePolicy,
         elapsed: Duration,
         now: Now,
+        find_audience: impl FnOnce(&StoredHead<F>) -> Option<Audience>,
     ) -> Option<StoredHead<F>> {
         let [request, response] = &self.selecting;
         let edits = match &self.amended {
@@ -123,7 +124,7 @@ impl PersistedHead {
             vary: Vary::from_headers(&parse_lines(request)?, &parse_lines(response)?, language)
                 .ok()?,
             lifetime_source: *SOURCES.get(usize::from(self.lifetime_from))?,
-            // Callers persist these next to this struct, like `last_resort` and `is_public`.
+            // Callers persist these next to this struct, like `last_resort` and `fits_last_resort`.
             audience: Audience::AfterRevalidation,
             is_superseded: false,
             authorized: false,
@@ -134,13 +135,13 @@ impl PersistedHead {
             stale_if_error: from_nanos(self.stale_if_error),
             stale_if_disconnected: from_nanos(self.stale_if_disconnected),
             last_resort: CompactDuration::default(),
-            is_public: false,
+            fits_last_resort: false,
             edits,
             memory_only: false,
             is_personal: false,
             is_hot_copy: false,
         };
-        Some(StoredHead {
+        let mut head = StoredHead {
             headers,
             validators: Validators {
                 etag: etag
@@ -152,7 +153,9 @@ impl PersistedHead {
             initial_age: Duration::from_nanos(self.initial_age).saturating_add(extra_age).into(),
             arrived,
             meta: Arc::new(meta),
-        })
+        };
+        head.audience = find_audience(&head)?;
+        Some(head)
     }
 }
 
@@ -239,7 +242,10 @@ mod tests {
     fn after(head: &StoredHead, seconds: u64, policy: &Policy) -> StoredHead {
         let kept = PersistedHead::from_head(head).unwrap();
         let now = at(seconds);
-        kept.restore(head.headers.clone(), policy.language, secs(seconds), now).unwrap()
+        kept.restore(head.headers.clone(), policy.language, secs(seconds), now, |_| {
+            Some(head.audience)
+        })
+        .unwrap()
     }
 
     #[test]
@@ -264,8 +270,7 @@ mod tests {
         {
             let mut head = store(response, &policy).unwrap();
             // Not in `PersistedHead`.
-            head.is_public = false;
-            head.audience = Audience::AfterRevalidation;
+            head.fits_last_resort = false;
             for seconds in [0, 30, 100] {
                 assert_eq!(format!("{:?}", after(&head, seconds, &policy)), format!("{head:?}"));
                 head.apply_edits(&amendment);
@@ -292,7 +297,9 @@ mod tests {
         let head = store("Cache-Control: max-age=60\nAge: 10", &Policy::cdn()).unwrap();
         let kept = PersistedHead::from_head(&head).unwrap();
         for ago in [secs(0), secs(20), secs(3_000_000_000)] {
-            let back = kept.restore((), Policy::cdn().language, ago, at(5)).unwrap();
+            let back = kept
+                .restore((), Policy::cdn().language, ago, at(5), |_| Some(Audience::Anyone))
+                .unwrap();
             assert_eq!(back.current_age(at(5)), secs(10) + ago);
         }
     }

@@ -129,7 +129,7 @@ impl<F> StoredHead<F> {
     /// Requires validation before every use.
     pub fn require_validation(&mut self) {
         self.no_cache = true;
-        self.is_public = false;
+        self.fits_last_resort = false;
         self.stale_while_revalidate = CompactDuration::default();
         self.stale_if_error = CompactDuration::default();
         self.stale_if_disconnected = CompactDuration::default();
@@ -188,7 +188,7 @@ impl DraftHead {
             stale_if_error: stale.if_error.into(),
             stale_if_disconnected: stale.if_disconnected.into(),
             last_resort: CompactDuration::default(),
-            is_public: false,
+            fits_last_resort: false,
             edits: None,
             memory_only: is_personal || policy.overrides.memory_only,
             is_personal,

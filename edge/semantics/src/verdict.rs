@@ -274,7 +274,7 @@ impl Candidate<'_> {
             || directives.s_maxage.is_some()
             || matches!(self.source, Source::Update(update) if update.was_last_resort);
         if is_public {
-            head.is_public = true;
+            head.fits_last_resort = true;
             head.last_resort = limit.unwrap_or_default().into();
         }
     }

@@ -1,4 +1,5 @@
-//! Which cache key a request gets, and which clients may share it. Only a [`Plan`] writes a key.
+//! Which cache key a request gets, and which clients may share it. Only a [`Plan`] writes the
+//! key of a request.
 //!
 //! A request calls these in order, with its access checks between them. Callers without a client
 //! call [`Plan::new`] and [`Plan::finish`], which does the same.
@@ -72,7 +73,7 @@ pub struct Plan {
     rules: RuleSet,
     /// An earlier URL has stricter rules. A route's bypass is only in `rules`, since a rewrite may
     /// still lead elsewhere.
-    is_personal: bool,
+    has_stricter_url: bool,
     client_targets: Option<Arc<ClientTargets>>,
 }
 
@@ -106,16 +107,16 @@ pub struct FunctionUrl<'a> {
 /// What a key has besides its plan.
 #[derive(Clone, Copy)]
 pub struct KeyInput<'a> {
-    pub scheme: &'a str,
+    scheme: &'a str,
     /// The host with its port. Used only if the site passes the client's host to the origin.
-    pub host: Option<&'a str>,
-    pub destination: &'a Destination<'a>,
+    host: Option<&'a str>,
+    destination: &'a Destination<'a>,
     /// The request headers after [`Plan::edit_headers`].
-    pub headers: &'a HeaderMap,
+    headers: &'a HeaderMap,
     /// The port and path prefix that a trusted proxy reports.
-    pub public_url: Option<&'a PublicUrl>,
+    public_url: Option<&'a PublicUrl>,
     /// The component that a function adds.
-    pub function_part: Option<&'a str>,
+    function_part: Option<&'a str>,
 }
 
 /// A request after its rewrite and header edits.
@@ -128,16 +129,17 @@ pub struct EffectiveRequest {
 
 impl Plan {
     /// For a client's request before [`Self::match_rules`], which a site without rules may skip.
-    pub const EMPTY: Self = Self { rules: RuleSet::NONE, is_personal: false, client_targets: None };
+    pub const EMPTY: Self =
+        Self { rules: RuleSet::NONE, has_stricter_url: false, client_targets: None };
 
     /// Like [`Self::EMPTY`], for a request that another edge has already rewritten.
     #[inline]
     pub const fn from_hop(client_targets: Option<Arc<ClientTargets>>) -> Self {
-        Self { rules: RuleSet::NONE, is_personal: false, client_targets }
+        Self { rules: RuleSet::NONE, has_stricter_url: false, client_targets }
     }
 
     pub fn new(site: &CompiledSite, request: &PlanInput<'_>) -> Self {
-        Self { rules: request.match_rules(site), is_personal: false, client_targets: None }
+        Self { rules: request.match_rules(site), has_stricter_url: false, client_targets: None }
     }
 
     #[inline]
@@ -155,7 +157,7 @@ impl Plan {
     #[inline]
     pub fn match_rules(&mut self, site: &CompiledSite, request: &PlanInput<'_>) {
         self.rules = request.match_rules(site);
-        if self.is_personal {
+        if self.has_stricter_url {
             self.rules = self.rules.inherit_bypass(true);
         }
     }
@@ -177,28 +179,28 @@ impl Plan {
     /// [`Self::match_rules`], with its final site and headers.
     pub fn follow(&self, site: &CompiledSite, to: &PlanInput<'_>, via: Via<'_>) -> Self {
         let earlier = self.client_targets.as_ref();
-        let (rules, is_personal, client_targets) = match via {
+        let (rules, has_stricter_url, client_targets) = match via {
             Via::Rewrite { from } => {
                 let rules = to.match_rules(site);
-                let is_personal = loses_separation(site, from, self.rules, to, Some(rules));
+                let has_stricter_url = loses_separation(site, from, self.rules, to, Some(rules));
                 let target = format_purge_target(site, from);
                 let targets = ClientTargets::prepend(&target, earlier.map(Arc::as_ref));
-                (rules, is_personal || self.is_personal, Some(targets))
+                (rules, has_stricter_url || self.has_stricter_url, Some(targets))
             }
             Via::Candidate { from } => {
-                let is_personal = is_personal_candidate(site, from, to);
-                (self.rules, is_personal || self.is_personal, earlier.cloned())
+                let has_stricter_url = is_stricter_candidate(site, from, to);
+                (self.rules, has_stricter_url || self.has_stricter_url, earlier.cloned())
             }
             Via::Fetch { from, to_site } => {
                 let targets = self.list_fetch_targets(site, from, to_site, to);
-                (RuleSet::NONE, self.is_personal_call(site, from, to_site, to), targets)
+                (RuleSet::NONE, self.is_stricter_call(site, from, to_site, to), targets)
             }
             Via::CacheApi { from } => {
                 let targets = earlier.filter(|_| from.has_path(to.url)).cloned();
-                (RuleSet::NONE, self.is_personal_call(site, from, site, to), targets)
+                (RuleSet::NONE, self.is_stricter_call(site, from, site, to), targets)
             }
         };
-        Self { rules: rules.inherit_bypass(is_personal), is_personal, client_targets }
+        Self { rules: rules.inherit_bypass(has_stricter_url), has_stricter_url, client_targets }
     }
 
     /// Applies `request_set`, `request_remove`, `cookies` and `image_types`, and returns the headers
@@ -317,7 +319,7 @@ impl Plan {
     }
 
     /// A function's call counts as a rewrite if it has the client's path, or any of its headers.
-    fn is_personal_call(
+    fn is_stricter_call(
         &self,
         site: &CompiledSite,
         from: FunctionUrl<'_>,
@@ -478,7 +480,7 @@ fn may_expose_credentials(site: &CompiledSite, own: RuleSet, headers: &HeaderMap
 }
 
 /// The origin has answered without the candidate's header edits, so any of those counts too.
-fn is_personal_candidate(site: &CompiledSite, from: &Destination<'_>, to: &PlanInput<'_>) -> bool {
+fn is_stricter_candidate(site: &CompiledSite, from: &Destination<'_>, to: &PlanInput<'_>) -> bool {
     let rules = &site.rules;
     let own = PlanInput { url: from, ..*to }.match_rules(site);
     let other = to.match_rules(site);
@@ -540,12 +542,12 @@ fn has_personal_alias(
     {
         return true;
     }
-    let is_personal = |alias: &Alias| {
+    let is_stricter = |alias: &Alias| {
         let exempt = alias.whole_route.as_ref().map(match_url).unwrap_or_default();
         separates_more(rules, match_url(&alias.url).without(exempt), matched)
     };
     let may_apply = |index| separates_more(rules, RuleSet::NONE.with(index), matched);
-    is_unknown && separating.indices().any(may_apply) || aliases.iter().any(is_personal)
+    is_unknown && separating.indices().any(may_apply) || aliases.iter().any(is_stricter)
 }
 
 /// The rules that match a plain GET for `target`: a purge knows only the URL.
@@ -562,7 +564,7 @@ pub fn is_cause_of_bypass(site: &CompiledSite, index: usize, own: RuleSet) -> bo
 
 /// After the scheme come the label of each rule that depends on more than the path, the values of
 /// `key_headers` and `key_cookies`, and the user that an auth service has named.
-pub(crate) fn write_parts(
+fn write_parts(
     out: &mut String,
     site: &CompiledSite,
     parts: &KeyParts<'_>,
@@ -582,11 +584,26 @@ pub(crate) fn write_parts(
     });
 }
 
+/// A key with the URL of `parts` and no client's values. It selects responses for a purge: none is
+/// cached under it.
+pub(crate) fn format_purge_key(
+    site: &CompiledSite,
+    parts: &KeyParts<'_>,
+    matched: RuleSet,
+) -> String {
+    let mut key = String::new();
+    write_parts(&mut key, site, parts, None, &HeaderMap::new(), matched);
+    key
+}
+
 /// The path and query under which purges address `url`.
 fn format_purge_target(site: &CompiledSite, url: &Destination<'_>) -> String {
     let mut key = String::new();
-    let plan =
-        Plan { rules: match_rules_by_url(site, url), is_personal: false, client_targets: None };
+    let plan = Plan {
+        rules: match_rules_by_url(site, url),
+        has_stricter_url: false,
+        client_targets: None,
+    };
     plan.write_key(&mut key, site, &KeyInput::new(site, "http", url, &HeaderMap::new()));
     resource(&key).target.to_owned()
 }
@@ -627,6 +644,27 @@ impl<'a> KeyInput<'a> {
         headers: &'a HeaderMap,
     ) -> Self {
         let host = if site.preserve_host { destination.authority(headers) } else { None };
+        Self::for_host(scheme, host, destination, headers)
+    }
+
+    /// Like [`Self::new`], if the host is not that of `destination` and `headers`.
+    #[inline]
+    pub const fn for_host(
+        scheme: &'a str,
+        host: Option<&'a str>,
+        destination: &'a Destination<'a>,
+        headers: &'a HeaderMap,
+    ) -> Self {
         Self { scheme, host, destination, headers, public_url: None, function_part: None }
+    }
+
+    /// Adds what a trusted proxy and a function contribute.
+    #[inline]
+    pub const fn with_parts(
+        self,
+        public_url: Option<&'a PublicUrl>,
+        function_part: Option<&'a str>,
+    ) -> Self {
+        Self { public_url, function_part, ..self }
     }
 }

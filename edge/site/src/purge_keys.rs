@@ -1,6 +1,6 @@
 //! The keys that a purge of a URL covers. They select responses: none is cached under them.
 
-use http::{HeaderMap, Uri};
+use http::Uri;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::purge::selector::fold_target;
 use meridian_edge_cache::store::key::{KeyParts, resource, widen_to_path};
@@ -8,7 +8,7 @@ use meridian_edge_upstream::s3::object_path::fold_path;
 
 use crate::compiled::CompiledSite;
 use crate::evaluate;
-use crate::plan::{match_rules_by_url, write_parts};
+use crate::plan::{format_purge_key, match_rules_by_url};
 
 /// The keys that a purge of `target` covers. A purge does not know which origin a request went to.
 pub fn list_purge_keys(site: &CompiledSite, host: Option<&str>, target: &Uri) -> Vec<String> {
@@ -16,10 +16,8 @@ pub fn list_purge_keys(site: &CompiledSite, host: Option<&str>, target: &Uri) ->
     let matched = match_rules_by_url(site, &destination);
     let host = host.filter(|_| site.preserve_host);
     let format_key = |path: &str, query: Option<&str>| {
-        let mut key = String::new();
         let parts = KeyParts { site: &site.name, scheme: "http", host, path, query };
-        write_parts(&mut key, site, &parts, None, &HeaderMap::new(), matched);
-        key
+        format_purge_key(site, &parts, matched)
     };
     let mut keys = vec![format_key(destination.path(), destination.query())];
     if evaluate::has_bucket(site) {

@@ -31,7 +31,7 @@ use meridian_edge_proxy::access_rules::limits;
 use meridian_edge_proxy::respond::can_satisfy;
 use meridian_edge_proxy::respond::from_store::forward_for_missing;
 use meridian_edge_proxy::site::Site;
-use meridian_edge_proxy::site::fallback::{find_current_stale_limit, find_last_resort_time};
+use meridian_edge_proxy::site::fallback_check::{find_current_stale_limit, find_last_resort_time};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::owner::find_owner;
 use meridian_edge_semantics::decide::{Decision, Forward, Lookup};

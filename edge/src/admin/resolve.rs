@@ -281,8 +281,8 @@ fn find_key_and_variants(
     let lookup = |scheme: &str, host: Option<&str>| {
         let mut key = String::new();
         let public_url = Some(&PublicUrl::from_headers(headers, scheme));
-        let function_part = function_key.as_deref();
-        let input = KeyInput { scheme, host, destination, headers, public_url, function_part };
+        let input = KeyInput::for_host(scheme, host, destination, headers)
+            .with_parts(public_url, function_key.as_deref());
         plan.write_key(&mut key, site, &input);
         let variants = edge.store.variants(&key);
         (key, variants)

@@ -16,7 +16,6 @@
 mod draft;
 mod journal;
 pub(crate) mod old_journal;
-mod purge;
 mod reload;
 mod rollouts;
 
@@ -463,12 +462,12 @@ impl SiteRegistry {
             {
                 edge.retire_site(old);
             }
-            purge::purge_paths(edge, paths);
+            edge.purger.purge_paths(&paths.site, &paths.prefixes);
         }
         edge.replace_sites(sites);
         // And after it, for the fetches that the old version has started meanwhile.
         for paths @ DroppedPaths { site, prefixes, keys } in &dropped {
-            purge::purge_paths(edge, paths);
+            edge.purger.purge_paths(&paths.site, &paths.prefixes);
             info!(site, ?prefixes, ?keys, "purged responses that a site change has outdated");
         }
         let sites = edge.sites.load_full();

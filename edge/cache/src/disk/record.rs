@@ -174,8 +174,8 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
             let head = stored.head();
             let limit_millis = millis(head.last_resort.get());
             usages.push(UsageRecord {
-                last_resort: LastResortRecord { limit_millis, is_public: head.is_public },
-                audience: Some(head.audience),
+                last_resort: LastResortRecord { limit_millis, is_public: head.fits_last_resort },
+                audience: Some(head.audience()),
                 is_superseded: head.is_superseded,
             });
         }
@@ -280,7 +280,8 @@ impl RecordDecoder<'_> {
     /// Whether the record is readable, and no hard purge has removed any of its variants.
     pub(super) fn is_unpurged(&self, meta: &[u8]) -> bool {
         let is_unpurged = |record: &VariantRecord<'_>| {
-            let Some(head) = self.decode_head(record, Duration::ZERO) else { return false };
+            let any = Some(Audience::AfterRevalidation); // only the tags are read
+            let Some(head) = self.decode_head(record, Duration::ZERO, any) else { return false };
             self.epochs.newest(&self.key.resource(), &self.hash_tags(&head)).hard <= self.stamp
         };
         parse_meta(meta).is_some_and(|(url, _)| url.variants.iter().all(is_unpurged))
@@ -290,9 +291,12 @@ impl RecordDecoder<'_> {
         &self,
         record: &VariantRecord<'_>,
         elapsed: Duration,
+        audience: Option<Audience>,
     ) -> Option<StoredHead<HeaderLines>> {
         let lines = HeaderLines::from_bytes(self.key.as_str(), &record.fields, &record.surrogate)?;
-        record.head.restore(lines, self.site.policy().language, elapsed, self.timestamp.now)
+        let language = self.site.policy().language;
+        let find_audience = |head: &_| audience.or_else(|| self.infer_audience(head));
+        record.head.restore(lines, language, elapsed, self.timestamp.now, find_audience)
     }
 
     /// The audience of a variant from before version 4. `None`: it may have been cached for a
@@ -312,7 +316,7 @@ impl RecordDecoder<'_> {
     /// Ends the uses that releases before 0.7.0 allowed. Newer records stay as they are.
     fn restrict_old_use(&self, head: &mut StoredHead<HeaderLines>) {
         if head.is_error() {
-            head.audience = head.audience.max(Audience::Anonymous);
+            head.limit_audience(Audience::Anonymous);
         }
         if head.needs_own_fetch() {
             let headers = unpack_head(head).original_headers();
@@ -341,11 +345,10 @@ impl RecordDecoder<'_> {
     ) -> Option<CacheObject> {
         let now = self.timestamp.now;
         let elapsed = self.timestamp.elapsed_since(record.arrived, boot);
-        let mut head = self.decode_head(record, elapsed.unwrap_or_default())?;
+        let mut head = self.decode_head(record, elapsed.unwrap_or_default(), usage.audience)?;
         let tags = self.hash_tags(&head);
         head.last_resort = Duration::from_millis(usage.last_resort.limit_millis).into();
-        head.is_public = usage.last_resort.is_public;
-        head.audience = usage.audience.or_else(|| self.infer_audience(&head))?;
+        head.fits_last_resort = usage.last_resort.is_public;
         head.is_superseded = usage.is_superseded;
         self.restrict_old_use(&mut head);
         let body = self.decode_body(&record.shape, bodies).await?;
@@ -556,7 +559,7 @@ pub(super) mod tests {
             let back = futures_now(again(&written, &epochs, moment(now, 10))).unwrap();
             assert_eq!(back.len(), all.len());
             assert!(back.iter().all(|stored| stored.head().may_be_last_resort() == is_public));
-            assert!(back.iter().all(|stored| stored.head().audience == Audience::Anyone));
+            assert!(back.iter().all(|stored| stored.head().audience() == Audience::Anyone));
         }
     }
 
@@ -630,7 +633,7 @@ pub(super) mod tests {
         let plain = stored(&epochs, StoredBody::One("a".into()), now);
         let mut head = plain.head().clone();
         head.last_resort = Duration::from_secs(36_000).into();
-        head.is_public = false;
+        head.fits_last_resort = false;
         let copy =
             CacheObject::from_parts(head, plain.body().clone(), PurgeMark::new(0, Tags::default()));
         for (variants, has_copy) in [(vec![plain.clone()], false), (vec![plain, copy], true)] {
@@ -638,7 +641,7 @@ pub(super) mod tests {
             let read = futures_now(again(&written, &epochs, moment(now, 0))).unwrap();
             let list = |all: &[CacheObject]| {
                 all.iter()
-                    .map(|one| (one.head().last_resort, one.head().is_public))
+                    .map(|one| (one.head().last_resort, one.head().fits_last_resort))
                     .collect::<Vec<_>>()
             };
             assert_eq!(list(&read), list(&variants));

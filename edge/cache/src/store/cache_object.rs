@@ -172,8 +172,8 @@ impl CacheObject {
             && old.stale_if_error <= new.stale_if_error
             && old.stale_if_disconnected <= new.stale_if_disconnected
             && old.has_last_resort() == new.has_last_resort()
-            && old.is_public == new.is_public
-            && old.audience >= new.audience
+            && old.fits_last_resort == new.fits_last_resort
+            && old.audience() >= new.audience()
             && !previous.is_due_for_disk(now);
         if previous.copy_state() != CopyState::Missing && old.ttl(now) <= 0 && is_compatible {
             self.set_copy_state(CopyState::Stale);

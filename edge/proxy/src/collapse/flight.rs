@@ -287,6 +287,12 @@ impl Flight {
         *self.private_response.lock() = Some(response);
     }
 
+    /// Completes the fetch with a response for the leader alone.
+    pub(crate) fn complete_private(&self, response: Response<UpstreamBody>) {
+        self.set_private_response(response);
+        self.complete(FetchResult::Private);
+    }
+
     /// Takes the response that only the leader gets.
     pub(crate) fn take_private_response(&self) -> Option<Response<UpstreamBody>> {
         self.private_response.lock().take()

@@ -67,7 +67,7 @@ struct State {
     /// The first remaining slice, once it has begun to arrive.
     arriving: Option<Arc<SharedBody>>,
     waiters: Vec<SliceWaiter>,
-    is_personal: bool,
+    is_leader_only: bool,
 }
 
 impl SliceRun {
@@ -82,7 +82,7 @@ impl SliceRun {
             remaining: slices,
             arriving: None,
             waiters: Vec::new(),
-            is_personal: false,
+            is_leader_only: false,
         });
         let flight = Arc::clone(flight);
         Arc::new(Self { object, slice_size, flight, leader, state, requested: Notify::new() })
@@ -95,12 +95,12 @@ impl SliceRun {
     /// Sends all other clients to another `SliceRun`. Call it before the first slice.
     pub(crate) fn restrict_to_leader(&self) {
         let mut state = self.state.lock();
-        state.is_personal = true;
+        state.is_leader_only = true;
         state.waiters.retain(|waiter| waiter.is_leader);
     }
 
     pub(crate) fn is_open_to(&self, client: &Arc<RunClient>) -> bool {
-        Arc::ptr_eq(client, &self.leader) || !self.state.lock().is_personal
+        Arc::ptr_eq(client, &self.leader) || !self.state.lock().is_leader_only
     }
 
     /// Requests slice `index`. The channel closes if this `SliceRun` cannot deliver it.
@@ -112,7 +112,7 @@ impl SliceRun {
         let (sender, receiver) = oneshot::channel();
         let is_leader = Arc::ptr_eq(client, &self.leader);
         let mut state = self.state.lock();
-        if state.is_personal && !is_leader {
+        if state.is_leader_only && !is_leader {
             return receiver;
         }
         match &state.arriving {

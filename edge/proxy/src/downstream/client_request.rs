@@ -223,14 +223,8 @@ impl ClientRequest {
 
     /// The cache key inputs for this request, if it were for `destination`.
     pub(crate) fn describe_key<'a>(&'a self, destination: &'a Destination<'a>) -> KeyInput<'a> {
-        KeyInput {
-            scheme: self.scheme,
-            host: self.authority.as_deref(),
-            destination,
-            headers: &self.headers,
-            public_url: Some(&self.public_url),
-            function_part: self.function_key.as_deref(),
-        }
+        KeyInput::for_host(self.scheme, self.authority.as_deref(), destination, &self.headers)
+            .with_parts(Some(&self.public_url), self.function_key.as_deref())
     }
 
     pub(crate) fn build_key(&self, site: &Site) -> Option<CacheKey> {

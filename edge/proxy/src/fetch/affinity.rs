@@ -60,6 +60,6 @@ pub(super) fn offer_cookie(
 }
 
 /// The `Set-Cookie` for a response that is not cached.
-pub(super) fn take_cookie<B>(response: &mut Response<B>) -> Option<HeaderValue> {
+pub(crate) fn take_cookie<B>(response: &mut Response<B>) -> Option<HeaderValue> {
     response.extensions_mut().remove().map(|NewCookie(line)| line)
 }

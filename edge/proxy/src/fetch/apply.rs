@@ -14,8 +14,8 @@ use meridian_edge_semantics::verdict::{Draft, Source, Storable, UrlFinding, Verd
 use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
+use crate::fetch::Fetch;
 use crate::fetch::recheck::start_recheck;
-use crate::fetch::task::Fetch;
 use crate::site::verdict::SiteRequest;
 use crate::state::RequestSource;
 use crate::state::request_context::{CookielessKey, RequestContext};
@@ -27,19 +27,6 @@ pub(crate) struct Uncacheable {
 }
 
 impl Fetch {
-    /// Decides whether a response may be cached, and how it affects older ones. Has no side
-    /// effects.
-    #[inline]
-    pub(crate) fn judge(
-        &self,
-        source: Source<'_>,
-        response: &ResponseView<'_>,
-        fill: Option<ShieldFill>,
-        times: &ExchangeTimes,
-    ) -> Verdict {
-        self.context.judge(source, response, fill, times)
-    }
-
     /// Outdates or withdraws older responses, and returns the head to cache. `fill`: set if the response came
     /// through a shield.
     pub(crate) fn apply(
@@ -111,25 +98,26 @@ impl Fetch {
     }
 }
 
-/// Outdates or withdraws cached responses based on a response that will not be cached itself. With
-/// [`Source::Get`], a cacheable response outdates nothing.
-pub(crate) fn apply_uncached(
-    context: &RequestContext,
-    key: &CacheKey,
-    ticket: &Ticket,
-    source: Source<'_>,
-    response: &ResponseView<'_>,
-    fill: Option<ShieldFill>,
-    times: &ExchangeTimes,
-) {
-    let verdict = context.judge(source, response, fill, times);
-    context.apply_finding(key, ticket, &verdict.old, fill, None);
-}
-
 impl RequestContext {
-    /// Judges an upstream's response to this request. `fill`: set if it came from a parent.
+    /// Outdates or withdraws cached responses based on a response that will not be cached itself. With
+    /// [`Source::Get`], a cacheable response outdates nothing.
+    pub(crate) fn apply_uncached(
+        &self,
+        key: &CacheKey,
+        ticket: &Ticket,
+        source: Source<'_>,
+        response: &ResponseView<'_>,
+        fill: Option<ShieldFill>,
+        times: &ExchangeTimes,
+    ) {
+        let verdict = self.judge(source, response, fill, times);
+        self.apply_finding(key, ticket, &verdict.old, fill, None);
+    }
+
+    /// Judges an upstream's response to this request, without side effects. `fill`: set if it came
+    /// from a parent.
     #[inline]
-    pub(super) fn judge(
+    pub(crate) fn judge(
         &self,
         source: Source<'_>,
         response: &ResponseView<'_>,

@@ -1,7 +1,5 @@
-//! Receives the body of a cacheable response.
-//!
-//! A body that arrived with its head is cached in one step. Any other is shared through a
-//! [`SharedBody`] while it arrives.
+//! Receives a cacheable body that did not arrive with its head, and shares it through a
+//! [`SharedBody`] meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +11,7 @@ use http_body_util::BodyExt;
 use meridian_edge_base::error::{BodyError, FetchError};
 use meridian_edge_cache::purge::epochs::PurgeMark;
 use meridian_edge_cache::purge::tags::hash_labels;
-use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
-use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::header_lines::HeaderLines;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_http::http1::writer::has_content_length;
@@ -29,10 +25,10 @@ use tracing::debug;
 use crate::collapse::flight::{ArrivingResponse, FetchResult};
 use crate::collapse::shared_body::{EndGuard, PushResult, SharedBody};
 use crate::collapse::{FetchPurpose, LeaderGuard};
-use crate::fetch::fallback::has_stale_fallback;
+use crate::fetch::Fetch;
+use crate::fetch::fallback_search::has_stale_fallback;
 use crate::fetch::storing::{build_entry, prepare_head};
-use crate::fetch::task::Fetch;
-use crate::respond::negotiate::{self, announce_dictionary, vary_if_compressible};
+use crate::respond::negotiate::{announce_dictionary, vary_if_compressible};
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
@@ -43,46 +39,6 @@ const MAX_COPIED_LEN: u64 = 4096;
 const MAX_IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Fetch {
-    /// Publishes the result to the waiting requests, and caches the response when it is complete.
-    pub(crate) async fn store_body(
-        &self,
-        upstream: &Upstream,
-        mut head: Storable,
-        body: UpstreamBody,
-        times: &ExchangeTimes,
-    ) {
-        let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
-        core.edge.collapse.clear_uncacheable(key);
-        let UpstreamBody::Complete(bytes) = body else {
-            // Boxed, so that the future of a small response stays small.
-            return Box::pin(self.stream_body(upstream, head, body, times)).await;
-        };
-        let surrogate = prepare_head(site, head.edit(), times);
-        let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head);
-        let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
-        let entry = build_entry(site, key, head, &surrogate, StoredBody::One(bytes), mark);
-
-        leader.flight.complete(FetchResult::Complete(self.insert_complete(entry)));
-    }
-
-    fn insert_complete(&self, entry: NewEntry) -> CacheObject {
-        let RequestContext { core, site, client, .. } = &self.context;
-        if self.leader.flight.is_transient() {
-            return CacheObject::clone(&entry);
-        }
-        // Most URLs are not requested again, so a gzip stream is enough for now. But a disk record
-        // is written only once, and waits for a compressed copy that was queued before the commit.
-        // A delta is only sent if it is smaller than that copy.
-        if core.edge.disk.is_some()
-            || entry.is_dictionary()
-            || !negotiate::accepts_gzip_stream(site, &self.context.view())
-        {
-            negotiate::precompress(core, site, &client.headers, Some(&entry));
-        }
-        core.record_for_estimate(self.key.as_str(), || entry.weight());
-        core.edge.store.commit(self.leader.flight.ticket(), entry, &client.headers)
-    }
-
     /// Receives the body while clients read it.
     pub(crate) async fn stream_body(
         &self,
@@ -168,24 +124,6 @@ impl Fetch {
             self.remember_failure();
             leader.flight.complete(FetchResult::Failed(Arc::new(error)));
         }
-    }
-}
-
-/// Checks that a body of the announced length may be stored, and that there is memory for it.
-///
-/// # Errors
-/// Why it is passed through instead.
-pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), NotStoredReason> {
-    let settings = core.edge.settings();
-    let limits = &settings.cache;
-    let length = body.size_hint().lower();
-    if length > limits.max_body.get().min(limits.in_flight.get()) {
-        return Err(NotStoredReason::MAX_BODY);
-    }
-    if length > 0 && !core.edge.memory.can_reserve(length) {
-        Err(NotStoredReason::NO_MEMORY)
-    } else {
-        Ok(())
     }
 }
 

@@ -25,7 +25,7 @@ use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::body::UpstreamBody;
 
-use crate::site::fallback::remove_cookies;
+use crate::site::fallback_check::remove_cookies;
 use crate::site::verdict::predict_head;
 use crate::state::miss_count::{find_client_target, strip_query};
 use crate::state::request_context::RequestContext;
@@ -60,7 +60,7 @@ pub(super) fn record_removal(
 ) {
     let store = &context.core.edge.store;
     let miss = match (forward.reason, forward.validate.as_ref().or(forward.stale.as_ref())) {
-        (Fwd::UriMiss | Fwd::Miss, None) => match store.removal_cause(key.as_str()) {
+        (Fwd::UriMiss | Fwd::ForOthers, None) => match store.removal_cause(key.as_str()) {
             Some(RemovalCause::Evicted) => MissDetail::new(Cause::Evicted, ""),
             Some(RemovalCause::Purged) => MissDetail::new(Cause::Purged, ""),
             None => return,
@@ -289,10 +289,10 @@ pub(super) fn compare_stored(
     let names = previous.map(|it| it.inputs.describe_difference(&entry.inputs)).unwrap_or_default();
     let cause = match reason {
         _ if names.is_empty() => None,
-        Fwd::UriMiss | Fwd::Miss if names.contains(PARAMETER) || names == OTHER_NAME => {
+        Fwd::UriMiss | Fwd::ForOthers if names.contains(PARAMETER) || names == OTHER_NAME => {
             Some(Cause::Query)
         }
-        Fwd::UriMiss | Fwd::Miss | Fwd::VaryMiss => Some(Cause::Variant),
+        Fwd::UriMiss | Fwd::ForOthers | Fwd::VaryMiss => Some(Cause::Variant),
         _ => None,
     };
     if let Some(cause) = cause {

@@ -37,8 +37,6 @@ use tracing::debug;
 
 use crate::collapse::flight::{FetchResult, Hop};
 use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
-use crate::fetch::apply::apply_uncached;
-use crate::fetch::body::check_size;
 use crate::fetch::diagnosis::{examine_asset, excuse_cookies};
 use crate::fetch::guest_check::expected::{
     Expected, Part, describe_response, locate_body, predict_guest_head, remove_asset_cookie,
@@ -46,7 +44,8 @@ use crate::fetch::guest_check::expected::{
 use crate::fetch::guest_request::{Renewal, build_guest_context, choose_renewal};
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::slice_run::SlicedBody;
-use crate::fetch::task::{Fetch, ReceivedHead};
+use crate::fetch::storing::check_size;
+use crate::fetch::{Fetch, ReceivedHead};
 use crate::state::request_context::RequestContext;
 
 /// A copy without a TTL serves only in outages, so it is fetched again only after this many seconds.
@@ -172,7 +171,7 @@ fn lead_check(
     );
     let CollapseRole::Leader(mut leader) = role else { return None };
     leader.purpose = FetchPurpose::GuestCheck;
-    let forward = Forward { reason: Fwd::Miss, validate, stale: None, store: true };
+    let forward = Forward { reason: Fwd::ForOthers, validate, stale: None, store: true };
     Some((Fetch { context, key: key.clone(), forward, leader }, permit))
 }
 
@@ -221,7 +220,7 @@ async fn fetch_and_compare(fetch: &Fetch, expected: &Expected, hash: u128) -> Op
     }
     remove_asset_cookie(&mut headers);
     let view = ResponseView { status: StatusCode::OK, headers: &headers };
-    let Ok(draft) = fetch.judge(Source::Get, &view, None, &received.times).new else {
+    let Ok(draft) = fetch.context.judge(Source::Get, &view, None, &received.times).new else {
         apply_to_older_copy(fetch, &received);
         return None;
     };
@@ -277,11 +276,7 @@ pub(super) fn revalidate_expired(
         return;
     };
     drop(visit.core.tasks.spawn(async move {
-        let sending = fetch.send_request(|validated| match validated {
-            Some(stored) => Purpose::Validate(&stored.head().validators),
-            None => Purpose::Store,
-        });
-        let Some(mut received) = sending.await else { return };
+        let Some(mut received) = fetch.send_request(Purpose::for_complete).await else { return };
         let response = &mut received.reply.response;
         if response.status() != StatusCode::NOT_MODIFIED {
             apply_to_older_copy(&fetch, &received);
@@ -302,7 +297,7 @@ fn apply_to_older_copy(fetch: &Fetch, received: &ReceivedHead<'_>) {
     let response = &received.reply.response;
     let view = ResponseView { status: response.status(), headers: response.headers() };
     let ticket = leader.flight.ticket();
-    apply_uncached(context, key, ticket, Source::Pass, &view, None, &received.times);
+    context.apply_uncached(key, ticket, Source::Pass, &view, None, &received.times);
 }
 
 /// The request for further slices of `file`, if it is a guest's asset whose slices would not be
@@ -313,7 +308,7 @@ pub(crate) fn build_slice_context(
     file: &CacheObject,
 ) -> Option<RequestContext> {
     let head = file.head();
-    if visit.identity().is_anonymous() || head.audience != Audience::Anyone {
+    if visit.identity().is_anonymous() || head.audience() != Audience::Anyone {
         return None;
     }
     let headers = unpack_head(head).original_headers();

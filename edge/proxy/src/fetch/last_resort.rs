@@ -27,37 +27,39 @@ use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 
 use crate::collapse::{FetchPurpose, LeaderGuard};
 use crate::downstream::body::Body;
+use crate::fetch::Fetch;
 use crate::fetch::storing::{build_entry, prepare_head};
-use crate::fetch::task::Fetch;
 use crate::respond;
 use crate::state::request_context::RequestContext;
 
 /// A copy is replaced at most this often, so that a busy page costs little CPU time and few disk writes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Copies a response that has neither TTL nor validator.
-pub(super) fn take_copy(
-    task: &Fetch,
-    head: Storable,
-    response: &mut Response<UpstreamBody>,
-    times: &ExchangeTimes,
-) {
-    let Fetch { context, key, leader, .. } = task;
-    let RequestContext { core, client, .. } = context;
-    let store = &core.edge.store;
-    let is_recent = |old: &CacheObject| {
-        let head = old.head();
-        let interval = REFRESH_INTERVAL.min(old.head().last_resort.get() / 10);
-        head.is_last_resort_only()
-            && !old.is_withdrawn()
-            && head.vary.matches(&client.headers)
-            && times.received.mono.saturating_duration_since(head.arrived) < interval
-            && store.purge_state(key.as_str(), old) == PurgeState::Current
-    };
-    let has_recent_copy = leader.purpose == FetchPurpose::Clients
-        && store.variants(key.as_str()).iter().any(is_recent);
-    if !has_recent_copy && !is_event_stream(response.headers()) {
-        store_when_read(context, key, leader, head, response.body_mut(), times);
+impl Fetch {
+    /// Copies a response that has neither TTL nor validator.
+    pub(super) fn take_last_resort_copy(
+        &self,
+        head: Storable,
+        response: &mut Response<UpstreamBody>,
+        times: &ExchangeTimes,
+    ) {
+        let Self { context, key, leader, .. } = self;
+        let RequestContext { core, client, .. } = context;
+        let store = &core.edge.store;
+        let is_recent = |old: &CacheObject| {
+            let head = old.head();
+            let interval = REFRESH_INTERVAL.min(old.head().last_resort.get() / 10);
+            head.is_last_resort_only()
+                && !old.is_withdrawn()
+                && head.vary.matches(&client.headers)
+                && times.received.mono.saturating_duration_since(head.arrived) < interval
+                && store.purge_state(key.as_str(), old) == PurgeState::Current
+        };
+        let has_recent_copy = leader.purpose == FetchPurpose::Clients
+            && store.variants(key.as_str()).iter().any(is_recent);
+        if !has_recent_copy && !is_event_stream(response.headers()) {
+            store_when_read(context, key, leader, head, response.body_mut(), times);
+        }
     }
 }
 
@@ -96,7 +98,7 @@ pub(crate) fn store_when_read(
     }));
 }
 
-pub(super) fn serve_copy(
+pub(crate) fn serve_copy(
     context: &RequestContext,
     copy: &CacheObject,
     status: &CacheStatus<'_>,

@@ -22,8 +22,8 @@ use tokio::time::timeout;
 use crate::collapse::flight::{FetchResult, WaiterGuard};
 use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
 use crate::fetch;
+use crate::fetch::Fetch;
 use crate::fetch::guest_request::{Renewal, build_guest_context, choose_renewal};
-use crate::fetch::task::Fetch;
 use crate::state::request_context::RequestContext;
 
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -99,7 +99,7 @@ fn spawn_fetch(
         Decision::Forward(forward) => Some(forward).filter(|forward| forward.stale.is_some()),
         Decision::Unsatisfiable => None,
     };
-    let Some(forward) = forward else { return leader.flight.complete(FetchResult::AlreadyCached) };
+    let Some(forward) = forward else { return leader.finish_cached() };
     leader.purpose = FetchPurpose::Background;
     let flight = Arc::clone(&leader.flight);
     let fetching = fetch::run(Fetch { context, key: key.clone(), forward, leader });

@@ -17,6 +17,7 @@ use meridian_edge_base::message::signed::must_keep_accept_encoding;
 use meridian_edge_base::message::unkeyed_input::{SENSITIVE, is_forwarding_header, is_override};
 use meridian_edge_base::message::via::{CdnLoop, Via};
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_cache::store::CacheObject;
 use meridian_edge_http::trailers::TE_PACKED;
 use meridian_edge_semantics::derived::{has_derived_tag, restore_origin_tags};
 use meridian_edge_semantics::dictionary::is_dictionary_header;
@@ -70,7 +71,18 @@ pub(crate) enum Purpose<'a> {
     Part(&'a HeaderValue, Condition<'a>),
 }
 
-impl Purpose<'_> {
+impl<'a> Purpose<'a> {
+    /// For the complete response, unless the origin confirms `validated`.
+    pub(crate) fn for_complete(validated: Option<&'a CacheObject>) -> Self {
+        validated.map_or(Self::Store, |stored| Self::Validate(&stored.head().validators))
+    }
+
+    /// Like `for_complete`, for a `range`.
+    pub(crate) fn for_part(range: &'a HeaderValue, validated: Option<&'a CacheObject>) -> Self {
+        let condition = validated.map(|stored| Condition::IfChanged(&stored.head().validators));
+        Self::Part(range, condition.unwrap_or(Condition::Always))
+    }
+
     /// Whether other clients may get the response.
     pub(crate) const fn is_shared(self) -> bool {
         !matches!(self, Self::Pass | Self::Upgrade(_))

@@ -3,8 +3,8 @@
 
 use std::borrow::Borrow;
 
-use http::{HeaderMap, Response};
-use meridian_edge_cache::purge::epochs::PurgeMark;
+use http::{HeaderMap, Method, Response};
+use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState};
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
@@ -13,6 +13,7 @@ use meridian_edge_cache::store::encodings::Encodings;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_semantics::cache_control::RequestDirectives;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::stored::{HeadMut, StoredHead};
 use meridian_edge_semantics::update::Update;
@@ -25,8 +26,7 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 use crate::collapse::flight::FetchResult;
 use crate::fetch::source_rank::has_other_source;
 use crate::fetch::storing::{prepare_head, set_length};
-use crate::fetch::task::{Fetch, may_confirm};
-use crate::fetch::{diagnosis, guest_check, not_storable};
+use crate::fetch::{Fetch, diagnosis, guest_check};
 use crate::respond::negotiate::init_encodings;
 use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;
@@ -43,7 +43,38 @@ pub(crate) fn merge_headers(
     Update::merge(&old, &context.client.headers, newer, context.site.policy.language)
 }
 
+/// Whether this request may revalidate `stored`. After a withdrawal, a 304 to a logged-in client
+/// does not show that other clients have access.
+fn may_confirm(context: &RequestContext, stored: &CacheObject) -> bool {
+    let is_confirmable = !stored.is_withdrawn()
+        || context.identity().is_anonymous()
+        || stored.head().vary.has_credential();
+    is_confirmable && context.admits(stored.head())
+}
+
 impl Fetch {
+    /// The cached response whose validators go upstream.
+    pub(super) fn select_validated(&self) -> Option<&CacheObject> {
+        let RequestContext { core, client, .. } = &self.context;
+        let stored = self.forward.validate.as_ref()?;
+        // An added condition would break a signature.
+        if client.method != Method::GET || client.is_signed() {
+            return None;
+        }
+        // Servers confirm every date that is not before their file's, so a reload would never get
+        // an older file that was put back.
+        if stored.head().validators.etag.is_none()
+            && RequestDirectives::from_headers(&client.headers).no_cache
+        {
+            return None;
+        }
+        // A 304 would restore a response that was purged since the lookup.
+        if core.edge.store.purge_state(self.key.as_str(), stored) == PurgeState::Purged {
+            return None;
+        }
+        may_confirm(&self.context, stored).then_some(stored)
+    }
+
     /// Applies a 304 that has confirmed `stored`, and publishes the result to the waiting requests.
     pub(super) fn apply_not_modified(
         &self,
@@ -55,7 +86,7 @@ impl Fetch {
         let Self { context, key, forward, leader } = self;
         let RequestContext { core, client, .. } = context;
         let update = merge_headers(context, stored, headers);
-        let verdict = self.judge(Source::Update(&update), &update.view(), fill, times);
+        let verdict = context.judge(Source::Update(&update), &update.view(), fill, times);
         let head = match self.apply(verdict, fill) {
             Ok(draft) => draft.finish(|| update.view().headers.clone()),
             Err(uncacheable) => {
@@ -80,8 +111,7 @@ impl Fetch {
                 if fill.is_none() {
                     guest_check::revalidate_expired(context, key, stored, true);
                 }
-                return not_storable::deliver_validated(
-                    self,
+                return self.deliver_validated(
                     personal.with_encodings(parts.encodings),
                     reason,
                     times.received,
@@ -119,7 +149,7 @@ impl Fetch {
                 continue;
             }
             let update = merge_headers(context, &other, headers);
-            let verdict = self.judge(Source::Update(&update), &update.view(), fill, times);
+            let verdict = context.judge(Source::Update(&update), &update.view(), fill, times);
             if let Ok(draft) = self.apply(verdict, fill) {
                 let head = draft.finish(|| update.view().headers.clone());
                 let entry =
@@ -150,7 +180,7 @@ pub(crate) fn refresh_by_head<B>(
             && head.vary.matches(&client.headers)
             && head.validators.matches_head(response.headers(), stored.body().len())
             && !has_other_source(response.headers(), stored)
-&& !head.is_last_resort_only() // the HEAD cannot confirm that such a copy's body is current
+            && !head.is_last_resort_only() // the HEAD cannot confirm that such a copy's body is current
             && may_confirm(context, stored)
     });
     for stored in &described {

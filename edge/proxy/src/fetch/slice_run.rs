@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use http::header::{ACCEPT_RANGES, TRAILER};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use meridian_edge_base::error::BodyError;
@@ -28,8 +28,8 @@ use tracing::debug;
 use crate::collapse::flight::FetchResult;
 use crate::collapse::shared_body::{EndGuard, PushResult, SharedBody};
 use crate::collapse::slice_runs::SliceRun;
+use crate::fetch::Fetch;
 use crate::fetch::storing::{prepare_head, set_length, strip_slice_head};
-use crate::fetch::task::Fetch;
 use crate::state::request_context::RequestContext;
 
 /// The metadata that all slices of one response are cached with.
@@ -69,12 +69,14 @@ impl Fetch {
     pub(super) fn find_sliced_length(
         &self,
         head: &Draft,
-        received: &HeaderMap,
-        body: &UpstreamBody,
+        response: &Response<UpstreamBody>,
     ) -> Option<u64> {
         let RequestContext { core, site, .. } = &self.context;
-        let length = body.size_hint().exact().filter(|length| self.needs_slices(head, *length))?;
-        let headers = head.headers.as_ref().unwrap_or(received);
+        let length = response.body().size_hint().exact()?;
+        if !self.needs_slices(head, length) {
+            return None;
+        }
+        let headers = head.headers.as_ref().unwrap_or(response.headers());
         let has_ranges = headers.get(ACCEPT_RANGES)?.as_bytes().eq_ignore_ascii_case(b"bytes");
         let settings = site.compression.as_ref();
         let is_compressed = length <= core.edge.settings().cache.max_body.get()
@@ -82,6 +84,18 @@ impl Fetch {
                 .is_some_and(|settings| settings.applies_to(head.status, headers, Some(length)));
         (has_ranges && !is_compressed && core.edge.memory.can_reserve(site.ranges.slice_size))
             .then_some(length)
+    }
+
+    /// Caches a complete response of `length` bytes in slices.
+    pub(super) fn store_in_slices(
+        &self,
+        head: Storable,
+        length: u64,
+        body: UpstreamBody,
+        times: &ExchangeTimes,
+    ) {
+        let slices = 0..length.div_ceil(self.context.site.ranges.slice_size);
+        self.store_sliced(head, length, SlicedBody { status: StatusCode::OK, slices, body }, times);
     }
 
     /// Caches the head of a file of `length` bytes, publishes the result, and starts a `SliceRun`

@@ -1,11 +1,13 @@
 //! Turns a received head and body into a cached response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http_body::Body as _;
 use meridian_edge_base::message::header_kinds::{HeaderKinds, SURROGATE_SOURCE};
 use meridian_edge_cache::purge::epochs::PurgeMark;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_http::http1::writer::set_content_length;
 use meridian_edge_semantics::cache_meta::CacheMeta;
 use meridian_edge_semantics::exchange::ExchangeTimes;
@@ -14,9 +16,11 @@ use meridian_edge_semantics::lookup::has_header;
 use meridian_edge_semantics::stored::HeadMut;
 use meridian_edge_semantics::targeted::SURROGATE_CONTROL;
 use meridian_edge_semantics::verdict::Storable;
+use meridian_edge_upstream::body::UpstreamBody;
 
 use crate::respond::negotiate::init_encodings;
 use crate::site::Site;
+use crate::state::Core;
 
 /// Purge tags and surrogate directives: these are for the edge, not for clients.
 const SURROGATE_HEADERS: [HeaderName; 6] = [
@@ -28,8 +32,26 @@ const SURROGATE_HEADERS: [HeaderName; 6] = [
     HeaderName::from_static(SURROGATE_SOURCE),
 ];
 
+/// Checks that a body of the announced length may be stored, and that there is memory for it.
+///
+/// # Errors
+/// Why it is passed through instead.
+pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), NotStoredReason> {
+    let settings = core.edge.settings();
+    let limits = &settings.cache;
+    let length = body.size_hint().lower();
+    if length > limits.max_body.get().min(limits.in_flight.get()) {
+        return Err(NotStoredReason::MAX_BODY);
+    }
+    if length > 0 && !core.edge.memory.can_reserve(length) {
+        Err(NotStoredReason::NO_MEMORY)
+    } else {
+        Ok(())
+    }
+}
+
 /// The surrogate and tag headers that a response of `site` may have.
-pub(super) fn list_surrogate_headers(
+pub(crate) fn list_surrogate_headers(
     site: &Site,
     kinds: HeaderKinds,
 ) -> impl Iterator<Item = HeaderName> {

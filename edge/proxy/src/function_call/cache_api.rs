@@ -94,11 +94,8 @@ impl CacheSlot<'_> {
         let guards = site.rules.list_labels(client.guards);
         let hash = hash_parts([entry.as_str()].into_iter().chain(guards));
         let part = format!("{CACHE_API_PREFIX}{hash}");
-        let input = KeyInput {
-            host: Some(self.host),
-            function_part: Some(&part),
-            ..KeyInput::new(site, scheme, &destination, client.headers)
-        };
+        let input = KeyInput::for_host(scheme, Some(self.host), &destination, client.headers)
+            .with_parts(None, Some(&part));
         (plan.build_key(site, &input), plan.rules())
     }
 

@@ -13,7 +13,7 @@ use crate::fetch::sibling::import::Import;
 use crate::fetch::sibling::message::{MoveResult, OfferedKey, Report, Status, StatusReply};
 use crate::handover::export::load_variants;
 use crate::handover::tombstones;
-use crate::range::slices;
+use crate::slices;
 use crate::state::{Core, Edge};
 
 /// Max concurrent fetches for one offer, so that clients keep most of the core.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::Body as _;
-use meridian_edge_cache::purge::epochs::{PurgeMark, RequiredEpoch};
+use meridian_edge_cache::purge::epochs::PurgeMark;
 use meridian_edge_cache::purge::tags::{self, hash_labels};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::{Rope, StoredBody};
@@ -31,25 +31,21 @@ use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_response::ShieldFill;
 use tracing::debug;
 
-use crate::collapse::flight::{ArrivingResponse, FetchResult, WaiterGuard};
+use crate::collapse::CollapseRole;
+use crate::collapse::flight::{ArrivingResponse, FetchResult};
 use crate::collapse::shared_body::{EndGuard, SharedBody};
-use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
-use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
-use crate::fetch;
+use crate::fetch::Fetch;
 use crate::fetch::attempts::UpstreamResponse;
-use crate::fetch::body::{check_size, pump_body};
+use crate::fetch::body::pump_body;
 use crate::fetch::guest_check::follow_uncached;
-use crate::fetch::request_head::{Condition, Purpose};
+use crate::fetch::request_head::Purpose;
 use crate::fetch::revalidation::merge_headers;
 use crate::fetch::slice_run::SlicedBody;
-use crate::fetch::storing::{prepare_head, set_length};
-use crate::fetch::task::Fetch;
-use crate::fetch::waiting_request::Waiter;
-use crate::range::recovery::wait_for_response;
-use crate::respond::control_lag_policy::UNRESTRICTED;
-use crate::respond::from_store::find_again;
+use crate::fetch::storing::{check_size, prepare_head, set_length};
+use crate::miss::{MAX_FETCHES, Miss};
+use crate::range::outcome::RangeOutcome;
+use crate::respond::from_store::{LateLookup, repeat_lookup};
 use crate::respond::negotiate::{init_encodings, vary_if_compressible};
-use crate::respond::range_outcome::RangeOutcome;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
@@ -61,70 +57,40 @@ pub(crate) async fn serve(
     spec: RangeSpec,
 ) -> RangeOutcome {
     let flight_key = key.subkey(format_args!("bytes={spec}"));
-    let required = context.core.edge.epochs.required_epoch();
-    let forward = forward.clone();
-    let mut request = RangeRequest { context, key, flight_key, forward, required, spec };
-    join_or_lead(&mut request).await.unwrap_or(RangeOutcome::Pass)
-}
-
-/// The fetch of a range, for one request.
-struct RangeRequest<'a> {
-    context: &'a RequestContext,
-    /// Key of the complete response.
-    key: &'a CacheKey,
-    /// The key under which fetches of this range are collapsed.
-    flight_key: CacheKey,
-    forward: Forward<CacheObject>,
-    /// Purges that the response must take into account.
-    required: RequiredEpoch,
-    spec: RangeSpec,
-}
-
-impl SharedFetch for RangeRequest<'_> {
-    type Output = RangeOutcome;
-
-    async fn lookup(&mut self) -> LookupResult<RangeOutcome> {
-        let core = &self.context.core;
-        let is_partial = self.forward.reason == Fwd::Partial;
-        if !is_partial && core.edge.collapse.is_uncacheable(self.key, core.mono()) {
-            return LookupResult::Hit(RangeOutcome::FetchFull);
+    let core = &context.core;
+    let mut miss = Miss::for_part(context, key, forward.clone());
+    for _ in 0..MAX_FETCHES {
+        if miss.forward.reason != Fwd::Partial
+            && core.edge.collapse.is_uncacheable(key, core.mono())
+        {
+            return RangeOutcome::FetchFull;
         }
-        LookupResult::Miss
-    }
-
-    fn join(&self, filter: JoinFilter<'_>) -> Option<CollapseRole> {
-        Some(self.context.join_fetch(
-            &self.flight_key,
-            filter.with_cached(&self.forward),
-            self.required,
-        ))
-    }
-
-    fn lookup_again(&mut self) -> LookupResult<RangeOutcome> {
-        find_again(self.context, self.key, &mut self.forward).map(RangeOutcome::done)
-    }
-
-    fn start(&mut self, leader: LeaderGuard) {
-        let context = self.context.clone();
-        let key = self.key.clone();
-        let task = Fetch { context, key, forward: self.forward.clone(), leader };
-        drop(self.context.core.tasks.spawn(RangeFetch(task).run(self.spec)));
-    }
-
-    async fn wait_for_response(
-        &mut self,
-        guard: WaiterGuard,
-        is_leader: bool,
-    ) -> Option<RangeOutcome> {
-        let Self { context, key, ref forward, required, .. } = *self;
-        let waiter =
-            Waiter { context, key, forward, required, is_leader, lag_policy: &UNRESTRICTED };
-        let response = wait_for_response(&waiter, &guard, None).await;
+        let flight = match miss.join_or_lead_as(&flight_key) {
+            CollapseRole::Follower(flight) => flight,
+            CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => {
+                // Another fetch may have ended since the lookup.
+                match repeat_lookup(context, key) {
+                    LateLookup::Hit(response) => {
+                        leader.finish_cached();
+                        return RangeOutcome::done(response);
+                    }
+                    missed => miss.update_forward(missed),
+                }
+                let flight = leader.add_waiter();
+                drop(core.tasks.spawn(RangeFetch(miss.build_fetch(leader)).run(spec)));
+                flight
+            }
+        };
+        if let Some(response) = miss.wait_and_respond(&flight, None).await {
+            return RangeOutcome::done(response);
+        }
         // Another shared fetch would lack the client's conditions again.
-        let passes =
-            is_leader && has_range_condition(&context.client.method, &context.client.headers);
-        response.map(RangeOutcome::done).or(passes.then_some(RangeOutcome::Pass))
+        if miss.is_leader && has_range_condition(&context.client.method, &context.client.headers) {
+            break;
+        }
+        miss.exclude(&flight);
     }
+    RangeOutcome::Pass
 }
 
 /// The task of one fetch.
@@ -133,12 +99,7 @@ struct RangeFetch(Fetch);
 impl RangeFetch {
     async fn run(self, spec: RangeSpec) {
         let Ok(range) = HeaderValue::from_str(&format!("bytes={spec}")) else { return };
-        let received = self.0.send_request(|validated| {
-            let condition = validated.map_or(Condition::Always, |stored| {
-                Condition::IfChanged(&stored.head().validators)
-            });
-            Purpose::Part(&range, condition)
-        });
+        let received = self.0.send_request(|validated| Purpose::for_part(&range, validated));
         let Some(received) = received.await else { return };
         match received.reply.response.status() {
             StatusCode::PARTIAL_CONTENT => {
@@ -146,14 +107,13 @@ impl RangeFetch {
             }
             // A 416 applies only to this range, so it is not stored.
             StatusCode::RANGE_NOT_SATISFIABLE => self.deliver_to_leader(received.reply.response),
-            _ => fetch::handle_response(&self.0, received).await,
+            _ => self.0.handle_response(received).await,
         }
     }
 
     /// Gives the response to the leader alone.
     fn deliver_to_leader(&self, response: Response<UpstreamBody>) {
-        self.0.leader.flight.set_private_response(response);
-        self.0.leader.flight.complete(FetchResult::Private);
+        self.0.leader.flight.complete_private(response);
     }
 
     async fn receive_and_store(&self, reply: UpstreamResponse, times: &ExchangeTimes) {
@@ -166,7 +126,7 @@ impl RangeFetch {
         };
         let headers = complete_headers(response.headers(), content_range.complete_length);
         let view = ResponseView { status: StatusCode::OK, headers: &headers };
-        let verdict = self.0.judge(Source::Get, &view, fill, times);
+        let verdict = context.judge(Source::Get, &view, fill, times);
         let head = match self.0.apply(verdict, fill) {
             Ok(_) if fill.is_some_and(|fill| !fill.may_be_stored()) => {
                 return self.deliver_to_leader(response);

@@ -16,7 +16,7 @@ use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::fetch::sibling::message::{CopyRequest, MAX_MESSAGE_SIZE, Message};
 use crate::handover::{export, receiver, tombstones};
-use crate::request::invalidation;
+use crate::pass::invalidation;
 use crate::request::response_future::ResponseFuture;
 use crate::request::route::{catch_up, select_site};
 use crate::respond::problem;
@@ -40,7 +40,8 @@ pub(super) fn handle_if_message(
     state.peer.connection.is_from_node.store(true, Ordering::Relaxed);
     match child.hop.kind {
         HopKind::Invalidation => {
-            invalidation::apply_message(edge, request.headers(), &child, response)
+            let headers = request.headers();
+            ResponseFuture::pending(invalidation::apply_message(edge, headers, &child, response))
         }
         HopKind::Handover => {
             let core = Arc::clone(core);

@@ -25,13 +25,13 @@ use crate::downstream::body::Body;
 use crate::downstream::disk_body::DiskSendfile;
 use crate::downstream::http1_socket::{DirectWrite, UnsentBody};
 use crate::downstream::request_state::RequestState;
-use crate::range::disk_fallback;
 use crate::request::hit_extent::HitExtent;
 use crate::request::https;
 use crate::request::session::{CacheLookup, Hit};
 use crate::respond::from_store::{self, CacheHit, hit_outcome};
 use crate::respond::negotiate::{self, Representation};
 use crate::site::Site;
+use crate::slices::disk_resume;
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 
@@ -137,7 +137,7 @@ pub(super) fn build_response(
     if cached.stored.body().source().is_some()
         && !response.body().is_end_stream()
         && let Some(rest) =
-            disk_fallback::build_fallback(core, site, cached.key, request, cached.stored, state)
+            disk_resume::build_fallback(core, site, cached.key, request, cached.stored, state)
     {
         response.body_mut().set_fallback(rest);
     }

@@ -33,7 +33,6 @@ use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::refresh::start_refresh;
 use crate::fetch::sibling;
 use crate::function_runtime::cache_sources::{STALE, SourceReport};
-use crate::range::slices;
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{
     CacheLookup, DiskRead, FetchPlan, HitFormat, Phase, Session, Step, Wait,
@@ -44,6 +43,7 @@ use crate::respond;
 use crate::respond::from_store::{CacheHit, forward_for_missing, only_if_cached_error};
 use crate::site::Site;
 use crate::site::sources::report_vary;
+use crate::slices;
 use crate::state::request_context::RequestContext;
 
 #[inline]
@@ -274,8 +274,8 @@ fn write_key(
     let public_url;
     if state.peer.trusted || state.subrequest.is_some() {
         public_url = state.read_public_url(headers);
-        input.public_url = Some(&public_url);
-        input.function_part = state.function_key().map(|function_key| &**function_key);
+        let function_part = state.function_key().map(|function_key| &**function_key);
+        input = input.with_parts(Some(&public_url), function_part);
     }
     state.plan.write_key(into, site, &input);
     true

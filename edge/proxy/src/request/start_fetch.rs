@@ -14,12 +14,12 @@ use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 
 use crate::downstream::client_request::ClientRequest;
+use crate::miss::{Miss, serve_miss};
+use crate::pass::{choose_purpose, forward_request, reject_too_large};
+use crate::range;
 use crate::request::abandoned::{UnsafeRequest, must_outlive_client};
-use crate::request::miss::{FullFetch, rehearse_miss, serve_miss};
-use crate::request::pass::{forward_request, reject_too_large};
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{FetchPlan, Session, Step};
-use crate::request::unchanged_request::{choose_uncached_purpose, must_pass_unchanged};
 use crate::request::upgrade::open_tunnel;
 use crate::respond::from_store::forward_for_missing;
 use crate::state::request_context::RequestContext;
@@ -37,8 +37,7 @@ pub(super) fn start_fetch(
         }
         FetchPlan::PassOrStale(key, forward) => {
             let (context, _empty) = take_request(session, limits);
-            let fetch =
-                async move { FullFetch::new(&context, &key, forward).forward_alone().await };
+            let fetch = async move { Miss::new(&context, &key, forward).forward_alone().await };
             Step::Respond(ResponseFuture::pending(fetch))
         }
         FetchPlan::Pass(reason) => start_pass(session, reason, limits),
@@ -59,14 +58,20 @@ fn start_shared(
         && session.site.function.is_none();
     let (context, _empty) = take_request(session, limits);
     if session.core.is_rehearsal() {
-        let fetch = async move { rehearse_miss(&context, &key, forward).await };
+        let fetch = async move { range::rehearse_miss(&context, &key, forward).await };
         return Step::Respond(ResponseFuture::pending(fetch));
     }
     Step::Respond(ResponseFuture::Pending(pin_in_place(|| async move {
-        if !must_pass_unchanged(&context, &key, &forward) {
-            return serve_miss(&context, &key, forward, may_inline).await;
+        let mut miss = Miss::new(&context, &key, forward);
+        miss.may_inline = may_inline;
+        // The rare ways are boxed, to keep the future of every waiting request small.
+        if miss.must_pass_unchanged() {
+            return Box::pin(miss.forward_alone()).await;
         }
-        FullFetch::new(&context, &key, forward).forward_alone().await
+        if let Some(part) = range::choose_part(&context, &key, &miss.forward) {
+            return Box::pin(range::serve_part(miss, part)).await;
+        }
+        serve_miss(miss).await
     })))
 }
 
@@ -82,8 +87,8 @@ fn start_pass(session: &mut Session<'_, '_>, reason: Fwd, limits: AccessEffects)
     let body = RequestBody::new(body, limit, &session.state.peer.connection.rate);
     let unsafe_context = must_outlive_client(&context.client).then(|| context.clone());
     let fetch = || async move {
-        let purpose = choose_uncached_purpose(&context, &body);
-        forward_request(&context, body, purpose, reason, None).await
+        let purpose = choose_purpose(&context, &body);
+        forward_request(&context, body, purpose, reason).await
     };
     let pending = pin_in_place(fetch);
     Step::Respond(match unsafe_context {

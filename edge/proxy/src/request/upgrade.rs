@@ -13,7 +13,7 @@ use meridian_edge_semantics::proxy_status::{PROXY_STATUS, ProxyStatus};
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::tunnel::{OriginEnd, find_upgrade_protocol};
 use crate::fetch::request_head::Purpose;
-use crate::request::pass::forward_request;
+use crate::pass::forward_request;
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{Session, Step};
 use crate::respond;
@@ -80,7 +80,7 @@ pub(super) fn open_tunnel(
     Step::Respond(ResponseFuture::pending(async move {
         let purpose = Purpose::Upgrade(&protocol);
         let mut response =
-            forward_request(&context, RequestBody::Empty, purpose, Fwd::Bypass, None).await;
+            forward_request(&context, RequestBody::Empty, purpose, Fwd::Bypass).await;
         let origin_end = response.extensions_mut().remove::<OriginEnd>();
         let tunnels = &context.core.edge.tunnels;
         if let Some(tunnel) =

@@ -25,7 +25,7 @@ use crate::state::Core;
 use crate::traffic::counters::LagAction;
 
 /// The restrictions for one request of a route with `revalidate`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ControlLagPolicy {
     /// The lag as text; `None`: no restrictions.
     lag: Option<String>,
@@ -33,11 +33,9 @@ pub(crate) struct ControlLagPolicy {
     max_shared_age: Duration,
 }
 
-/// No restrictions.
-pub(crate) static UNRESTRICTED: ControlLagPolicy =
-    ControlLagPolicy { lag: None, max_shared_age: Duration::MAX };
-
 impl ControlLagPolicy {
+    pub(crate) const UNRESTRICTED: Self = Self { lag: None, max_shared_age: Duration::MAX };
+
     pub(crate) fn for_request(
         core: &Core,
         site: &Site,
@@ -48,7 +46,7 @@ impl ControlLagPolicy {
         let stored = forward.validate.as_ref().or(forward.stale.as_ref());
         let unconfirmed = stored.and_then(|stored| site.describe_unconfirmed(stored, now));
         if unconfirmed.is_none() && !must_revalidate(site, client.plan.rules(), now) {
-            return Self { lag: None, max_shared_age: Duration::MAX };
+            return Self::UNRESTRICTED;
         }
         if stored.is_some() {
             core.count_lag_action(site, LagAction::Revalidated);

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use http::{Response, StatusCode};
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::{CacheKey, resource, scheme};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
@@ -14,7 +15,6 @@ use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_site::origin_links::rewrite_origin_links;
 use meridian_edge_site::rules::RuleSet;
 
-use crate::collapse::shared_fetch::LookupResult;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Recipient;
 use crate::respond::{self, shield_headers};
@@ -64,7 +64,7 @@ pub(crate) fn serve_hit(
 }
 
 /// Serves a hit for a request that was about to go upstream.
-pub(crate) fn serve_late_hit(
+fn serve_late_hit(
     context: &RequestContext,
     key: &CacheKey,
     stored: &CacheObject,
@@ -112,34 +112,31 @@ pub fn forward_for_missing(revalidate: Option<Forward<CacheObject>>) -> Forward<
     revalidate.unwrap_or(Forward { reason: Fwd::Partial, validate: None, stale: None, store: true })
 }
 
-/// Repeats the cache lookup. Returns a response, or how to forward the request now.
-pub(crate) fn repeat_lookup(
-    context: &RequestContext,
-    key: &CacheKey,
-) -> Result<Response<Body>, Option<Forward<CacheObject>>> {
+/// What the cache has for a request that is about to go upstream.
+#[expect(clippy::large_enum_variant, reason = "it is matched at once")]
+pub(crate) enum LateLookup {
+    Hit(Response<Body>),
+    /// The fresh head of a file in slices, which may still have to be fetched.
+    SlicedHead(CacheObject),
+    Forward(Forward<CacheObject>),
+    /// Nothing usable, and the request may not be forwarded.
+    Unsatisfiable,
+}
+
+pub(crate) fn repeat_lookup(context: &RequestContext, key: &CacheKey) -> LateLookup {
     let view = context.view();
     let now = context.core.now();
     match context.decide_cache(key, now) {
         Decision::Serve { stored, age, ttl, .. } if respond::can_satisfy(&view, &stored) => {
-            Ok(serve_late_hit(context, key, &stored, age, ttl, now.mono))
+            LateLookup::Hit(serve_late_hit(context, key, &stored, age, ttl, now.mono))
         }
-        Decision::Serve { revalidate, .. } => Err(Some(forward_for_missing(revalidate))),
-        Decision::Forward(updated) => Err(Some(updated)),
-        Decision::Unsatisfiable => Err(None),
+        Decision::Serve { stored, revalidate: None, .. }
+            if matches!(stored.body(), StoredBody::Sliced { .. }) =>
+        {
+            LateLookup::SlicedHead(stored)
+        }
+        Decision::Serve { revalidate, .. } => LateLookup::Forward(forward_for_missing(revalidate)),
+        Decision::Forward(forward) => LateLookup::Forward(forward),
+        Decision::Unsatisfiable => LateLookup::Unsatisfiable,
     }
-}
-
-/// Repeats the lookup for a request that is about to fetch, and updates `forward`.
-pub(crate) fn find_again(
-    context: &RequestContext,
-    key: &CacheKey,
-    forward: &mut Forward<CacheObject>,
-) -> LookupResult<Response<Body>> {
-    match repeat_lookup(context, key) {
-        Ok(response) => return LookupResult::Hit(response),
-        Err(Some(updated)) => *forward = updated,
-        Err(None) => {}
-    }
-    context.watch_stale(key, forward);
-    LookupResult::Miss
 }

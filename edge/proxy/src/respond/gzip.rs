@@ -72,7 +72,7 @@ pub(crate) fn compress_created(
 }
 
 /// Gzips the response if the site and the client allow it. It already varies by `Accept-Encoding`
-/// if it may be compressed: see [`crate::fetch::prepare_uncached`].
+/// if it may be compressed: see [`crate::pass::prepare_uncached`].
 fn compress_if_allowed(
     core: &Core,
     site: &Site,

@@ -14,7 +14,6 @@ use http::Response;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
-use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict, UNKNOWN_CURSOR};
@@ -118,7 +117,7 @@ fn mark_shared<B, F>(
         fill_cursor,
         lifetime: Some(head.lifetime.get()),
         has_rule_ttl: head.lifetime_source == LifetimeSource::Rule && head.has_ttl(),
-        is_for_anyone: head.audience == Audience::Anyone && head.is_public && !head.is_personal,
+        is_for_anyone: head.is_for_anyone(),
         affinity_cookie: None,
         is_behind: false,
         withdrawn: None,

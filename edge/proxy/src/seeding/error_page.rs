@@ -30,7 +30,7 @@ use crate::seeding::prefetch::{
     Prefetcher, hash_body, permanent_failure, resolve_seed_url, transient_failure,
 };
 use crate::site::Site;
-use crate::site::fallback::Fallback;
+use crate::site::fallback_check::Fallback;
 use crate::state::Core;
 
 /// How long a page stays pinned after its site has stopped using it.

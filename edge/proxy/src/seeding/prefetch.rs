@@ -39,11 +39,12 @@ use crate::downstream::client_request::ClientRequest;
 use crate::downstream::connection::Connection;
 use crate::downstream::request_state::RequestState;
 use crate::fetch;
-use crate::fetch::task::Fetch;
-use crate::range::{head_fetch, is_sliced, slices};
+use crate::fetch::Fetch;
+use crate::range::head_fetch;
+use crate::range::outcome::RangeOutcome;
 use crate::respond::negotiate::precompress;
-use crate::respond::range_outcome::RangeOutcome;
 use crate::site::Site;
+use crate::slices;
 use crate::state::request_context::RequestContext;
 use crate::state::{Core, RequestSource};
 use crate::traffic::targets::is_html_page;
@@ -282,7 +283,7 @@ impl Prefetcher<'_> {
             client,
             withheld: WithheldHeaders::default(),
         };
-        if site.ranges.fill != RangeFill::Slices && !is_sliced(context, &key) {
+        if site.ranges.fill != RangeFill::Slices && !slices::is_auto_sliced(context, &key) {
             return Err(None);
         }
         let store = &self.core.edge.store;
@@ -371,7 +372,7 @@ impl Prefetcher<'_> {
             }
         };
         if !self.force && self.is_cached(key, client) {
-            leader.flight.complete(FetchResult::AlreadyCached); // stored since the lookup
+            leader.finish_cached(); // stored since the lookup
             return Ok(false);
         }
         leader.purpose = FetchPurpose::Background;

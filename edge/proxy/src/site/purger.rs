@@ -5,8 +5,9 @@
 //! requests. A selector without an exact translation purges more, never less.
 //!
 //! # Invariants
-//! - Every purge enters through [`Purger::receive_purge`], before or after a swap of the sites and
-//!   never during one.
+//! - Every purge that names hosts or URLs enters through [`Purger::receive_purge`], before or after a
+//!   swap of the sites and never during one. What the edge drops by itself needs no translation, and
+//!   may be part of a swap: [`Purger::purge_all`] and [`Purger::purge_paths`].
 //! - A repeated purge is ignored as long as its id is remembered (`purge.max_operations`). After
 //!   that it is applied again, which only costs fetches.
 //! - An id alone does not make a repetition: a reused idempotency key gives the same id.
@@ -33,6 +34,7 @@ use meridian_edge_cache::purge::journal::PurgeJournal;
 use meridian_edge_cache::purge::selector::{PurgeStrength, Resource, Selector, fold_prefix};
 use meridian_edge_cache::store::key;
 use meridian_edge_site::evaluate;
+use meridian_edge_site::fingerprint::ALL_PATHS;
 use meridian_edge_site::plan::match_rules_by_url;
 use meridian_edge_site::purge_keys::list_purge_keys;
 use meridian_edge_site::resolved::find_index;
@@ -314,10 +316,20 @@ impl Purger {
         self.changed.notify_one();
     }
 
-    /// Purges a site whose keys have changed: its stored responses are under the old keys.
-    pub fn purge_site(&self, site: &str) {
+    /// Purges the paths of `site` that a change has outdated, or all with [`ALL_PATHS`].
+    pub fn purge_paths(&self, site: &str, prefixes: &[impl AsRef<str>]) {
+        let prefixes: Vec<&str> = prefixes.iter().map(AsRef::as_ref).collect();
+        // The keys of buckets have another encoding, and either version may have a bucket.
+        let mut folded: Vec<_> = prefixes.iter().map(|prefix| fold_prefix(prefix)).collect();
+        folded.retain(|prefix| !prefixes.contains(&prefix.as_ref()));
         self.cursors.announce_site_purge(self.epochs.current());
-        self.epochs.apply([Selector::Site(site)], PurgeStrength::Hard);
+        if prefixes == [ALL_PATHS] {
+            self.epochs.apply([Selector::Site(site)], PurgeStrength::Hard);
+        } else {
+            let paths = prefixes.iter().copied().chain(folded.iter().map(AsRef::as_ref));
+            let selectors = paths.map(|path| Selector::Prefix { site: Some(site), path });
+            self.epochs.apply(selectors, PurgeStrength::Hard);
+        }
         self.changed.notify_one();
     }
 

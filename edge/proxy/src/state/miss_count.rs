@@ -91,7 +91,7 @@ pub(super) fn choose_cause(
         Fwd::Stale => MissDetail::new(Cause::Expired, ""),
         Fwd::VaryMiss => MissDetail::new(Cause::Variant, ""),
         Fwd::Partial => MissDetail::new(Cause::First, "range"),
-        Fwd::UriMiss | Fwd::Miss => MissDetail::new(Cause::First, ""),
+        Fwd::UriMiss | Fwd::ForOthers => MissDetail::new(Cause::First, ""),
     };
     client.miss.lock().take().unwrap_or(fallback)
 }

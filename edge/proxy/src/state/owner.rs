@@ -83,7 +83,7 @@ pub(crate) fn write_cause(headers: &mut HeaderMap, miss: &MissDetail) {
 pub(crate) fn record_report(core: &Core, client: &ClientRequest, headers: &HeaderMap) {
     let read = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let outcome = Outcome::ALL.into_iter().find(|outcome| outcome.as_str() == read(OUTCOME));
-    let outcome = outcome.unwrap_or(Outcome::Forwarded(Fwd::Miss));
+    let outcome = outcome.unwrap_or(Outcome::Forwarded(Fwd::ForOthers));
     let counters = &core.edge.peers.counters;
     core.meters.edge.increment(if outcome.is_hit() { &counters.hits } else { &counters.misses });
     *client.owner_outcome.lock() = Some(outcome);

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use http::Response;
 use meridian_control_wire::traffic::{Cause, SERVED_STALE};
+use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
@@ -20,6 +22,7 @@ use meridian_edge_site::evaluate;
 use meridian_edge_site::identity::Requester;
 use meridian_edge_site::origin_links::{restore_query, rewrite_origin_links};
 use meridian_edge_site::plan::{Plan, PlanInput};
+use tokio::time::timeout_at;
 
 use crate::collapse::flight::Hop;
 use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
@@ -31,6 +34,10 @@ use crate::state::miss_count::{choose_cause, count_miss};
 use crate::state::{Core, owner};
 use crate::traffic::findings::MissDetail;
 use crate::traffic::outcome::Outcome;
+
+/// Added to a client's deadline, so that a fetch with the same deadline has time to report why it
+/// failed.
+const GRACE: Duration = Duration::from_millis(100);
 
 /// Cheap to clone: a fetch holds one, and may outlive its client.
 #[derive(Clone)]
@@ -186,6 +193,36 @@ impl RequestContext {
         let leader = self.core.edge.collapse.lead_uncollapsed(key, self.core.mono());
         leader.flight.set_hop(self.choose_hop(key));
         leader
+    }
+
+    /// The result of `waiting`, or an error at the client's deadline.
+    pub(crate) async fn with_deadline<T>(
+        &self,
+        waiting: impl Future<Output = T>,
+    ) -> Result<T, FetchError> {
+        let Self { site, client, .. } = self;
+        let first = site.origins_for(client.plan.rules()).first();
+        let origins = site.find_fallback_origin(client.plan.rules()).into_iter().chain(first);
+        let slowest = origins.max_by_key(|origin| origin.limits.total);
+        let Some(origin) = slowest else { return Ok(waiting.await) };
+        let limit = origin.limits.total.min(site.resilience.total_timeout);
+        let end = client.received_at + (limit + GRACE).min(client.child_timeout());
+        let limit = limit.min(client.child_timeout());
+        timeout_at(end.into(), waiting).await.map_err(|_elapsed| {
+            let upstream = origin.name.clone();
+            FetchError::HttpResponseTimeout { upstream, limit }
+        })
+    }
+
+    /// Whether the client's deadline comes after that of a fetch that started at `started_at`,
+    /// whichever upstream it uses.
+    pub(crate) fn outlasts_fetch(&self, started_at: Instant) -> bool {
+        let Self { core, site, client, .. } = self;
+        let [first, others @ ..] = site.origins_for(client.plan.rules()) else { return false };
+        others.iter().all(|other| other.limits.total <= first.limits.total)
+            && client.child.is_none()
+            && core.edge.settings().shields.is_empty()
+            && started_at <= client.received_at + GRACE
     }
 
     /// The plan of the client's request if it were a GET for `url`. It inherits from `plan`.

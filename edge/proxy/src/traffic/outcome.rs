@@ -46,7 +46,7 @@ impl Outcome {
         Self::Forwarded(Fwd::Method),
         Self::Forwarded(Fwd::UriMiss),
         Self::Forwarded(Fwd::VaryMiss),
-        Self::Forwarded(Fwd::Miss),
+        Self::Forwarded(Fwd::ForOthers),
         Self::Forwarded(Fwd::Request),
         Self::Forwarded(Fwd::Stale),
         Self::Forwarded(Fwd::Partial),
@@ -72,7 +72,7 @@ impl Outcome {
                 Fwd::Method => 5,
                 Fwd::UriMiss => 6,
                 Fwd::VaryMiss => 7,
-                Fwd::Miss => 8,
+                Fwd::ForOthers => 8,
                 Fwd::Request => 9,
                 Fwd::Stale => 10,
                 Fwd::Partial => 11,
@@ -105,7 +105,7 @@ impl Outcome {
             Self::HitStale => "STALE",
             Self::Forwarded(Fwd::Stale) => "EXPIRED",
             Self::Forwarded(Fwd::Bypass | Fwd::Method | Fwd::Request) => "BYPASS",
-            Self::Forwarded(Fwd::UriMiss | Fwd::VaryMiss | Fwd::Miss | Fwd::Partial) => "MISS",
+            Self::Forwarded(Fwd::UriMiss | Fwd::VaryMiss | Fwd::ForOthers | Fwd::Partial) => "MISS",
             Self::Rejected
             | Self::Purged
             | Self::Denied

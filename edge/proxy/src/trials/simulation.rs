@@ -29,7 +29,7 @@ use meridian_edge_site::rules::RuleSet;
 use meridian_edge_site::signatures::without_signature;
 
 use crate::site::Site;
-use crate::site::fallback::remove_cookies;
+use crate::site::fallback_check::remove_cookies;
 use crate::site::verdict::predict_head;
 use crate::traffic::inputs::RequestInputs;
 use crate::traffic::tracking::{is_anonymous_visitor, is_tracking_parameter};

@@ -53,7 +53,7 @@ impl<F> Storable<F> {
     }
 
     pub fn limit_audience(&mut self, max: Audience) {
-        self.0.audience = self.audience.max(max);
+        self.0.limit_audience(max);
     }
 
     pub fn limit_lifetime(&mut self, max: Duration) {
@@ -72,7 +72,7 @@ impl<F> Storable<F> {
     }
 
     pub fn forbid_last_resort(&mut self) {
-        self.0.is_public = false;
+        self.0.fits_last_resort = false;
         self.0.last_resort = CompactDuration::default();
     }
 

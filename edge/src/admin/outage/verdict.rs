@@ -15,12 +15,12 @@ use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_cache::store::not_stored::NotStoredEntry;
-use meridian_edge_proxy::range::slices::has_all_slices;
-use meridian_edge_proxy::site::fallback::{
+use meridian_edge_proxy::site::fallback_check::{
     Fallback, find_current_stale_limit, find_last_resort_time, follows_last_resort_rules,
     remove_cookies, select_fallback,
 };
 use meridian_edge_proxy::site::{Site, Sites};
+use meridian_edge_proxy::slices::has_all_slices;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::negotiation::NEGOTIATION_HEADERS;
 use meridian_edge_proxy::traffic::targets::is_html_page;

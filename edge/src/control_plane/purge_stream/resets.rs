@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control_wire::site_history::{RESET_PREFIX, SiteReset};
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_site::fingerprint::ALL_PATHS;
 use serde_json::Value;
 use tracing::info;
 
@@ -44,7 +45,7 @@ impl SiteResets {
         if reset.at <= known || is_new {
             return;
         }
-        edge.purger.purge_site(site);
+        edge.purger.purge_paths(site, &[ALL_PATHS]);
         info!(site, "purged a site that was removed or has lost a host");
     }
 

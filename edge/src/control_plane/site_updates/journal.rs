@@ -12,7 +12,6 @@ use meridian_edge_site::rules::labels::OldKeys;
 use tracing::info;
 
 use crate::control_plane::site_updates::old_journal;
-use crate::control_plane::site_updates::purge::purge_paths;
 
 /// Marks entries that are a [`SiteDigest`]. It names no site, so earlier releases just remove it.
 /// They do not recognise the hashes either, and purge all sites.
@@ -68,7 +67,7 @@ pub(super) fn purge_outdated_sites(edge: &Edge, config: &EdgeConfig) {
             _ => Outdated::for_removed_site(),
         };
         if let Some(paths) = outdated.into_paths(name) {
-            purge_paths(edge, &paths);
+            edge.purger.purge_paths(name, &paths.prefixes);
             info!(
                 site = name,
                 prefixes = ?paths.prefixes,

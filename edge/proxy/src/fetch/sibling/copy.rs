@@ -131,7 +131,7 @@ impl CopyHead {
             stale_if_disconnected: head.stale_if_disconnected.get(),
             no_cache: head.no_cache,
             may_be_last_resort: head.may_be_last_resort(),
-            audience: head.audience,
+            audience: head.audience(),
             is_superseded: head.is_superseded,
         }
     }

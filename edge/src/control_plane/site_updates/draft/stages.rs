@@ -14,6 +14,7 @@ use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::rollout::{RolloutState, StoredRollout};
 use meridian_edge_proxy::downstream::problem_tracker::SITE_REJECTED;
 use meridian_edge_proxy::site::stage::RolloutStage;
+use meridian_edge_site::fingerprint::ALL_PATHS;
 use meridian_edge_site::fingerprint::Depth;
 use serde::Deserialize;
 use serde_json::Value;
@@ -50,7 +51,7 @@ impl Draft<'_> {
         if reports.end(name, failed.map(|stored| stored.rollout.id))
             && !self.registry.is_resuming.load(Ordering::Relaxed)
         {
-            self.edge.purger.purge_site(name);
+            self.edge.purger.purge_paths(name, &[ALL_PATHS]);
         }
     }
 

@@ -126,7 +126,7 @@ fn find_last_resort_limit(site: &Site, matched: RuleSet, stored: &CacheObject) -
 /// Whether a `last_resort` rule applies to `stored`, even one that is added later.
 pub fn follows_last_resort_rules(site: &Site, stored: &CacheObject) -> bool {
     let head = stored.head();
-    let is_copy = head.has_last_resort() || head.is_public && site.rules.may_raise_limits();
+    let is_copy = head.has_last_resort() || head.fits_last_resort && site.rules.may_raise_limits();
     is_copy && stored.body().is_complete() && !stored.is_withdrawn()
 }
 

@@ -1,7 +1,8 @@
 //! Finds the cached response that a waiting request gets if upstream fails.
 
-use http::HeaderMap;
 use http::header::COOKIE;
+use http::{HeaderMap, StatusCode};
+use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
@@ -11,8 +12,46 @@ use meridian_edge_site::identity::Requester;
 use meridian_edge_site::rules::RuleSet;
 
 use crate::fetch::sibling::is_absent;
-use crate::site::fallback::{Fallback, remove_cookies, select_fallback};
+use crate::site::fallback_check::{Fallback, remove_cookies, select_fallback};
 use crate::state::request_context::RequestContext;
+
+/// The reason for a stale response: the origin's circuit breaker is open.
+pub(crate) const BREAKER_OPEN: &str = "breaker-open";
+
+/// Why a client gets no response from upstream.
+#[derive(Clone, Copy)]
+pub(crate) struct Failure {
+    pub(crate) cause: FallbackCause,
+    /// For `Cache-Status`, like the next.
+    pub(crate) status: Option<StatusCode>,
+    pub(crate) detail: Option<&'static str>,
+}
+
+impl Failure {
+    /// The origin answers no request.
+    pub(crate) const HUNG: Self =
+        Self { cause: FallbackCause::Disconnected, status: None, detail: Some("slow-upstream") };
+
+    /// The origin takes too long.
+    pub(crate) const SLOW: Self =
+        Self { cause: FallbackCause::Slow, status: None, detail: Some("slow-upstream") };
+    /// The origin's response started but was incomplete.
+    pub(crate) const INCOMPLETE: Self = Self {
+        cause: FallbackCause::Incomplete,
+        status: None,
+        detail: Some("http_response_incomplete"),
+    };
+
+    pub(crate) fn from_error(error: &FetchError) -> Self {
+        let is_open = matches!(*error, FetchError::DestinationUnavailable { .. });
+        let detail = Some(if is_open { BREAKER_OPEN } else { error.token() });
+        Self { cause: FallbackCause::Disconnected, status: None, detail }
+    }
+
+    pub(crate) const fn from_status(status: StatusCode) -> Self {
+        Self { cause: FallbackCause::ServerError, status: Some(status), detail: None }
+    }
+}
 
 /// The response that may replace `failure` now: the client's own variant, or else the copy that anonymous clients get.
 pub(crate) fn find_fallback(

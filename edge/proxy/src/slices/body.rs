@@ -21,7 +21,7 @@ use crate::collapse::shared_body::SharedBodyReader;
 use crate::collapse::slice_runs::SliceError;
 use crate::downstream::body::{Segment, Segments, trim_to_range};
 use crate::downstream::disk_body::DiskSegments;
-use crate::range::slice_source::{Slice, SliceSource};
+use crate::slices::source::{Slice, SliceSource};
 
 /// The wanted part of a slice that is still arriving.
 struct ArrivingSlice {

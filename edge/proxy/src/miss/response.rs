@@ -1,165 +1,41 @@
-//! A request that waits for a shared fetch, and the response that it gets of the result or of a
-//! cached one. [`crate::range::recovery`] decides which.
-
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+//! Builds the response that one client of a miss gets: of the result of a fetch, of a cached
+//! response that replaces it, or of an error. `None` always means that it is not for this client.
 
 use http::{Response, StatusCode, header};
 use meridian_edge_base::error::FetchError;
-use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
+use meridian_edge_cache::purge::epochs::Tags;
 use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::cache_status::CacheStatus;
-use meridian_edge_semantics::decide::Forward;
-use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::has_range_condition;
-use tokio::time::timeout_at;
 
-use crate::collapse::flight::{ArrivingResponse, FetchResult, Flight, WaiterGuard};
-use crate::collapse::inline_fetch::InlineFetch;
+use crate::collapse::flight::{ArrivingResponse, Flight};
 use crate::downstream::body::Body;
-use crate::fetch::{self, last_resort};
-use crate::respond::control_lag_policy::ControlLagPolicy;
+use crate::fetch::fallback_search::{BREAKER_OPEN, Failure};
+use crate::fetch::last_resort;
+use crate::miss::Miss;
+use crate::pass::prepare_uncached;
 use crate::respond::{self, gzip, negotiate, shield_headers};
-use crate::site::fallback::Fallback;
+use crate::site::fallback_check::Fallback;
+use crate::slices::{self, HeadFetch};
 use crate::state::request_context::RequestContext;
 use crate::traffic::outcome::Outcome;
 
-/// The reason for a stale response: the origin's circuit breaker is open.
-const BREAKER_OPEN: &str = "breaker-open";
-
-/// Added to a client's deadline, so that a fetch with the same deadline has time to report why it
-/// failed.
-const GRACE: Duration = Duration::from_millis(100);
-
-/// Why a client gets no response from upstream.
-#[derive(Clone, Copy)]
-pub(crate) struct Failure {
-    pub(crate) cause: FallbackCause,
-    /// For `Cache-Status`, like the next.
-    status: Option<StatusCode>,
-    detail: Option<&'static str>,
-}
-
-impl Failure {
-    /// The origin answers no request.
-    pub(crate) const HUNG: Self =
-        Self { cause: FallbackCause::Disconnected, status: None, detail: Some("slow-upstream") };
-
-    /// The origin takes too long.
-    pub(crate) const SLOW: Self =
-        Self { cause: FallbackCause::Slow, status: None, detail: Some("slow-upstream") };
-    /// The origin's response started but was incomplete.
-    pub(crate) const INCOMPLETE: Self = Self {
-        cause: FallbackCause::Incomplete,
-        status: None,
-        detail: Some("http_response_incomplete"),
-    };
-
-    pub(crate) fn from_error(error: &FetchError) -> Self {
-        let is_open = matches!(*error, FetchError::DestinationUnavailable { .. });
-        let detail = Some(if is_open { BREAKER_OPEN } else { error.token() });
-        Self { cause: FallbackCause::Disconnected, status: None, detail }
-    }
-
-    pub(crate) const fn from_status(status: StatusCode) -> Self {
-        Self { cause: FallbackCause::ServerError, status: Some(status), detail: None }
-    }
-}
-
-/// A request that waits for an in-flight fetch, as its leader or as a follower.
-pub(crate) struct Waiter<'a> {
-    pub(crate) context: &'a RequestContext,
-    pub(crate) key: &'a CacheKey,
-    pub(crate) forward: &'a Forward<CacheObject>,
-    pub(crate) required: RequiredEpoch,
-    pub(crate) is_leader: bool,
-    /// Restrictions that apply while the edge may be missing purges.
-    pub(crate) lag_policy: &'a ControlLagPolicy,
-}
-
-impl Waiter<'_> {
-    /// The result of a fetch that its leader polls inline.
-    pub(crate) async fn run_inline(
-        &self,
-        guard: &WaiterGuard,
-        inline: InlineFetch<'_>,
-    ) -> FetchResult {
-        let running = inline.run_until_result(guard);
-        // A fetch that times out first saves this request a timer.
-        let has_limit = has_earlier_deadline(self.context, guard.started_at());
-        let outcome =
-            if has_limit { Ok(running.await) } else { with_deadline(self.context, running).await };
-        outcome.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error)))
-    }
-
-    /// Whether this request gets the failure of a fetch that was not its own. A guest's error says
-    /// nothing about the page of a logged-in user, unless they share a cached one.
-    pub(crate) fn may_share_failure(&self, flight: &Flight, result: &FetchResult) -> bool {
-        let may_be_personal =
-            matches!(result, FetchResult::ServerError { .. }) && !flight.is_anonymous();
-        self.is_leader
-            || self.forward.find_own_stale().is_some()
-            || self.context.is_guest() && !may_be_personal
-    }
-
-    /// Builds the response for this request; `None` if `result` cannot serve it.
-    pub(crate) fn serve_result(
-        &self,
-        flight: &Flight,
-        result: FetchResult,
-    ) -> Option<Response<Body>> {
-        let mut response = match result {
-            FetchResult::Complete(stored) => self.serve_complete(flight, &stored),
-            FetchResult::Shared(arriving) => self.serve_arriving(flight, &arriving),
-            FetchResult::Validated(stored)
-                if flight.can_serve(
-                    &stored.head().vary,
-                    &self.context.client.headers,
-                    self.forward,
-                ) =>
-            {
-                self.serve_validated(flight, &stored, true)
-            }
-            FetchResult::ValidatedForLeader(stored) if self.is_leader => {
-                self.serve_validated(flight, &stored, false)
-            }
-            FetchResult::Validated(_)
-            | FetchResult::ValidatedForLeader(_)
-            | FetchResult::AlreadyCached
-            | FetchResult::Cancelled
-            | FetchResult::Sliced { .. } => None,
-            FetchResult::Private => return self.serve_private(flight),
-            FetchResult::ServerError { upstream, status } => {
-                // The origin's error page may be personal, so followers get one from the edge.
-                if let Some(own) = self.serve_private(flight) {
-                    return Some(own);
-                }
-                let upstream = upstream.to_string();
-                return Some(self.serve_error(&FetchError::SharedFailure { upstream, status }));
-            }
-            FetchResult::Failed(error) => return Some(self.serve_error(&error)),
-        }?;
-        if self.is_leader {
-            flight.add_personal_headers(response.headers_mut());
-        }
-        Some(response)
-    }
-
-    fn serve_validated(
+impl Miss<'_> {
+    pub(super) async fn serve_validated(
         &self,
         flight: &Flight,
         stored: &CacheObject,
-        is_stored: bool,
     ) -> Option<Response<Body>> {
-        if !respond::can_satisfy(&self.context.view(), stored)
-            || !self.may_share(flight, stored.head(), stored.mark().tags())
-        {
+        if !respond::can_satisfy(&self.context.view(), stored) {
+            return Box::pin(self.serve_sliced(flight, stored, StatusCode::NOT_MODIFIED)).await;
+        }
+        if !self.may_share(flight, stored.head(), stored.mark().tags()) {
             return None;
         }
+        let is_stored = flight.not_stored.get().is_none(); // else the 304 is only for the leader
         let now = self.context.core.now();
         let status = CacheStatus {
             fwd_status: Some(StatusCode::NOT_MODIFIED),
@@ -176,17 +52,15 @@ impl Waiter<'_> {
             // Otherwise the 304 came from a shield that could not confirm it either.
             self.report_source(flight, stored.head(), stored.mark().tags(), &mut response);
         }
-        Some(self.finish_response(response))
+        Some(self.add_personal_headers(flight, self.finish_response(response)))
     }
 
-    fn serve_arriving(
+    pub(super) fn serve_arriving(
         &self,
         flight: &Flight,
         arriving: &ArrivingResponse,
     ) -> Option<Response<Body>> {
-        if !flight.can_serve(&arriving.head.vary, &self.context.client.headers, self.forward)
-            || !self.may_share(flight, &arriving.head, &arriving.tags)
-        {
+        if !self.may_share(flight, &arriving.head, &arriving.tags) {
             return None;
         }
         let reader = arriving.body.new_reader()?;
@@ -233,15 +107,17 @@ impl Waiter<'_> {
             shield_headers::add_for_fetched(core, child, flight, head, surrogate, &mut response);
         }
         self.report_source(flight, &arriving.head, &arriving.tags, &mut response);
-        Some(self.finish_response(response))
+        Some(self.add_personal_headers(flight, self.finish_response(response)))
     }
 
-    fn serve_complete(&self, flight: &Flight, stored: &CacheObject) -> Option<Response<Body>> {
+    pub(super) fn serve_complete(
+        &self,
+        flight: &Flight,
+        stored: &CacheObject,
+    ) -> Option<Response<Body>> {
         let RequestContext { core, client, .. } = self.context;
         let head = stored.head();
-        if !flight.can_serve(&head.vary, &client.headers, self.forward)
-            || !self.may_share(flight, stored.head(), stored.mark().tags())
-        {
+        if !self.may_share(flight, head, stored.mark().tags()) {
             return None;
         }
         if let Some(shadow) = &client.shadow {
@@ -265,7 +141,47 @@ impl Waiter<'_> {
             shield_headers::add_for_fetched(core, child, flight, head, &surrogate, &mut response);
         }
         self.report_source(flight, head, stored.mark().tags(), &mut response);
-        Some(self.finish_response(response))
+        Some(self.add_personal_headers(flight, self.finish_response(response)))
+    }
+
+    /// Serves a file in slices, whose `head` the fetch has received or revalidated. The caller's
+    /// guard of `flight` keeps the first `SliceRun` alive until the client has joined it.
+    pub(super) async fn serve_sliced(
+        &self,
+        flight: &Flight,
+        head: &CacheObject,
+        status: StatusCode,
+    ) -> Option<Response<Body>> {
+        let tags = head.mark().tags();
+        if self.context.client.is_signed() || !self.may_share(flight, head.head(), tags) {
+            return None;
+        }
+        let mut response = self.serve_slices(head, Some(status)).await?;
+        if flight.not_stored.get().is_none() {
+            self.report_source(flight, head.head(), tags, &mut response);
+        }
+        Some(self.add_personal_headers(flight, response))
+    }
+
+    /// `status`: that of the fetch of `head`, unless it has failed.
+    pub(super) async fn serve_slices(
+        &self,
+        head: &CacheObject,
+        status: Option<StatusCode>,
+    ) -> Option<Response<Body>> {
+        let fetched = HeadFetch { reason: self.forward.reason, status, is_leader: self.is_leader };
+        slices::build_response(self.context, self.key, self.required, head, Some(fetched)).await
+    }
+
+    fn add_personal_headers(
+        &self,
+        flight: &Flight,
+        mut response: Response<Body>,
+    ) -> Response<Body> {
+        if self.is_leader {
+            flight.add_personal_headers(response.headers_mut());
+        }
+        response
     }
 
     /// Whether this client gets a gzip stream of a compressible miss.
@@ -280,7 +196,13 @@ impl Waiter<'_> {
     /// Whether the fetch started after every matching purge that was applied before this request
     /// arrived, and after every withdrawal, and whether the response is for this client. The
     /// head and tags of the response are known now.
-    pub(crate) fn may_share<F>(&self, flight: &Flight, head: &StoredHead<F>, tags: &Tags) -> bool {
+    fn may_share<F>(&self, flight: &Flight, head: &StoredHead<F>, tags: &Tags) -> bool {
+        // The head of a 304 for the leader alone has no `Vary`.
+        let is_private = flight.not_stored.get().is_some();
+        if !is_private && !flight.can_serve(&head.vary, &self.context.client.headers, &self.forward)
+        {
+            return false;
+        }
         let epochs = &self.context.core.edge.epochs;
         let resource = || self.key.resource();
         // The leader arrived before its fetch started, so only a follower can be too late.
@@ -302,7 +224,7 @@ impl Waiter<'_> {
     }
 
     /// Reports a fetched response to the Cache API, unless a shield had it from before a purge.
-    pub(crate) fn report_source<F>(
+    fn report_source<F>(
         &self,
         flight: &Flight,
         head: &StoredHead<F>,
@@ -334,11 +256,8 @@ impl Waiter<'_> {
         self.context.count_response(outcome, response)
     }
 
-    /// A response for the leader only, if the leader can use it.
-    fn serve_private(&self, flight: &Flight) -> Option<Response<Body>> {
-        if !self.is_leader {
-            return None;
-        }
+    /// The response for the leader alone, if the leader can use it.
+    pub(super) fn serve_private(&self, flight: &Flight) -> Option<Response<Body>> {
         let response = flight.take_private_response()?;
         let is_full = response.status() == StatusCode::OK;
         if is_full && self.context.client.headers.contains_key(header::RANGE) {
@@ -357,12 +276,12 @@ impl Waiter<'_> {
         let detail = reason.or(self.lag_policy.detail());
         let status = CacheStatus { fwd_status: code, detail, ..self.cache_status() };
         let RequestContext { core, site, client, .. } = self.context;
-        let response = fetch::prepare_uncached(site, client, response);
+        let response = prepare_uncached(site, client, response);
         Some(self.finish_response(respond::from_upstream(core, site, client, response, &status)))
     }
 
     /// Serves a cached body in place of `failure`.
-    pub(crate) fn serve_fallback(&self, fallback: &Fallback, failure: Failure) -> Response<Body> {
+    pub(super) fn serve_fallback(&self, fallback: &Fallback, failure: Failure) -> Response<Body> {
         let Failure { status: code, detail, .. } = failure;
         let RequestContext { core, site, client, .. } = self.context;
         let stored = fallback.stored();
@@ -428,42 +347,9 @@ impl Waiter<'_> {
         response
     }
 
-    fn serve_error(&self, error: &FetchError) -> Response<Body> {
+    pub(super) fn serve_error(&self, error: &FetchError) -> Response<Body> {
         let status = self.cache_status();
         let core = &self.context.core;
         self.finish_response(respond::upstream_error(core, &self.context.client, error, &status))
     }
-}
-
-/// Whether a fetch that started at `started_at` reaches its own deadline before the client's,
-/// whichever upstream it uses.
-fn has_earlier_deadline(context: &RequestContext, started_at: Instant) -> bool {
-    let RequestContext { core, site, client, .. } = context;
-    let [first, others @ ..] = site.origins_for(client.plan.rules()) else { return false };
-    others.iter().all(|other| other.limits.total <= first.limits.total)
-        && client.child.is_none()
-        && core.edge.settings().shields.is_empty()
-        && started_at <= client.received_at + GRACE
-}
-
-/// The result of `waiting` within the client's deadline.
-///
-/// # Errors
-/// If the deadline passes.
-pub(crate) async fn with_deadline<T>(
-    context: &RequestContext,
-    waiting: impl Future<Output = T>,
-) -> Result<T, FetchError> {
-    let RequestContext { site, client, .. } = context;
-    let first = site.origins_for(client.plan.rules()).first();
-    let origins = site.find_fallback_origin(client.plan.rules()).into_iter().chain(first);
-    let slowest = origins.max_by_key(|origin| origin.limits.total);
-    let Some(origin) = slowest else { return Ok(waiting.await) };
-    let limit = origin.limits.total.min(site.resilience.total_timeout);
-    let end = client.received_at + (limit + GRACE).min(client.child_timeout());
-    let limit = limit.min(client.child_timeout());
-    timeout_at(end.into(), waiting).await.map_err(|_elapsed| {
-        let upstream = origin.name.clone();
-        FetchError::HttpResponseTimeout { upstream, limit }
-    })
 }

@@ -23,15 +23,15 @@ use tokio::time::timeout;
 use crate::collapse::flight::WaiterGuard;
 use crate::collapse::shared_body::SharedBodyReader;
 use crate::collapse::slice_runs::{RunClient, SliceError, SliceResult, SliceRun};
-use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
+use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter, LeaderGuard};
+use crate::fetch::Fetch;
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::guest_check::build_slice_context;
 use crate::fetch::sibling;
 use crate::fetch::slice_run::RunTask;
-use crate::fetch::task::Fetch;
-use crate::range::slice_fetch::fetch_run;
 use crate::respond::MAX_RANGES;
 use crate::respond::from_store::forward_for_missing;
+use crate::slices::run_fetch::fetch_run;
 use crate::state::request_context::RequestContext;
 
 /// Slices in the first `SliceRun` of an open-ended range; each further one has twice as many. Media
@@ -72,7 +72,7 @@ pub(super) struct SliceSource {
 }
 
 /// The max number of slices of `size` bytes in a client's first `SliceRun`.
-pub(super) fn choose_first_window(context: &RequestContext, size: u64) -> u64 {
+pub(crate) fn choose_first_window(context: &RequestContext, size: u64) -> u64 {
     let max = count_max_run(context, size);
     match requested_ranges(&context.client.headers, MAX_RANGES)[..] {
         [RangeSpec::From(_)] => FIRST_OPEN_RUN.min(max),
@@ -339,7 +339,8 @@ impl SliceSource {
             self.hold_run(&run);
             Ok(Some(register(&run)))
         });
-        if let Some((leader, run)) = started {
+        if let Some((mut leader, run)) = started {
+            leader.purpose = FetchPurpose::Slices;
             self.has_started_run.store(true, Relaxed);
             let guest = build_slice_context(context, key, &self.object);
             let is_for_guest = guest.is_some();

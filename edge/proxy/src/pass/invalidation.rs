@@ -12,8 +12,7 @@ use meridian_edge_upstream::backlog::Change;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::downstream::body::Body;
-use crate::request::parent_invalidation::KEY;
-use crate::request::response_future::ResponseFuture;
+use crate::pass::parent_invalidation::KEY;
 use crate::site::Site;
 use crate::state::Edge;
 
@@ -100,12 +99,12 @@ impl Invalidation<'_> {
 }
 
 /// Applies a child's invalidation, and confirms it with `response`.
-pub(super) fn apply_message(
+pub(crate) fn apply_message(
     edge: &Arc<Edge>,
     headers: &HeaderMap,
     child: &ChildEdge,
     mut response: Response<Body>,
-) -> ResponseFuture {
+) -> impl Future<Output = Response<Body>> + use<> {
     let keys = headers.get_all(KEY).iter().map(HeaderValue::as_bytes);
     let keys = keys.map(|key| CacheKey::from(&*String::from_utf8_lossy(key))).collect();
     let change = Invalidation { keys, headers };
@@ -113,8 +112,8 @@ pub(super) fn apply_message(
     change.apply(edge, &child.hop.site, None);
     child.write_response(&mut response);
     let edge = Arc::clone(edge);
-    ResponseFuture::pending(async move {
+    async move {
         edge.journal.sync_local_purge().await;
         response
-    })
+    }
 }

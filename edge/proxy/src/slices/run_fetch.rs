@@ -26,12 +26,10 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::flight::FetchResult;
 use crate::collapse::slice_runs::{SliceError, SliceRun};
-use crate::fetch;
-use crate::fetch::apply::apply_uncached;
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::slice_run::{RunBody, RunTask, SliceHead, SlicedBody};
 use crate::fetch::storing::prepare_head;
-use crate::fetch::task::{Fetch, ReceivedHead};
+use crate::fetch::{Fetch, ReceivedHead};
 use crate::state::request_context::RequestContext;
 
 /// A response with at least the first requested slice.
@@ -73,14 +71,11 @@ fn format_range(slices: &Range<u64>, size: u64, length: u64) -> HeaderValue {
 }
 
 /// Fetches or revalidates the head of a file, together with these slices.
-pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
+pub(crate) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
     let RequestContext { core, site, .. } = &fetch.context;
     let size = site.ranges.slice_size;
     let range = format_range(&slices, size, u64::MAX);
-    let received = fetch.send_request(|validated| {
-        let other = validated.map(|stored| Condition::IfChanged(&stored.head().validators));
-        Purpose::Part(&range, other.unwrap_or(Condition::Always))
-    });
+    let received = fetch.send_request(|validated| Purpose::for_part(&range, validated));
     let Some(mut received) = received.await else { return };
     let status = received.reply.response.status();
     match status {
@@ -89,7 +84,7 @@ pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
         StatusCode::RANGE_NOT_SATISFIABLE => {
             return fetch.leader.flight.complete(FetchResult::Private);
         }
-        _ => return fetch::handle_response(&fetch, received).await,
+        _ => return fetch.handle_response(received).await,
     }
     let part = check_part(&fetch, &mut received, slices.start, size).filter(|part| part.may_store);
     let body = received.reply.response.into_body();
@@ -140,14 +135,13 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask, is_for_guest: bool) {
             }
             RequestForm::WholeFile => Purpose::Store,
         };
-        let mut received =
-            match check_failure(&fetch, fetch.send_without_backdating(|_| purpose).await) {
-                Ok(received) => received,
-                Err(error) if excluded.is_empty() => {
-                    return run.close(error.map(SliceError::Failed).as_ref());
-                }
-                Err(_) => break,
-            };
+        let mut received = match check_failure(&fetch, fetch.send_request(|_| purpose).await) {
+            Ok(received) => received,
+            Err(error) if excluded.is_empty() => {
+                return run.close(error.map(SliceError::Failed).as_ref());
+            }
+            Err(_) => break,
+        };
         if is_for_guest {
             received.reply.response.headers_mut().remove(SET_COOKIE);
         }
@@ -292,7 +286,7 @@ fn check_part(
             let Fetch { context, key, leader, .. } = fetch;
             let view = ResponseView { status, headers: response.headers() };
             let ticket = leader.flight.ticket();
-            apply_uncached(context, key, ticket, Source::Pass, &view, fill, &received.times);
+            context.apply_uncached(key, ticket, Source::Pass, &view, fill, &received.times);
             return None;
         }
     };
@@ -312,7 +306,7 @@ fn check_part(
         fill.verdict = HopVerdict::Shared;
     }
     let head = fetch
-        .apply(fetch.judge(Source::Get, &view, fill, &received.times), fill)
+        .apply(fetch.context.judge(Source::Get, &view, fill, &received.times), fill)
         .map(|draft| draft.finish(|| headers.clone()))
         .map_err(|uncacheable| uncacheable.reason);
     if let UpstreamBody::Arriving(transfer) = response.body_mut() {

@@ -30,12 +30,13 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 use crate::collapse::flight::FetchResult;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
-use crate::fetch::apply::apply_uncached;
+use crate::fetch::Fetch;
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::revalidation::refresh_by_head;
-use crate::fetch::task::Fetch;
-use crate::request::invalidation::{Invalidation, Spared};
-use crate::request::parent_invalidation::invalidate_at_parents;
+use crate::fetch::storing::check_size;
+use crate::pass::invalidation::{Invalidation, Spared};
+use crate::pass::parent_invalidation::invalidate_at_parents;
+use crate::respond;
 use crate::respond::from_store::forward_for_missing;
 use crate::respond::shield_headers::add_for_fetched;
 use crate::site::Site;
@@ -43,7 +44,6 @@ use crate::site::verdict::SiteRequest;
 use crate::state::Core;
 use crate::state::owner::find_owner;
 use crate::state::request_context::RequestContext;
-use crate::{fetch, respond};
 
 /// State captured before the request is sent.
 pub(crate) struct SendSnapshot<'a> {
@@ -258,7 +258,7 @@ fn build_post_entry(
         }
         fill.limit_lifetime(&mut head);
     }
-    if site.rules.bypasses(matched) || fetch::body::check_size(core, response.body()).is_err() {
+    if site.rules.bypasses(matched) || check_size(core, response.body()).is_err() {
         return None;
     }
     let tags = hash_received_labels(&core.edge.epochs, || key.resource(), headers, headers);
@@ -332,8 +332,7 @@ fn apply_to_variants(
     }
     let view = ResponseView { status: response.status(), headers: response.headers() };
     let source = if client.method == Method::GET { Source::Get } else { Source::Pass };
-    apply_uncached(
-        context,
+    context.apply_uncached(
         key,
         client.ticket(),
         source,

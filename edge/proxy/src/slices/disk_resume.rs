@@ -21,10 +21,10 @@ use meridian_edge_semantics::ranges::BodySegment;
 use crate::downstream::body::FallbackSource;
 use crate::downstream::client_request::{ClientRequest, Recipient};
 use crate::downstream::request_state::RequestState;
-use crate::range::slice_body::SliceStream;
-use crate::range::slice_source::SliceSource;
 use crate::respond::negotiate;
 use crate::site::Site;
+use crate::slices::body::SliceStream;
+use crate::slices::source::SliceSource;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 

@@ -1,0 +1,310 @@
+//! The client's side of a cache miss: read [`serve_miss`] from top to bottom. The origin's side is
+//! [`crate::fetch`].
+//!
+//! Concurrent requests for a URL share one fetch. The first is its *leader*, the others are
+//! *followers*, and all wait for the result in the fetch's [`Flight`]. The fetch does not depend on
+//! any of them. It may start in the leader's task, but moves to its own if that client leaves.
+//!
+//! A *guest* is a client without credentials. A *last-resort copy* is a guest's page that a rule keeps
+//! for outages.
+//!
+//! - [`response`] builds this client's response from a result
+//! - [`recovery`] replaces a slow or failed response with a cached one
+//! - [`alone`] forwards a request that cannot share a fetch
+
+pub(crate) mod alone;
+mod recovery;
+mod response;
+
+use std::sync::Arc;
+
+use http::Response;
+use meridian_control_node::boxed::pin_in_place;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_cache::purge::epochs::RequiredEpoch;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::decide::Forward;
+
+use crate::collapse::flight::{FetchResult, Flight, WaiterGuard};
+use crate::collapse::inline_fetch::InlineFetch;
+use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
+use crate::downstream::body::Body;
+use crate::fetch::fallback_search::Failure;
+use crate::fetch::refresh::refresh_after_fetch;
+use crate::fetch::{self, Fetch};
+use crate::respond::control_lag_policy::ControlLagPolicy;
+use crate::respond::from_store::{LateLookup, forward_for_missing, repeat_lookup};
+use crate::state::request_context::RequestContext;
+use crate::{respond, slices};
+
+/// Max fetches that a request waits for, as each adds latency.
+pub(crate) const MAX_FETCHES: usize = 3;
+
+/// A request with a cache key that the cache could not answer.
+pub(crate) struct Miss<'a> {
+    pub(crate) context: &'a RequestContext,
+    pub(crate) key: &'a CacheKey,
+    /// Why the latest lookup has forwarded it, with the stale response if there is one.
+    pub(crate) forward: Forward<CacheObject>,
+    /// The purges that the response must take into account.
+    pub(crate) required: RequiredEpoch,
+    /// Restrictions that apply while the edge may be missing purges.
+    lag_policy: ControlLagPolicy,
+    /// Whether its protocol lets it run a fetch in its own task: see [`InlineFetch`].
+    pub(crate) may_inline: bool,
+    /// Whether it has started the fetch that it waits for.
+    pub(crate) is_leader: bool,
+    /// The IDs of the fetches that could not serve it.
+    tried: Vec<u64>,
+    /// One of those got a response without a TTL, so the next will not be shared either.
+    needs_own_fetch: bool,
+}
+
+/// Serves a GET with a fetch of the complete response.
+pub(crate) async fn serve_miss(mut miss: Miss<'_>) -> Response<Body> {
+    let Miss { context, key, .. } = miss;
+    for _ in 0..MAX_FETCHES {
+        // 1. Follow a running fetch of this URL, or else lead a new one.
+        let mut inline = None;
+        let flight = match miss.join_or_lead() {
+            CollapseRole::Follower(flight) => flight,
+            // No other client gets the response, so this one's range or condition may go upstream.
+            CollapseRole::Uncollapsed(_) if miss.has_own_conditions() => break,
+            CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => {
+                // 2. Look again: another fetch may have filled the cache since the first lookup.
+                match repeat_lookup(context, key) {
+                    LateLookup::Hit(response) => {
+                        leader.finish_cached();
+                        return response;
+                    }
+                    LateLookup::SlicedHead(head) if slices::may_serve(context, key) => {
+                        leader.finish_cached();
+                        match Box::pin(slices::serve(context, key, miss.required, &head)).await {
+                            Some(response) => return response,
+                            None => continue,
+                        }
+                    }
+                    missed => miss.update_forward(missed),
+                }
+                // 3. Start the fetch. From here on, the leader waits like a follower.
+                let flight = leader.add_waiter();
+                inline = miss.start_fetch(leader);
+                flight
+            }
+        };
+        // While the edge may be missing purges, an old fetch is as suspect as an old response.
+        if !miss.is_leader && !miss.lag_policy.allows(flight.started_at(), context.core.mono()) {
+            miss.exclude(&flight);
+            continue;
+        }
+        // 4. Wait for its result, and respond.
+        if let Some(response) = miss.wait_and_respond(&flight, inline).await {
+            return response;
+        }
+        // The response was private, without a TTL, another variant, or purged meanwhile.
+        miss.exclude(&flight);
+    }
+    // 5. Give up sharing. Boxed, because thousands of requests wait at a time, and few get here.
+    Box::pin(miss.forward_alone()).await
+}
+
+impl<'a> Miss<'a> {
+    /// Waits for a fetch, and builds this client's response. `None`: the result is not for this
+    /// client, which needs another fetch.
+    pub(crate) async fn wait_and_respond(
+        &self,
+        flight: &WaiterGuard,
+        inline: Option<InlineFetch<'_>>,
+    ) -> Option<Response<Body>> {
+        // A user's private response would leave the guests' copy expired, so a second fetch may follow.
+        if self.is_leader {
+            refresh_after_fetch(self.context, self.key, &self.forward, flight);
+        }
+        let came_after_failure = !self.is_leader && flight.failure_expiry().is_some();
+        // A client that could get a cached response does not wait long for a slow origin.
+        if self.may_serve_stale_early()
+            && let Some(stale) = Box::pin(self.replace_if_slow(flight)).await
+        {
+            return Some(stale);
+        }
+        // If the fetch goes through another edge of the region, that searches the others for a copy.
+        let may_search = flight.owner().is_none();
+        match self.wait_for_result(flight, inline).await {
+            // Cacheable: for each client that it matches, unless a purge came before that client.
+            FetchResult::Complete(stored) => self.serve_complete(flight, &stored),
+            FetchResult::Shared(arriving) => self.serve_arriving(flight, &arriving),
+            FetchResult::Validated(stored) => self.serve_validated(flight, &stored).await,
+            FetchResult::Sliced { object, status } => {
+                Box::pin(self.serve_sliced(flight, &object, status)).await
+            }
+
+            // Not cacheable: for the leader only.
+            FetchResult::Private | FetchResult::ValidatedForLeader(_) if !self.is_leader => None,
+            FetchResult::Private => self.serve_private(flight),
+            FetchResult::ValidatedForLeader(own) => self.serve_validated(flight, &own).await,
+
+            // A 5xx. Each client gets a stale or last-resort copy if one may replace it.
+            FetchResult::ServerError { upstream, status } => {
+                // If either has credentials, a follower might get another answer than the leader.
+                let are_both_guests = flight.is_anonymous() && self.context.is_guest();
+                if !(self.is_leader || are_both_guests || self.has_stale()) {
+                    return None;
+                }
+                let failure = Failure::from_status(status);
+                if let Some(stale) = Box::pin(self.recover(failure, may_search)).await {
+                    return Some(stale);
+                }
+                // The origin's error page may be personal, so followers get one from the edge.
+                if self.is_leader
+                    && let Some(own) = self.serve_private(flight)
+                {
+                    return Some(own);
+                }
+                let upstream = upstream.to_string();
+                Some(self.serve_error(&FetchError::SharedFailure { upstream, status }))
+            }
+
+            // No response. Each client gets a copy likewise, or else the edge's 502, 503 or 504.
+            FetchResult::Failed(error) => {
+                if error.is_client_error() && !self.is_leader {
+                    return None; // the leader's own request was at fault
+                }
+                // A failed fetch answers later guests too, for `failure_ttl`. A user tries again.
+                if came_after_failure && !(self.context.is_guest() || self.has_stale()) {
+                    return None;
+                }
+                let failure = Failure::from_error(&error);
+                let stale = Box::pin(self.recover(failure, may_search)).await;
+                Some(stale.unwrap_or_else(|| self.serve_error(&error)))
+            }
+
+            FetchResult::AlreadyCached | FetchResult::Cancelled => {
+                match repeat_lookup(self.context, self.key) {
+                    LateLookup::Hit(response) => Some(response),
+                    _ => None,
+                }
+            }
+        }
+    }
+
+    /// The result of `flight`, or a timeout at this client's deadline. The fetch then continues.
+    async fn wait_for_result(
+        &self,
+        flight: &Flight,
+        inline: Option<InlineFetch<'_>>,
+    ) -> FetchResult {
+        let context = self.context;
+        let result = match inline {
+            // A fetch that times out first saves this request a timer.
+            Some(inline) if context.outlasts_fetch(flight.started_at()) => {
+                Ok(inline.run_until_result(flight).await)
+            }
+            Some(inline) => context.with_deadline(inline.run_until_result(flight)).await,
+            None => context.with_deadline(flight.wait_for_result()).await,
+        };
+        result.unwrap_or_else(|timeout| FetchResult::Failed(Arc::new(timeout)))
+    }
+
+    /// Whether this client shares a cached response with the others, and so also their failure.
+    fn has_stale(&self) -> bool {
+        self.forward.find_own_stale().is_some()
+    }
+
+    pub(crate) fn new(
+        context: &'a RequestContext,
+        key: &'a CacheKey,
+        forward: Forward<CacheObject>,
+    ) -> Self {
+        let RequestContext { core, site, client, .. } = context;
+        context.watch_stale(key, &forward);
+        let lag_policy = ControlLagPolicy::for_request(core, site, client, &forward, core.mono());
+        Self { lag_policy, ..Self::for_part(context, key, forward) }
+    }
+
+    /// For the fetch of a range or of slices, which does not happen while purges may be missing.
+    pub(crate) fn for_part(
+        context: &'a RequestContext,
+        key: &'a CacheKey,
+        forward: Forward<CacheObject>,
+    ) -> Self {
+        Self {
+            context,
+            key,
+            forward,
+            required: context.core.edge.epochs.required_epoch(),
+            lag_policy: ControlLagPolicy::UNRESTRICTED,
+            may_inline: false,
+            is_leader: false,
+            tried: Vec::new(),
+            needs_own_fetch: false,
+        }
+    }
+
+    fn join_or_lead(&mut self) -> CollapseRole {
+        // The cached response is not for this client, so that of another's fetch would not be either.
+        if self.forward.is_for_others() {
+            self.is_leader = true;
+            return CollapseRole::Uncollapsed(self.context.lead_alone(self.key));
+        }
+        self.join_or_lead_as(self.key)
+    }
+
+    /// Follows a fetch that runs under `flight_key`, or leads a new one.
+    pub(crate) fn join_or_lead_as(&mut self, flight_key: &CacheKey) -> CollapseRole {
+        let cached = self.forward.validate.as_ref().or(self.forward.stale.as_ref());
+        let needs_own_fetch =
+            self.needs_own_fetch || cached.is_some_and(|cached| cached.head().needs_own_fetch());
+        let filter = JoinFilter { tried: &self.tried, needs_own_fetch };
+        let role = self.context.join_fetch(flight_key, filter, self.required);
+        self.is_leader = !matches!(role, CollapseRole::Follower(_));
+        role
+    }
+
+    /// Keeps this request from joining `flight` again.
+    pub(crate) fn exclude(&mut self, flight: &Flight) {
+        self.tried.push(flight.id());
+        self.needs_own_fetch |= !self.is_leader && flight.needs_own_fetch();
+    }
+
+    fn has_own_conditions(&self) -> bool {
+        let client = &self.context.client;
+        client.is_client_specific() && !client.is_revalidating_child()
+    }
+
+    /// Takes over what a later lookup has found.
+    pub(crate) fn update_forward(&mut self, missed: LateLookup) {
+        match missed {
+            LateLookup::Forward(forward) => self.forward = forward,
+            LateLookup::SlicedHead(_) => self.forward = forward_for_missing(None),
+            LateLookup::Hit(_) | LateLookup::Unsatisfiable => {}
+        }
+        self.context.watch_stale(self.key, &self.forward);
+    }
+
+    /// Starts the fetch in a task, or returns it for this request to run while it waits.
+    fn start_fetch(&self, leader: LeaderGuard) -> Option<InlineFetch<'a>> {
+        let mut fetch = self.build_fetch(leader);
+        // A 304 would confirm parts that do not answer this request.
+        fetch.forward.validate.take_if(|stored| {
+            matches!(stored.body(), StoredBody::Parts(_))
+                && !respond::can_satisfy(&self.context.view(), stored)
+        });
+        let running = pin_in_place(|| fetch::run(fetch));
+        let tasks = &self.context.core.tasks;
+        // A request that may get a stale response instead watches timers, and cannot run it too.
+        if self.may_inline && !self.may_serve_stale_early() {
+            return Some(InlineFetch::new(running, tasks));
+        }
+        drop(tasks.spawn(running));
+        None
+    }
+
+    /// The fetch that this request leads. Add the request as its waiter first, or the fetch could
+    /// see no client and give up.
+    pub(crate) fn build_fetch(&self, leader: LeaderGuard) -> Fetch {
+        let context = self.context.clone();
+        Fetch { context, key: self.key.clone(), forward: self.forward.clone(), leader }
+    }
+}
