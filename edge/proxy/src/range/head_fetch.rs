@@ -1,4 +1,4 @@
-//! Serves a request for a file that is cached in [slices](crate::slices), whose head may have to be
+//! Serves a request for a file that is cached in [slices], whose head may have to be
 //! fetched first. Requests for different ranges share that fetch, so that their `SliceRun`s do not
 //! overlap.
 

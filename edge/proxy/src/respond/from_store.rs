@@ -113,7 +113,6 @@ pub fn forward_for_missing(revalidate: Option<Forward<CacheObject>>) -> Forward<
 }
 
 /// What the cache has for a request that is about to go upstream.
-#[expect(clippy::large_enum_variant, reason = "it is matched at once")]
 pub(crate) enum LateLookup {
     Hit(Response<Body>),
     /// The fresh head of a file in slices, which may still have to be fetched.
