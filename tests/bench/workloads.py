@@ -87,6 +87,8 @@ WORKLOADS = {
                            source="origin"),
     "http-8MiB": Workload("uncacheable 8 MiB, clear text", "tls-downloads", "/private/large.bin", 8 * MIB, 96,
                           source="origin"),
+    "chunked-8MiB": Workload("uncacheable 8 MiB, chunked", "tls-downloads", "/private/chunked/large/", 8 * MIB, 96,
+                             source="origin"),
     "http2-8MiB": Workload("uncacheable 8 MiB, HTTP/2 client", "tls-downloads", "/private/large.bin", 8 * MIB, 48,
                            http2=True, source="origin"),
     "file-4KiB": Workload("directory, uncached 4 KiB", "directory", "/private/small.bin", 4 * KIB, 15_000,
