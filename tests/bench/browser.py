@@ -30,5 +30,7 @@ COOKIES = (
     "wordpress_test_cookie=WP%20Cookie%20check",
 )
 HTTP1_HEADERS = (*HEADERS, ("cookie", "; ".join(COOKIES)))
+SESSION = "sessionid=k3x9q2m7v5b8n1c4z6l0j2h5g8f1d4s7"
+USER_HEADERS = (*HEADERS, ("cookie", "; ".join((*COOKIES[:-1], SESSION))))
 HTTP2_HEADERS = (*HEADERS, *(("cookie", cookie) for cookie in COOKIES))
 PATH = "/blog/how-we-bake-our-bread/"

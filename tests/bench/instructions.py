@@ -39,11 +39,17 @@ ROWS = {
     "hit": ("/hit", 0),
     "miss": ("/miss/{0}", 1),
     "uncacheable": ("/private", 1),
+    "user-page": ("/account/", 1),
     "bypass": ("/bypass", 1),
     "redirect": ("/old", 0),
     # Many URLs, because the edge samples a few keys for its estimate of the hit ratio.
     "rules-001": ("/hit/{1}", 0),
     "rules-500": ("/hit/{1}", 0),
+}
+BINARY, PAGE = "content-type: application/octet-stream", "content-type: text/html; charset=utf-8"
+RESPONSE_HEADERS = {
+    "/private": (BINARY, "cache-control: no-store"),
+    "/account/": (PAGE, "cache-control: private, no-cache", "vary: Cookie"),
 }
 CONFIG = """
 name = "bench-1"
@@ -113,8 +119,8 @@ class Origin(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         Origin.count += 1
-        control = "no-store" if self.path == "/private" else "max-age=86400"
-        head = (f"HTTP/1.1 200 OK\r\ncontent-type: application/octet-stream\r\ncache-control: {control}\r\n"
+        headers = RESPONSE_HEADERS.get(self.path, (BINARY, "cache-control: max-age=86400"))
+        head = ("\r\n".join(("HTTP/1.1 200 OK", *headers, "")) +
                 f"content-length: {len(BODY)}\r\ndate: {self.date_time_string(NOW)}\r\n\r\n")
         self.server.edge.await_idle()
         self.wfile.write(head.encode() + BODY)
@@ -165,6 +171,8 @@ def send_requests(edge: Edge, client: http.client.HTTPConnection | Http2Client, 
             continue
         client.putrequest("GET", ROWS[row][0].format(number, number % 100), skip_host=True, skip_accept_encoding=True)
         client.putheader("Host", f"{row}.test")
+        for name, value in browser.USER_HEADERS if row == "user-page" else ():
+            client.putheader(name, value)
         client.endheaders()
         response = client.getresponse()
         if response.read() != BODY and "location" not in response.headers:

@@ -101,7 +101,7 @@ ROWS = {
     # The others ask the origin once for each client, and with so many they come to no end.
     "herd": Row("cold object, many at once: last answer, ms", measures.herd, (*NGINX, "Varnish"), "crowd"),
     "threads": Row("hit, 1KiB, two threads, us", measures.two_threads, (), "threads", warm()),
-    "site": Row("hit, 1KiB, in the front door, us", measures.hits(), (), "site", warm()),
+    "site": Row("hit, 1KiB, in the front door, us", measures.hits(), NGINX, "site", warm()),
     "idle-tls": Row("an idle connection over TLS, bytes", measures.idle("tls"), WITH_TLS, "tls", once=True),
     # With servers of its own, which have no memory left from the row before.
     "idle-tls-http2": Row("an idle connection, HTTP/2, TLS, bytes", measures.idle("tls-http2"), WITH_TLS, "tls-http2", once=True),

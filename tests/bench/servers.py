@@ -161,8 +161,9 @@ class Server:
             return
         is_hit = {
             "bare hyper": lambda: True,
-            "nginx": lambda: headers["X-Cache"] == "HIT",
-            "Debian's nginx": lambda: headers["X-Cache"] == "HIT",
+            # As a front door, it passes on the status of an edge.
+            **dict.fromkeys(("nginx", "Debian's nginx"),
+                            lambda: headers["X-Cache"] == "HIT" or "; hit" in (headers["Cache-Status"] or "")),
             "Varnish": lambda: len((headers["X-Varnish"] or "").split()) == 2,
             "HAProxy": lambda: headers["X-Cache"] == "HIT",
             "Squid": lambda: (headers["X-Cache"] or "").startswith("HIT"),
@@ -263,7 +264,7 @@ def bare(binaries, core=SERVER_CORE, name="bare hyper", arguments=()):
 
 
 def meridian(program, folder, origin, name="Meridian", certificate=None, on_disk=False, decides=None, logs=False,
-             threads=None, mix=False, origin_kind="http"):
+             threads=None, mix=False, origin_kind="http", core=SERVER_CORE):
     """`on_disk`: with so little memory that nearly all hits come from its disk. `decides`: by its site, for each
     request. `logs`: writes an access log. `threads`: so many serve, on any core. `origin_kind`: http, https or
     directory."""
@@ -323,7 +324,7 @@ default = true
 {tls or ""}""")
     command = [program, "edge", "--config", config]
     return Server(name, command, f"127.0.0.1:{port}", https=f"127.0.0.1:{https}", certificate=certificate,
-                  admin=f"127.0.0.1:{admin}", log=log, core=BOTH_CORES if threads else SERVER_CORE)
+                  admin=f"127.0.0.1:{admin}", log=log, core=BOTH_CORES if threads else core)
 
 
 class FrontDoor(Server):

@@ -44,7 +44,10 @@ COMPRESSION = Decision("compression", meridian_site="compression.uncacheable = t
 DOWNLOADS = Decision("downloads", meridian='when.path = ["/private/*"]\nbypass = true',
                      nginx="map $uri $is_private { ~^/private/ 1; }",
                      nginx_location="proxy_cache_bypass $is_private; proxy_max_temp_file_size 0;")
+# Meridian has no rule. nginx needs one, or it would make the requests for one URL wait for each other.
+SESSIONS = Decision("sessions", nginx_location="proxy_cache_bypass $cookie_sessionid;")
 SETUPS = {
+    "tls-sessions": {"decides": SESSIONS},
     "tls-preset": {"decides": PRESET, "logs": True},
     "tls-compression": {"decides": COMPRESSION},
     "tls-downloads": {"decides": DOWNLOADS},
@@ -81,6 +84,8 @@ WORKLOADS = {
                           http2=True, is_compressed=True, source="miss"),
     "page-dynamic": Workload("gzip of a chunked 60 kB page", "tls-compression", "/private/chunked/", 60_000, 300, GZIP,
                              is_compressed=True, source="origin"),
+    "user-page": Workload("page of a logged-in user, 15 kB", "tls-sessions", "/private/account/", 15_000, 10_000,
+                          browser.USER_HEADERS, http2=True, source="origin"),
     "https-16KiB": Workload("uncacheable 16 KiB, HTTPS origin", "https-origin", "/private/small.bin", 16 * KIB, 5000,
                             source="origin"),
     "https-8MiB": Workload("uncacheable 8 MiB, HTTPS origin", "https-origin", "/private/large.bin", 8 * MIB, 48,
