@@ -12,6 +12,8 @@ use crate::site_rule::SiteRule;
 
 struct Lists {
     cookies: Vec<String>,
+    /// `cookies`, sorted by their [packed](pack_start) text before the star.
+    sorted_cookies: Vec<(u128, String)>,
     parameters: Vec<String>,
 }
 
@@ -24,13 +26,30 @@ struct CommonPreset {
 static LISTS: LazyLock<Lists> = LazyLock::new(|| {
     let preset: CommonPreset = toml::from_str(COMMON).expect("a test reads every preset");
     let filters = preset.rule.into_iter().filter_map(|rule| rule.cookies);
-    let cookies = filters.flat_map(|filter| filter.remove).collect();
-    Lists { cookies, parameters: preset.query.drop }
+    let cookies: Vec<_> = filters.flat_map(|filter| filter.remove).collect();
+    let add_start = |pattern: &String| (pack_start(pattern.trim_end_matches('*')), pattern.clone());
+    let mut sorted_cookies: Vec<_> = cookies.iter().map(add_start).collect();
+    sorted_cookies.sort();
+    Lists { cookies, sorted_cookies, parameters: preset.query.drop }
 });
 
 /// Whether the cookie with this name belongs to such a service.
 pub fn is_tracking_cookie(name: &str) -> bool {
-    LISTS.cookies.iter().any(|pattern| glob_match(pattern, name))
+    // This runs for each cookie of each request. No two patterns overlap, so only one can match.
+    let (sorted, start) = (&LISTS.sorted_cookies, pack_start(name));
+    let last = sorted.partition_point(|(other, _)| *other <= start).checked_sub(1);
+    let Some((_, pattern)) = last.and_then(|index| sorted.get(index)) else { return false };
+    match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    }
+}
+
+/// The first 16 bytes, as a number that sorts like them.
+fn pack_start(text: &str) -> u128 {
+    let mut bytes = [0; 16];
+    bytes.iter_mut().zip(text.bytes()).for_each(|(slot, byte)| *slot = byte);
+    u128::from_be_bytes(bytes)
 }
 
 /// The patterns for the names of such cookies.
@@ -47,7 +66,31 @@ pub fn is_tracking_parameter(name: &str) -> bool {
 pub fn is_session_cookie(name: &str) -> bool {
     const PARTS: [&str; 9] =
         ["sess", "csrf", "xsrf", "forgery", "token", "nonce", "auth", "login", "logged"];
+    if is_tracking_cookie(name) {
+        return false;
+    }
     let lower = name.to_ascii_lowercase();
-    (lower.ends_with("sid") || PARTS.iter().any(|part| lower.contains(part)))
-        && !is_tracking_cookie(name)
+    lower.ends_with("sid") || PARTS.iter().any(|part| lower.contains(part))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_search_finds_what_any_pattern_matches() {
+        let patterns = list_tracking_cookies();
+        let mut names = vec![String::new(), "sessionid".to_owned()];
+        for pattern in patterns {
+            names.extend(["", "0", "~"].map(|filler| pattern.replace('*', filler)));
+            for length in 1..=pattern.len() {
+                let start = pattern.get(..length).unwrap();
+                names.extend(["", "!", "~"].map(|end| format!("{start}{end}")));
+            }
+        }
+        for name in names {
+            let is_listed = patterns.iter().any(|pattern| glob_match(pattern, &name));
+            assert_eq!(is_tracking_cookie(&name), is_listed, "{name}");
+        }
+    }
 }

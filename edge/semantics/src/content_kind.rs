@@ -15,7 +15,7 @@ pub enum ContentKind {
     Other,
 }
 
-const TYPE_PREFIXES: [(&str, ContentKind); 14] = [
+static TYPE_PREFIXES: [(&str, ContentKind); 14] = [
     ("text/html", ContentKind::Page),
     ("application/xhtml+xml", ContentKind::Page),
     ("application/ecmascript", ContentKind::Script),
@@ -37,7 +37,7 @@ impl ContentKind {
 
     pub fn from_headers(response: &HeaderMap) -> Self {
         let Some(value) = response.get(CONTENT_TYPE) else { return Self::Other };
-        for (prefix, kind) in TYPE_PREFIXES {
+        for &(prefix, kind) in &TYPE_PREFIXES {
             let start = value.as_bytes().get(..prefix.len());
             if start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes())) {
                 return kind;

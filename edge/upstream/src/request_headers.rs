@@ -109,8 +109,9 @@ impl RequestHeaderLines {
 
     #[inline]
     pub fn get_all(&self, name: &str) -> impl Iterator<Item = &[u8]> {
-        let lines = self.filter_by_kind(HeaderKinds::from_name(name));
-        lines.filter(move |(other, _)| *other == name).map(|(_, value)| value)
+        let may_have = self.kinds.contains(HeaderKinds::from_name(name));
+        let lines = split_lines(if may_have { &self.text } else { &[] });
+        lines.filter(move |(other, _)| *other == name.as_bytes()).map(|(_, value)| value)
     }
 
     #[inline]

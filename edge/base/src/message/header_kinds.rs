@@ -37,6 +37,10 @@ impl HeaderKinds {
     pub(crate) const TRACE: Self = Self(1 << 8);
     /// Headers that start with [`INTERNAL`].
     pub const INTERNAL: Self = Self(1 << 9);
+    /// `Upgrade`. It is hop-by-hop too, but every shared fetch has other such headers.
+    const UPGRADE: Self = Self(1 << 10);
+    /// `X-Accel-Redirect`.
+    pub const ACCEL_REDIRECT: Self = Self(1 << 11);
 
     pub fn classify(headers: &HeaderMap) -> Self {
         headers.keys().fold(Self::default(), |all, name| all.union(Self::from_name(name.as_str())))
@@ -53,6 +57,8 @@ impl HeaderKinds {
             "surrogate-key" | "cache-tag" | "xkey" | "x-cache-tags" | "surrogate-control"
             | SURROGATE_SOURCE => Self::SURROGATE,
             "date" => Self::DATE,
+            "upgrade" => Self::HOP_BY_HOP.union(Self::UPGRADE),
+            "x-accel-redirect" => Self::ACCEL_REDIRECT,
             "traceparent" | "tracestate" => Self::TRACE,
             _ if name == IDEMPOTENCY_KEY || is_override(name) => Self::REPEAT,
             _ if is_hop_by_hop(name) => Self::HOP_BY_HOP,

@@ -113,7 +113,7 @@ fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails
         return ExpiryDetails { if_changed: NO_TTL, if_unchanged: ASSET_WITHOUT_TTL };
     }
     let headers = &context.client.headers;
-    if has_identity && !is_anonymous_visitor(headers) {
+    if has_identity && !has_only_analytics(context) {
         let has_login =
             [header::COOKIE, header::AUTHORIZATION].iter().any(|it| headers.contains_key(it));
         return always(if has_login { CREDENTIALS.0 } else { NotStorable::IdentityHeader.token() });
@@ -124,6 +124,12 @@ fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails
         _ => NO_TTL,
     };
     ExpiryDetails { if_changed: NO_TTL, if_unchanged }
+}
+
+/// Whether the client has no credentials, and no cookies but those of analytics services.
+fn has_only_analytics(context: &RequestContext) -> bool {
+    // The identity is known already, and spares logged-in users a second pass over their cookies.
+    context.identity().is_anonymous() && is_anonymous_visitor(&context.client.headers)
 }
 
 fn is_file_without_ttl(head: &StoredHead) -> bool {
@@ -236,7 +242,7 @@ pub(super) fn refine_reason(
     let request = &context.client.headers;
     if !matches!(reason.0, "cookie" | "no-lifetime" | "no-validator")
         || !request.contains_key(header::COOKIE)
-        || is_anonymous_visitor(request)
+        || has_only_analytics(context)
     {
         return reason;
     }
@@ -375,7 +381,7 @@ fn is_due_to_analytics(
     [NotStorable::Private.token(), NotStorable::NoStore.token()].contains(&reason.0)
         && response.status().is_success()
         && list_cookies(headers).next().is_some()
-        && is_anonymous_visitor(headers)
+        && has_only_analytics(context)
         && (forwarded == Fwd::VaryMiss
             || compare_inputs(context, key, response).is_some_and(is_same_url))
 }

@@ -5,6 +5,8 @@
 //! # Invariants
 //! - URLs and clients are stored as hashes.
 
+use meridian_edge_access::target::split_query;
+
 /// Hashes of the client and the URL of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CallKey {
@@ -18,9 +20,10 @@ pub struct CallKey {
 
 impl CallKey {
     pub(crate) fn new(client: u64, target: &str, hash: impl Fn(&str) -> u64) -> Self {
-        let path = target.split('?').next().unwrap_or_default();
+        let (path, _query) = split_query(target);
         let path_hash = hash(path);
-        let mut folders = path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end));
+        let slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/');
+        let mut folders = slashes.skip(1).filter_map(|(end, _)| path.get(..end));
         let folders = [(); 2].map(|()| folders.next().map_or(path_hash, &hash));
         Self { client, path: path_hash, url: hash(target), folders }
     }

@@ -25,9 +25,6 @@ use crate::fetch::origin_path::OriginPath;
 use crate::fetch::request_head::Purpose;
 use crate::state::Core;
 
-/// Only nginx acts on it. Any other client would get an empty response with an internal path.
-const X_ACCEL_REDIRECT: header::HeaderName = header::HeaderName::from_static("x-accel-redirect");
-
 impl Attempts<'_> {
     /// Converts an upstream response to the edge's own HTTP version, and cleans its headers.
     pub(super) fn process_response(
@@ -55,11 +52,12 @@ impl Attempts<'_> {
                 }
             };
         }
-        if head.headers.contains_key(X_ACCEL_REDIRECT) && !self.is_behind_proxy() {
+        let kinds = HeaderKinds::classify(&head.headers);
+        // Only nginx acts on it. Any other client would get an empty response with an internal path.
+        if kinds.contains(HeaderKinds::ACCEL_REDIRECT) && !self.is_behind_proxy() {
             return Err(FetchError::InternalRedirect { upstream: upstream.name.clone() });
         }
         let received = std::mem::replace(&mut head.version, Version::HTTP_11); // RFC 9110 §2.5
-        let kinds = HeaderKinds::classify(&head.headers);
         if kinds.contains(HeaderKinds::HOP_BY_HOP) {
             remove_hop_by_hop(&mut head.headers);
         }
