@@ -84,7 +84,7 @@ impl Selector {
         Ok(Self::Host(text))
     }
 
-    /// A URL with scheme and host, with only a host, or a path of the default site.
+    /// A URL with scheme and host, with only a host, or a path: of the default site, or else of all.
     ///
     /// # Errors
     /// The rule that `text` breaks.

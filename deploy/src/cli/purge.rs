@@ -31,8 +31,9 @@ const SELECTORS: &str = "\
 Several selectors form one purge, which each edge applies atomically.
 
 A URL matches its exact query string, all variants and both schemes. A path without a host refers to
-the default site. A prefix matches the start of the path: /img/ on every site, shop.example/img/ on
-one. A host matches its whole site. Paths need no percent-encoding: '/über uns.html' works.
+the default site, or to every site if there is none. A prefix matches the start of the path: /img/
+on every site, shop.example/img/ on one. A host matches its whole site. Paths need no
+percent-encoding: '/über uns.html' works.
 
 Tags come from the origin's Surrogate-Key, Cache-Tag, xkey and X-Cache-Tags headers.
 They are case-sensitive, trimmed, at most 1024 bytes long, and read as UTF-8 or, failing that, as
@@ -65,7 +66,7 @@ pub(crate) struct PurgeRequestArgs {
     /// The same as --url
     #[arg(value_name = "URL", value_parser = parse_path)]
     pub(crate) paths: Vec<String>,
-    /// Purge a URL, or a path on the default site; with `*` or `.*`, the prefix before it
+    /// Purge a URL, or a path; with `*` or `.*`, the prefix before it
     #[arg(long = "url", value_name = "URL")]
     pub(crate) urls: Vec<String>,
     /// Purge every URL whose path starts with this prefix

@@ -50,6 +50,9 @@ use tracing::warn;
 use crate::site::purged_hosts::PurgedHosts;
 use crate::site::{Site, Sites};
 
+/// Max sites for which a path is translated one by one. For more, it is a prefix.
+const MAX_SITES_FOR_PATH: usize = 100;
+
 /// A purge, by the way it has reached this edge.
 #[derive(Debug, Clone, Copy)]
 pub enum IncomingPurge<'p> {
@@ -383,7 +386,22 @@ fn translate_selector(
     sites: &Sites,
     selector: &WireSelector,
 ) -> Result<Option<KeySelector>, http::uri::InvalidUri> {
+    if let WireSelector::Url(path) = selector
+        && path.starts_with('/')
+        && sites.route(|| None).is_none()
+    {
+        return Ok(translate_for_all_sites(sites, &path.parse()?));
+    }
     translate_with(sites, selector, |host| sites.route(|| host.and_then(host::without_port)))
+}
+
+/// Without a default site, a path could be meant for any site.
+fn translate_for_all_sites(sites: &Sites, path: &Uri) -> Option<KeySelector> {
+    if sites.all().len() > MAX_SITES_FOR_PATH {
+        return Some(KeySelector::Prefix(None, key::normalize_prefix(path.path())));
+    }
+    let all: Vec<_> = sites.all().iter().map(|site| translate_url(site, None, path)).collect();
+    (!all.is_empty()).then_some(KeySelector::Several(all))
 }
 
 fn translate_with<'s>(
@@ -419,14 +437,14 @@ fn translate_with<'s>(
                 let authority = authority.filter(|host| !is_address(host));
                 // Clients omit the default port of HTTPS. A URL without a port covers all ports.
                 let authority = authority.map(|host| host.strip_suffix(":443").unwrap_or(host));
-                let uri = &without_signature(site, &uri).unwrap_or_else(|| uri.clone());
-                translate_url(site, authority, uri)
+                translate_url(site, authority, &uri)
             })
         }
     })
 }
 
 fn translate_url(site: &Site, host: Option<&str>, url: &Uri) -> KeySelector {
+    let url = &without_signature(site, url).unwrap_or_else(|| url.clone());
     let select = |url: &Uri| {
         let mut keys = list_purge_keys(site, host, url);
         for rewritten in list_query_rewrites(site, url) {
@@ -669,6 +687,24 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_path_means_every_site_if_none_is_the_default() {
+        for count in [1, 2, MAX_SITES_FOR_PATH + 1] {
+            let build_site = |n| {
+                site(&format!(
+                    "name = 's{n}'\nhosts = ['h{n}']\npreserve_host = true\norigins = []"
+                ))
+            };
+            let sites = Sites::new((0..count).map(build_site).collect());
+            for n in [0, count - 1] {
+                let (name, host) = (format!("s{n}"), format!("h{n}:8443"));
+                assert!(is_purged(&sites, r#"{"url":"/a"}"#, &name, &host), "{n} of {count}");
+                assert!(!is_purged(&sites, r#"{"url":"/b"}"#, &name, &host), "{n} of {count}");
+            }
+        }
+        assert!(!is_purged(&sites(), r#"{"url":"/a"}"#, "many", "many.example"));
     }
 
     #[test]
