@@ -61,8 +61,12 @@ async fn start_edge_with_hosts(port: u16) -> Option<EdgeProcess> {
     keep_origins_direct();
     let mut edge = EdgeProcess::in_front_of(&format!("shop:{port}"), |_| {}).await;
     set_address(&edge, 2);
+    // A missing name must not reach the machine's DNS server.
+    std::fs::write(edge.home().join("nsswitch.conf"), "hosts: files\n").unwrap();
+    let mounts =
+        "mount --bind ~/hosts /etc/hosts && mount --bind ~/nsswitch.conf /etc/nsswitch.conf";
     let script = format!(
-        "#!/bin/sh\nexec unshare {} sh -c 'mount --bind ~/hosts /etc/hosts && exec \"$@\"' sh {:?} \"$@\"\n",
+        "#!/bin/sh\nexec unshare {} sh -c '{mounts} && exec \"$@\"' sh {:?} \"$@\"\n",
         unshare.join(" "),
         meridian_binary()
     );
@@ -110,6 +114,33 @@ async fn open_connections_leave_an_address_that_the_name_has_lost() {
         (edge.get(&format!("/{count}")).await.text() == "new").then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_breaker_closes_without_a_request_when_the_name_returns() {
+    let reserved = reserve_port();
+    let port = bound_address(&reserved).port();
+    let Some(edge) = start_edge_with_hosts(port).await else { return };
+    std::fs::write(edge.home().join("hosts"), "").unwrap();
+    let url = format!("{}/order", edge.url());
+    let post = async || Client::request(Method::POST, &url, &[], "1".into()).await;
+    pause(START_TIME).await;
+    let failed = post().await;
+    assert!(failed.header("proxy-status").unwrap().contains("dns_error"), "{failed:?}");
+    eventually("the breaker is open", WAIT_TIMEOUT, async || {
+        (post().await.status == 503).then_some(())
+    })
+    .await;
+
+    let shop = start_application("shop").await;
+    let _container = start_container(2, port, &shop).await;
+    set_address(&edge, 2);
+    let closed = "edge_breaker_state{upstream=\"origin-1\",state=\"closed\"}";
+    eventually("the breaker is closed", WAIT_TIMEOUT, async || {
+        (edge.metric(closed).await == 1.0).then_some(())
+    })
+    .await;
+    assert_eq!(shop.all_requests().len(), 0);
 }
 
 #[tokio::test]

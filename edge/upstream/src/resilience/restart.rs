@@ -41,9 +41,12 @@ struct State {
     returned_at: Option<Instant>,
 }
 
-/// Whether `error` shows that nothing listens at the origin's address. A timeout does not: it may
-/// be overload.
+/// Whether `error` shows that nothing listens at the origin's address, or that it has none, like a
+/// stopped container. A timeout does not: it may be overload.
 pub fn is_refusal(error: &FetchError) -> bool {
+    if let FetchError::DnsError { .. } = error {
+        return true;
+    }
     let FetchError::ConnectionRefused { source, .. } = error else { return false };
     matches!(
         source.kind(),
