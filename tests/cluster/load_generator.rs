@@ -337,6 +337,15 @@ async fn requests_cached_urls_with_their_host() {
 }
 
 #[tokio::test]
+async fn redirects_to_https_are_no_hits() {
+    let site = "[[rule]]\nredirect.to = \"https://shop.example/\"";
+    let (_origin, cluster, _home) = start_own_server(site).await;
+    let report = load(&cluster, &["--objects", "2", "--requests", "20"]).await;
+    assert_eq!((report.total.served, report.total.hit_ratio), (20, None), "{report:?}");
+    assert!(report.notes.iter().any(|note| note.contains("--target https://")), "{report:?}");
+}
+
+#[tokio::test]
 async fn requests_the_sitemap_if_nothing_is_cached() {
     let (origin, cluster, _home) = start_own_server("hosts = [\"shop.example\"]").await;
     let dir = cluster.dir().to_str().unwrap();

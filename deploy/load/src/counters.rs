@@ -41,6 +41,8 @@ pub(crate) struct EdgeCounters {
     pub(crate) collapsed: u64,
     pub(crate) forwarded: BTreeMap<ForwardReason, u64>,
     pub(crate) unclaimed: u64,
+    /// Redirects that did not come from the cache's content or its origin.
+    pub(crate) own_redirects: u64,
     /// Observed sizes by path, where the workload does not state them.
     pub(crate) sizes: HashMap<u64, u64, RandomState>,
     /// The longest observed TTL by path, in a replay.
@@ -204,6 +206,7 @@ impl EdgeCounters {
             collapsed: 0,
             forwarded: BTreeMap::new(),
             unclaimed: 0,
+            own_redirects: 0,
             sizes: HashMap::default(),
             ttls: HashMap::default(),
             private: 0,
@@ -275,6 +278,9 @@ impl EdgeCounters {
             CacheClaim::Collapsed(reason) if response.stale => CacheClaim::Forwarded(reason),
             claim => claim,
         });
+        let is_redirect =
+            response.status.is_redirection() && response.status != StatusCode::NOT_MODIFIED;
+        self.own_redirects += u64::from(is_redirect && claimed == Outcome::Unclaimed);
         let is_complete = response.status == StatusCode::OK;
         match job.size {
             Some(size) if is_complete && size != response.bytes => {
@@ -350,6 +356,7 @@ impl EdgeCounters {
         self.hits += other.hits;
         self.collapsed += other.collapsed;
         self.unclaimed += other.unclaimed;
+        self.own_redirects += other.own_redirects;
         self.private += other.private;
         for (fwd, count) in &other.forwarded {
             *self.forwarded.entry(*fwd).or_default() += count;

@@ -102,9 +102,17 @@ pub(crate) struct Measurements<'a> {
 pub(crate) fn build_report(
     options: &Options,
     measured: &Measurements<'_>,
-    upstream: UpstreamTotals,
+    mut upstream: UpstreamTotals,
     simulated: Option<SimulatedRun>,
 ) -> Report {
+    // They cost the origin nothing, so they would all count as hits.
+    if has_only_own_redirects(options, measured.counters) {
+        upstream.snapshots = None;
+        upstream.series = OriginSeries::default();
+        let text = "hit ratios are not measured: every response was a redirect. If the site \
+                    requires HTTPS, use --target https://HOST";
+        upstream.notes.push(text.to_owned());
+    }
     let seconds = measured.duration.as_secs_f64();
     let mut total = EdgeSum::new();
     let mut regions = Vec::new();
@@ -181,6 +189,19 @@ pub(crate) fn build_report(
         total: total.stats(seconds),
         regions,
     }
+}
+
+fn has_only_own_redirects(options: &Options, counters: &RunCounters) -> bool {
+    let (mut responses, mut redirects) = (0, 0);
+    for (region_index, region) in options.regions.iter().enumerate() {
+        for edge_index in 0..region.edges.len() {
+            counters.with_edge(region_index, edge_index, |counters| {
+                responses += counters.responses;
+                redirects += counters.own_redirects;
+            });
+        }
+    }
+    responses > 0 && redirects == responses
 }
 
 fn generator_load(measured: &Measurements<'_>, counters: &EdgeCounters) -> GeneratorLoad {
@@ -284,6 +305,10 @@ fn build_notes(
             total.origin.is_some_and(|origin| origin.unsent > 0),
             "the origin refused or closed connections: copies that were served instead count as hits"
                 .to_owned(),
+        ),
+        (
+            stats.errors.get("status-421").is_some_and(|count| count * 2 > stats.requests),
+            "no site has the host of these requests: name one with --host".to_owned(),
         ),
         (lost, "some hit ratios are not measured: counters were reset during the run".to_owned()),
         (

@@ -181,7 +181,9 @@ fn check_report(report: &Report) -> Result<(), CommandError> {
     let stranded = report.visitors.as_ref().filter(|visitors| visitors.page_views == 0);
     if let Some(visitors) = stranded {
         let cause = visitors.redirect.as_ref().map(|url| {
-            format!(": / redirects to {url:?}. Name that host with --host, or its listener with --target")
+            format!(
+                ": / redirects to {url:?}. Name that address with --target, or its host with --host"
+            )
         });
         return Err(CommandError::Failed(format!(
             "no visitor reached a page{}",
