@@ -38,8 +38,7 @@ const ROOT: &str = "/";
 /// What edges report as differing if one URL returns both a page and JSON.
 const MIXED_FORMATS: &str = "content-type";
 
-const DEFAULT_TTL: &str =
-    "To let guests share them, add to the top of the site file:\n    default_ttl = \"5m\"";
+const DEFAULT_TTL: &str = "If guests may get pages and JSON that are 5 minutes old, add to the top of the site file:\n    default_ttl = \"5m\"";
 
 /// Without `public`, so that an edge shares a user's file only if a guest gets it too.
 const ASSET_TTL: &str =

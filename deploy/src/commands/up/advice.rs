@@ -337,7 +337,7 @@ impl Advisor {
             _ if self.has_other_format(page).await => {
                 Some("Its URL also returns JSON, so let the application send: Vary: Accept".into())
             }
-            _ => Some(format!("To let guests share pages, {}", self.format_setting(DEFAULT_TTL))),
+            _ => Some(format!("If guests may get pages and JSON that are 5 minutes old, {}", self.format_setting(DEFAULT_TTL))),
         };
         let lines = Vec::from_iter(cause.into_iter().chain(fix));
         (!lines.is_empty()).then(|| format!("hint: {}", lines.join("\n  ")))
