@@ -115,17 +115,15 @@ async fn a_purge_that_leaves_the_page_fails() {
     .await;
     is_page_cached(&edge).await;
     let purge = ["purge", "--timeout", "30s", "--edge", edge.admin()];
-    for (urls, want) in [
-        (&["/a"][..], "not purged: url:/a"),
-        (&["shpo.example/a"], "not purged: url:shpo.example/a"),
-        (&["/a", "shop.example/b"], "not purged: url:/a"),
-    ] {
-        assert_fails(&[&purge, urls].concat(), 1, want).await;
+    for urls in [&["shpo.example/a"][..], &["shpo.example/a", "shop.example/b"]] {
+        assert_fails(&[&purge, urls].concat(), 1, "not purged: url:shpo.example/a").await;
         assert!(is_page_cached(&edge).await, "{urls:?}");
     }
-    let ended = Process::run(&[&purge[..], &["shop.example/a"]].concat()).await;
-    assert_eq!(ended.stdout, "purged url:shop.example/a, at fra-1\n", "{ended:?}");
-    assert!(!is_page_cached(&edge).await);
+    for url in ["shop.example/a", "/a"] {
+        let ended = Process::run(&[&purge[..], &[url]].concat()).await;
+        assert_eq!(ended.stdout, format!("purged url:{url}, at fra-1\n"), "{ended:?}");
+        assert!(!is_page_cached(&edge).await, "{url}");
+    }
 
     let cluster = Cluster::start(&[]).await;
     let file = cluster.dir().join("nodes/fra-1.toml");
