@@ -10,6 +10,7 @@ mod at_edge;
 mod count;
 pub(crate) mod format;
 mod history;
+mod unknown;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +25,6 @@ use meridian_control_wire::purge::{
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::wait::PurgeWait;
 use serde::Serialize;
-use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::purge::{PurgeArgs, PurgeCommand, PurgeRequestArgs};
@@ -34,6 +34,7 @@ use crate::commands::purge::at_edge::purge_at_edge;
 use crate::commands::purge::count::RemovalCounter;
 use crate::commands::purge::format::format_scoped;
 use crate::commands::purge::history::print_history;
+use crate::commands::purge::unknown::describe_unknown_name;
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, print_notice, write_result};
@@ -95,33 +96,12 @@ fn run_purge(args: &PurgeRequestArgs) -> Result<(), CommandError> {
     write_result(&outcome, Format::from_flag(args.target.json), |outcome| {
         format_outcome(&request, outcome)
     })?;
-    // A mistyped name purges nothing, which must not look like a success.
-    if let Some(site) = &request.site {
-        let check = async { timeout(RESPONSE_TIMEOUT, is_unknown_site(&target, site)).await };
-        if runtime.block_on(check) == Ok(true) {
-            let message = format!("nothing was purged: the cluster has no site {site}");
-            return Err(CommandError::Failed(message));
-        }
+    let unknown = describe_unknown_name(&target, args.site.as_deref(), &arguments);
+    if let Ok(Some(message)) = runtime.block_on(async { timeout(RESPONSE_TIMEOUT, unknown).await })
+    {
+        return Err(CommandError::Failed(message));
     }
     check_outcome(&outcome, &args.timeout.to_string())
-}
-
-/// Whether the control plane and all edges, whose files may define sites too, deny having `site`.
-async fn is_unknown_site(target: &Target, site: &str) -> bool {
-    let is_absent = async |client: &Client, path: &str| {
-        client.get::<Value>(&format!("{path}{site}")).await.is_err_and(|error| error.is_not_found())
-    };
-    if !is_absent(&target.control, "/v1/config/site/").await {
-        return false;
-    }
-    let Ok(edges) = target.edges().await else { return false };
-    for edge in &edges {
-        let Ok(client) = target.edge_operator(edge) else { return false };
-        if !is_absent(&client, "/v1/sites/").await {
-            return false;
-        }
-    }
-    true
 }
 
 /// Sends the purge until it is accepted, and waits for the edges in `wait`.

@@ -118,6 +118,26 @@ async fn sites_come_and_go_without_a_change_to_any_edge() {
 }
 
 #[tokio::test]
+async fn a_purge_of_a_host_without_a_site_fails() {
+    let origin = start_origin("shop").await;
+    let cluster = Cluster::start(&SMALL).await;
+    cluster.run_ok(&["purge", "shpo.example/a"]).await; // the default site has every host
+    let file = cluster.home().join("shop.toml");
+    save(&file, &format!("hosts = ['shop.example']\ndefault = false\norigin = '{}'", origin.url()));
+    cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
+    for words in [
+        &["purge", "shop.example/a", "http://shpo.example:8080/a"][..],
+        &["purge", "--prefix", "shpo.example/blog/"],
+        &["purge", "--host", "shpo.example"],
+    ] {
+        let ended = cluster.run(words).await;
+        assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+        assert!(ended.stderr.contains("no site has the host shpo.example"), "{ended:?}");
+    }
+    cluster.run_ok(&["purge", "SHOP.example:8080/a", "/a", "blog/a", "--tag", "home"]).await;
+}
+
+#[tokio::test]
 async fn edges_refuse_origins_outside_their_networks() {
     let origin = start_origin("inside").await;
     let cluster = Cluster::start(&[&SMALL[..], &["--origin-networks", "public"]].concat()).await;
