@@ -14,8 +14,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use meridian_config::edge::Edge;
 use meridian_config::edge::origin_tls::OriginTls;
+use meridian_config::edge::{Edge, Upstream};
 use meridian_tests::binary::meridian_binary;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
@@ -178,6 +178,7 @@ async fn reset_streams_open_no_breaker() {
         for n in 0..30 {
             assert_eq!(edge.get(&format!("/{n}")).await.status, 502);
         }
+        assert_eq!(edge.metric("edge_upstream_up").await, 1.0);
         let url = format!("{}/call", edge.url());
         let headers = [("content-type", "application/grpc")];
         Client::request(Method::POST, &url, &headers, "a".into()).await
@@ -185,6 +186,34 @@ async fn reset_streams_open_no_breaker() {
     tokio::select! {
         () = serve_only_posts(listener) => panic!("the origin ended"),
         reply = calling => assert_eq!(reply.status, 200, "{reply:?}"),
+    }
+}
+
+/// A proxy may reset every stream while its application is down.
+#[tokio::test]
+async fn skips_an_origin_that_resets_what_another_serves() {
+    keep_origins_direct();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let backup = ScriptedOrigin::start().await;
+    backup.script_default(ok("backup"));
+    let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), |edge| {
+        let name = || "backup".parse().unwrap();
+        edge.peers.insert(name(), backup.address().parse().unwrap());
+        edge.origin.push(Upstream { name: name(), ..edge.origin[0].clone() });
+        edge.origin[0].h2c = true;
+        edge.origin[0].health.passive_failures = 3;
+        edge.site[0].backup_origins.push("backup".parse().unwrap());
+    })
+    .await;
+    let visiting = async {
+        for n in 0..30 {
+            assert_eq!(edge.get(&format!("/{n}")).await.text(), "backup", "{n}");
+        }
+        assert_eq!(edge.metric("edge_upstream_up").await, 1.0, "one of the two");
+    };
+    tokio::select! {
+        () = serve_only_posts(listener) => panic!("the origin ended"),
+        () = visiting => {}
     }
 }
 

@@ -228,16 +228,24 @@ impl<'a> Attempts<'a> {
             self.admit_next(0, self.order.len(), now)?
         };
         attempt.position.upstream.guard.record_request(self.core.meters.edge, now);
+        let mut declined_by: Option<&Upstream> = None;
         loop {
             let position = attempt.position;
             let upstream = position.upstream;
             let spare = body.try_clone();
             let outcome = match self.run_attempt(attempt, body, deadline).await {
                 Ok(response) if !upstream.guard.retry.has_status(response.status()) => {
+                    // Another upstream has served the request, so the fault was not in the request.
+                    if let Some(other) = declined_by.filter(|other| other.name != upstream.name) {
+                        other.guard.record_failed_target(&self.client.target, self.core.mono());
+                    }
                     return Ok(UpstreamResponse { response, upstream: Arc::clone(upstream) });
                 }
                 outcome => outcome,
             };
+            if outcome.as_ref().is_err_and(|failure| failure.error.is_answer()) {
+                declined_by.get_or_insert(upstream);
+            }
             // Boxed, so that the usual request has no memory or code of it in its way.
             match Box::pin(self.prepare_retry(position, outcome, spare, deadline)).await {
                 ControlFlow::Continue(next) => (attempt, body) = next,

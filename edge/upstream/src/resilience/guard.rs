@@ -362,6 +362,14 @@ impl UpstreamGuard {
         self.log_health_change(changed);
     }
 
+    /// Records a failed request for `target` in the health, but not in the breaker.
+    #[cold]
+    pub fn record_failed_target(&self, target: &str, now: Instant) {
+        let path = self.call_key((), target).path;
+        let changed = self.health.lock().record_failure(Some(path), now);
+        self.log_health_change(changed);
+    }
+
     /// Logs a change of health.
     fn log_health_change(&self, changed: Option<bool>) {
         let origin = &self.name;
