@@ -128,24 +128,22 @@ pub struct Site {
     #[serde(default)]
     pub total_timeout: Option<HumanDuration>,
     /// How long a failed fetch (a 5xx or no response) answers further requests for the same URL, so
-    /// that a failing URL causes one origin request per period. After an incomplete body, requests
-    /// get a stale response for this long, if there is one. A 5xx counts only if its request had no
-    /// cookie or other credential, and if it is not cached: to cover one without a TTL, leave `5xx`
-    /// out of `negative`. A refused connection costs the origin nothing, and is remembered for at
-    /// most 250ms.
+    /// that a failing URL causes one origin request per period. After a 5xx or an incomplete body,
+    /// this applies only to clients that get a stale response; the others send their own request. A
+    /// refused connection costs the origin nothing, and is remembered for at most 250ms.
     /// Range: 0s to 1h.
     /// Default: `"1s"` with profile `cdn`, `"0s"` with `rfc`.
     #[serde(default, alias = "failure_lifetime", rename(serialize = "failure_lifetime"))]
     pub failure_ttl: Option<HumanDuration>,
     /// How long a client waits for the origin when a stale response is available. The fetch then
-    /// continues in the background. In the `rfc` profile, clients wait by default until the fetch
-    /// has failed. A response that never had a TTL replaces no slow one.
+    /// continues in the background. A response that never had a TTL replaces no slow one. Without
+    /// this key, clients wait until the fetch has failed or, with profile `cdn`, hangs.
     ///
     /// The wait is shorter for an origin that does not respond at all. When 8 requests are waiting
     /// for it, the wait is a quarter of this, but at least three times its usual latency. After
     /// that it is 50ms until the origin responds again.
     /// Range: 0s to 1h.
-    /// Default: `"1s"` with profile `cdn`, none with `rfc`.
+    /// Example: `"1s"`
     #[serde(default, alias = "stale_patience", rename(serialize = "stale_patience"))]
     pub serve_stale_after: Option<HumanDuration>,
     /// Sends the client's `Host` header to the origin. The host is then part of the cache key. An
@@ -166,7 +164,7 @@ pub struct Site {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub origin_aliases: Vec<OriginUrl>,
     /// The TTL of a response that has no caching headers and no heuristic TTL. Without it, such a
-    /// response is requested from the origin every time. It does not apply to event streams.
+    /// response is requested from the origin every time. It does not apply to errors or event streams.
     /// Range: 0s to 365d.
     /// Example: `"1m"`
     #[serde(default, alias = "default_lifetime", rename(serialize = "default_lifetime"))]
@@ -178,10 +176,11 @@ pub struct Site {
     /// Example: `["consent*", "theme"]`
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub harmless_cookies: Vec<String>,
-    /// With `false`, no response to a request with any other cookie is cached, whatever its headers
-    /// say. The same applies to `Authorization` and headers such as `X-Api-Key`, unless a rule has
-    /// them in `key_headers`. The edge fetches static assets and `public` responses again as a guest.
-    /// Default: `true`.
+    /// With `true`, the response to a request with any other cookie is shared if it has `public`,
+    /// `s-maxage` or a rule's `ttl`. The same applies to `Authorization` and headers such as
+    /// `X-Api-Key`. Without this key, profile `cdn` shares it only after a guest got the same, and
+    /// `rfc` takes it as `true`. With `false`, not even a client's own variant is cached.
+    /// Example: `true`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_with_cookies: Option<bool>,
     /// With `true`, a request with any other cookie also gets what anonymous requests have cached
@@ -212,7 +211,7 @@ pub struct Site {
     #[serde(default)]
     pub honour_client_directives: Option<bool>,
     /// How long a stale response may replace an error, if the response has no `stale-if-error` (RFC
-    /// 5861 §4). Without a TTL, it applies only to pages, static assets and `public` responses.
+    /// 5861 §4). Without a TTL, it applies only to pages and static assets, and not to every error.
     /// Range: 0s to 365d.
     /// Default: `"1d"` with profile `cdn`, `"0s"` with `rfc`.
     #[serde(default)]
@@ -223,8 +222,9 @@ pub struct Site {
     #[serde(default)]
     pub stale_max: Option<HumanDuration>,
     /// The heuristic TTL, as a fraction of the time since `Last-Modified` (RFC 9111 §4.2.2). 0
-    /// turns heuristic caching off.
-    /// Default: `0.1`.
+    /// turns heuristic caching off. Without this key it is 0.1, and profile `cdn` applies it only to
+    /// static assets.
+    /// Example: `0.1`
     #[serde(default)]
     pub heuristic_fraction: Option<Ratio>,
     /// Like `stale_if_error`, for when no origin is reachable (RFC 9111 §4.2.4). The larger of the
@@ -269,10 +269,9 @@ pub struct Site {
     #[serde(default)]
     pub languages: Vec<Language>,
     /// Negative caching: TTLs by status (`404`) or class (`5xx`), for responses with neither a TTL
-    /// nor `Last-Modified`. The response's own headers take precedence, `no-store` above all. The
-    /// table replaces the default as a whole.
+    /// nor `Last-Modified`. The response's own headers take precedence, `no-store` above all.
     /// Range: 0s to 365d.
-    /// Default: `{ 404 = "3s", 410 = "3s", 5xx = "1s" }` with profile `cdn`, `{}` with `rfc`.
+    /// Example: `{ 404 = "3s", 5xx = "1s" }`
     #[serde(default)]
     pub negative: Option<BTreeMap<Statuses, HumanDuration>>,
     /// The protocols that HTTP/1.1 clients may upgrade to (RFC 9110 §7.8). For others the edge

@@ -59,6 +59,8 @@ pub(crate) enum FetchPurpose {
     /// Like `Background`, to find out whether a guest gets what a client with cookies got. It goes
     /// straight to the origin, and a refusal is no failure.
     GuestCheck,
+    /// Like `Clients`, but sent as a guest in place of a user's request.
+    Renewal,
 }
 
 /// Which fetches a request may join.
@@ -429,8 +431,10 @@ mod tests {
         let at = |millis| began + Duration::from_millis(millis);
         let ask =
             |now| collapse.join(&key, &HeaderMap::new(), JoinFilter::ANY, demand, Hop::Direct, now);
-        let refused =
-            || FetchResult::ServerError { upstream: "o".into(), status: StatusCode::BAD_GATEWAY };
+        let refused = || FetchResult::ServerError {
+            cause: meridian_edge_semantics::fallback::FallbackCause::Unavailable,
+            status: StatusCode::BAD_GATEWAY,
+        };
         let first = lead(ask(began));
         first.flight.set_failure_expiry(at(1_000));
         first.flight.complete(refused());

@@ -35,8 +35,7 @@ pub(crate) mod storing;
 mod uncompressed;
 mod upstream_order;
 
-use std::sync::Arc;
-
+use http::header::SET_COOKIE;
 use http::{Response, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
@@ -48,8 +47,11 @@ use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_http::batch::join_batch;
+use meridian_edge_semantics::cache_meta::Audience;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::verdict::{Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::server::Upstream;
@@ -58,7 +60,7 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 use crate::collapse::flight::FetchResult;
 use crate::collapse::{FetchPurpose, LeaderGuard};
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
-use crate::fetch::fallback_search::{has_stale_fallback, lacks_fallback};
+use crate::fetch::fallback_search::{classify_server_error, has_stale_fallback, lacks_fallback};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
 use crate::fetch::storing::{build_entry, check_size, prepare_head};
@@ -104,6 +106,9 @@ impl Fetch {
         if fill.is_some_and(ShieldFill::is_last_resort) {
             return self.deliver_to_leader(reply, NotStoredReason::LAST_RESORT, &times);
         }
+        if leader.purpose == FetchPurpose::Renewal {
+            remove_unneeded_cookie(&mut reply.response);
+        }
         if status == StatusCode::NOT_MODIFIED {
             let Some(stored) = validated else {
                 let upstream = reply.upstream.name.clone();
@@ -116,7 +121,8 @@ impl Fetch {
         let is_age_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
 
         // 2. Judge: may the response be cached and shared, and what does it mean for older ones?
-        let verdict = context.judge(Source::Get, &view(&reply.response), fill, &times);
+        let source = choose_source(validated, &reply.response);
+        let verdict = context.judge(source, &view(&reply.response), fill, &times);
 
         // 3. Apply that to the older responses, which may be outdated or withdrawn now.
         let draft = match self.apply(verdict, fill) {
@@ -280,12 +286,11 @@ impl Fetch {
         let status = reply.response.status();
         self.record_uncached(reason, &mut reply.response, times.received);
         if status.is_server_error() {
-            // Followers, and requests within `failure_ttl`, share the failure. Otherwise a failing
-            // origin would get all their requests at once.
+            // Clients with a cached response need not try again within `failure_ttl`.
             self.remember_server_error(&reply.response);
+            let cause = classify_server_error(&reply.response);
             leader.flight.set_private_response(reply.response);
-            let upstream = Arc::from(reply.upstream.name.as_str());
-            leader.flight.complete(FetchResult::ServerError { upstream, status });
+            leader.flight.complete(FetchResult::ServerError { cause, status });
             // If all clients have left, the unread body must not hold its connection.
             return leader.flight.release_failed_response();
         }
@@ -317,6 +322,28 @@ fn confirms_other_response(response: &Response<UpstreamBody>, stored: &CacheObje
     response.status() == StatusCode::NOT_MODIFIED
         && (!stored.head().validators.is_confirmed_by(response.headers())
             || source_rank::has_other_source(response.headers(), stored))
+}
+
+/// A server that ignores conditions sends the same version again, which needs no new guest check.
+fn choose_source(
+    validated: Option<&CacheObject>,
+    response: &Response<UpstreamBody>,
+) -> Source<'static> {
+    let is_proven = validated.is_some_and(|old| {
+        old.head().audience() == Audience::Anyone
+            && old.head().validators.is_same_version(&Validators::from_headers(response.headers()))
+    });
+    if is_proven { Source::Proven } else { Source::Get }
+}
+
+/// A sticky load balancer sets a cookie for every guest, and no client gets that of the edge's own
+/// request. A new page may depend on its cookie, so that stays, and keeps it out of the cache.
+fn remove_unneeded_cookie(response: &mut Response<UpstreamBody>) {
+    if response.status() == StatusCode::NOT_MODIFIED
+        || ContentKind::from_headers(response.headers()).is_static_asset()
+    {
+        response.headers_mut().remove(SET_COOKIE);
+    }
 }
 
 fn view(response: &Response<UpstreamBody>) -> ResponseView<'_> {

@@ -9,14 +9,17 @@
 //! for outages.
 //!
 //! - [`response`] builds this client's response from a result
+//! - [`as_guest`] lets a user's request wait for a guest's, in place of its own
 //! - [`recovery`] replaces a slow or failed response with a cached one
 //! - [`alone`] forwards a request that cannot share a fetch
 
 pub(crate) mod alone;
+mod as_guest;
 mod recovery;
 mod response;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::Response;
 use meridian_control_node::boxed::pin_in_place;
@@ -25,14 +28,15 @@ use meridian_edge_cache::purge::epochs::RequiredEpoch;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::Forward;
+use tokio::time::timeout_at;
 
-use crate::collapse::flight::{FetchResult, Flight, WaiterGuard};
+use crate::collapse::flight::{ArrivingResponse, FetchResult, Flight, WaiterGuard};
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::downstream::body::Body;
-use crate::fetch::fallback_search::Failure;
-use crate::fetch::refresh::refresh_after_fetch;
+use crate::fetch::fallback_search::{Failure, has_stale_fallback};
 use crate::fetch::{self, Fetch};
 use crate::respond::control_lag_policy::ControlLagPolicy;
 use crate::respond::from_store::{LateLookup, forward_for_missing, repeat_lookup};
@@ -41,6 +45,8 @@ use crate::{respond, slices};
 
 /// Max fetches that a request waits for, as each adds latency.
 pub(crate) const MAX_FETCHES: usize = 3;
+/// Max time from the start of a download until its followers start their own, as in nginx.
+const MAX_DOWNLOAD_WAIT: Duration = Duration::from_secs(5);
 
 /// A request with a cache key that the cache could not answer.
 pub(crate) struct Miss<'a> {
@@ -60,18 +66,31 @@ pub(crate) struct Miss<'a> {
     tried: Vec<u64>,
     /// One of those got a response without a TTL, so the next will not be shared either.
     needs_own_fetch: bool,
+    /// One of those failed, and the origin may answer this request in another way.
+    has_seen_failure: bool,
+    /// The guest's request that it waits for. That response may not be for this client.
+    renewal: Option<RequestContext>,
 }
 
 /// Serves a GET with a fetch of the complete response.
 pub(crate) async fn serve_miss(mut miss: Miss<'_>) -> Response<Body> {
     let Miss { context, key, .. } = miss;
     for _ in 0..MAX_FETCHES {
+        // A guest check may be about to cache the response.
+        if let Some(pending) = context.site.guest_checks.find_pending(key)
+            && let Some(hit) = Box::pin(miss.wait_for_check(pending)).await
+        {
+            return hit;
+        }
+
         // 1. Follow a running fetch of this URL, or else lead a new one.
         let mut inline = None;
         let flight = match miss.join_or_lead() {
             CollapseRole::Follower(flight) => flight,
             // No other client gets the response, so this one's range or condition may go upstream.
-            CollapseRole::Uncollapsed(_) if miss.has_own_conditions() => break,
+            CollapseRole::Uncollapsed(_) if miss.has_own_conditions() && !miss.has_seen_failure => {
+                break;
+            }
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => {
                 // 2. Look again: another fetch may have filled the cache since the first lookup.
                 match repeat_lookup(context, key) {
@@ -103,7 +122,7 @@ pub(crate) async fn serve_miss(mut miss: Miss<'_>) -> Response<Body> {
         if let Some(response) = miss.wait_and_respond(&flight, inline).await {
             return response;
         }
-        // The response was private, without a TTL, another variant, or purged meanwhile.
+        // The response was private, an error, without a TTL, another variant, or purged meanwhile.
         miss.exclude(&flight);
     }
     // 5. Give up sharing. Boxed, because thousands of requests wait at a time, and few get here.
@@ -118,10 +137,6 @@ impl<'a> Miss<'a> {
         flight: &WaiterGuard,
         inline: Option<InlineFetch<'_>>,
     ) -> Option<Response<Body>> {
-        // A user's private response would leave the guests' copy expired, so a second fetch may follow.
-        if self.is_leader {
-            refresh_after_fetch(self.context, self.key, &self.forward, flight);
-        }
         let came_after_failure = !self.is_leader && flight.failure_expiry().is_some();
         // A client that could get a cached response does not wait long for a slow origin.
         if self.may_serve_stale_early()
@@ -134,6 +149,10 @@ impl<'a> Miss<'a> {
         match self.wait_for_result(flight, inline).await {
             // Cacheable: for each client that it matches, unless a purge came before that client.
             FetchResult::Complete(stored) => self.serve_complete(flight, &stored),
+            FetchResult::Shared(arriving) if !self.is_leader && arriving.head.needs_own_fetch() => {
+                Box::pin(self.wait_until_cached(flight, &arriving)).await;
+                None
+            }
             FetchResult::Shared(arriving) => self.serve_arriving(flight, &arriving),
             FetchResult::Validated(stored) => self.serve_validated(flight, &stored).await,
             FetchResult::Sliced { object, status } => {
@@ -141,35 +160,37 @@ impl<'a> Miss<'a> {
             }
 
             // Not cacheable: for the leader only.
-            FetchResult::Private | FetchResult::ValidatedForLeader(_) if !self.is_leader => None,
+            FetchResult::Private | FetchResult::ValidatedForLeader(_) if !self.is_own_fetch() => {
+                None
+            }
             FetchResult::Private => self.serve_private(flight),
             FetchResult::ValidatedForLeader(own) => self.serve_validated(flight, &own).await,
 
             // A 5xx. Each client gets a stale or last-resort copy if one may replace it.
-            FetchResult::ServerError { upstream, status } => {
+            FetchResult::ServerError { cause, status } => {
                 // If either has credentials, a follower might get another answer than the leader.
                 let are_both_guests = flight.is_anonymous() && self.context.is_guest();
                 if !(self.is_leader || are_both_guests || self.has_stale()) {
                     return None;
                 }
-                let failure = Failure::from_status(status);
+                let failure = Failure::from_status(status, cause);
                 if let Some(stale) = Box::pin(self.recover(failure, may_search)).await {
                     return Some(stale);
                 }
-                // The origin's error page may be personal, so followers get one from the edge.
-                if self.is_leader
-                    && let Some(own) = self.serve_private(flight)
-                {
-                    return Some(own);
-                }
-                let upstream = upstream.to_string();
-                Some(self.serve_error(&FetchError::SharedFailure { upstream, status }))
+                // The origin's error may be personal, and the next request may succeed.
+                self.is_own_fetch().then(|| self.serve_private(flight))?
             }
-
             // No response. Each client gets a copy likewise, or else the edge's 502, 503 or 504.
             FetchResult::Failed(error) => {
                 if error.is_client_error() && !self.is_leader {
                     return None; // the leader's own request was at fault
+                }
+                // A breaker may have refused that request only because its client has a stale response.
+                if matches!(*error, FetchError::DestinationUnavailable { .. })
+                    && !self.is_own_fetch()
+                    && !has_stale_fallback(self.context, self.key, &self.forward)
+                {
+                    return None;
                 }
                 // A failed fetch answers later guests too, for `failure_ttl`. A user tries again.
                 if came_after_failure && !(self.context.is_guest() || self.has_stale()) {
@@ -207,6 +228,19 @@ impl<'a> Miss<'a> {
         result.unwrap_or_else(|timeout| FetchResult::Failed(Arc::new(timeout)))
     }
 
+    /// Waits for a download without a TTL, so that this client needs only a 304 of its own.
+    async fn wait_until_cached(&self, flight: &Flight, arriving: &ArrivingResponse) {
+        if arriving.is_worth_revalidating() && self.context.admits(&arriving.head) {
+            let until = flight.started_at() + MAX_DOWNLOAD_WAIT;
+            timeout_at(until.into(), arriving.body.wait_for_end()).await.ok();
+        }
+    }
+
+    /// Whether upstream has got this client's own request.
+    fn is_own_fetch(&self) -> bool {
+        self.is_leader && self.renewal.is_none()
+    }
+
     /// Whether this client shares a cached response with the others, and so also their failure.
     fn has_stale(&self) -> bool {
         self.forward.find_own_stale().is_some()
@@ -239,16 +273,31 @@ impl<'a> Miss<'a> {
             is_leader: false,
             tried: Vec::new(),
             needs_own_fetch: false,
+            has_seen_failure: false,
+            renewal: None,
         }
     }
 
     fn join_or_lead(&mut self) -> CollapseRole {
+        // One user's fetch of a guest's image starts the guest check for all.
+        if self.tried.is_empty() && self.has_unproven_asset() {
+            return self.join_or_lead_as(&self.key.subkey("users"));
+        }
         // The cached response is not for this client, so that of another's fetch would not be either.
-        if self.forward.is_for_others() {
+        if self.forward.is_for_others() || self.has_seen_failure {
             self.is_leader = true;
             return CollapseRole::Uncollapsed(self.context.lead_alone(self.key));
         }
         self.join_or_lead_as(self.key)
+    }
+
+    fn has_unproven_asset(&self) -> bool {
+        self.forward.is_for_others()
+            && !self.has_own_conditions()
+            && self.context.identity().has_only_cookies()
+            && self.forward.stale.as_ref().is_some_and(|old| {
+                old.head().kind.is_static_asset() && old.head().audience() == Audience::Anonymous
+            })
     }
 
     /// Follows a fetch that runs under `flight_key`, or leads a new one.
@@ -266,6 +315,13 @@ impl<'a> Miss<'a> {
     pub(crate) fn exclude(&mut self, flight: &Flight) {
         self.tried.push(flight.id());
         self.needs_own_fetch |= !self.is_leader && flight.needs_own_fetch();
+        self.has_seen_failure |= match &*flight.result() {
+            Some(FetchResult::ServerError { .. }) => true,
+            Some(FetchResult::Failed(error)) => {
+                matches!(**error, FetchError::DestinationUnavailable { .. })
+            }
+            _ => false,
+        };
     }
 
     fn has_own_conditions(&self) -> bool {

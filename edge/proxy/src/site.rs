@@ -3,7 +3,7 @@
 
 pub mod fallback_check;
 pub mod function;
-pub mod guest_budget;
+pub mod guest_checks;
 pub mod protection;
 pub mod purged_hosts;
 pub mod purger;
@@ -25,7 +25,7 @@ use meridian_edge_site::compiled::CompiledSite;
 use meridian_edge_upstream::server::Upstream;
 
 use crate::site::function::SiteFunction;
-use crate::site::guest_budget::GuestBudget;
+use crate::site::guest_checks::GuestChecks;
 use crate::site::stage::RolloutStage;
 use crate::traffic::counters::SiteCounters;
 use crate::traffic::site_traffic::SiteTraffic;
@@ -42,7 +42,7 @@ pub struct Site {
     /// One set of counters per core. A `RequestRecord` holds the set of its core.
     pub counters: Arc<[Arc<SiteCounters>]>,
     pub traffic: Arc<SiteTraffic>,
-    pub guest_budget: GuestBudget,
+    pub guest_checks: GuestChecks,
     /// Set while this version is part of a staged rollout.
     pub stage: Option<RolloutStage<Arc<Self>>>,
     /// Set when another version replaces this one. Running requests still cache by its rules, so

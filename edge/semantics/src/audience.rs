@@ -1,36 +1,33 @@
 //! Which clients a cached response is for. [`crate::verdict::judge`] decides that once, and
-//! [`admits`] applies it to every use: a hit, a shared fetch, a revalidation and a stale response.
+//! [`admits`] applies it to a hit, a shared fetch and a revalidation. After a failure,
+//! [`crate::fallback`] may admit more.
 //! No other field of a head admits a client: `authorized` and `is_personal` only keep a response
 //! out of deltas, guests' refreshes, disks and other edges.
 //!
 //! Applications send personal pages without any caching header, so only a TTL that the origin or a
 //! rule has stated shows that clients with and without credentials see the same.
 
-use http::HeaderMap;
-
 use crate::cache_control::CacheControl;
 use crate::cache_meta::{Audience, CacheMeta};
-use crate::content_kind::ContentKind;
 use crate::freshness::LifetimeSource;
 use crate::identity::Credentials;
 use crate::policy::Policy;
 use crate::stored::StoredHead;
 
 impl Audience {
-    /// The audience of a response to an anonymous request, whose origin sent `headers`.
-    pub fn for_anonymous<F>(head: &StoredHead<F>, headers: &HeaderMap) -> Self {
-        let is_asset =
-            || head.status.is_success() && ContentKind::from_headers(headers).is_static_asset();
+    /// The audience of a response to an anonymous request. `is_proven`: a user got the same body.
+    pub fn for_anonymous<F>(head: &StoredHead<F>, is_proven: bool) -> Self {
+        let is_asset = head.status.is_success() && head.kind.is_static_asset();
         if !head.has_ttl() && head.stale_while_revalidate.get().is_zero() {
             // A file from this very second, such as the segment of a live stream, has no age yet
             // from which to guess a TTL. Its viewers all request it now.
             let is_new = head.lifetime_source == LifetimeSource::Heuristic && !head.no_cache;
-            return if is_new && is_asset() { Self::Anonymous } else { Self::AfterRevalidation };
+            return if is_new && is_asset { Self::Anonymous } else { Self::AfterRevalidation };
         }
         if head.is_error() {
             return Self::Anonymous;
         }
-        if head.has_stated_ttl() || is_asset() {
+        if head.has_stated_ttl() || is_asset && (is_proven || head.kind.is_site_code()) {
             return Self::Anyone;
         }
         Self::Anonymous
@@ -59,27 +56,9 @@ pub fn has_public_ttl<F>(head: &StoredHead<F>, directives: &CacheControl) -> boo
     head.has_stated_ttl() && (directives.public || !is_plain)
 }
 
-/// What a client would get a cached response for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
-    /// In place of the one that the origin would send to this client.
-    Reuse,
-    /// In place of an error, because the origin has failed.
-    Failure,
-}
-
-/// Whether `client` may get the response.
+/// Whether `client` may get the response in place of the one that the origin would send.
 #[inline]
-pub fn admits<F>(
-    head: &StoredHead<F>,
-    client: &impl Credentials,
-    usage: Usage,
-    policy: &Policy,
-) -> bool {
-    // A guest's page is better than an error, but a guest's error is not.
-    if usage == Usage::Failure && !head.is_error() {
-        return true;
-    }
+pub fn admits<F>(head: &StoredHead<F>, client: &impl Credentials, policy: &Policy) -> bool {
     match head.audience {
         Audience::Anyone => true,
         Audience::Anonymous => client.is_guest(policy),

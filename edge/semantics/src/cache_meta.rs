@@ -6,6 +6,7 @@ use std::hash::{Hash, Hasher};
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde::{Deserialize, Serialize};
 
+use crate::content_kind::ContentKind;
 use crate::freshness::LifetimeSource;
 use crate::header_edits::AppliedEdits;
 use crate::time::CompactDuration;
@@ -16,9 +17,9 @@ use crate::vary::Vary;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Audience {
-    /// It has a stated TTL, or is a static asset that an anonymous request fetched.
+    /// It has a stated TTL, or is a static asset that cannot be a placeholder for guests.
     Anyone,
-    /// A page with a guessed TTL that an anonymous request fetched, or an error.
+    /// Any other response with a guessed TTL that an anonymous request fetched, or an error.
     /// `serve_with_cookies` admits clients with cookies too.
     Anonymous,
     /// It has no TTL, so the origin expects to see each request. Only for anonymous clients.
@@ -30,12 +31,16 @@ pub enum Audience {
 pub struct CacheMeta {
     /// The status of the response.
     pub status: StatusCode,
+    /// By the origin's `Content-Type`.
+    pub kind: ContentKind,
     /// The selecting headers, with their values in the request.
     pub vary: Vary,
     /// Source of the lifetime.
     pub lifetime_source: LifetimeSource,
     /// Only the verdict sets it; other crates can only narrow it.
     pub(crate) audience: Audience,
+    /// The origin sends guests `private` with this body, so it has the caching headers that a user got.
+    pub has_user_headers: bool,
     /// The edge has seen a newer response that it could not cache, so this one only replaces
     /// failures.
     pub is_superseded: bool,
@@ -53,6 +58,8 @@ pub struct CacheMeta {
     pub stale_while_revalidate: CompactDuration,
     /// How long past its lifetime the response may be served instead of an error (RFC 5861 §4).
     pub stale_if_error: CompactDuration,
+    /// The origin or a rule has set `stale_if_error`. Otherwise it is the site's default.
+    pub is_stale_use_stated: bool,
     /// How long past its lifetime the response may be served if upstream is unreachable (§4.2.4).
     pub stale_if_disconnected: CompactDuration,
     /// The rule's `last_resort` setting when the response arrived; zero if it is not a last-resort
@@ -107,7 +114,7 @@ impl Hash for CacheMeta {
         (status, lifetime_source, authorized, must_revalidate, no_cache).hash(state);
         (self.stale_while_revalidate, self.stale_if_error, self.stale_if_disconnected).hash(state);
         (self.immutable, self.memory_only, self.last_resort, self.fits_last_resort).hash(state);
-        (self.audience, self.is_superseded).hash(state);
+        (self.audience, self.is_superseded, self.kind).hash(state);
         self.vary.names().for_each(|name| name.hash(state));
         self.edits.as_ref().map(|edits| (edits.rule_set, &edits.original)).hash(state);
     }
@@ -131,6 +138,9 @@ mod tests {
                 last_resort: CompactDuration::default(),
                 fits_last_resort: false,
                 status: StatusCode::OK,
+                kind: ContentKind::Page,
+                has_user_headers: false,
+                is_stale_use_stated: false,
                 vary: Vary::default(),
                 lifetime_source: LifetimeSource::Expires,
                 audience: Audience::Anyone,

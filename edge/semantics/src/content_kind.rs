@@ -1,9 +1,12 @@
 //! What a response is to a browser, by its `Content-Type`. The name in the URL proves nothing.
 
 use http::header::{CONTENT_TYPE, HeaderMap};
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Disk records have the position, so only append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ContentKind {
+    /// HTML, or a response without a type, which browsers display as a page.
     Page,
     Script,
     StyleSheet,
@@ -11,7 +14,7 @@ pub enum ContentKind {
     Image,
     /// Audio or video.
     Media,
-    /// Such as JSON, plain text or a download.
+    /// Data, such as JSON, plain text or a download.
     Other,
 }
 
@@ -33,10 +36,8 @@ static TYPE_PREFIXES: [(&str, ContentKind); 14] = [
 ];
 
 impl ContentKind {
-    pub const COUNT: usize = Self::Other as usize + 1;
-
     pub fn from_headers(response: &HeaderMap) -> Self {
-        let Some(value) = response.get(CONTENT_TYPE) else { return Self::Other };
+        let Some(value) = response.get(CONTENT_TYPE) else { return Self::Page };
         for &(prefix, kind) in &TYPE_PREFIXES {
             let start = value.as_bytes().get(..prefix.len());
             if start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes())) {
@@ -48,5 +49,11 @@ impl ContentKind {
 
     pub fn is_static_asset(self) -> bool {
         !matches!(self, Self::Page | Self::Other)
+    }
+
+    /// Whether it is a script, style sheet or font. Unlike images and videos, applications do not
+    /// replace these with a placeholder for guests, or count their views.
+    pub fn is_site_code(self) -> bool {
+        matches!(self, Self::Script | Self::StyleSheet | Self::Font)
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use http::Method;
 use http::header::CACHE_CONTROL;
 
-use crate::audience::{Usage, admits};
+use crate::audience::admits;
 use crate::cache_control::RequestDirectives;
 use crate::exchange::RequestView;
 use crate::freshness::LifetimeSource;
@@ -154,10 +154,11 @@ pub fn check_audience<F, S: AsRef<StoredHead<F>> + Clone>(
         }
         Decision::Forward(_) | Decision::Unsatisfiable => return decision,
     };
-    if admits(stored.as_ref(), client, Usage::Reuse, policy) {
+    if admits(stored.as_ref(), client, policy) {
         return decision;
     }
-    let stale = stale.filter(|stale| admits(stale.as_ref(), client, Usage::Failure, policy));
+    // A guest's page may be better than an error, but a guest's error is not.
+    let stale = stale.filter(|stale| !stale.as_ref().is_error());
     let directives = ClientDirectives::new(request, policy);
     let store = *request.method == Method::GET && !directives.obeyed.no_store;
     directives.forward(Forward {

@@ -3,13 +3,18 @@
 
 use std::time::Duration;
 
-use http::HeaderMap;
+use http::header::ACCEPT;
+use http::{HeaderMap, StatusCode};
 
+use crate::cache_control::RequestDirectives;
+use crate::cache_meta::Audience;
+use crate::content_kind::ContentKind;
 use crate::exchange::ResponseView;
 use crate::freshness::Lifetime;
+use crate::identity::Credentials;
 use crate::policy::Policy;
 use crate::reusable::may_serve_fresh;
-use crate::stale_limits::{StaleLimits, may_stand_in};
+use crate::stale_limits::StaleLimits;
 use crate::stored::{StoredHead, requires_revalidation};
 use crate::targeted::EffectiveDirectives;
 use crate::time::{CompactDuration, Now};
@@ -17,28 +22,75 @@ use crate::time::{CompactDuration, Now};
 /// Why a client gets no response from upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FallbackCause {
-    /// Upstream is slow, and a client with a stale alternative has waited long enough. This is not
-    /// a failure, so no last-resort copy applies.
+    /// The site's `serve_stale_after` has passed. This is not a failure, so no last-resort copy
+    /// applies.
     Slow,
     /// The body broke off before any of it was sent to the client.
     Incomplete,
-    /// Upstream responded with a 5xx.
-    ServerError,
-    /// Upstream did not respond.
+    /// Upstream did not respond, or hangs.
     Disconnected,
-    /// Upstream has failed, and the cached response is a public variant that the request does not
-    /// select.
-    OtherVariant,
+    /// Upstream responded with 502, 503 or 504.
+    Unavailable,
+    /// Like `Unavailable`, so often that its circuit breaker is open.
+    Outage,
+    /// Upstream responded with another 5xx, which may concern only this request.
+    ServerError,
     /// The response would be an error, and the cached one is the site's error page, which has no
     /// max age.
     NeedsErrorPage,
 }
 
 impl FallbackCause {
+    /// The cause for the origin's 5xx.
+    pub fn from_status(status: StatusCode, is_breaker_open: bool) -> Self {
+        match status.as_u16() {
+            502..=504 if is_breaker_open => Self::Outage,
+            502..=504 => Self::Unavailable,
+            _ => Self::ServerError,
+        }
+    }
+
     /// Whether the origin may well answer the next request, so that only the client's own stale
     /// response will do.
     pub fn is_transient(self) -> bool {
         matches!(self, Self::Slow | Self::Incomplete)
+    }
+}
+
+/// The client that would get the cached response.
+#[derive(Clone, Copy, Debug)]
+pub struct FallbackClient {
+    /// The narrowest audience that it belongs to.
+    audience: Audience,
+    /// It has sent `no-cache`.
+    refuses_cache: bool,
+    /// Its `Accept` names HTML, as that of a health check does not.
+    pub accepts_html: bool,
+    /// The response is a public variant that its request does not select.
+    has_other_variant: bool,
+}
+
+impl FallbackClient {
+    pub fn new(request: &HeaderMap, credentials: &impl Credentials, policy: &Policy) -> Self {
+        let audience = if credentials.is_anonymous() {
+            Audience::AfterRevalidation
+        } else if credentials.is_guest(policy) {
+            Audience::Anonymous
+        } else {
+            Audience::Anyone
+        };
+        let mut accepted = request.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
+        Self {
+            audience,
+            refuses_cache: RequestDirectives::from_headers(request).no_cache,
+            accepts_html: accepted.any(|line| line.contains("html")),
+            has_other_variant: false,
+        }
+    }
+
+    #[must_use]
+    pub fn with_other_variant(self) -> Self {
+        Self { has_other_variant: true, ..self }
     }
 }
 
@@ -47,10 +99,19 @@ impl FallbackCause {
 pub struct FallbackConditions<'a> {
     /// Purges may be missing, so being fresh is not enough: the response must allow stale use.
     pub may_miss_purges: bool,
+    pub client: FallbackClient,
     /// Returns [`compute_stale_limit`] for the current rules, which may have raised it.
-    pub stale_limit: &'a dyn Fn() -> Duration,
+    pub stale_limit: &'a dyn Fn() -> StaleLimit,
     /// Returns the `last_resort` of the current rules.
     pub last_resort: &'a dyn Fn() -> Duration,
+}
+
+/// How long past its lifetime a response may replace a failure.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StaleLimit {
+    pub length: Duration,
+    /// The origin or a rule has set it.
+    pub is_stated: bool,
 }
 
 /// Why a cached response may be served in place of a failure.
@@ -70,6 +131,11 @@ pub fn permit_fallback<F>(
     policy: &Policy,
     now: Now,
 ) -> Option<FallbackPermit> {
+    if cause == FallbackCause::NeedsErrorPage {
+        return Some(FallbackPermit::Stale);
+    }
+    let is_stated = || head.is_stale_use_stated || (conditions.stale_limit)().is_stated;
+    let needed = find_needed_permit(head, cause, conditions.client, is_stated)?;
     let is_within = |limit: Duration| !limit.is_zero() && !head.time_left(limit, now).is_zero();
     let may_be_stale = |limit: CompactDuration| {
         // A client may have requested the revalidation of a fresh response.
@@ -77,27 +143,70 @@ pub fn permit_fallback<F>(
         is_fresh
             || !head.no_cache
                 && (is_within(limit.get().min(policy.stale_max))
-                    || is_within((conditions.stale_limit)()))
+                    || is_within((conditions.stale_limit)().length))
     };
-    let is_allowed = match cause {
-        // The edge knows that the origin sends something else by now.
-        FallbackCause::Slow | FallbackCause::Incomplete if head.is_superseded => false,
-        // The origin has not failed, and expects to see each request.
-        FallbackCause::Slow if head.needs_own_fetch() => false,
-        FallbackCause::Slow | FallbackCause::Incomplete | FallbackCause::ServerError => {
-            may_be_stale(head.stale_if_error)
-        }
-        FallbackCause::Disconnected => {
-            may_be_stale(head.stale_if_error.max(head.stale_if_disconnected))
-        }
-        FallbackCause::OtherVariant => false,
-        FallbackCause::NeedsErrorPage => true,
-    };
-    if is_allowed {
+    let mut limit = head.stale_if_error;
+    if cause == FallbackCause::Disconnected {
+        limit = limit.max(head.stale_if_disconnected);
+    }
+    if needed == FallbackPermit::Stale
+        && !conditions.client.has_other_variant
+        && may_be_stale(limit)
+    {
         return Some(FallbackPermit::Stale);
     }
     let is_copy = !cause.is_transient() && head.may_be_last_resort();
     (is_copy && is_within((conditions.last_resort)())).then_some(FallbackPermit::LastResort)
+}
+
+/// What `head` needs to replace `cause` for `client`, apart from its age. `LastResort`: only a rule
+/// can allow it. `None`: the origin's answer is better, even if that is an error.
+fn find_needed_permit<F>(
+    head: &StoredHead<F>,
+    cause: FallbackCause,
+    client: FallbackClient,
+    is_stated: impl Fn() -> bool,
+) -> Option<FallbackPermit> {
+    let has_no_answer = matches!(cause, FallbackCause::Disconnected | FallbackCause::Incomplete);
+    let is_admitted = head.audience <= client.audience;
+    let is_guest = client.audience != Audience::Anyone;
+    let had_ttl = !head.needs_own_fetch();
+    if client.refuses_cache && !has_no_answer || head.is_error() && !is_admitted {
+        return None;
+    }
+    // The origin has not failed. It expects to see each request, or sends something else by now.
+    if cause.is_transient() && (!had_ttl || head.is_superseded) {
+        return None;
+    }
+    let is_own = is_admitted && !client.has_other_variant;
+    if is_own && is_stated() {
+        return Some(FallbackPermit::Stale);
+    }
+    let is_data = head.kind == ContentKind::Other;
+    // An empty cart with 200 is worse than a 503.
+    if is_data && !(is_guest && is_admitted) {
+        let has_no_error = has_no_answer || cause == FallbackCause::Slow;
+        return (is_own && has_no_error).then_some(FallbackPermit::Stale);
+    }
+    if is_own && had_ttl {
+        return Some(FallbackPermit::Stale);
+    }
+    let is_default = match cause {
+        FallbackCause::Disconnected => true,
+        FallbackCause::Outage => !is_data,
+        FallbackCause::Unavailable => !is_data && is_guest,
+        FallbackCause::ServerError if is_guest => false,
+        FallbackCause::ServerError
+        | FallbackCause::Slow
+        | FallbackCause::Incomplete
+        | FallbackCause::NeedsErrorPage => return None,
+    };
+    let may_be_health_check = head.kind == ContentKind::Page && !had_ttl && !client.accepts_html;
+    Some(if is_default && !may_be_health_check {
+        FallbackPermit::Stale
+    } else {
+        FallbackPermit::LastResort
+    })
 }
 
 /// How long past its lifetime `head` could replace `cause`, had it arrived under `policy`.
@@ -107,42 +216,35 @@ pub fn compute_stale_limit<F>(
     headers: &HeaderMap,
     cause: FallbackCause,
     policy: &Policy,
-) -> Duration {
+) -> StaleLimit {
     let directives = EffectiveDirectives::from_headers(headers, policy).directives;
     let has_lost_directives = head.must_revalidate && !requires_revalidation(&directives);
     if head.no_cache || has_lost_directives {
-        return Duration::ZERO;
+        return StaleLimit::default();
     }
     let response = ResponseView { status: head.status, headers };
     let lifetime = Lifetime { length: head.lifetime.get(), source: head.lifetime_source };
     let limits = StaleLimits::new(&response, lifetime, &directives, policy);
-    if cause == FallbackCause::Disconnected { limits.if_disconnected } else { limits.if_error }
-}
-
-/// Removes the default limits that releases before 0.7.0 gave to every response without a TTL.
-pub fn remove_old_defaults<F>(head: &mut StoredHead<F>, headers: &HeaderMap, policy: &Policy) {
-    let directives = EffectiveDirectives::from_headers(headers, policy).directives;
-    if may_stand_in(&ResponseView { status: head.status, headers }, &directives) {
-        return;
-    }
-    let if_error = compute_stale_limit(head, headers, FallbackCause::ServerError, policy);
-    let if_disconnected = compute_stale_limit(head, headers, FallbackCause::Disconnected, policy);
-    head.stale_if_error = head.stale_if_error.min(if_error.into());
-    head.stale_if_disconnected = head.stale_if_disconnected.min(if_disconnected.into());
+    let length =
+        if cause == FallbackCause::Disconnected { limits.if_disconnected } else { limits.if_error };
+    StaleLimit { length, is_stated: limits.is_stated }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{at, secs, store};
+    use crate::fixtures::{at, browser, headers, identify, secs, store};
 
     #[test]
     fn a_superseded_response_replaces_only_failures() {
         let policy = Policy::cdn();
         let mut head = store("Cache-Control: max-age=1", &policy).unwrap();
-        let zero = &Duration::default;
-        let conditions =
-            FallbackConditions { may_miss_purges: false, stale_limit: zero, last_resort: zero };
+        let conditions = FallbackConditions {
+            may_miss_purges: false,
+            client: browser(),
+            stale_limit: &StaleLimit::default,
+            last_resort: &Duration::default,
+        };
         for (is_superseded, want) in [(false, [true, true]), (true, [false, true])] {
             head.is_superseded = is_superseded;
             let got = [FallbackCause::Slow, FallbackCause::ServerError]
@@ -153,7 +255,7 @@ mod tests {
 
     #[test]
     fn responses_cover_failures_within_their_limits() {
-        use FallbackCause::{Disconnected, OtherVariant, ServerError, Slow};
+        use FallbackCause::{Disconnected, ServerError, Slow};
         let (stale, copy) = (Some(FallbackPermit::Stale), Some(FallbackPermit::LastResort));
         let rows = [
             // Cache-Control, failure, purges may be missing, last_resort, second; permit
@@ -168,8 +270,6 @@ mod tests {
             ("max-age=10, must-revalidate", Disconnected, false, 5, 14, copy),
             ("max-age=10, must-revalidate", Disconnected, false, 5, 15, None),
             ("max-age=10, must-revalidate", Slow, false, 5, 14, None),
-            ("max-age=10", OtherVariant, false, 0, 1, None),
-            ("max-age=10", OtherVariant, false, 5, 1, copy),
             ("no-cache, max-age=10, stale-if-error=5", ServerError, false, 0, 1, None),
             ("no-cache, max-age=10", ServerError, false, 5, 4, copy),
             ("no-cache, max-age=10", ServerError, false, 5, 5, None),
@@ -181,11 +281,63 @@ mod tests {
             head.last_resort = secs(1).into();
             let conditions = FallbackConditions {
                 may_miss_purges,
-                stale_limit: &Duration::default,
+                client: browser(),
+                stale_limit: &StaleLimit::default,
                 last_resort: &|| secs(last_resort),
             };
             let permit = permit_fallback(&head, failure, conditions, &policy, at(second));
             assert_eq!(permit, want, "{row:?}");
+        }
+    }
+
+    #[test]
+    fn a_copy_replaces_only_the_failures_that_are_worse() {
+        use FallbackCause::{Disconnected, Outage, ServerError, Unavailable};
+        let page = "Content-Type: text/html\nETag: \"a\"";
+        let fresh_page = "Content-Type: text/html\nCache-Control: max-age=1";
+        let script = "Content-Type: text/javascript\nETag: \"a\"";
+        let file = "Content-Type: application/pdf\nLast-Modified: @-9000";
+        let data = "Content-Type: application/json\nETag: \"a\"";
+        let fresh_data = "Content-Type: application/json\nCache-Control: max-age=1";
+        let stated = "Content-Type: application/json\nCache-Control: max-age=1, stale-if-error=99";
+        let guest = "Accept: text/html";
+        let user = "Accept: text/html\nCookie: id=1";
+        let rows = [
+            // no answer, 503 with an open breaker, 503, 500: by default, with `last_resort`, or never
+            (fresh_page, guest, "yyyy"),
+            (fresh_page, user, "yyyy"),
+            (fresh_page, "Cache-Control: no-cache", "y---"),
+            (page, guest, "yyyl"),
+            (page, user, "yyl-"),
+            (page, "Accept: */*", "llll"),
+            (script, "Accept: */*", "yyyl"),
+            (file, guest, "ylll"),
+            (file, user, "----"),
+            (data, guest, "llll"),
+            (data, user, "----"),
+            (fresh_data, guest, "yyyy"),
+            (fresh_data, user, "y---"),
+            (stated, user, "yyyy"),
+        ];
+        let policy = &Policy::cdn();
+        for (response, request, want) in rows {
+            let head = store(response, policy).unwrap();
+            let sent = &headers(request);
+            let conditions = FallbackConditions {
+                may_miss_purges: false,
+                client: FallbackClient::new(sent, &identify(sent), policy),
+                stale_limit: &StaleLimit::default,
+                last_resort: &|| secs(99),
+            };
+            let got =
+                [Disconnected, Outage, Unavailable, ServerError].map(
+                    |cause| match permit_fallback(&head, cause, conditions, policy, at(5)) {
+                        Some(FallbackPermit::Stale) => 'y',
+                        Some(FallbackPermit::LastResort) => 'l',
+                        None => '-',
+                    },
+                );
+            assert_eq!(String::from_iter(got), want, "{response} for {request}");
         }
     }
 }

@@ -7,7 +7,8 @@ use http::StatusCode;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::exchange::{ExchangeTimes, ResponseView};
-use crate::identity::Identity;
+use crate::fallback::FallbackClient;
+use crate::identity::{Credential, Identity, is_credential_header};
 use crate::policy::Policy;
 use crate::storable::NotStorable;
 use crate::stored::StoredHead;
@@ -111,4 +112,18 @@ pub(crate) fn build_head(
 /// Seconds as a duration.
 pub(crate) fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
+}
+
+/// No credential is in the cache key.
+pub(crate) fn identify(request: &HeaderMap) -> Identity {
+    let mut identity = Identity::default();
+    let names = request.keys().filter(|name| is_credential_header(name));
+    identity.extend(names.cloned().map(Credential::Unkeyed));
+    identity
+}
+
+/// A browser without credentials.
+pub(crate) fn browser() -> FallbackClient {
+    let request = &headers("Accept: text/html");
+    FallbackClient::new(request, &identify(request), &Policy::cdn())
 }

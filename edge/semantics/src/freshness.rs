@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use http::StatusCode;
 use http::header::{EXPIRES, LAST_MODIFIED};
 
+use crate::content_kind::ContentKind;
 use crate::date;
 use crate::event_stream::is_event_stream;
 use crate::exchange::ResponseView;
@@ -108,11 +109,20 @@ pub fn compute_lifetime(
     if !is_heuristically_cacheable(response.status) && !effective.directives.public {
         return unspecified; // §4.2.2
     }
-    if let Some(length) = heuristic_lifetime(response, policy, date, received) {
+    let is_asset = || {
+        response.status.is_success()
+            && ContentKind::from_headers(response.headers).is_static_asset()
+    };
+    if (!policy.guess_only_assets || is_asset())
+        && let Some(length) = heuristic_lifetime(response, policy, date, received)
+    {
         return Lifetime { length, source: LifetimeSource::Heuristic };
     }
     // A cached stream would replay old events to new clients.
-    match policy.default_lifetime.filter(|_| !is_event_stream(response.headers)) {
+    if response.status.as_u16() >= 400 || is_event_stream(response.headers) {
+        return unspecified;
+    }
+    match policy.default_lifetime {
         Some(length) => Lifetime { length: length.min(MAX_DELTA), source: LifetimeSource::Default },
         None => unspecified,
     }

@@ -9,6 +9,7 @@
 //! | [`identity`] | the credentials of a request |
 //! | [`content_kind`], [`event_stream`] | whether a response is a page, a static asset or a stream |
 //! | [`update`] | a cached head merged with a 304 |
+//! | [`migration`] | the current rules for a response that an earlier release has cached |
 //! | [`stored`] | the head of a stored response, and its age |
 //! | [`cache_meta`] | the metadata that many stored responses share |
 //! | [`persisted`] | the on-disk form of a head |
@@ -17,7 +18,7 @@
 //! | [`last_resort`] | responses that are cached for an outage, although §4.2.4 forbids their use |
 //! | [`freshness`], [`age`] | freshness lifetime (§4.2.1-2) and age (§4.2.3) |
 //! | [`cache_control`], [`targeted`] | directives, and which header takes precedence (RFC 9213) |
-//! | [`vary`], [`language`], [`accept`] | variant selection (§4.1) |
+//! | [`vary`], [`language`], [`accept`], [`foreign_origin`] | variant selection (§4.1) |
 //! | [`coding`] | which content coding a request gets (RFC 9110 §12.5.3) |
 //! | [`derived`] | whether an edge may compress a response, and the head of the result |
 //! | [`dictionary`] | which response a client has, and whether it may get a delta of it (RFC 9842) |
@@ -40,6 +41,7 @@
 
 pub mod decide;
 pub mod fallback;
+pub mod migration;
 pub mod verdict;
 
 pub mod audience;
@@ -63,6 +65,7 @@ pub mod cache_control;
 pub mod targeted;
 
 pub mod accept;
+pub mod foreign_origin;
 pub mod language;
 pub mod vary;
 

@@ -16,6 +16,7 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
 use crate::cache_meta::{Audience, CacheMeta};
+use crate::content_kind::ContentKind;
 use crate::freshness::LifetimeSource;
 use crate::header_edits::{AppliedEdits, BrowserLifetime};
 use crate::language::LanguagePolicy;
@@ -110,7 +111,7 @@ impl PersistedHead {
         language: LanguagePolicy,
         elapsed: Duration,
         now: Now,
-        find_audience: impl FnOnce(&StoredHead<F>) -> Option<Audience>,
+        find_audience: impl FnOnce(&mut StoredHead<F>) -> Option<Audience>,
     ) -> Option<StoredHead<F>> {
         let [request, response] = &self.selecting;
         let edits = match &self.amended {
@@ -126,6 +127,9 @@ impl PersistedHead {
             lifetime_source: *SOURCES.get(usize::from(self.lifetime_from))?,
             // Callers persist these next to this struct, like `last_resort` and `fits_last_resort`.
             audience: Audience::AfterRevalidation,
+            kind: ContentKind::Other,
+            has_user_headers: false,
+            is_stale_use_stated: false,
             is_superseded: false,
             authorized: false,
             must_revalidate: self.must_revalidate,
@@ -154,7 +158,7 @@ impl PersistedHead {
             arrived,
             meta: Arc::new(meta),
         };
-        head.audience = find_audience(&head)?;
+        head.audience = find_audience(&mut head)?;
         Some(head)
     }
 }

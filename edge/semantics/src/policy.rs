@@ -8,7 +8,6 @@ use http::StatusCode;
 
 use crate::language::LanguagePolicy;
 
-const SECOND: Duration = Duration::from_secs(1);
 const TWO_MINUTES: Duration = Duration::from_secs(120);
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -18,15 +17,18 @@ pub struct Policy {
     /// Share of the time since `Last-Modified` for which a response without a stated lifetime stays
     /// fresh (§4.2.2). 0 turns heuristics off.
     pub heuristic_fraction: f64,
+    /// Only static assets get a heuristic lifetime, and no error is stored without a lifetime.
+    pub guess_only_assets: bool,
     /// Cap of heuristic lifetimes.
     pub heuristic_max: Duration,
     /// Lifetime of a response that states none and offers no basis for a heuristic, if its status
-    /// is cacheable by default. `None`: always validate such a response.
+    /// is cacheable by default and no error. `None`: always validate such a response.
     pub default_lifetime: Option<Duration>,
     /// Stores responses with `Set-Cookie`, as §7.3 allows.
     pub store_set_cookie: bool,
     /// Stores responses that state a TTL even if the request had credentials outside the cache key.
-    pub store_with_identity: bool,
+    /// `None`: only those that `Vary` keeps from other clients, and those that a function puts.
+    pub store_with_identity: Option<bool>,
     /// Gives clients with cookies the pages with a guessed TTL, and the errors, of anonymous ones.
     pub serve_with_cookies: bool,
     /// Stores errors that a single request caused, such as 400 and 431, if they state a lifetime.
@@ -107,15 +109,16 @@ impl Policy {
     /// Conservative defaults that users expect of a CDN.
     pub fn cdn() -> Self {
         Self {
-            heuristic_fraction: 0.1,    // the typical value named in §4.2.2
+            heuristic_fraction: 0.1,         // the typical value named in §4.2.2
+            guess_only_assets: true,         // old data is a wrong answer
             heuristic_max: TWO_MINUTES, // so that an index and the files it links to are soon consistent again
             default_lifetime: None,     // responses without a lifetime are always validated
             store_set_cookie: false, // sharing one user's session with others is the worst failure
-            store_with_identity: true,
-            serve_with_cookies: false,       // any cookie may be a login
+            store_with_identity: None, // libraries send `public` behind a login too
+            serve_with_cookies: false, // any cookie may be a login
             store_request_errors: false, // one client's bad request must not replace a page for all
             honour_client_directives: false, // a browser reload should not put load on the origin
-            stale_if_error: DAY,         // covers an outage of one night
+            stale_if_error: DAY,     // covers an outage of one night
             stale_if_disconnected: DAY,
             stale_max: 7 * DAY, // after a week users no longer expect the old page
             stale_despite_s_maxage: true, // an origin that sends both directives intends both to apply
@@ -124,11 +127,7 @@ impl Policy {
             store_post: false, // users do not expect the response to their POST to be shared
             // Frameworks break ties by order, and often send a wrong Content-Language.
             language: LanguagePolicy { order_matters: true, match_content: false },
-            negative: NegativeTtls::new([
-                (404, 404, 3 * SECOND), // missing files are requested in bursts
-                (410, 410, 3 * SECOND),
-                (500, 599, SECOND), // one request a second suffices to notice a recovery
-            ]),
+            negative: NegativeTtls::default(), // the next request may succeed
             overrides: RuleOverrides::default(),
         }
     }
@@ -136,7 +135,9 @@ impl Policy {
     /// RFC 9111 to the letter, with every option that the standards allow.
     pub fn rfc() -> Self {
         Self {
+            guess_only_assets: false,
             heuristic_max: DAY,
+            store_with_identity: Some(true),
             store_set_cookie: true,
             store_request_errors: true,
             stale_if_error: Duration::ZERO, // a 5xx is passed on unless the response says otherwise
@@ -146,7 +147,6 @@ impl Policy {
             store_post: true,
             // RFC 9110 §12.5.4: the order is unreliable, weights are not.
             language: LanguagePolicy { order_matters: false, match_content: true },
-            negative: NegativeTtls::default(), // §3 requires the response itself to allow caching
             ..Self::cdn()
         }
     }
@@ -158,6 +158,8 @@ mod tests {
     use crate::fixtures::{at, secs, store, store_for, update};
     use crate::freshness::LifetimeSource;
     use crate::storable::NotStorable;
+
+    const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
     fn narrowest_status_range_wins() {

@@ -81,7 +81,8 @@ mod tests {
     fn covers(failure: FallbackCause, stored: &StoredHead, policy: &Policy, now: Now) -> bool {
         let conditions = FallbackConditions {
             may_miss_purges: false,
-            stale_limit: &Duration::default,
+            client: crate::fixtures::browser(),
+            stale_limit: &Default::default,
             last_resort: &Duration::default,
         };
         permit_fallback(stored, failure, conditions, policy, now).is_some()
@@ -148,7 +149,8 @@ mod tests {
             let stored = store(response, &policy).unwrap();
             let doubted = FallbackConditions {
                 may_miss_purges: true,
-                stale_limit: &Duration::default,
+                client: crate::fixtures::browser(),
+                stale_limit: &Default::default,
                 last_resort: &Duration::default,
             };
             let covers =

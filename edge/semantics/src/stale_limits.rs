@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use http::header::CONTENT_TYPE;
+use http::header::LAST_MODIFIED;
 
 use crate::cache_control::CacheControl;
 use crate::content_kind::ContentKind;
@@ -16,6 +16,8 @@ pub(crate) struct StaleLimits {
     pub(crate) while_revalidate: Duration,
     pub(crate) if_error: Duration,
     pub(crate) if_disconnected: Duration,
+    /// The response or a rule sets `if_error`.
+    pub(crate) is_stated: bool,
 }
 
 impl StaleLimits {
@@ -32,7 +34,7 @@ impl StaleLimits {
             policy.overrides.stale_while_revalidate.or(directives.stale_while_revalidate);
         let is_reusable =
             !lifetime.length.is_zero() || while_revalidate.is_some_and(|limit| !limit.is_zero());
-        let has_defaults = !is_failure && (is_reusable || may_stand_in(response, directives));
+        let has_defaults = !is_failure && (is_reusable || may_stand_in(response, lifetime.source));
         let default = |limit| if has_defaults { limit } else { Duration::ZERO };
         let forbidden = directives.no_cache.is_unqualified()
             || directives.must_revalidate
@@ -50,6 +52,7 @@ impl StaleLimits {
             limit.min(policy.stale_max)
         };
         Self {
+            is_stated: overrides.stale_if_error.or(directives.stale_if_error).is_some(),
             while_revalidate: limit(
                 overrides.stale_while_revalidate,
                 directives.stale_while_revalidate,
@@ -69,14 +72,11 @@ impl StaleLimits {
     }
 }
 
-/// Whether a response without a TTL replaces an error by default. An old page is of use to a
-/// reader, but a program would take old data for the current state.
-pub(crate) fn may_stand_in(response: &ResponseView<'_>, directives: &CacheControl) -> bool {
-    if directives.public {
-        return true;
+/// Whether a response without a TTL is kept for an outage by default. An old page or file is of use
+/// to a reader, but a program would take other old data for the current state.
+pub(crate) fn may_stand_in(response: &ResponseView<'_>, source: LifetimeSource) -> bool {
+    if ContentKind::from_headers(response.headers) == ContentKind::Other {
+        return !source.is_explicit() && response.headers.contains_key(LAST_MODIFIED);
     }
-    if !response.headers.contains_key(CONTENT_TYPE) {
-        return response.status != StatusCode::NO_CONTENT; // browsers display it as a page
-    }
-    ContentKind::from_headers(response.headers) != ContentKind::Other
+    response.status != StatusCode::NO_CONTENT
 }

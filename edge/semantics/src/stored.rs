@@ -15,6 +15,7 @@ use http::header::{AGE, DATE, HeaderMap, SET_COOKIE};
 use crate::age;
 use crate::cache_control::CacheControl;
 use crate::cache_meta::{Audience, CacheMeta};
+use crate::content_kind::ContentKind;
 use crate::date;
 use crate::exchange::{ExchangeTimes, RequestView, ResponseView};
 use crate::freshness::{self, LifetimeSource};
@@ -126,6 +127,16 @@ impl<F> StoredHead<F> {
         StoredHead { headers: convert(headers), validators, lifetime, initial_age, arrived, meta }
     }
 
+    /// Keeps a static asset with a guessed TTL from clients whose `Origin` could change its headers.
+    pub(crate) fn select_guess_by_origin(&mut self, request: &HeaderMap, response: &HeaderMap) {
+        if self.kind.is_static_asset()
+            && !self.lifetime_source.is_explicit()
+            && self.lifetime_source != LifetimeSource::Unspecified
+        {
+            self.vary.add_origin(request, response);
+        }
+    }
+
     /// Requires validation before every use.
     pub fn require_validation(&mut self) {
         self.no_cache = true;
@@ -176,9 +187,11 @@ impl DraftHead {
             request.authorized || request.vary.has_credential() || has_header(headers, &SET_COOKIE);
         let meta = CacheMeta {
             status: response.status,
+            kind: ContentKind::from_headers(response.headers),
             vary: request.vary,
             lifetime_source: lifetime.source,
             audience: Audience::AfterRevalidation, // until the verdict
+            has_user_headers: false,
             is_superseded: false,
             authorized: request.authorized,
             must_revalidate: requires_revalidation(directives),
@@ -186,6 +199,7 @@ impl DraftHead {
             immutable: directives.immutable,
             stale_while_revalidate: stale.while_revalidate.into(),
             stale_if_error: stale.if_error.into(),
+            is_stale_use_stated: stale.is_stated,
             stale_if_disconnected: stale.if_disconnected.into(),
             last_resort: CompactDuration::default(),
             fits_last_resort: false,
@@ -205,7 +219,14 @@ impl DraftHead {
     }
 
     /// Checks that some later request could reuse the response.
-    pub(crate) fn check_reusable(&self, directives: &CacheControl) -> Result<(), NotStorable> {
+    pub(crate) fn check_reusable(
+        &self,
+        directives: &CacheControl,
+        policy: &Policy,
+    ) -> Result<(), NotStorable> {
+        if policy.guess_only_assets && self.is_error() && !self.has_ttl() {
+            return Err(NotStorable::Status);
+        }
         let cacheable = freshness::is_heuristically_cacheable(self.status);
         let has_reason =
             self.lifetime_source.is_explicit() || self.lifetime_source == LifetimeSource::Negative;

@@ -28,6 +28,10 @@ pub const CDN_CACHE_CONTROL: HeaderName = HeaderName::from_static("cdn-cache-con
 /// `Surrogate-Control` (Edge Architecture Specification 1.0).
 pub const SURROGATE_CONTROL: HeaderName = HeaderName::from_static("surrogate-control");
 
+/// The headers that set the TTL of a response, or forbid caching it.
+pub static CACHING_HEADERS: [HeaderName; 4] =
+    [http::header::CACHE_CONTROL, http::header::EXPIRES, CDN_CACHE_CONTROL, SURROGATE_CONTROL];
+
 /// The header that the effective directives come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirectiveSource {

@@ -3,17 +3,16 @@
 //! The result is only a candidate: [`crate::verdict::judge`] treats it like a full response.
 
 use http::StatusCode;
-use http::header::{
-    CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, EXPIRES, HeaderMap, VARY,
-};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, HeaderMap, VARY};
 
+use crate::cache_meta::Audience;
 use crate::derived::add_vary;
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::hop_by_hop::remove_hop_by_hop;
 use crate::language::LanguagePolicy;
 use crate::policy::Policy;
 use crate::stored::{DraftHead, RequestInfo, StoredHead};
-use crate::targeted::{CDN_CACHE_CONTROL, EffectiveDirectives, SURROGATE_CONTROL};
+use crate::targeted::{CACHING_HEADERS, EffectiveDirectives};
 use crate::vary::{Vary, VaryAny};
 
 /// A cached head with the headers of a newer response.
@@ -24,6 +23,8 @@ pub struct Update {
     pub(crate) vary: Result<Vary, VaryAny>,
     pub(crate) was_authorized: bool,
     pub(crate) was_last_resort: bool,
+    pub(crate) was_for_anyone: bool,
+    pub(crate) had_user_headers: bool,
     /// The newer response has no caching headers, so only the cached ones give it a TTL.
     pub(crate) inherits_ttl: bool,
 }
@@ -46,8 +47,7 @@ impl Update {
         if changes.contains_key(VARY) {
             vary = merge_vary(old, request, &mut changes, language);
         }
-        let caching = [CACHE_CONTROL, EXPIRES, CDN_CACHE_CONTROL, SURROGATE_CONTROL];
-        let inherits_ttl = !caching.iter().any(|name| changes.contains_key(name));
+        let inherits_ttl = !CACHING_HEADERS.iter().any(|name| changes.contains_key(name));
 
         let mut headers = old.original_headers();
         headers.remove(DATE); // without a new `Date`, the age is counted from arrival
@@ -64,6 +64,8 @@ impl Update {
             vary,
             was_authorized: old.authorized,
             was_last_resort: old.may_be_last_resort(),
+            was_for_anyone: old.audience == Audience::Anyone,
+            had_user_headers: old.has_user_headers,
             inherits_ttl,
         }
     }

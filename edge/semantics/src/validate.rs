@@ -166,6 +166,11 @@ impl Validators {
         same_tag && same_date && same_length
     }
 
+    /// Whether both have the same validators, or none.
+    pub fn is_same_version(&self, other: &Self) -> bool {
+        self.etag == other.etag && self.last_modified == other.last_modified
+    }
+
     /// Whether `time` equals the modification date, and that date is strong.
     pub(crate) fn is_strong_date(&self, time: HttpDate) -> bool {
         self.last_modified == Some(time) && self.date.is_some_and(|date| date > time)

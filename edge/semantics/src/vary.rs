@@ -16,11 +16,12 @@
 
 use http::header::{
     ACCEPT_ENCODING, ACCEPT_LANGUAGE, CONTENT_ENCODING, CONTENT_LANGUAGE, HeaderMap, HeaderName,
-    HeaderValue, VARY,
+    HeaderValue, ORIGIN, VARY,
 };
 
 use crate::coding::{AcceptEncoding, Coding, accepts, content_codings};
 use crate::dictionary::{is_delta, is_dictionary_header};
+use crate::foreign_origin::ForeignOrigin;
 use crate::identity::{Identity, is_credential_header};
 use crate::language::{LanguagePolicy, Languages};
 use crate::list;
@@ -34,6 +35,8 @@ pub struct VaryAny;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Vary {
     headers: Box<[(HeaderName, SelectingValue)]>,
+    /// Set if `Origin` selects the response although `Vary` does not name it.
+    origin: Option<ForeignOrigin>,
 }
 
 /// A request's value of one selecting header.
@@ -82,7 +85,8 @@ impl Vary {
                 headers.push((name, stored));
             }
         }
-        Ok(Self { headers: headers.into() }.with_content_coding(request, response))
+        let origin = ForeignOrigin::restore(request, response);
+        Ok(Self { headers: headers.into(), origin }.with_content_coding(request, response))
     }
 
     /// Also selects by `Accept-Encoding` if the content is coded but `Vary` does not name it: only
@@ -99,17 +103,25 @@ impl Vary {
             rejected_by: is_rejected.then(|| Codings::from_request(request)),
         };
         let selecting = self.headers.into_iter().chain([(ACCEPT_ENCODING, stored)]);
-        Self { headers: selecting.collect() }
+        Self { headers: selecting.collect(), ..self }
+    }
+
+    /// Also selects by a foreign `Origin`, unless `Vary` names that header.
+    pub(crate) fn add_origin(&mut self, request: &HeaderMap, response: &HeaderMap) {
+        if self.origin.is_none() && !self.names().any(|name| *name == ORIGIN) {
+            self.origin = Some(ForeignOrigin::from_exchange(request, response));
+        }
     }
 
     /// Whether `request` has the same value in every selecting header.
     pub fn matches(&self, request: &HeaderMap) -> bool {
         self.headers.iter().all(|(name, stored)| stored.matches(name, request))
+            && self.origin.as_ref().is_none_or(|origin| origin.matches(request))
     }
 
     /// Whether there are no selecting headers, so that any request matches.
     pub fn is_empty(&self) -> bool {
-        self.headers.is_empty()
+        self.headers.is_empty() && self.origin.is_none()
     }
 
     /// Whether a credential of one client selects the response.
@@ -154,6 +166,9 @@ impl Vary {
                 set(&mut request, name, value);
             }
         }
+        if let Some(origin) = &self.origin {
+            origin.write(&mut request, &mut response);
+        }
         (request, response)
     }
 
@@ -162,7 +177,7 @@ impl Vary {
         let is_value = |(_, stored): &(HeaderName, SelectingValue)| {
             matches!(stored, SelectingValue::Languages(_) | SelectingValue::Text(_))
         };
-        !self.headers.iter().any(is_value)
+        !self.headers.iter().any(is_value) && !matches!(self.origin, Some(ForeignOrigin::One(_)))
     }
 
     /// Heap memory, in bytes.
@@ -179,7 +194,8 @@ impl Vary {
                     SelectingValue::Text(text) => text.len(),
                 }
         };
-        size_of_val(&*self.headers) + self.headers.iter().map(heap).sum::<usize>()
+        let origin = self.origin.as_ref().map_or(0, ForeignOrigin::memory_size);
+        size_of_val(&*self.headers) + self.headers.iter().map(heap).sum::<usize>() + origin
     }
 
     /// Whether the selecting headers include all credentials of `identity` that are not in the
@@ -188,7 +204,7 @@ impl Vary {
         identity.unkeyed().iter().all(|name| self.names().any(|selecting| selecting == name))
     }
 
-    /// The names of the selecting headers.
+    /// The names of the selecting headers, without an `Origin` that only the edge has added.
     pub fn names(&self) -> impl Iterator<Item = &HeaderName> {
         self.headers.iter().map(|(name, _)| name)
     }

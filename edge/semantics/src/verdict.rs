@@ -63,6 +63,8 @@ pub enum Source<'a> {
     /// A GET for the cache, or an upload. Pass a partial body as a 200 with the headers of the
     /// complete response.
     Get,
+    /// Like `Get`, for a guest's response whose body a user got too.
+    Proven,
     /// A 304, a matching response to HEAD or a further part, merged into a cached head.
     Update(&'a Update),
     /// A POST whose response is valid for a GET (RFC 9110 §9.3.3).
@@ -119,20 +121,21 @@ pub fn judge(
     let candidate = Candidate { request, source, response, effective: &effective, policy, times };
     let mut last_resort = None;
     let new = candidate.build_head().and_then(|mut head| {
-        let Err(why) = head.check_reusable(&effective.directives) else {
+        let Err(why) = head.check_reusable(&effective.directives, policy) else {
             return candidate.check_sharing(head);
         };
         if matches!(why, NotStorable::NoLifetime | NotStorable::NoValidator) {
             head.require_validation();
             match source {
                 Source::ErrorPage => return candidate.check_sharing(head),
-                Source::Get if policy.overrides.last_resort.is_some() => {
+                Source::Get | Source::Proven if policy.overrides.last_resort.is_some() => {
                     let copy = candidate.check_sharing(head).ok();
                     let copy = copy.filter(|copy| copy.has_last_resort());
                     last_resort =
                         copy.map(|copy| Box::new(copy.finish(|| response.headers.clone())));
                 }
                 Source::Get
+                | Source::Proven
                 | Source::Update(_)
                 | Source::Post
                 | Source::Pass
@@ -165,7 +168,9 @@ impl Candidate<'_> {
         let update = match self.source {
             Source::Pass => return Err(NotStorable::Method),
             Source::Update(update) => Some(update),
-            Source::Get | Source::Post | Source::CacheApi | Source::ErrorPage => None,
+            Source::Get | Source::Proven | Source::Post | Source::CacheApi | Source::ErrorPage => {
+                None
+            }
         };
         // An update keeps the encoding of the cached body.
         if request.keeps_codings
@@ -189,18 +194,24 @@ impl Candidate<'_> {
         };
         let vary = vary.map_err(|VaryAny| NotStorable::VaryAny)?;
         let info = RequestInfo { vary, authorized };
-        Ok(DraftHead::from_response(response, effective, info, policy, times))
+        let mut head = DraftHead::from_response(response, effective, info, policy, times);
+        head.has_user_headers =
+            update.is_some_and(|update| update.had_user_headers && update.inherits_ttl);
+        head.select_guess_by_origin(request.headers, response.headers);
+        Ok(head)
     }
 
     /// Applies checks beyond HTTP, because applications send personal pages without any caching
     /// header.
     fn check_sharing(&self, mut head: DraftHead) -> Result<Draft, NotStorable> {
-        let Self { request, source, response, policy, times, .. } = *self;
+        let Self { request, source, response, times, .. } = *self;
+        let is_proven = match source {
+            Source::Update(update) => update.was_for_anyone,
+            other => matches!(other, Source::Proven),
+        };
         head.audience = match request.identity.find_rejection() {
-            None => Audience::for_anonymous(&head, response.headers),
-            Some(reason) if !policy.store_with_identity || !self.has_consent(&head) => {
-                return Err(reason);
-            }
+            None => Audience::for_anonymous(&head, is_proven),
+            Some(reason) if !self.has_consent(&head) => return Err(reason),
             // One client's error says nothing about the page of a user with other credentials.
             Some(_) if head.is_error() && !head.vary.covers(request.identity) => {
                 Audience::Anonymous
@@ -214,7 +225,9 @@ impl Candidate<'_> {
         let is_useful = match source {
             Source::Post => head.lifetime_source.is_explicit() && is_fresh(),
             Source::CacheApi => is_fresh(), // it cannot be revalidated
-            Source::Get | Source::Update(_) | Source::Pass | Source::ErrorPage => true,
+            Source::Get | Source::Proven | Source::Update(_) | Source::Pass | Source::ErrorPage => {
+                true
+            }
         };
         if !is_useful {
             return Err(NotStorable::NoLifetime);
@@ -230,13 +243,21 @@ impl Candidate<'_> {
         Ok(Storable(head))
     }
 
-    /// Whether the origin or a rule allows sharing the response to this client's credentials.
+    /// Whether the site and the origin allow caching the response to this client's credentials.
     fn has_consent(&self, head: &DraftHead) -> bool {
         let identity = self.request.identity;
-        if !head.has_stated_ttl() {
+        let setting = self.policy.store_with_identity;
+        if setting == Some(false) || !head.has_stated_ttl() {
             return false;
         }
-        if head.lifetime_source == LifetimeSource::Rule || head.vary.covers(identity) {
+        // No other client gets such a variant, and a function writes its TTL for this cache.
+        if head.vary.covers(identity) || matches!(self.source, Source::CacheApi) {
+            return true;
+        }
+        if setting.is_none() {
+            return false;
+        }
+        if head.lifetime_source == LifetimeSource::Rule {
             return true;
         }
         // A 304 has the caching headers that a 200 would have (RFC 9110 §15.4.5). The cached ones
@@ -244,9 +265,7 @@ impl Candidate<'_> {
         if matches!(self.source, Source::Update(update) if update.inherits_ttl) {
             return false;
         }
-        has_public_ttl(head, &self.effective.directives)
-            || !identity.has_login()
-            || matches!(self.source, Source::CacheApi) // a function writes its TTL for this cache
+        has_public_ttl(head, &self.effective.directives) || !identity.has_login()
     }
 
     /// Marks a public response, and makes it a last-resort copy if a rule enables `last_resort`.

@@ -273,7 +273,7 @@ impl CompiledSite {
 
     /// Whether only buckets and directories serve these requests. Their responses are the same for
     /// all clients.
-    pub(crate) fn is_for_files(&self, matched: RuleSet) -> bool {
+    pub fn is_for_files(&self, matched: RuleSet) -> bool {
         let has_files = |origin: &Arc<Upstream>| origin.has_only_files();
         self.origins.iter().any(has_files) && self.list_reachable_origins(matched).all(has_files)
     }
@@ -498,6 +498,7 @@ mod tests {
         // A new switch breaks this pattern until it has a key.
         let Policy {
             heuristic_fraction,
+            guess_only_assets,
             heuristic_max,
             default_lifetime,
             store_set_cookie,
@@ -524,11 +525,11 @@ mod tests {
         });
         SiteConfig {
             profile,
-            heuristic_fraction: Some(Ratio::new(heuristic_fraction)),
+            heuristic_fraction: (!guess_only_assets).then(|| Ratio::new(heuristic_fraction)),
             heuristic_max: time(heuristic_max),
             default_ttl: default_lifetime.map(HumanDuration::from),
             store_set_cookie: Some(store_set_cookie),
-            store_with_cookies: Some(store_with_identity),
+            store_with_cookies: store_with_identity,
             serve_with_cookies: Some(serve_with_cookies),
             store_provoked_errors: Some(store_request_errors),
             honour_client_directives: Some(honour_client_directives),
@@ -590,8 +591,11 @@ mod tests {
     #[test]
     fn profiles_only_set_defaults() {
         assert_ne!(comparable(Policy::cdn()), comparable(Policy::rfc()));
+        // Two defaults of `cdn` apply only while their keys are absent.
+        let explicit =
+            Policy { guess_only_assets: false, store_with_identity: Some(false), ..Policy::cdn() };
         for profile in [Profile::Cdn, Profile::Rfc] {
-            for wanted in [Policy::cdn(), Policy::rfc()] {
+            for wanted in [explicit.clone(), Policy::rfc()] {
                 let got = build_policy(&spelled_out(profile, &wanted));
                 assert_eq!(comparable(got), comparable(wanted), "{profile:?}");
             }

@@ -472,7 +472,7 @@ fn exposes_credentials(
 
 /// The cheap conditions of [`exposes_credentials`].
 fn may_expose_credentials(site: &CompiledSite, own: RuleSet, headers: &HeaderMap) -> bool {
-    site.policy.store_with_identity
+    site.policy.store_with_identity != Some(false)
         && !site.rules.withholding.without(own).is_empty()
         && !site.rules.bypasses(own)
         && headers.keys().any(is_credential_header)

@@ -42,12 +42,13 @@ pub(crate) fn build_policy(site: &SiteConfig) -> Policy {
     set(&mut policy.targeted, site.obey_cdn_cache_control);
     set(&mut policy.surrogate_control, site.obey_surrogate_control);
     set(&mut policy.store_post, site.store_post);
-    set(&mut policy.store_with_identity, site.store_with_cookies);
+    policy.store_with_identity = site.store_with_cookies.or(policy.store_with_identity);
     set(&mut policy.serve_with_cookies, site.serve_with_cookies);
     set(&mut policy.language.order_matters, site.language_order);
     set(&mut policy.language.match_content, site.match_content_language);
     if let Some(fraction) = site.heuristic_fraction {
         policy.heuristic_fraction = fraction.get();
+        policy.guess_only_assets &= fraction.get() == 0.0;
     }
     policy.overrides.memory_only = site.disk == Some(false);
     policy

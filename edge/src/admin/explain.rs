@@ -264,8 +264,9 @@ fn explain_variant(
             head.time_left(limit, now).as_secs()
         }
     };
-    let raised =
-        |cause| CompactDuration::from(find_current_stale_limit(site, matched, stored, cause));
+    let raised = |cause| {
+        CompactDuration::from(find_current_stale_limit(site, matched, stored, cause).length)
+    };
     let stale_if_error = head.stale_if_error.max(raised(FallbackCause::ServerError));
     let resident = now.mono.saturating_duration_since(head.arrived);
     let arrived = now.wall.checked_sub(resident).unwrap_or(UNIX_EPOCH);

@@ -221,7 +221,7 @@ impl SiteBuilder<'_> {
             external: Box::default(),
             counters,
             stage: None,
-            guest_budget: Default::default(),
+            guest_checks: Default::default(),
             retired: OnceLock::new(),
             traffic: old_site.map_or_else(
                 || Arc::new(SiteTraffic::new(unix_time(self.clock.now().wall).as_secs())),

@@ -11,6 +11,7 @@ pub const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-curso
 const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
 const RULE_TTL: HeaderName = HeaderName::from_static("meridian-rule-ttl");
 const FOR_ANYONE: HeaderName = HeaderName::from_static("meridian-for-anyone");
+const GUEST_CHECKED: HeaderName = HeaderName::from_static("meridian-guest-checked");
 const AFFINITY: HeaderName = HeaderName::from_static("meridian-affinity");
 const BEHIND: HeaderName = HeaderName::from_static("meridian-behind");
 const WITHDRAWN: HeaderName = HeaderName::from_static("meridian-withdrawn");
@@ -110,6 +111,7 @@ impl HopResponse {
             (LIFETIME, lifetime.map(|lifetime| lifetime.as_secs().into())),
             (RULE_TTL, has_rule_ttl.then_some(YES)),
             (FOR_ANYONE, is_for_anyone.then_some(YES)),
+            (GUEST_CHECKED, Some(YES)),
             (AFFINITY, affinity_cookie),
             (BEHIND, is_behind.then_some(YES)),
             (WITHDRAWN, withdrawn.map(|age| u64::try_from(age.as_millis()).unwrap_or(0).into())),
@@ -142,6 +144,12 @@ impl HopResponse {
             withdrawn: text(WITHDRAWN).map(|text| Duration::from_millis(text.parse().unwrap_or(0))),
         }
     }
+}
+
+/// Whether a parent shares a user's response only after a guest got the same. 0.7.0 does not, so
+/// nothing from it may be cached.
+pub fn is_guest_checked(headers: &HeaderMap) -> bool {
+    headers.contains_key(GUEST_CHECKED)
 }
 
 /// Whether a parent's response is from a release before 0.5.0.

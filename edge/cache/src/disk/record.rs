@@ -19,9 +19,10 @@ use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
 use meridian_edge_disk::{FileRange, RecordBody};
 use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::coding::Coding;
-use meridian_edge_semantics::fallback::remove_old_defaults;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::groups::CACHE_GROUPS;
+use meridian_edge_semantics::migration::migrate_head;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits};
 use meridian_edge_semantics::persisted::PersistedHead;
 use meridian_edge_semantics::policy::Policy;
@@ -38,13 +39,13 @@ use crate::store::body::{Rope, StoredBody};
 use crate::store::disk_body::DiskBody;
 use crate::store::encodings::{EncodedBody, Encodings};
 use crate::store::header_lines::{HeaderLines, unpack_head};
-use crate::store::key::CacheKey;
+use crate::store::key::{CacheKey, split_subkey};
 use crate::store::lower_tier::CopyState;
 
 /// The first byte of a record. Version 2 is version 1 followed by each variant's `last_resort` in
 /// milliseconds. Version 3 has a [`LastResortRecord`] in place of each of those, and version 4 a
-/// [`UsageRecord`].
-const VERSION: u8 = 4;
+/// [`UsageRecord`]. Version 5 is version 4 followed by each variant's [`ContentRecord`].
+const VERSION: u8 = 5;
 
 /// Content codings, indexed by their number in records. Append only.
 const CODINGS: [Coding; 3] = [Coding::Gzip, Coding::Br, Coding::Zstd];
@@ -119,6 +120,17 @@ struct UsageRecord {
     /// `None` before version 4.
     audience: Option<Audience>,
     is_superseded: bool,
+    /// `None` before version 5, when other rules decided what was cached.
+    #[serde(skip)]
+    content: Option<ContentRecord>,
+}
+
+/// What decides which failures a variant replaces.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct ContentRecord {
+    kind: ContentKind,
+    has_user_headers: bool,
+    is_stale_use_stated: bool,
 }
 
 /// What decoding needs to know about the site of a record.
@@ -177,6 +189,11 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
                 last_resort: LastResortRecord { limit_millis, is_public: head.fits_last_resort },
                 audience: Some(head.audience()),
                 is_superseded: head.is_superseded,
+                content: Some(ContentRecord {
+                    kind: head.kind,
+                    has_user_headers: head.has_user_headers,
+                    is_stale_use_stated: head.is_stale_use_stated,
+                }),
             });
         }
         record
@@ -185,7 +202,8 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
     if url.variants.is_empty() {
         return None;
     }
-    Some((postcard::to_allocvec(&(VERSION, url, usages)).ok()?, bodies))
+    let contents: Vec<_> = usages.iter().filter_map(|usage| usage.content).collect();
+    Some((postcard::to_allocvec(&(VERSION, url, usages, contents)).ok()?, bodies))
 }
 
 fn encode_variant(
@@ -271,7 +289,15 @@ fn parse_meta(meta: &[u8]) -> Option<(UrlRecord<'_>, Vec<UsageRecord>)> {
             let (url, copies): (_, Vec<LastResortRecord>) = postcard::from_bytes(meta).ok()?;
             Some((url, copies.into_iter().map(upgrade).collect()))
         }
-        VERSION => postcard::from_bytes(meta).ok(),
+        4 => postcard::from_bytes(meta).ok(),
+        VERSION => {
+            let (url, mut usages, contents): (_, Vec<UsageRecord>, Vec<_>) =
+                postcard::from_bytes(meta).ok()?;
+            for (usage, content) in usages.iter_mut().zip(contents) {
+                usage.content = Some(content);
+            }
+            Some((url, usages))
+        }
         _ => None,
     }
 }
@@ -295,34 +321,36 @@ impl RecordDecoder<'_> {
     ) -> Option<StoredHead<HeaderLines>> {
         let lines = HeaderLines::from_bytes(self.key.as_str(), &record.fields, &record.surrogate)?;
         let language = self.site.policy().language;
-        let find_audience = |head: &_| audience.or_else(|| self.infer_audience(head));
+        let find_audience = |head: &mut _| audience.or_else(|| self.infer_audience(head));
         record.head.restore(lines, language, elapsed, self.timestamp.now, find_audience)
     }
 
     /// The audience of a variant from before version 4. `None`: it may have been cached for a
     /// login. Not even a 304 clears it, as a guest's page may have the same validator.
-    fn infer_audience(&self, head: &StoredHead<HeaderLines>) -> Option<Audience> {
+    fn infer_audience(&self, head: &mut StoredHead<HeaderLines>) -> Option<Audience> {
         let headers = unpack_head(head).original_headers();
         // Those releases kept a response after the rule with its TTL was removed.
         let rules = self.site.apply_rules(self.key.as_str(), head.status, &headers).overrides;
         let has_lost_rule = head.lifetime_source == LifetimeSource::Rule
             && rules.lifetime.is_none_or(|ttl| ttl.is_zero());
-        if self.site.policy().store_with_identity && (!head.has_stated_ttl() || has_lost_rule) {
+        if self.site.policy().store_with_identity != Some(false)
+            && (!head.has_stated_ttl() || has_lost_rule)
+        {
             return None;
         }
-        Some(Audience::for_anonymous(head, &headers))
+        head.kind = ContentKind::from_headers(&headers);
+        Some(Audience::for_anonymous(head, false))
     }
 
-    /// Ends the uses that releases before 0.7.0 allowed. Newer records stay as they are.
-    fn restrict_old_use(&self, head: &mut StoredHead<HeaderLines>) {
-        if head.is_error() {
-            head.limit_audience(Audience::Anonymous);
+    /// Applies the current rules to a variant from before version 5. `None`: it must not be used.
+    fn migrate(&self, head: &mut StoredHead<HeaderLines>) -> Option<()> {
+        // A slice is reached only through the head of its file, and an error page is the edge's own.
+        if split_subkey(self.key.as_str()).1.is_some() {
+            return Some(());
         }
-        if head.needs_own_fetch() {
-            let headers = unpack_head(head).original_headers();
-            let policy = self.site.apply_rules(self.key.as_str(), head.status, &headers);
-            remove_old_defaults(head, &headers, &policy);
-        }
+        let headers = unpack_head(head).original_headers();
+        let policy = self.site.apply_rules(self.key.as_str(), head.status, &headers);
+        migrate_head(head, &headers, &policy)
     }
 
     fn hash_tags(&self, head: &StoredHead<HeaderLines>) -> Tags {
@@ -350,7 +378,14 @@ impl RecordDecoder<'_> {
         head.last_resort = Duration::from_millis(usage.last_resort.limit_millis).into();
         head.fits_last_resort = usage.last_resort.is_public;
         head.is_superseded = usage.is_superseded;
-        self.restrict_old_use(&mut head);
+        match usage.content {
+            Some(content) => {
+                head.kind = content.kind;
+                head.has_user_headers = content.has_user_headers;
+                head.is_stale_use_stated = content.is_stale_use_stated;
+            }
+            None => self.migrate(&mut head)?,
+        }
         let body = self.decode_body(&record.shape, bodies).await?;
         let mark = PurgeMark::new(self.stamp, tags);
         let encodings = record.has_forms.then(|| Encodings::new(self.key.clone(), body.clone()));
@@ -552,9 +587,9 @@ pub(super) mod tests {
         let (text, bodies) = encode(&all, &moment(now, 10)).unwrap();
         let version_3 = [&[3], &VERSION_1[1..], &[3], &[0, 1].repeat(3)].concat();
         let version_4 = [&[4], &VERSION_1[1..], &[3], &[0, 1, 1, 0, 0].repeat(3)].concat();
-        assert_eq!(text.escape_ascii().to_string(), version_4.escape_ascii().to_string());
-
-        for (old, is_public) in [(VERSION_1, false), (&version_3, true)] {
+        let version_5 = [&[5], &version_4[1..], &[3], &[0, 0, 0].repeat(3)].concat();
+        assert_eq!(text.escape_ascii().to_string(), version_5.escape_ascii().to_string());
+        for (old, is_public) in [(VERSION_1, false), (&version_3, true), (&version_4, true)] {
             let written = (old.to_vec(), bodies.clone());
             let back = futures_now(again(&written, &epochs, moment(now, 10))).unwrap();
             assert_eq!(back.len(), all.len());
@@ -570,7 +605,7 @@ pub(super) mod tests {
         let written = (VERSION_2.to_vec(), vec![vec!["recorded".into()]]);
         let now = SystemClock.now();
         for store_with_identity in [true, false] {
-            let site = Policy { store_with_identity, ..Policy::cdn() };
+            let site = Policy { store_with_identity: Some(store_with_identity), ..Policy::cdn() };
             let back = futures_now(read_with(&written, &epochs, moment(now, 10), &site));
             assert_eq!(back.is_none(), store_with_identity);
             for stored in back.iter().flatten() {

@@ -18,6 +18,7 @@ use meridian_edge_cache::store::header_lines::HeaderLines;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_cache::store::ticket::{NO_TICKET, Ticket};
 use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::partial::ContentRange;
 use meridian_edge_semantics::vary::Vary;
@@ -46,6 +47,17 @@ pub(crate) struct ArrivingResponse {
     pub(crate) header_lines: Option<HeaderLines>,
 }
 
+impl ArrivingResponse {
+    /// Whether a client that needs its own fetch saves the download by waiting until this one is
+    /// cached, and revalidating it.
+    pub(crate) fn is_worth_revalidating(&self) -> bool {
+        self.length.is_some()
+            && self.part.is_none()
+            && !self.head.validators.is_empty()
+            && !self.body.is_spilled()
+    }
+}
+
 /// The result of a fetch.
 #[derive(Debug, Clone)]
 pub(crate) enum FetchResult {
@@ -67,9 +79,9 @@ pub(crate) enum FetchResult {
     Sliced { object: CacheObject, status: StatusCode },
     /// A response for the leader alone.
     Private,
-    /// Upstream returned a server error. The leader gets the response; the followers share the
-    /// failure instead of all retrying a failing upstream.
-    ServerError { upstream: Arc<str>, status: StatusCode },
+    /// Upstream returned a server error. The leader gets the response. A follower gets a cached
+    /// one in its place, or sends its own request.
+    ServerError { cause: FallbackCause, status: StatusCode },
     /// No usable response.
     Failed(Arc<FetchError>),
 }
@@ -361,7 +373,8 @@ impl Flight {
         match &*self.result() {
             None => true,
             Some(FetchResult::Shared(partial)) => {
-                partial.head.vary.matches(request) && !partial.head.needs_own_fetch()
+                partial.head.vary.matches(request)
+                    && (!partial.head.needs_own_fetch() || partial.is_worth_revalidating())
             }
             Some(FetchResult::ServerError { .. } | FetchResult::Failed(_)) => {
                 self.fails_until.get().is_some_and(|until| now < *until)
@@ -433,11 +446,6 @@ impl WaiterGuard {
     pub(crate) fn new(flight: &Arc<Flight>) -> Self {
         flight.waiters.fetch_add(1, Ordering::SeqCst);
         Self(Arc::clone(flight))
-    }
-
-    /// The `Flight`, for a task that does not count as a waiting request.
-    pub(crate) fn share_flight(&self) -> Arc<Flight> {
-        Arc::clone(&self.0)
     }
 }
 

@@ -186,6 +186,21 @@ impl SharedBody {
         .await
     }
 
+    /// Waits until the body is cached, or has broken off.
+    pub(crate) async fn wait_for_end(&self) {
+        poll_fn(|context| {
+            let mut state = self.lock();
+            if state.end.is_some() {
+                return Poll::Ready(());
+            }
+            if !state.size_waiters.iter().any(|waker| waker.will_wake(context.waker())) {
+                state.size_waiters.push(context.waker().clone());
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+
     pub(crate) fn is_spilled(&self) -> bool {
         self.lock().spilled
     }

@@ -125,11 +125,13 @@ impl RequestContext {
         times: &ExchangeTimes,
     ) -> Verdict {
         let request = self.site_request();
-        if fill.is_some_and(|fill| fill.is_for_anyone) && request.identity.has_only_cookies() {
-            let identity = &request.identity.to_guest();
-            return SiteRequest { identity, ..request }.judge(source, response, times);
+        if !fill.is_some_and(|fill| fill.is_for_anyone) {
+            return request.judge(source, response, times);
         }
-        request.judge(source, response, times)
+        // It is the parent's public copy, whoever has requested it.
+        let source = if matches!(source, Source::Get) { Source::Proven } else { source };
+        let identity = &request.identity.to_guest();
+        SiteRequest { identity, ..request }.judge(source, response, times)
     }
 
     /// Outdates or withdraws the cached responses of `key`. `replaced_for`: the request, if the new response is about to
@@ -148,8 +150,12 @@ impl RequestContext {
         {
             return;
         }
-        let finding =
-            &if self.site.auth.is_empty() { *finding } else { finding.with_forward_auth() };
+        let mut finding =
+            if self.site.auth.is_empty() { *finding } else { finding.with_forward_auth() };
+        if finding.withdraws_page(self.identity()) && self.is_private_for_guests(key) {
+            finding = finding.without_private();
+        }
+        let finding = &finding;
         self.apply_to_key(key, ticket, finding, replaced_for);
         // In an outage, this client would get the anonymous copy.
         if finding.withdraws_page(&Identity::default())
@@ -157,6 +163,12 @@ impl RequestContext {
         {
             self.apply_to_key(&key, &core.issue_ticket(&key), finding, None);
         }
+    }
+
+    /// Whether the origin has sent guests `private` with the cached body already.
+    fn is_private_for_guests(&self, key: &CacheKey) -> bool {
+        let variants = self.core.edge.store.variants(key.as_str());
+        !variants.is_empty() && variants.iter().all(|old| old.head().has_user_headers)
     }
 
     fn apply_to_key(

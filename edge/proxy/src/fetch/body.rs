@@ -121,7 +121,7 @@ impl Fetch {
         {
             let upstream = upstream.name.clone();
             let error = FetchError::HttpResponseIncomplete { upstream, source };
-            self.remember_failure();
+            self.remember_failure(Duration::MAX);
             leader.flight.complete(FetchResult::Failed(Arc::new(error)));
         }
     }

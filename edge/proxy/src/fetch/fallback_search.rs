@@ -1,7 +1,7 @@
 //! Finds the cached response that a waiting request gets if upstream fails.
 
 use http::header::COOKIE;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
@@ -10,6 +10,9 @@ use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_site::evaluate;
 use meridian_edge_site::identity::Requester;
 use meridian_edge_site::rules::RuleSet;
+use meridian_edge_upstream::hop_response::HopVerdict;
+use meridian_edge_upstream::resilience::guard::PastOpenBreaker;
+use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::fetch::sibling::is_absent;
 use crate::site::fallback_check::{Fallback, remove_cookies, select_fallback};
@@ -48,9 +51,19 @@ impl Failure {
         Self { cause: FallbackCause::Disconnected, status: None, detail }
     }
 
-    pub(crate) const fn from_status(status: StatusCode) -> Self {
-        Self { cause: FallbackCause::ServerError, status: Some(status), detail: None }
+    pub(crate) const fn from_status(status: StatusCode, cause: FallbackCause) -> Self {
+        Self { cause, status: Some(status), detail: None }
     }
+}
+
+/// What a 5xx says about the origin.
+pub(crate) fn classify_server_error<B>(response: &Response<B>) -> FallbackCause {
+    // A parent makes its own error if it gets no answer.
+    if ShieldFill::from_response(response).is_some_and(|fill| fill.verdict == HopVerdict::Error) {
+        return FallbackCause::Disconnected;
+    }
+    let is_breaker_open = response.extensions().get::<PastOpenBreaker>().is_some();
+    FallbackCause::from_status(response.status(), is_breaker_open)
 }
 
 /// The response that may replace `failure` now: the client's own variant, or else the copy that anonymous clients get.
@@ -77,12 +90,12 @@ pub(crate) fn find_fallback(
         return None;
     }
     if client.headers.contains_key(COOKIE)
-        && let Some(copy) = find_anonymous_copy(context, key, client.plan.rules())
+        && let Some(copy) = find_anonymous_copy(context, key, client.plan.rules(), failure)
     {
         return Some(copy);
     }
     let cookieless = context.find_cookieless_key()?;
-    find_anonymous_copy(context, &cookieless.key, cookieless.plan.rules())
+    find_anonymous_copy(context, &cookieless.key, cookieless.plan.rules(), failure)
 }
 
 /// Whether only the disk or a sibling can have the client's variant in a state that replaces a failure.
@@ -103,17 +116,19 @@ fn find_anonymous_copy(
     context: &RequestContext,
     key: &CacheKey,
     matched: RuleSet,
+    cause: FallbackCause,
 ) -> Option<Fallback> {
     let RequestContext { core, site, client, .. } = context;
     if !site.rules.has_last_resort(matched) {
         return None;
     }
-    let cause = FallbackCause::OtherVariant;
     let copy = look_up(context, key, matched, &remove_cookies(&client.headers), cause)?;
-    Fallback::check(site, matched, &core.edge.store, &copy, cause, core.now())
+    let client = context.fallback_client().with_other_variant();
+    Fallback::check(site, matched, &core.edge.store, &copy, cause, client, core.now())
 }
 
-/// Whether a stale response is as good as a retry. A guest's page is not, for a logged-in user.
+/// Whether a stale response is as good as a retry, or as a request to a failing origin. A guest's
+/// page is not, for a logged-in user.
 pub(crate) fn has_stale_fallback(
     context: &RequestContext,
     key: &CacheKey,
@@ -122,7 +137,7 @@ pub(crate) fn has_stale_fallback(
     if forward.is_for_others() {
         return false;
     }
-    let fallback = find_own_variant(context, key, forward, FallbackCause::Disconnected);
+    let fallback = find_own_variant(context, key, forward, FallbackCause::Unavailable);
     fallback.is_some_and(|fallback| !fallback.is_last_resort())
 }
 
@@ -185,5 +200,14 @@ fn check_fallback(
     failure: FallbackCause,
 ) -> Option<Fallback> {
     let RequestContext { core, site, client, .. } = context;
-    Fallback::check(site, client.plan.rules(), &core.edge.store, stored, failure, core.now())
+    let matched = client.plan.rules();
+    Fallback::check(
+        site,
+        matched,
+        &core.edge.store,
+        stored,
+        failure,
+        context.fallback_client(),
+        core.now(),
+    )
 }

@@ -1,21 +1,25 @@
-//! Makes the edge the first guest of a static asset.
+//! Makes the edge the first guest of a static asset, or of a response that claims to be public.
 //!
 //! A browser gets its cookies with the first page, so it never requests an asset anonymously. If
 //! cookies alone kept a response out of the cache, the edge repeats the request
-//! [as a guest](super::guest_request), and caches that response if it is the same.
+//! [as a guest](super::guest_request), and caches that response if it is the same. Once it has
+//! expired, [only the guest's request](crate::miss) is sent.
 //!
 //! # Invariants
 //! - The client's request goes first, and its response is never cached.
 //! - A guest's placeholder is not cached: the bodies are compared, and not only their validators.
 //! - A check that fails changes only a copy that was cached before.
+//! - The guest's request waits until the client has read its body, so that a slow client holds no
+//!   further connection to the origin.
 
 mod expected;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{HeaderValue, SET_COOKIE};
-use http::{Method, Response, StatusCode};
+use http::header::{HeaderMap, HeaderValue, SET_COOKIE};
+use http::{Response, StatusCode};
 use http_body_util::BodyExt as _;
 use meridian_edge_base::message::body_sample::BodySample;
 use meridian_edge_cache::store::CacheObject;
@@ -23,33 +27,29 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::cache_meta::Audience;
-use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::{Forward, Fwd};
-use meridian_edge_semantics::exchange::ResponseView;
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::partial::{complete_headers, if_range};
-use meridian_edge_semantics::validate::Validators;
-use meridian_edge_semantics::vary::Vary;
-use meridian_edge_semantics::verdict::Source;
+use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::targeted::CACHING_HEADERS;
+use meridian_edge_semantics::verdict::{Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::shield_response::ShieldFill;
-use tokio::sync::OwnedSemaphorePermit;
 use tracing::debug;
 
 use crate::collapse::flight::{FetchResult, Hop};
 use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
 use crate::fetch::diagnosis::{examine_asset, excuse_cookies};
 use crate::fetch::guest_check::expected::{
-    Expected, Part, describe_response, locate_body, predict_guest_head, remove_asset_cookie,
+    Expected, Part, describe_response, locate_body, predict_guest_head,
 };
-use crate::fetch::guest_request::{Renewal, build_guest_context, choose_renewal};
+use crate::fetch::guest_request::build_guest_context;
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::check_size;
 use crate::fetch::{Fetch, ReceivedHead};
+use crate::site::guest_checks::{Announcement, Folder};
 use crate::state::request_context::RequestContext;
-
-/// A copy without a TTL serves only in outages, so it is fetched again only after this many seconds.
-const OUTAGE_COPY_INTERVAL: i64 = 3600;
 
 /// Starts the check that `response` calls for, if any. It goes to the client of `visit` alone; call
 /// this before any of its body is read.
@@ -61,65 +61,54 @@ pub(crate) fn follow_uncached(
 ) {
     examine_asset(visit, response);
     // Only the edge next to the origin checks, and its children then get its copy.
-    if visit.identity().is_anonymous()
-        || response.status().is_server_error()
-        || ShieldFill::from_response(response).is_some()
-    {
+    if visit.identity().is_anonymous() || ShieldFill::from_response(response).is_some() {
         return;
     }
-    let stale = forward.stale.as_ref();
-    if stale.is_some_and(|stale| choose_renewal(visit, stale) == Some(Renewal::Refresh)) {
+    let Some(expected) = describe_response(visit, response) else { return };
+    let RequestContext { core, site, client, .. } = visit;
+    let now = core.mono();
+    if core.is_rehearsal() || core.edge.collapse.is_uncacheable(&build_flight_key(key), now) {
         return;
     }
-    if let Some(expected) = describe_response(visit, response) {
-        return check_when_read(visit, key, forward, expected, response.body_mut());
-    }
-    let Some(stale) = stale else { return };
-    let validators = &stale.head().validators;
-    let is_confirmed = match response.status() {
-        StatusCode::NOT_MODIFIED => validators.is_confirmed_by(response.headers()),
-        StatusCode::OK if visit.client.method == Method::HEAD => {
-            validators.matches_head(response.headers(), stale.body().len())
-        }
-        _ => false,
+    let Some(folder) = site.guest_checks.open_folder(&client.target, expected.kind, now) else {
+        return;
     };
-    revalidate_expired(visit, key, stale, is_confirmed);
-}
-
-/// Starts a check once the client has read enough of `body`, if the limits allow it.
-fn check_when_read(
-    visit: &RequestContext,
-    key: &CacheKey,
-    forward: &Forward<CacheObject>,
-    expected: Expected,
-    body: &mut UpstreamBody,
-) {
-    let RequestContext { core, site, .. } = visit;
-    let was_refused = core.edge.collapse.is_uncacheable(&build_flight_key(key), core.mono());
-    if was_refused {
-        return;
-    }
-    let has_copy = is_cached(visit, key, &expected);
-    if !has_copy && !site.guest_budget.count_request(expected.kind) {
-        return;
-    }
     if expected.has_ttl {
         excuse_cookies(visit, key, forward);
     }
-    if has_copy {
+    if is_cached(visit, key, &expected) {
         return;
     }
+    let announcement = expected.has_ttl.then(|| site.guest_checks.announce(key, now)).flatten();
     let length = expected.part.as_ref().map_or(u64::MAX, |part| part.bytes.end - part.bytes.start);
-    let visit = visit.clone();
-    let key = key.clone();
-    let start = move |hash| start_check(visit, &key, expected, hash);
-    body.take_sample(BodySample::new(0..length, start));
+    let is_gzip = expected.is_gzip;
+    let check = Check {
+        visit: visit.clone(),
+        key: key.clone(),
+        expected,
+        folder,
+        _announcement: announcement,
+    };
+    response.body_mut().take_sample(build_sample(0..length, is_gzip, |hash| check.start(hash)));
+}
+
+fn build_sample(
+    bytes: Range<u64>,
+    is_gzip: bool,
+    done: impl FnOnce(u128) + Send + Sync + 'static,
+) -> BodySample {
+    let is_whole = bytes.end == u64::MAX;
+    let mut sample = BodySample::new(bytes, done);
+    if is_gzip && is_whole {
+        sample.decode_gzip();
+    }
+    sample
 }
 
 /// Whether a check would add nothing to the cache.
 fn is_cached(visit: &RequestContext, key: &CacheKey, expected: &Expected) -> bool {
     let copy = find_copy(visit, key);
-    copy.is_some_and(|copy| has_same_validators(&copy.head().validators, &expected.validators))
+    copy.is_some_and(|copy| copy.head().validators.is_same_version(&expected.validators))
 }
 
 /// The copy that the client of `visit` would get: as a hit or, without a TTL, in an outage.
@@ -128,7 +117,8 @@ fn find_copy(visit: &RequestContext, key: &CacheKey) -> Option<CacheObject> {
     visit.core.edge.store.list_usable(key, now).into_iter().find(|stored| {
         let head = stored.head();
         let is_usable = if head.needs_own_fetch() {
-            head.ttl(now) > -OUTAGE_COPY_INTERVAL
+            // It serves only in outages, so it is fetched again when half of that time has passed.
+            head.current_age(now) < head.stale_if_disconnected.max(head.last_resort).get() / 2
         } else {
             head.ttl(now) > 0 && visit.admits(head)
         };
@@ -140,64 +130,80 @@ fn find_copy(visit: &RequestContext, key: &CacheKey) -> Option<CacheObject> {
     })
 }
 
-fn has_same_validators(one: &Validators, other: &Validators) -> bool {
-    one.etag == other.etag && one.last_modified == other.last_modified
-}
-
 fn build_flight_key(key: &CacheKey) -> CacheKey {
     key.subkey("guest")
 }
 
-/// Prepares the only check of `key`. No client can join it, since its response is not proven yet.
-fn lead_check(
-    visit: &RequestContext,
-    key: &CacheKey,
-    vary: &Vary,
-    validate: Option<CacheObject>,
-) -> Option<(Fetch, OwnedSemaphorePermit)> {
-    let core = &visit.core;
-    if core.is_rehearsal() {
-        return None;
-    }
-    let permit = Arc::clone(&core.edge.background).try_acquire_owned().ok()?;
-    let context = build_guest_context(visit, key, vary)?;
-    let role = core.edge.collapse.join(
-        &build_flight_key(key),
-        &context.client.headers,
-        JoinFilter::ANY,
-        core.edge.epochs.required_epoch(),
-        Hop::Direct,
-        core.mono(),
-    );
-    let CollapseRole::Leader(mut leader) = role else { return None };
-    leader.purpose = FetchPurpose::GuestCheck;
-    let forward = Forward { reason: Fwd::ForOthers, validate, stale: None, store: true };
-    Some((Fetch { context, key: key.clone(), forward, leader }, permit))
+/// A check that waits for the hash of the client's body.
+struct Check {
+    visit: RequestContext,
+    key: CacheKey,
+    expected: Expected,
+    folder: Folder,
+    _announcement: Option<Announcement>,
 }
 
-fn start_check(visit: RequestContext, key: &CacheKey, expected: Expected, hash: u128) {
-    let Some((fetch, permit)) = lead_check(&visit, key, &expected.vary, None) else { return };
-    // Another check may have ended while the client was reading.
-    if is_cached(&visit, key, &expected) || !visit.site.guest_budget.try_spend(expected.kind) {
-        return fetch.leader.flight.complete(FetchResult::Cancelled);
+impl Check {
+    fn start(self, hash: u128) {
+        let core = Arc::clone(&self.visit.core);
+        let Ok(permit) = Arc::clone(&core.edge.background).try_acquire_owned() else { return };
+        drop(core.tasks.spawn(async move {
+            self.run(hash).await;
+            drop(permit);
+        }));
     }
-    let tasks = visit.core.tasks.clone();
-    drop(tasks.spawn(async move {
-        let RequestContext { core, site, .. } = &visit;
-        let is_equal = fetch_and_compare(&fetch, &expected, hash).await.is_some();
-        // A copy that this client cannot use would be fetched again for each of its requests.
-        if is_equal && find_copy(&visit, &fetch.key).is_some() {
-            site.guest_budget.refund(expected.kind);
-        } else {
-            debug!(key = %fetch.key, "not cached: a guest gets another response");
-            core.edge.collapse.mark_uncacheable(fetch.leader.key(), core.mono());
+
+    async fn run(self, hash: u128) {
+        let Self { visit, key, expected, folder, .. } = &self;
+        let core = &visit.core;
+        let Some(turn) = folder.wait_for_turn().await else { return };
+        let Some(fetch) = self.lead_fetch() else { return };
+        // Another check may have ended while the client was reading.
+        if is_cached(visit, key, expected) {
+            return fetch.leader.flight.complete(FetchResult::Cancelled);
         }
-        drop(permit);
-    }));
+        let mut has_answer = false;
+        let is_equal = fetch_and_compare(&fetch, expected, hash, &mut has_answer).await.is_some();
+        // A copy that this client cannot use would be fetched again for each of its requests.
+        if is_equal && find_copy(visit, key).is_some() {
+            return turn.record_success();
+        }
+        debug!(%key, "not cached: a guest gets another response");
+        core.edge.collapse.mark_uncacheable(fetch.leader.key(), core.mono());
+        // A purge or a withdrawal may have kept an equal response out of the cache.
+        if has_answer && (!is_equal || !core.edge.store.list_usable(key, core.now()).is_empty()) {
+            turn.record_refusal(core.mono());
+        }
+    }
+
+    /// Prepares the only check of the key. No client can join it, since its response is not proven yet.
+    fn lead_fetch(&self) -> Option<Fetch> {
+        let Self { visit, key, expected, .. } = self;
+        let core = &visit.core;
+        let context = build_guest_context(visit, key, &expected.vary)?;
+        let role = core.edge.collapse.join(
+            &build_flight_key(key),
+            &context.client.headers,
+            JoinFilter::ANY,
+            core.edge.epochs.required_epoch(),
+            Hop::Direct,
+            core.mono(),
+        );
+        let CollapseRole::Leader(mut leader) = role else { return None };
+        leader.purpose = FetchPurpose::GuestCheck;
+        let forward = Forward { reason: Fwd::ForOthers, validate: None, stale: None, store: true };
+        Some(Fetch { context, key: key.clone(), forward, leader })
+    }
 }
 
-/// Caches the guest's response if it has the expected `hash`. `None`: it has not.
-async fn fetch_and_compare(fetch: &Fetch, expected: &Expected, hash: u128) -> Option<()> {
+/// Caches the guest's response if it has the expected `hash`. `None`: it has not. Sets
+/// `has_answer` unless the origin has failed.
+async fn fetch_and_compare(
+    fetch: &Fetch,
+    expected: &Expected,
+    hash: u128,
+    has_answer: &mut bool,
+) -> Option<()> {
     let RequestContext { core, site, .. } = &fetch.context;
     // Of a file in slices, only the compared bytes are fetched now.
     let sliced = expected.part.as_ref().filter(|part| {
@@ -209,6 +215,7 @@ async fn fetch_and_compare(fetch: &Fetch, expected: &Expected, hash: u128) -> Op
     let purpose = range.as_ref().map_or(Purpose::Store, |it| Purpose::Part(it, Condition::Always));
     let received = fetch.send_request(|_| purpose).await?;
     let status = received.reply.response.status();
+    *has_answer = !matches!(status.as_u16(), 502..=504);
     if !matches!(status, StatusCode::OK | StatusCode::PARTIAL_CONTENT) {
         apply_to_older_copy(fetch, &received);
         return None;
@@ -218,17 +225,14 @@ async fn fetch_and_compare(fetch: &Fetch, expected: &Expected, hash: u128) -> Op
     if status == StatusCode::PARTIAL_CONTENT {
         headers = complete_headers(&headers, sliced.and(file_length)?);
     }
-    remove_asset_cookie(&mut headers);
-    let view = ResponseView { status: StatusCode::OK, headers: &headers };
-    let Ok(draft) = fetch.context.judge(Source::Get, &view, None, &received.times).new else {
+    let Some(head) = judge_guest(fetch, expected, headers, &received.times) else {
         apply_to_older_copy(fetch, &received);
         return None;
     };
-    let head = draft.finish(|| headers);
     let mut compared = 0..u64::MAX;
     if let Some(part) = &expected.part {
         if file_length != Some(part.file_length)
-            || !has_same_validators(&head.validators, &expected.validators)
+            || !head.validators.is_same_version(&expected.validators)
         {
             return None;
         }
@@ -240,7 +244,7 @@ async fn fetch_and_compare(fetch: &Fetch, expected: &Expected, hash: u128) -> Op
     check_size(core, &body).ok()?;
     let flight = Arc::clone(&fetch.leader.flight);
     flight.set_transient(true);
-    body.take_sample(BodySample::new(compared.clone(), move |own| {
+    body.take_sample(build_sample(compared.clone(), expected.is_gzip, move |own| {
         flight.set_transient(own != hash)
     }));
     if status == StatusCode::OK {
@@ -260,32 +264,33 @@ async fn fetch_and_compare(fetch: &Fetch, expected: &Expected, hash: u128) -> Op
     (!fetch.leader.flight.is_transient()).then_some(())
 }
 
-/// Revalidates an expired asset as a guest. It is renewed only if it `is_confirmed` for the client
-/// of `visit` too; a new version has to be compared first.
-pub(super) fn revalidate_expired(
-    visit: &RequestContext,
-    key: &CacheKey,
-    stale: &CacheObject,
-    is_confirmed: bool,
-) {
-    if choose_renewal(visit, stale) != Some(Renewal::GuestCheck) {
-        return;
-    }
-    let validate = Some(stale.clone()).filter(|stale| !stale.head().validators.is_empty());
-    let Some((fetch, permit)) = lead_check(visit, key, &stale.head().vary, validate) else {
-        return;
+/// The head to cache if the bodies turn out equal.
+fn judge_guest(
+    fetch: &Fetch,
+    expected: &Expected,
+    mut headers: HeaderMap,
+    times: &ExchangeTimes,
+) -> Option<Storable> {
+    // The user got this body without that cookie.
+    headers.remove(SET_COOKIE);
+    let judge = |headers: &HeaderMap| {
+        let view = ResponseView { status: StatusCode::OK, headers };
+        fetch.context.judge(Source::Proven, &view, None, times).new
     };
-    drop(visit.core.tasks.spawn(async move {
-        let Some(mut received) = fetch.send_request(Purpose::for_complete).await else { return };
-        let response = &mut received.reply.response;
-        if response.status() != StatusCode::NOT_MODIFIED {
-            apply_to_older_copy(&fetch, &received);
-        } else if let Some(stored) = received.validated.filter(|_| is_confirmed) {
-            response.headers_mut().remove(SET_COOKIE);
-            fetch.apply_not_modified(stored, response.headers(), None, &received.times);
+    match judge(&headers) {
+        Ok(draft) => Some(draft.finish(|| headers)),
+        // Next.js marks a page as private only because it sets a cookie for a new visitor.
+        Err(NotStorable::Private | NotStorable::NoStore) => {
+            for name in &CACHING_HEADERS {
+                headers.remove(name);
+            }
+            headers.extend(expected.public_headers.clone()?);
+            let mut head = judge(&headers).ok()?.finish(|| headers);
+            head.mark_user_headers();
+            Some(head)
         }
-        drop(permit);
-    }));
+        Err(_) => None,
+    }
 }
 
 /// Outdates or withdraws a cached copy, like the response to any guest.
@@ -300,21 +305,21 @@ fn apply_to_older_copy(fetch: &Fetch, received: &ReceivedHead<'_>) {
     context.apply_uncached(key, ticket, Source::Pass, &view, None, &received.times);
 }
 
-/// The request for further slices of `file`, if it is a guest's asset whose slices would not be
-/// cached for the cookies of `visit`.
-pub(crate) fn build_slice_context(
+/// The request of `visit` as a guest, if only that can renew `cached` or add slices to it.
+pub(crate) fn build_guest_for(
     visit: &RequestContext,
     key: &CacheKey,
-    file: &CacheObject,
+    cached: &CacheObject,
 ) -> Option<RequestContext> {
-    let head = file.head();
-    if visit.identity().is_anonymous() || head.audience() != Audience::Anyone {
+    let head = cached.head();
+    if visit.identity().is_anonymous()
+        || head.audience() != Audience::Anyone
+        || head.status != StatusCode::OK
+    {
         return None;
     }
-    let headers = unpack_head(head).original_headers();
-    if !ContentKind::from_headers(&headers).is_static_asset() {
-        return None;
-    }
+    let mut headers = unpack_head(head).original_headers();
+    headers.extend(cached.surrogate());
     predict_guest_head(visit, &headers)?;
     build_guest_context(visit, key, &head.vary)
 }

@@ -1,5 +1,4 @@
-//! The request that a guest would send in place of a client with credentials, and when an expired
-//! response needs one.
+//! The request that a guest would send in place of a client with credentials.
 //!
 //! # Invariants
 //! - Its headers are chosen from a list, since a login may travel in one that the edge does not know.
@@ -12,45 +11,12 @@ use meridian_config::site_rule::condition::Condition;
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::unkeyed_input::is_forwarding_header;
-use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::content_kind::ContentKind;
+use meridian_edge_semantics::foreign_origin::SEC_FETCH_SITE;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_site::plan::PlanInput;
 
 use crate::state::request_context::RequestContext;
-
-/// How an expired response is renewed if only clients with credentials request it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Renewal {
-    /// By whatever a guest gets.
-    Refresh,
-    /// Only by what the client gets too. Users get a guest's asset, so no placeholder may replace it.
-    GuestCheck,
-}
-
-/// `None`: `stale` needs no request as a guest.
-pub(super) fn choose_renewal(visit: &RequestContext, stale: &CacheObject) -> Option<Renewal> {
-    let head = stale.head();
-    // A response without a TTL is always stale, and a superseded one has had its refresh.
-    // Refreshing those would double the requests of logged-in users.
-    if visit.identity().is_anonymous()
-        || head.needs_own_fetch()
-        || head.is_superseded
-        || head.is_error()
-        || head.authorized
-        || head.ttl(visit.core.now()) > 0
-    {
-        return None;
-    }
-    let kind = ContentKind::from_headers(&unpack_head(head).original_headers());
-    // The edge next to the origin checks, and it cannot repeat what a child's function has changed.
-    if kind.is_static_asset() && visit.client.function_key.is_none() {
-        return Some(Renewal::GuestCheck);
-    }
-    Some(Renewal::Refresh)
-}
 
 /// The request of `visit` as a GET without the credentials that are not in `key`. `None`: it has
 /// none, or needs them to get the variant with `vary`.
@@ -112,6 +78,7 @@ fn is_sent_by_guests(name: &HeaderName) -> bool {
         *name,
         header::FORWARDED | header::HOST | header::ORIGIN | header::USER_AGENT | header::VIA
     ) || name.as_str().starts_with("accept")
+        || name == SEC_FETCH_SITE
         || name == "cdn-loop"
         || is_forwarding_header(name.as_str())
 }

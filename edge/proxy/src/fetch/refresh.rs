@@ -15,78 +15,27 @@ use http::Method;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_semantics::decide::{Decision, Forward};
+use meridian_edge_semantics::decide::Decision;
 use meridian_edge_site::plan::Plan;
 use tokio::time::timeout;
 
-use crate::collapse::flight::{FetchResult, WaiterGuard};
 use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
 use crate::fetch;
 use crate::fetch::Fetch;
-use crate::fetch::guest_request::{Renewal, build_guest_context, choose_renewal};
+use crate::fetch::guest_request::build_guest_context;
 use crate::state::request_context::RequestContext;
 
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Refreshes `stale`, which the client of `visit` has just got.
 pub(crate) fn start_refresh(visit: &RequestContext, key: &CacheKey, stale: &CacheObject) {
-    spawn_fetch(visit, key, || {
-        build_anonymous_context(visit, key, stale).or_else(|| build_own_context(visit))
-    });
-}
-
-/// Refreshes the expired response that a client with credentials has met, whose own response was
-/// not cached.
-pub(crate) fn refresh_expired(
-    visit: &RequestContext,
-    key: &CacheKey,
-    forward: &Forward<CacheObject>,
-) {
-    if let Some(expired) = find_expired(visit, forward) {
-        spawn_fetch(visit, key, || build_anonymous_context(visit, key, expired));
-    }
-}
-
-/// Calls [`refresh_expired`] if the fetch that `visit` leads ends so, even after its client has left.
-pub(crate) fn refresh_after_fetch(
-    visit: &RequestContext,
-    key: &CacheKey,
-    forward: &Forward<CacheObject>,
-    guard: &WaiterGuard,
-) {
-    if find_expired(visit, forward).is_none() {
-        return;
-    }
-    let flight = guard.share_flight();
-    let context = visit.clone();
-    let key = key.clone();
-    let forward = forward.clone();
-    drop(visit.core.tasks.spawn(async move {
-        let result = flight.wait_for_result().await;
-        if matches!(result, FetchResult::Private | FetchResult::ValidatedForLeader(_)) {
-            refresh_expired(&context, &key, &forward);
-        }
-    }));
-}
-
-fn find_expired<'f>(
-    visit: &RequestContext,
-    forward: &'f Forward<CacheObject>,
-) -> Option<&'f CacheObject> {
-    forward.stale.as_ref().filter(|stale| choose_renewal(visit, stale) == Some(Renewal::Refresh))
-}
-
-fn spawn_fetch(
-    visit: &RequestContext,
-    key: &CacheKey,
-    build_context: impl FnOnce() -> Option<RequestContext>,
-) {
     let core = &visit.core;
     if core.is_rehearsal() {
         return;
     }
     let Ok(permit) = Arc::clone(&core.edge.background).try_acquire_owned() else { return };
-    let Some(context) = build_context() else { return };
+    let context = build_anonymous_context(visit, key, stale).or_else(|| build_own_context(visit));
+    let Some(context) = context else { return };
     let required = core.edge.epochs.required_epoch();
     // Private responses to logged-in clients turn collapsing off, but must not stop the refresh of the public page.
     let is_uncollapsed = core.edge.collapse.is_uncacheable(key, core.mono());

@@ -1,7 +1,7 @@
 //! Refreshes cached responses with a 304, or with the response to a HEAD. Both are merged with the
 //! cached head, and then checked for cacheability like a full response.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 
 use http::{HeaderMap, Method, Response};
 use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState};
@@ -13,9 +13,10 @@ use meridian_edge_cache::store::encodings::Encodings;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
-use meridian_edge_semantics::cache_control::RequestDirectives;
+use meridian_edge_semantics::cache_control::{CacheControl, RequestDirectives};
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::stored::{HeadMut, StoredHead};
+use meridian_edge_semantics::targeted::CACHING_HEADERS;
 use meridian_edge_semantics::update::Update;
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::verdict::{Source, Storable};
@@ -26,7 +27,7 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 use crate::collapse::flight::FetchResult;
 use crate::fetch::source_rank::has_other_source;
 use crate::fetch::storing::{prepare_head, set_length};
-use crate::fetch::{Fetch, diagnosis, guest_check};
+use crate::fetch::{Fetch, diagnosis};
 use crate::respond::negotiate::init_encodings;
 use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;
@@ -40,13 +41,25 @@ pub(crate) fn merge_headers(
     let mut old = unpack_head(stored.head());
     old.undo_edits();
     old.headers.extend(stored.surrogate());
-    Update::merge(&old, &context.client.headers, newer, context.site.policy.language)
+    let mut newer = Cow::Borrowed(newer);
+    if old.has_user_headers && context.identity().is_anonymous() && is_private(&newer) {
+        for name in &CACHING_HEADERS {
+            newer.to_mut().remove(name);
+        }
+    }
+    Update::merge(&old, &context.client.headers, &newer, context.site.policy.language)
+}
+
+fn is_private(response: &HeaderMap) -> bool {
+    let directives = CacheControl::from_headers(response);
+    directives.no_store || directives.private.is_unqualified()
 }
 
 /// Whether this request may revalidate `stored`. After a withdrawal, a 304 to a logged-in client
-/// does not show that other clients have access.
+/// does not show that other clients have access. Nor does it renew a superseded response, for which
+/// a guest check needs the body.
 fn may_confirm(context: &RequestContext, stored: &CacheObject) -> bool {
-    let is_confirmable = !stored.is_withdrawn()
+    let is_confirmable = !(stored.is_withdrawn() || stored.head().is_superseded)
         || context.identity().is_anonymous()
         || stored.head().vary.has_credential();
     is_confirmable && context.admits(stored.head())
@@ -108,9 +121,6 @@ impl Fetch {
                     parts.mark,
                 );
                 let reason = NotStoredReason(uncacheable.reason.token());
-                if fill.is_none() {
-                    guest_check::revalidate_expired(context, key, stored, true);
-                }
                 return self.deliver_validated(
                     personal.with_encodings(parts.encodings),
                     reason,

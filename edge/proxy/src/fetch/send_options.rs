@@ -51,8 +51,8 @@ impl<'a> SendOptions<'a> {
     pub(crate) fn for_flight(leader: &'a LeaderGuard, has_fallback: bool) -> Self {
         let urgency = match leader.purpose {
             FetchPurpose::Background | FetchPurpose::GuestCheck => Urgency::Background,
-            FetchPurpose::Clients | FetchPurpose::Slices if has_fallback => Urgency::HasFallback,
-            FetchPurpose::Clients | FetchPurpose::Slices => Urgency::Client,
+            _ if has_fallback => Urgency::HasFallback,
+            FetchPurpose::Clients | FetchPurpose::Slices | FetchPurpose::Renewal => Urgency::Client,
         };
         Self {
             urgency,

@@ -18,7 +18,7 @@ use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::{CACHE_API_PREFIX, CacheKey};
 use meridian_edge_function::call::{FunctionBody, FunctionResponse};
-use meridian_edge_semantics::audience::{Usage, admits};
+use meridian_edge_semantics::audience::admits;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
@@ -146,7 +146,7 @@ impl CacheSlot<'_> {
         let ttl = stored.head().ttl(now);
         let client = &self.describe_requester(matched);
         if ttl <= 0
-            || !admits(stored.head(), client, Usage::Reuse, &site.policy)
+            || !admits(stored.head(), client, &site.policy)
             || may_miss_purges
             || site.is_unconfirmed(&stored)
             || site.rules.bypasses(matched)

@@ -69,7 +69,9 @@ pub(crate) fn explain_rejection(reason: NotStorable, policy: &Policy) -> &'stati
     match reason {
         NotStorable::Rule => "a rule bypasses the cache",
         NotStorable::NoLifetime | NotStorable::NoValidator => "it is not fresh",
-        NotStorable::Cookie | NotStorable::IdentityHeader if policy.store_with_identity => {
+        NotStorable::Cookie | NotStorable::IdentityHeader
+            if policy.store_with_identity != Some(false) =>
+        {
             "the client has cookies or credentials, and the response has no max-age"
         }
         NotStorable::Cookie | NotStorable::IdentityHeader => {

@@ -24,10 +24,9 @@ use crate::collapse::flight::Hop;
 use crate::downstream::body::Body;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::diagnosis::record_not_stored;
-use crate::fetch::failure_ttl::remember_passed_error;
-use crate::fetch::fallback_search::{Failure, has_stale_fallback};
+use crate::fetch::fallback_search::{Failure, classify_server_error, has_stale_fallback};
 use crate::fetch::guest_check::follow_uncached;
-use crate::fetch::refresh::{refresh_expired, start_refresh};
+use crate::fetch::refresh::start_refresh;
 use crate::fetch::send_options::SendOptions;
 use crate::fetch::sibling::needs_search;
 use crate::miss::Miss;
@@ -76,32 +75,20 @@ impl Miss<'_> {
             options.owner = Some(owner);
         }
         let purpose = choose_purpose(context, &RequestBody::Empty);
-        let mut sending = pin!(send_upstream(context, RequestBody::Empty, purpose, options));
+        let sending = pin!(send_upstream(context, RequestBody::Empty, purpose, options));
 
-        let mut reply = None;
-        if has_fallback {
-            reply = self.wait_unless_slow(context.core.mono(), sending.as_mut()).await;
-            if reply.is_none()
-                && let Some(stale) = Box::pin(self.recover(Failure::SLOW, false)).await
-            {
-                // The request ends with its client, so another has to find out what the origin sends.
-                forward.stale.iter().for_each(|stale| start_refresh(context, key, stale));
-                return stale;
+        let mut reply = if self.may_serve_stale_early() {
+            match self.wait_or_replace(context.core.mono(), sending).await {
+                Ok(reply) => reply,
+                Err(stale) => {
+                    // The request ends with its client, so another has to find out what the origin sends.
+                    forward.find_own_stale().inspect(|stale| start_refresh(context, key, stale));
+                    return *stale;
+                }
             }
-        }
-        if reply.is_none() && self.may_serve_stale_early() {
-            reply = self.wait_unless_hung(context.client.received_at, sending.as_mut()).await;
-            if reply.is_none()
-                && let Some(copy) = Box::pin(self.recover(Failure::HUNG, true)).await
-            {
-                return copy;
-            }
-        }
-        let mut reply = match reply {
-            Some(reply) => reply,
-            None => sending.await,
+        } else {
+            sending.await
         };
-
         let failure = match &mut reply {
             Ok(received) => self.examine_response(received),
             Err(error) => Some(Failure::from_error(error)),
@@ -143,7 +130,6 @@ impl Miss<'_> {
         let Self { context, key, forward, .. } = self;
         let core = &context.core;
         let status = reply.response.status();
-        remember_passed_error(context, key, reply);
         // Later requests with credentials may share a fetch after all.
         if context.client.method == Method::GET
             && !core.is_rehearsal()
@@ -157,10 +143,9 @@ impl Miss<'_> {
             }
         }
         if status.is_server_error() {
-            return Some(Failure::from_status(status));
+            return Some(Failure::from_status(status, classify_server_error(&reply.response)));
         }
         follow_uncached(context, key, forward, &mut reply.response);
-        refresh_expired(context, key, forward);
         None
     }
 }

@@ -9,7 +9,6 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use http::Response;
-use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_upstream::stale_timeout::StaleTimeout;
@@ -58,7 +57,7 @@ impl Miss<'_> {
     /// Whether a cached response may end the wait. Most misses have none, and need no timer.
     pub(super) fn may_serve_stale_early(&self) -> bool {
         let site = &self.context.site;
-        site.resilience.serve_stale_after.is_some()
+        site.resilience.hang_wait.is_some()
             && (self.forward.stale.is_some()
                 || site.rules.has_last_resort(self.context.client.plan.rules()))
     }
@@ -66,37 +65,53 @@ impl Miss<'_> {
     /// The cached response that replaces that of `flight`, if it is slow, breaks off at once, or
     /// hangs. `None`: the flight has its result, or nothing can replace it.
     pub(super) async fn replace_if_slow(&self, flight: &Flight) -> Option<Response<Body>> {
-        let since = flight.started_at();
-        // Most responses that replace an incomplete one replace a slow one too.
-        if self.find_complete_fallback(FallbackCause::Incomplete).is_some() {
-            let failure = match self.wait_unless_slow(since, wait_for_first_bytes(flight)).await {
-                Some(true) => return None,
-                Some(false) => Failure::INCOMPLETE,
-                None => Failure::SLOW,
-            };
-            if let Some(stale) = Box::pin(self.recover(failure, false)).await {
-                return Some(stale);
-            }
+        let has_own_stale = self.find_complete_fallback(FallbackCause::Incomplete).is_some();
+        let waiting = self.context.with_deadline(wait_for_first_bytes(flight, has_own_stale));
+        match self.wait_or_replace(flight.started_at(), waiting).await {
+            Ok(Ok(false)) => Box::pin(self.recover(Failure::INCOMPLETE, false)).await,
+            Ok(_) => None,
+            Err(stale) => Some(*stale),
         }
-        let waiting = self.context.with_deadline(flight.wait_for_result());
-        if self.wait_unless_hung(since, waiting).await.is_some() {
-            return None;
-        }
-        Box::pin(self.recover(Failure::HUNG, true)).await
     }
 
-    /// Awaits `waiting`, for a request that was sent at `since`. `None`: it is so slow that the
-    /// client should get a stale response.
-    pub(super) async fn wait_unless_slow<T>(
+    /// Awaits `waiting`, for a request that was sent at `since`.
+    ///
+    /// # Errors
+    /// The cached response that ends the wait.
+    pub(super) async fn wait_or_replace<T>(
         &self,
         since: Instant,
+        waiting: impl Future<Output = T>,
+    ) -> Result<T, Box<Response<Body>>> {
+        let mut waiting = pin!(waiting);
+        if let Some(stale_after) = self.context.site.resilience.serve_stale_after
+            && self.find_complete_fallback(FallbackCause::Slow).is_some()
+        {
+            if let Some(done) = self.wait_unless_slow(since, stale_after, waiting.as_mut()).await {
+                return Ok(done);
+            }
+            if let Some(stale) = Box::pin(self.recover(Failure::SLOW, false)).await {
+                return Err(Box::new(stale));
+            }
+        }
+        if let Some(done) = self.wait_unless_hung(since, waiting.as_mut()).await {
+            return Ok(done);
+        }
+        match Box::pin(self.recover(Failure::HUNG, true)).await {
+            Some(copy) => Err(Box::new(copy)),
+            None => Ok(waiting.await),
+        }
+    }
+
+    /// `None`: the request is so slow that the client should get a stale response.
+    async fn wait_unless_slow<T>(
+        &self,
+        since: Instant,
+        stale_after: Duration,
         waiting: impl Future<Output = T>,
     ) -> Option<T> {
         let context = self.context;
         let mut waiting = pin!(waiting);
-        let Some(stale_after) = context.site.resilience.serve_stale_after else {
-            return Some(waiting.await);
-        };
         let stale_timeout = StaleTimeout(context.site.origins_for(context.client.plan.rules()));
         let remaining = |limit: Duration| {
             limit.saturating_sub(context.core.mono().saturating_duration_since(since))
@@ -114,9 +129,9 @@ impl Miss<'_> {
         None
     }
 
-    /// Awaits `waiting`, for a request that was sent at `since`. `None`: an origin or the page hangs,
-    /// so the client should get the response that would replace its timeout.
-    pub(super) async fn wait_unless_hung<T>(
+    /// `None`: an origin or this URL hangs, so the client should get the response that would replace
+    /// its timeout.
+    async fn wait_unless_hung<T>(
         &self,
         since: Instant,
         waiting: impl Future<Output = T>,
@@ -133,7 +148,7 @@ impl Miss<'_> {
             let now = context.core.mono();
             let waited = now.saturating_duration_since(since + HANG_POLL_INTERVAL);
             if let Some(limit) = slow_call.take_if(|limit| waited >= *limit)
-                && let Some(copy) = Box::pin(self.find_quick_page(limit)).await
+                && let Some(copy) = Box::pin(self.find_quick_copy(limit)).await
             {
                 origins.iter().for_each(|origin| origin.guard.record_overdue_page(now));
                 // If the page has only become slow, the next copy shows that, and guests wait again.
@@ -144,21 +159,22 @@ impl Miss<'_> {
         None
     }
 
-    /// The copy of the page that a guest waits for, if it came well within `slow_call`. A long poll
-    /// is no page, and a logged-in user's page may take longer than a guest's.
-    async fn find_quick_page(&self, slow_call: Duration) -> Option<Fallback> {
+    /// The copy that a guest could get, if it came well within `slow_call`. A user's page may take
+    /// longer than a guest's.
+    async fn find_quick_copy(&self, slow_call: Duration) -> Option<Fallback> {
         let Self { context, key, forward, .. } = self;
-        let is_from_script =
-            context.client.headers.get("sec-fetch-dest").is_some_and(|dest| dest == "empty");
-        if is_from_script || !context.is_guest() {
+        if !context.is_guest() {
             return None;
         }
         sibling::load_fallbacks(context, key, lacks_fallback(context, key, forward)).await;
         let copy = self.find_complete_fallback(Failure::HUNG.cause)?;
         let head = copy.stored().head();
-        let kind = ContentKind::from_headers(&unpack_head(head).original_headers());
+        let is_from_script =
+            context.client.headers.get("sec-fetch-dest").is_some_and(|dest| dest == "empty");
+        let may_be_long_poll =
+            !head.has_ttl() && (is_from_script || head.kind == ContentKind::Other);
         // The age on arrival includes the time that the origin took.
-        (kind == ContentKind::Page && head.initial_age.get() < slow_call / 2).then_some(copy)
+        (!may_be_long_poll && head.initial_age.get() < slow_call / 2).then_some(copy)
     }
 
     /// Each request first waits as for a stale response, so an origin that has recovered can answer it.
@@ -166,7 +182,7 @@ impl Miss<'_> {
         let context = self.context;
         let now = context.core.mono();
         let origins = context.site.origins_for(context.client.plan.rules());
-        context.site.resilience.serve_stale_after.is_some_and(|wait| now >= since + wait)
+        context.site.resilience.hang_wait.is_some_and(|wait| now >= since + wait)
             && origins.iter().any(|origin| origin.guard.is_unresponsive(now))
     }
 
@@ -181,10 +197,13 @@ impl Miss<'_> {
     }
 }
 
-/// Waits for the result of `flight`, and for the start of its body. `false`: the body broke off.
-async fn wait_for_first_bytes(flight: &Flight) -> bool {
+/// Waits for the result of `flight` and, if the client `has_own_stale`, for the start of its body.
+/// `false`: the body broke off.
+async fn wait_for_first_bytes(flight: &Flight, has_own_stale: bool) -> bool {
     match flight.wait_for_result().await {
-        FetchResult::Shared(arriving) => arriving.body.wait_for_bytes(MIN_FIRST_BYTES).await,
+        FetchResult::Shared(arriving) if has_own_stale => {
+            arriving.body.wait_for_bytes(MIN_FIRST_BYTES).await
+        }
         _ => true,
     }
 }

@@ -178,7 +178,7 @@ impl Miss<'_> {
         flight: &Flight,
         mut response: Response<Body>,
     ) -> Response<Body> {
-        if self.is_leader {
+        if self.is_own_fetch() {
             flight.add_personal_headers(response.headers_mut());
         }
         response
@@ -211,9 +211,9 @@ impl Miss<'_> {
             if is_purged || flight.ticket().is_void() {
                 return false;
             }
-            if head.needs_own_fetch() || !self.context.admits(head) {
-                return false;
-            }
+        }
+        if !self.is_own_fetch() && (head.needs_own_fetch() || !self.context.admits(head)) {
+            return false;
         }
         // A response from a shield may be older than this edge's fetch. It may still be served if
         // only a soft purge has made it stale.
@@ -246,6 +246,11 @@ impl Miss<'_> {
     }
 
     fn finish_response(&self, mut response: Response<Body>) -> Response<Body> {
+        if let Some(guest) = &self.renewal {
+            let client = &self.context.client;
+            *client.miss.lock() = guest.client.miss.lock().take();
+            *client.owner_outcome.lock() = guest.client.owner_outcome.lock().take();
+        }
         self.context.rewrite_shared_links(&mut response);
         // `Collapsed` counts as a hit, which a shared failure is not.
         let outcome = if self.is_leader || response.status().is_server_error() {

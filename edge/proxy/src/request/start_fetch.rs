@@ -68,6 +68,11 @@ fn start_shared(
         if miss.must_pass_unchanged() {
             return Box::pin(miss.forward_alone()).await;
         }
+        if let Some(guest) = miss.build_renewal()
+            && let Some(response) = Box::pin(miss.renew(guest)).await
+        {
+            return response;
+        }
         if let Some(part) = range::choose_part(&context, &key, &miss.forward) {
             return Box::pin(range::serve_part(miss, part)).await;
         }

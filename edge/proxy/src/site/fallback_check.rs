@@ -12,7 +12,8 @@ use meridian_edge_cache::store::{CacheObject, Store};
 use meridian_edge_semantics::coding::can_decode;
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::fallback::{
-    FallbackCause, FallbackConditions, FallbackPermit, compute_stale_limit, permit_fallback,
+    FallbackCause, FallbackClient, FallbackConditions, FallbackPermit, StaleLimit,
+    compute_stale_limit, permit_fallback,
 };
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::time::Now;
@@ -35,6 +36,7 @@ impl Fallback {
         store: &Store,
         stored: &CacheObject,
         failure: FallbackCause,
+        client: FallbackClient,
         now: Now,
     ) -> Option<Self> {
         let loss = site
@@ -51,6 +53,7 @@ impl Fallback {
         }
         let conditions = FallbackConditions {
             may_miss_purges: loss == Some(ControlLoss::Revalidate),
+            client,
             stale_limit: &|| find_current_stale_limit(site, matched, stored, failure),
             last_resort: &|| find_last_resort_limit(site, matched, stored),
         };
@@ -136,9 +139,9 @@ pub fn find_current_stale_limit(
     matched: RuleSet,
     stored: &CacheObject,
     cause: FallbackCause,
-) -> Duration {
+) -> StaleLimit {
     if !site.rules.may_raise_limits() {
-        return Duration::ZERO;
+        return StaleLimit::default();
     }
     let (policy, headers) = apply_current_rules(site, matched, stored);
     compute_stale_limit(stored.head(), &headers, cause, &policy)

@@ -521,7 +521,7 @@ mod tests {
         let site = Site {
             compiled: CompiledSite::without_origins(&config),
             stage: None,
-            guest_budget: Default::default(),
+            guest_checks: Default::default(),
             retired: std::sync::OnceLock::new(),
             client_roots: None,
             function: None,

@@ -110,7 +110,12 @@ impl RecordSite for Site {
 
     fn apply_rules(&self, key: &str, status: StatusCode, headers: &HeaderMap) -> Policy {
         let matched = self.rules.match_cached(key);
-        self.rules.response_effects(matched, &self.policy, status, headers).policy
+        let mut policy = self.rules.response_effects(matched, &self.policy, status, headers).policy;
+        // Directories and buckets make no response for a login.
+        if self.is_for_files(matched) {
+            policy.store_with_identity = Some(false);
+        }
+        policy
     }
 }
 

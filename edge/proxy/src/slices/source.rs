@@ -26,7 +26,7 @@ use crate::collapse::slice_runs::{RunClient, SliceError, SliceResult, SliceRun};
 use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter, LeaderGuard};
 use crate::fetch::Fetch;
 use crate::fetch::disk_read::{self, DiskLookup};
-use crate::fetch::guest_check::build_slice_context;
+use crate::fetch::guest_check::build_guest_for;
 use crate::fetch::sibling;
 use crate::fetch::slice_run::RunTask;
 use crate::respond::MAX_RANGES;
@@ -342,7 +342,7 @@ impl SliceSource {
         if let Some((mut leader, run)) = started {
             leader.purpose = FetchPurpose::Slices;
             self.has_started_run.store(true, Relaxed);
-            let guest = build_slice_context(context, key, &self.object);
+            let guest = build_guest_for(context, key, &self.object);
             let is_for_guest = guest.is_some();
             let sender = guest.unwrap_or_else(|| context.clone());
             let task = RunTask { context: sender.clone(), key: key.clone(), run };

@@ -12,9 +12,10 @@ use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
-use meridian_edge_semantics::audience::{Usage, admits};
+use meridian_edge_semantics::audience::admits;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
 use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::fallback::FallbackClient;
 use meridian_edge_semantics::identity::{Credentials, Identity};
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
@@ -273,12 +274,16 @@ impl RequestContext {
 
     /// Whether the client may get the response with `head` in place of its own.
     pub(crate) fn admits<F>(&self, head: &StoredHead<F>) -> bool {
-        admits(head, self.identity(), Usage::Reuse, &self.site.policy)
+        admits(head, self.identity(), &self.site.policy)
     }
 
     /// Whether the client may share what anonymous clients get.
     pub(crate) fn is_guest(&self) -> bool {
         self.identity().is_guest(&self.site.policy)
+    }
+
+    pub(crate) fn fallback_client(&self) -> FallbackClient {
+        FallbackClient::new(&self.client.headers, self.identity(), &self.site.policy)
     }
 
     /// The client's identity, computed on first use.

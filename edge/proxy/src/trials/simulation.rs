@@ -13,15 +13,18 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::digest::Digest;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::store::key::strip_unkeyed;
-use meridian_edge_semantics::content_kind::ContentKind;
+use meridian_edge_semantics::audience::has_public_ttl;
+use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::decide::{Decision, Lookup, check_audience, decide};
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
+use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates};
 use meridian_edge_semantics::reusable;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::Validators;
+use meridian_edge_semantics::verdict::Source;
 use meridian_edge_site::evaluate;
 use meridian_edge_site::identity::Requester;
 use meridian_edge_site::plan::{EffectiveRequest, Plan, PlanInput};
@@ -30,7 +33,7 @@ use meridian_edge_site::signatures::without_signature;
 
 use crate::site::Site;
 use crate::site::fallback_check::remove_cookies;
-use crate::site::verdict::predict_head;
+use crate::site::verdict::{SiteRequest, predict_head};
 use crate::traffic::inputs::RequestInputs;
 use crate::traffic::tracking::{is_anonymous_visitor, is_tracking_parameter};
 use crate::trials::parts::CachedBytes;
@@ -390,10 +393,25 @@ fn build_head(
     let predict = |headers: &HeaderMap| {
         predict_head(site, request.plan.rules(), target, headers, &view, &times)
     };
-    let is_asset = ContentKind::from_headers(view.headers).is_static_asset();
+    let is_checked = |head: &StoredHead| {
+        head.kind.is_static_asset()
+            || has_public_ttl(head, &CacheControl::from_headers(view.headers))
+    };
     let head = match predict(&request.headers) {
         // The edge would fetch it again as a guest, who most likely gets the same.
-        Err(NotStorable::Cookie) if is_asset => predict(&remove_cookies(&request.headers)).ok()?,
+        Err(NotStorable::Cookie) => {
+            let identity = &Identity::default();
+            let headers = &remove_cookies(&request.headers);
+            let guest = SiteRequest {
+                site,
+                matched: request.plan.rules(),
+                headers,
+                identity,
+                options: None,
+            };
+            predict(headers).ok().filter(is_checked)?;
+            guest.judge(Source::Proven, &view, &times).new.ok()?.finish(HeaderMap::new).into_head()
+        }
         head => head.ok()?,
     };
     Some(head.clone_with_headers(|_| ()))

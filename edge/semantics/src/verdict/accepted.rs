@@ -80,6 +80,15 @@ impl<F> Storable<F> {
         self.0.memory_only = true;
     }
 
+    pub fn mark_user_headers(&mut self) {
+        self.0.has_user_headers = true;
+    }
+
+    /// See [`StoredHead::require_guest`].
+    pub fn require_guest(&mut self) -> Option<()> {
+        self.0.require_guest()
+    }
+
     pub fn mark_hot_copy(&mut self) {
         self.0.is_hot_copy = true;
     }

@@ -88,6 +88,16 @@ impl UrlFinding {
         if self.is_redirect { Self { kind: Kind::Rejected, ..self } } else { self }
     }
 
+    /// The finding for a URL at which the origin is known to send guests `private` with a public body.
+    #[must_use]
+    pub fn without_private(self) -> Self {
+        if self.kind == Kind::Hidden && !self.is_redirect {
+            Self { kind: Kind::Newer, ..self }
+        } else {
+            self
+        }
+    }
+
     /// The status of the response, if it is cached itself. Older ones with that status stay.
     pub fn stored_status(&self) -> Option<StatusCode> {
         self.stored_status

@@ -3,21 +3,12 @@
 use http::StatusCode;
 
 use super::*;
-use crate::audience::{Usage, admits};
-use crate::fixtures::{at, exchange_at, headers, secs, store, store_for};
-use crate::identity::{Credential, is_credential_header};
+use crate::audience::admits;
+use crate::fixtures::{at, exchange_at, headers, identify, secs, store, store_for};
 use crate::policy::RuleOverrides;
 use crate::stored::StoredHead;
 
 const PAGE: &str = "Cache-Control: max-age=10\nETag: \"a\"";
-
-/// No credential is in the cache key.
-fn identify(request: &HeaderMap) -> Identity {
-    let mut identity = Identity::default();
-    let names = request.keys().filter(|name| is_credential_header(name));
-    identity.extend(names.cloned().map(Credential::Unkeyed));
-    identity
-}
 
 fn judge_at(
     second: u64,
@@ -103,7 +94,7 @@ fn a_client_identified_by_vary_withdraws_only_its_own_variant() {
 #[test]
 fn every_credential_keeps_pages_without_caching_headers_out_of_the_cache() {
     let by_default = Policy { default_lifetime: Some(secs(60)), ..Policy::cdn() };
-    let strict = Policy { store_with_identity: false, ..Policy::cdn() };
+    let strict = Policy { store_with_identity: Some(false), ..Policy::cdn() };
     let rows = [
         ("Cookie: a=1", Err(NotStorable::Cookie)),
         ("Authorization: Bearer a", Err(NotStorable::Authorization)),
@@ -212,11 +203,11 @@ fn clients_with_credentials_get_stated_ttls_and_assets() {
         // a guest's response; for a cookie with `serve_with_cookies`, without it, and for a key
         (200, "Cache-Control: max-age=60", all),
         (200, "Last-Modified: @-9000\nContent-Type: Text/CSS; charset=utf-8", all),
-        (200, "Last-Modified: @-9000\nContent-Type: text/html", guests),
-        (200, "Last-Modified: @-9000", guests),
-        (301, "Last-Modified: @-9000\nContent-Type: image/png", guests),
+        (200, "Last-Modified: @-9000\nContent-Type: image/png", guests),
+        (200, "Last-Modified: @-9000\nContent-Type: text/html", anonymous),
+        (200, "Last-Modified: @-9000", anonymous),
+        (301, "Last-Modified: @-9000\nContent-Type: image/png", anonymous),
         (200, "Cache-Control: max-age=0, stale-while-revalidate=9", guests),
-        (404, "Content-Type: image/png", guests),
         (403, "Cache-Control: max-age=60", guests),
         (200, "ETag: \"a\"\nContent-Type: image/png", anonymous),
     ];
@@ -224,12 +215,8 @@ fn clients_with_credentials_get_stated_ttls_and_assets() {
     let clients = [("Cookie: a=1", open), ("Cookie: a=1", &Policy::cdn()), ("X-Api-Key: a", open)];
     for (status, response, want) in rows {
         let head = store_for("", status, response, &Policy::cdn()).unwrap();
-        let check = |usage| {
-            clients.map(|(sent, policy)| admits(&head, &identify(&headers(sent)), usage, policy))
-        };
-        assert!(admits(&head, &Identity::default(), Usage::Reuse, &Policy::cdn()));
-        assert_eq!(check(Usage::Reuse), want, "{status} {response}");
-        let in_outage = if status < 400 { all } else { want };
-        assert_eq!(check(Usage::Failure), in_outage, "{status} {response}");
+        let got = clients.map(|(sent, policy)| admits(&head, &identify(&headers(sent)), policy));
+        assert!(admits(&head, &Identity::default(), &Policy::cdn()));
+        assert_eq!(got, want, "{status} {response}");
     }
 }

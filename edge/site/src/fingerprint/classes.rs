@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 
 use meridian_config::edge::site_json::site_to_json;
-use meridian_config::edge::{Site, Upstream};
+use meridian_config::edge::{Profile, Site, Upstream};
 use meridian_config::loopback::is_address;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::query::Query;
@@ -90,7 +90,7 @@ impl Classifier<'_> {
             // Audience. `add_policy` has the keys whose default depends on the profile.
             harmless_cookies,
             profile,
-            store_with_cookies: _,
+            store_with_cookies,
             store_set_cookie: _,
             store_provoked_errors: _,
             store_post: _,
@@ -160,6 +160,11 @@ impl Classifier<'_> {
         out.add("tag_headers", sort_header_names(tag_headers));
         out.add("harmless_cookies", BTreeSet::from_iter(harmless_cookies));
         add_policy(&mut out, &build_policy(self.site));
+        // With profile `rfc` it is the default.
+        out.add_flag(
+            "shares_logins",
+            *store_with_cookies == Some(true) && *profile == Profile::Cdn,
+        );
         if self.depth >= Depth::Visible {
             out.add("default_ttl", [(default_ttl, negative, heuristic_max, heuristic_fraction)]);
             out.add("compression", [(compression, languages, expose_surrogate_headers)]);
@@ -527,7 +532,7 @@ fn hash_upstream(upstream: &Upstream, is_of_site: bool) -> u64 {
 /// Adds the values in effect, so that writing out a default changes nothing. A flag is set if its
 /// key differs from the profile `cdn`.
 fn add_policy(out: &mut Encoder, policy: &Policy) {
-    out.add_flag("store_with_cookies", !policy.store_with_identity);
+    out.add_flag("store_with_cookies", policy.store_with_identity == Some(false));
     out.add_flag("store_set_cookie", policy.store_set_cookie);
     out.add_flag("store_provoked_errors", policy.store_request_errors);
     out.add_flag("store_post", policy.store_post);

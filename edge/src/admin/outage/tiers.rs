@@ -11,7 +11,6 @@ use meridian_edge_proxy::handover::export::may_move;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::owner::find_owner;
 use meridian_edge_proxy::tls::unix_time;
-use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::resilience::breaker::BreakerPhase;
 use meridian_edge_upstream::server::Upstream;
@@ -52,16 +51,6 @@ pub(super) fn add_tiers(
         sharing,
         ..verdict
     }
-}
-
-/// How an outage reaches this edge: an owner or a shield answers it with an error status.
-pub(super) fn find_failure_cause(edge: &Edge, resolved: &ResolvedUrl<'_>) -> FallbackCause {
-    let ResolvedUrl { site, key, .. } = resolved;
-    let mut parents = list_shields(edge, site, key).into_iter().chain(find_owner(edge, site, key));
-    if parents.any(|parent| parent.guard.is_up(edge.clock.mono())) {
-        return FallbackCause::ServerError;
-    }
-    FallbackCause::Disconnected
 }
 
 /// One page with a 500 is no outage, but one refused connection is.

@@ -26,14 +26,14 @@ use meridian_edge_proxy::traffic::negotiation::NEGOTIATION_HEADERS;
 use meridian_edge_proxy::traffic::targets::is_html_page;
 use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
 use meridian_edge_semantics::decide::{Decision, Lookup};
-use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_semantics::fallback::{FallbackCause, FallbackClient};
 use meridian_edge_semantics::last_resort::{is_last_resort_status, is_redirect};
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::evaluate;
 use meridian_edge_site::identity::Requester;
 
 use crate::admin::outage::assets::resolve_location;
-use crate::admin::outage::tiers::{add_tiers, find_failure_cause};
+use crate::admin::outage::tiers::add_tiers;
 use crate::admin::resolve::{
     ProbeRequest, ResolvedUrl, is_keyed_by_cookie, read_from_disk, resolve_url,
 };
@@ -248,12 +248,23 @@ fn judge_anonymous_copy(
     let headers = if any_variant { anonymous } else { remove_cookies(&probe.headers) };
     let (verdict, stored) = judge_own_variant(edge, resolved, &headers, now);
     let Some(copy) = stored.as_ref().filter(|_| verdict.survives) else { return (verdict, stored) };
-    let cause = FallbackCause::OtherVariant;
-    if Fallback::check(site, *matched, &edge.store, copy, cause, now).is_none() {
+    let client = describe_client(resolved, &probe.headers).with_other_variant();
+    if Fallback::check(site, *matched, &edge.store, copy, FallbackCause::Disconnected, client, now)
+        .is_none()
+    {
         return (failure_verdict("variant", verdict.fix), stored);
     }
     let remaining = find_last_resort_time(site, *matched, copy, now);
     (survival_verdict("last-resort", remaining, Some(Fix::LastResort)), stored)
+}
+
+/// A request without `Accept` stands for a browser's.
+fn describe_client(resolved: &ResolvedUrl<'_>, headers: &HeaderMap) -> FallbackClient {
+    let ResolvedUrl { site, matched, .. } = resolved;
+    let mut client =
+        FallbackClient::new(headers, &Requester::new(site, *matched, headers), &site.policy);
+    client.accepts_html |= !headers.contains_key(header::ACCEPT);
+    client
 }
 
 fn fits_any_cookies(stored: &CacheObject) -> bool {
@@ -298,14 +309,14 @@ fn judge_response(
         return failure_verdict("partial", Some(Fix::Seed));
     }
     let last_resort_time = find_last_resort_time(site, *matched, stored, now);
-    let cause = find_failure_cause(edge, resolved);
-    let check =
-        |stale: &CacheObject| Fallback::check(site, *matched, &edge.store, stale, cause, now);
-    let mut stale_window = head.stale_while_revalidate.max(head.stale_if_error);
-    if cause == FallbackCause::Disconnected {
-        stale_window = stale_window.max(head.stale_if_disconnected);
-    }
-    let raised = find_current_stale_limit(site, *matched, stored, cause);
+    let cause = FallbackCause::Disconnected;
+    let visitor = describe_client(resolved, headers);
+    let check = |stale: &CacheObject| {
+        Fallback::check(site, *matched, &edge.store, stale, cause, visitor, now)
+    };
+    let stale_window =
+        head.stale_while_revalidate.max(head.stale_if_error).max(head.stale_if_disconnected);
+    let raised = find_current_stale_limit(site, *matched, stored, cause).length;
     let stale_time = head.time_left(stale_window.get().max(raised).min(site.policy.stale_max), now);
     let client = &Requester::new(site, *matched, headers);
     let (reason, mut remaining) =

@@ -55,6 +55,11 @@ pub struct UpstreamGuard {
     pub counters: Arc<GuardCounters>,
 }
 
+/// Extension of a response whose request has passed a breaker that quick error responses have
+/// opened, here or at a parent.
+#[derive(Debug, Clone, Copy)]
+pub struct PastOpenBreaker;
+
 /// The limits of retries.
 #[derive(Debug)]
 pub struct RetryPolicy {

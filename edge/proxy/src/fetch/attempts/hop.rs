@@ -9,7 +9,9 @@ use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_upstream::bypasses::BypassCause;
 use meridian_edge_upstream::hop_request::{HopKind, HopRequest};
-use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict, is_legacy_response};
+use meridian_edge_upstream::hop_response::{
+    HopResponse, HopVerdict, is_guest_checked, is_legacy_response,
+};
 use meridian_edge_upstream::request_headers::RequestHeaderLines;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_protocol::{REHEARSAL, ShieldCounters, is_from_shield};
@@ -105,7 +107,11 @@ impl Attempts<'_> {
         }
         let discarded = ShieldCounters::default();
         let counters = core.meters.shield.select(&protocol.counters).unwrap_or(&discarded);
-        head.extensions.insert(ShieldFill::new(&hop, required, &core.edge.cursors, counters));
+        let mut fill = ShieldFill::new(&hop, required, &core.edge.cursors, counters);
+        if fill.verdict == HopVerdict::Shared && !is_guest_checked(&head.headers) {
+            fill.verdict = HopVerdict::Personal;
+        }
+        head.extensions.insert(fill);
         if let Some(cookie) = hop.affinity_cookie {
             head.extensions.insert(NewCookie(cookie));
         }

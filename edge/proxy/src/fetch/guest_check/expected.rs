@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use http::header::{HeaderMap, SET_COOKIE};
+use http::header::{CONTENT_ENCODING, HeaderMap, SET_COOKIE};
 use http::{Method, Response, StatusCode};
 use http_body::Body as _;
 use meridian_edge_base::message::destination::Destination;
@@ -12,6 +12,8 @@ use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::partial::{ContentRange, if_range};
 use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::targeted::CACHING_HEADERS;
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::{Draft, Source};
@@ -24,10 +26,16 @@ use crate::state::request_context::RequestContext;
 /// A shorter part of a file proves too little: many begin alike.
 const MIN_COMPARED: u64 = 4 << 10;
 
+/// A longer part would make other viewers wait until the first has downloaded it.
+const MAX_COMPARED: u64 = 64 << 10;
+
 /// What the client got, and a guest has to get too.
 pub(super) struct Expected {
     pub(super) kind: ContentKind,
     pub(super) has_ttl: bool,
+    pub(super) is_gzip: bool,
+    /// The caching headers of the client's response, if it has a TTL for shared caches.
+    pub(super) public_headers: Option<HeaderMap>,
     pub(super) vary: Vary,
     pub(super) validators: Validators,
     /// `None`: the whole body is compared.
@@ -46,22 +54,16 @@ pub(super) fn describe_response(
     response: &Response<UpstreamBody>,
 ) -> Option<Expected> {
     let RequestContext { core, site, client, .. } = visit;
-    let kind = ContentKind::from_headers(response.headers());
-    let may_be_public = kind.is_static_asset() || !site.policy.store_with_identity;
-    if !may_be_public
-        || client.method != Method::GET
+    let headers = response.headers();
+    if client.method != Method::GET
         || !matches!(response.status(), StatusCode::OK | StatusCode::PARTIAL_CONTENT)
     {
         return None;
     }
-    let head = predict_guest_head(visit, response.headers())?;
-    if !kind.is_static_asset()
-        && !has_public_ttl(&head, &CacheControl::from_headers(response.headers()))
-    {
-        return None;
-    }
+    let head = predict_guest_head(visit, headers)?;
     let covers_outages = head.has_last_resort() || !head.stale_if_disconnected.get().is_zero();
-    if !head.has_ttl() && !covers_outages {
+    // An image without a TTL may be a pixel that counts its requests.
+    if !head.has_ttl() && !(covers_outages && head.kind.is_site_code()) {
         return None;
     }
     let (bytes, file_length) = locate_body(response)?;
@@ -73,9 +75,13 @@ pub(super) fn describe_response(
     let part = match file_length {
         // A player leaves before the end of what it has requested.
         Some(file_length)
-            if (is_large || response.status() != StatusCode::OK) && !head.validators.is_empty() =>
+            if (is_large
+                || head.kind == ContentKind::Media
+                || response.status() != StatusCode::OK)
+                && !head.validators.is_empty() =>
         {
-            let end = bytes.end.min(bytes.start.saturating_add(site.ranges.slice_size));
+            let end =
+                bytes.end.min(bytes.start.saturating_add(MAX_COMPARED.min(site.ranges.slice_size)));
             if end - bytes.start < MIN_COMPARED.min(file_length) {
                 return None;
             }
@@ -84,9 +90,13 @@ pub(super) fn describe_response(
         Some(file_length) if bytes != (0..file_length) => return None,
         _ => None,
     };
+    let caching = headers.iter().filter(|(name, _)| CACHING_HEADERS.contains(name));
     Some(Expected {
-        kind,
+        kind: head.kind,
         has_ttl: head.has_ttl(),
+        is_gzip: headers.get(CONTENT_ENCODING).is_some_and(|coding| coding == "gzip"),
+        public_headers: is_public(&head, headers)
+            .then(|| caching.map(|(name, value)| (name.clone(), value.clone())).collect()),
         vary: head.vary.clone(),
         validators: head.validators.clone(),
         part,
@@ -103,10 +113,13 @@ pub(super) fn locate_body(response: &Response<UpstreamBody>) -> Option<(Range<u6
     Some((range.first..range.last + 1, Some(complete_length)))
 }
 
-/// The head that a guest's response with these `headers` would be cached with. `None`: there is
-/// none, or something other than cookies sets the client of `visit` apart.
+/// The head that a guest's response with these `headers` would be cached with. `None`: the edge does
+/// not request it as a guest in place of the client of `visit`.
 pub(super) fn predict_guest_head(visit: &RequestContext, headers: &HeaderMap) -> Option<Draft> {
-    if !visit.identity().has_only_cookies() || has_other_access_check(visit) {
+    if !visit.identity().has_only_cookies()
+        || !may_be_public(visit, headers)
+        || has_auth_check(visit)
+    {
         return None;
     }
     let now = visit.core.now();
@@ -118,23 +131,45 @@ pub(super) fn predict_guest_head(visit: &RequestContext, headers: &HeaderMap) ->
         return None;
     }
     let mut headers = headers.clone();
-    remove_asset_cookie(&mut headers);
+    headers.remove(SET_COOKIE);
     let response = &ResponseView { status: StatusCode::OK, headers: &headers };
     let guest = SiteRequest { identity: &own.identity.to_guest(), ..own };
     let head = guest.judge(Source::Get, response, times).new.ok()?;
     // With `Vary: Cookie`, the guest's copy would be of no use to this client.
-    (!head.vary.has_credential()).then_some(head)
+    if head.vary.has_credential() {
+        return None;
+    }
+    // A function may have admitted the request, so behind one the origin's type is not enough.
+    let is_open_asset = head.kind.is_static_asset() && !has_function(visit);
+    (is_open_asset || is_public(&head, &headers)).then_some(head)
 }
 
-/// Whether a function, an auth service or a certificate may have admitted the request.
-fn has_other_access_check(visit: &RequestContext) -> bool {
+/// A quick test that spares most pages of logged-in users the verdicts.
+fn may_be_public(visit: &RequestContext, headers: &HeaderMap) -> bool {
+    let client = &visit.client;
+    ContentKind::from_headers(headers).is_static_asset()
+        || CACHING_HEADERS.iter().any(|name| headers.contains_key(name))
+            && !CacheControl::from_headers(headers).private.is_unqualified()
+        || !client.plan.rules().is_empty()
+        || client.subrequest.is_some()
+}
+
+fn is_public<F>(head: &StoredHead<F>, headers: &HeaderMap) -> bool {
+    has_public_ttl(head, &CacheControl::from_headers(headers))
+}
+
+/// Whether an auth service or a certificate may have admitted the request.
+fn has_auth_check(visit: &RequestContext) -> bool {
     let RequestContext { site, client, .. } = visit;
-    if client.subrequest.is_some() || client.function_key.is_some() || site.client_roots.is_some() {
-        return true;
-    }
-    let is_rewritten = client.plan.client_targets().is_some();
+    let is_rewritten = client.plan.client_targets().is_some() || client.subrequest.is_some();
     let has_service = |index| site.auth.find_service(index).is_some();
-    if !site.auth.is_empty() && (is_rewritten || client.plan.rules().indices().any(has_service)) {
+    site.client_roots.is_some()
+        || !site.auth.is_empty() && (is_rewritten || client.plan.rules().indices().any(has_service))
+}
+
+fn has_function(visit: &RequestContext) -> bool {
+    let RequestContext { site, client, .. } = visit;
+    if client.subrequest.is_some() || client.function_key.is_some() {
         return true;
     }
     if client.child.is_none() || site.function.is_none() {
@@ -145,11 +180,4 @@ fn has_other_access_check(visit: &RequestContext) -> bool {
         let url = &Destination::resolve(&uri);
         find_function(site, &client.method, url, &client.headers, &client.visitor).is_some()
     })
-}
-
-/// A sticky load balancer sets a cookie for every guest. No client gets that of the edge's request.
-pub(super) fn remove_asset_cookie(response: &mut HeaderMap) {
-    if ContentKind::from_headers(response).is_static_asset() {
-        response.remove(SET_COOKIE);
-    }
 }

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use meridian_config::control_loss::ControlLoss;
+use meridian_edge_cache::disk::RecordSite as _;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::migration::may_be_for_user;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::{Source, StaleUse, Storable};
@@ -90,6 +92,9 @@ pub(crate) struct CopyHead {
     may_be_last_resort: bool,
     audience: Audience,
     is_superseded: bool,
+    /// `None`: the sibling runs 0.7.0, which may have cached it for a user.
+    #[serde(default)]
+    has_user_headers: Option<bool>,
 }
 
 impl CopyHead {
@@ -133,6 +138,7 @@ impl CopyHead {
             may_be_last_resort: head.may_be_last_resort(),
             audience: head.audience(),
             is_superseded: head.is_superseded,
+            has_user_headers: Some(head.has_user_headers),
         }
     }
 
@@ -159,15 +165,25 @@ impl CopyHead {
         let matched = site.rules.match_cached(key);
         let identity = &Identity::default(); // personal responses do not move
         let asking = SiteRequest { site, matched, headers: &request, identity, options: None };
+        let is_proven = self.audience == Audience::Anyone && self.has_user_headers.is_some();
+        let source =
+            if is_proven && matches!(source, Source::Get) { Source::Proven } else { source };
         let verdict = asking.judge(source, &response, times);
+        let may_be_personal = |head: &Storable| {
+            let policy = site.apply_rules(key, response.status, response.headers);
+            self.has_user_headers.is_none() && may_be_for_user(head, response.headers, &policy)
+        };
         let mut head = match verdict.new {
-            Ok(draft) => draft.finish(|| headers),
+            Ok(draft) => draft.finish(|| headers.clone()),
             Err(_) => *verdict.last_resort?,
         };
         // The `Vary` header also names what only selects the edge's own compression.
         head.set_vary(Vary::from_headers(&request, &varying.to_map()?, site.policy.language).ok()?);
         head.set_arrival(times.sent.mono.checked_sub(self.resident)?, self.initial_age);
         self.limit_use(&mut head);
+        if may_be_personal(&head) {
+            head.require_guest()?;
+        }
         Some((head, request))
     }
 
@@ -192,6 +208,9 @@ impl CopyHead {
         // The first edge knows whether its client was anonymous.
         if !self.may_be_last_resort {
             head.forbid_last_resort();
+        }
+        if self.has_user_headers == Some(true) {
+            head.mark_user_headers();
         }
         if self.is_superseded {
             head.mark_superseded();

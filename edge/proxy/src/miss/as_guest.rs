@@ -1,0 +1,80 @@
+//! Lets a user's request wait for a guest's, in place of its own. Only a guest's response is
+//! cached, so a user's request would add nothing but load.
+
+use http::Response;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_semantics::decide::Fwd;
+use tokio::time::timeout_at;
+
+use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
+use crate::downstream::body::Body;
+use crate::fetch::guest_check::build_guest_for;
+use crate::fetch::{self, Fetch};
+use crate::miss::Miss;
+use crate::respond::from_store::{LateLookup, repeat_lookup};
+use crate::site::guest_checks::Pending;
+use crate::state::request_context::RequestContext;
+
+impl Miss<'_> {
+    /// Waits for a guest check, and returns the response that it has cached.
+    pub(super) async fn wait_for_check(&mut self, mut check: Pending) -> Option<Response<Body>> {
+        timeout_at(check.until.into(), check.ended.changed()).await.ok();
+        self.look_up_again()
+    }
+
+    fn look_up_again(&mut self) -> Option<Response<Body>> {
+        match repeat_lookup(self.context, self.key) {
+            LateLookup::Hit(response) => return Some(response),
+            missed => self.update_forward(missed),
+        }
+        None
+    }
+
+    /// The request that renews the expired response which this user could have got.
+    pub(crate) fn build_renewal(&self) -> Option<RequestContext> {
+        let Self { context, key, forward, .. } = self;
+        let expired = forward.validate.as_ref().or(forward.stale.as_ref())?;
+        // Otherwise the origin has sent something else since, and a guest check has to compare it.
+        let is_current = !expired.is_withdrawn() && !expired.head().is_superseded;
+        if !matches!(forward.reason, Fwd::Stale | Fwd::Request)
+            || !is_current
+            || matches!(expired.body(), StoredBody::Parts(_))
+        {
+            return None;
+        }
+        build_guest_for(context, key, expired)
+    }
+
+    /// Revalidates with the request of `guest`. `None`: the user has to send its own.
+    pub(crate) async fn renew(&mut self, guest: RequestContext) -> Option<Response<Body>> {
+        let Self { context, key, .. } = *self;
+        let role = guest.join_fetch(key, JoinFilter::ANY, self.required);
+        self.is_leader = !matches!(role, CollapseRole::Follower(_));
+        let flight = match role {
+            CollapseRole::Follower(flight) => flight,
+            CollapseRole::Leader(mut leader) | CollapseRole::Uncollapsed(mut leader) => {
+                if let Some(hit) = self.look_up_again() {
+                    leader.finish_cached();
+                    return Some(hit);
+                }
+                leader.purpose = FetchPurpose::Renewal;
+                let flight = leader.add_waiter();
+                let fetch = Fetch { context: guest.clone(), ..self.build_fetch(leader) };
+                drop(context.core.tasks.spawn(fetch::run(fetch)));
+                flight
+            }
+        };
+        if !self.is_leader && !self.lag_policy.allows(flight.started_at(), context.core.mono()) {
+            self.exclude(&flight);
+            return None;
+        }
+        self.renewal = Some(guest);
+        let response = self.wait_and_respond(&flight, None).await;
+        self.renewal = None;
+        if response.is_some() {
+            return response;
+        }
+        self.exclude(&flight);
+        self.look_up_again()
+    }
+}
