@@ -19,7 +19,7 @@ events {{}}
 http {{
     access_log off; absolute_redirect off;
     client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path a; uwsgi_temp_path b; scgi_temp_path c;
-    proxy_cache_path cache keys_zone=cache:1m;
+    proxy_cache_path cache keys_zone=cache:1m inactive=1h;
     {outside}
     server {{
         listen {listen};

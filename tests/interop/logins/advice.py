@@ -112,8 +112,7 @@ def test_advice(name: str, stage: Stage, application: Application) -> None:
         visits = crowd.collect_visits()
         leaks, wrong_views = compare_visits(direct, visits)
         claim("users and guests see what they see without a cache", not leaks + wrong_views, leaks + wrong_views)
-        # An error is cached for a few seconds, so its hits depend on the speed of the machine.
-        hits.append(sum(visit.is_hit and visit.view.status < 400 for visit in visits.values()))
+        hits.append(sum(visit.is_hit for visit in visits.values()))
         claim(f"{hits[-1]} of {len(visits)} requests are hits, and no fewer than before", hits == sorted(hits), hits)
         # The hints of `up` come last, or a preset would hide what the reports advise without one.
         reports = [reader.run_command("traffic", "misses"), reader.run_command("outage"), hints]

@@ -4,12 +4,17 @@ import json
 import urllib.parse
 
 from relay import Relay
-from servers import prepare_nginx, prepare_varnish
+from servers import prepare_meridian, prepare_nginx, prepare_varnish
 from stage import Stage
 from support import free_port, is_listening
 
 PEERS = {"nginx": prepare_nginx, "Varnish": prepare_varnish}
-CACHES = ["Meridian", *PEERS]
+MERIDIAN = "Meridian"
+
+
+def list_caches(meridian: str, baseline: str | None) -> dict[str, str | None]:
+    """Returns their names, each with its program if that is a version of Meridian."""
+    return {MERIDIAN: meridian} | ({"baseline": baseline} if baseline else {}) | dict.fromkeys(PEERS)
 
 
 def start_relay(stage: Stage) -> Relay:
@@ -18,16 +23,25 @@ def start_relay(stage: Stage) -> Relay:
     return relay
 
 
-def start_cache(stage: Stage, cache: str, relay: Relay) -> int:
-    """Returns its port."""
-    origin = f"127.0.0.1:{relay.server_port}"
-    if cache == "Meridian":
-        stage.start(stage.meridian, "up", f"http://{origin}", "--port", "0")
-        file = stage.folder / ".meridian/cluster.json"
-        stage.wait_until("the CDN runs", file.exists, pause=0.1)
-        return urllib.parse.urlsplit(json.loads(file.read_text())["site"]).port
+def start_cluster(stage: Stage, program: str, relay: Relay) -> int:
+    """Returns the port of its site."""
+    stage.start(program, "up", f"http://127.0.0.1:{relay.server_port}", "--port", "0")
+    file = stage.folder / ".meridian/cluster.json"
+    stage.wait_until("the CDN runs", file.exists, pause=0.1)
+    return urllib.parse.urlsplit(json.loads(file.read_text())["site"]).port
+
+
+def start_cache(stage: Stage, cache: str, program: str | None, relay: Relay) -> int:
+    """Returns its port. Meridian is a single edge, because an idle cluster for each application would fill a core."""
     port = free_port()
-    command = PEERS[cache](stage.folder, f"127.0.0.1:{port}", "", origin)
+    origin, listen = f"127.0.0.1:{relay.server_port}", f"127.0.0.1:{port}"
+    if program:
+        folder = stage.folder / cache
+        folder.mkdir()
+        # `up` sets this for an origin on loopback, and the other caches forward `Host` too.
+        command = prepare_meridian(program, folder, listen, "preserve_host = true", origin)
+    else:
+        command = PEERS[cache](stage.folder, listen, "", origin)
     # Varnish must have room for all assets.
     stage.start(*("malloc,256m" if str(word).startswith("malloc,") else word for word in command))
     stage.wait_until(f"{cache} listens", lambda: is_listening(("127.0.0.1", port)), pause=0.1)

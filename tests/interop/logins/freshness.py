@@ -1,13 +1,14 @@
-"""Reads and shortens the TTL in the headers of a response, without the help of any cache."""
+"""Reads the TTL in the headers of a response, without the help of any cache."""
 
 import email.utils
 import re
 import time
 from http.client import HTTPMessage
 
+from stage import Page
+
 MAX_AGE = re.compile(r"(s-maxage|max-age)=(\d+)")
-# For an old file without a stated TTL, Meridian and Varnish both guess this many seconds. nginx does not cache it.
-GUESSED_TTL = 120
+ASSET_TYPES = ("text/css", "text/javascript", "application/javascript", "image/", "font/", "audio/", "video/")
 
 
 def parse_date(text: str | None) -> float:
@@ -28,22 +29,16 @@ def find_stated_ttl(headers: HTTPMessage) -> float | None:
     return None
 
 
-def allows_caching(headers: HTTPMessage) -> bool:
-    if re.search("private|no-store|no-cache", join_directives(headers)):
+def allows_caching(page: Page) -> bool:
+    """A TTL may be guessed only for an asset, and not for an error."""
+    if re.search("private|no-store|no-cache", join_directives(page.headers)):
         return False
-    ttl = find_stated_ttl(headers)
-    return "last-modified" in headers if ttl is None else ttl > 0
+    if (ttl := find_stated_ttl(page.headers)) is not None:
+        return ttl > 0
+    is_asset = page.headers.get_content_type().startswith(ASSET_TYPES)
+    return is_asset and 200 <= page.status < 300 and "last-modified" in page.headers
 
 
-def shorten_ttl(headers: HTTPMessage, seconds: int) -> None:
-    """A guessed TTL stays guessed, and the validators stay as they are."""
-    ttl = find_stated_ttl(headers)
-    if ttl is None:
-        headers["Age"] = str(GUESSED_TTL - seconds)
-    elif ttl > seconds:
-        directives = MAX_AGE.sub(rf"\1={seconds}", join_directives(headers))
-        del headers["cache-control"], headers["expires"]
-        if directives:
-            headers["Cache-Control"] = directives
-        if not MAX_AGE.search(directives):
-            headers["Expires"] = email.utils.formatdate(time.time() + seconds, usegmt=True)
+def may_be_placeholder(headers: HTTPMessage) -> bool:
+    """Whether users may get a guest's copy only after one of them got the same bytes."""
+    return headers.get_content_maintype() in ("image", "video") and find_stated_ttl(headers) is None

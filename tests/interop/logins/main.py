@@ -2,17 +2,19 @@
 
 import argparse
 import concurrent.futures
+import contextlib
+import os
 import pathlib
 
 from advice import DEFAULT_NAMES, test_advice
 from application import Application
 from applications import Datasette, DokuWiki, Gitea, Jupyter, JupyterAtLocalhost, Radicale
-from caches import CACHES, start_cache, start_relay
-from checks import check_direct_play, check_direct_visitors, compare_visits
+from caches import list_caches, start_cache, start_cluster, start_relay
+from checks import check_direct_play
 from frameworks import Django, Express, FastApi, FastApiWithKey, Flask
-from measure import measure_caches
+from measure import Measure
 from php_applications import PhpMyAdmin, PlainWordPress, Roundcube, WordPress
-from report import OPTIMUM, Report, Result
+from report import Report
 from stage import Stage
 from story import Story
 
@@ -35,37 +37,61 @@ APPLICATIONS = {
 ADVISED = APPLICATIONS | {"wordpress-plain": PlainWordPress()}
 
 
-def play_story(stage: Stage, application: Application, cache: str | None) -> Story:
+def play_story(stage: Stage, application: Application, cache: str | None, program: str | None) -> Story:
     """The story changes the application, so each play starts a new one."""
     with stage:
         application.start(stage)
         relay = start_relay(stage)
-        port = start_cache(stage, cache, relay) if cache else relay.server_port
+        if program:
+            port = start_cluster(stage, program, relay)
+        else:
+            port = start_cache(stage, cache, None, relay) if cache else relay.server_port
         story = Story(application, relay, f"http://{application.host}:{port}")
         story.play()
         return story
 
 
-def test_application(name: str, options: argparse.Namespace, report: Report) -> None:
-    application = APPLICATIONS[name]
-    with Stage(options.meridian, options.packages) as stage:
-        measure = measure_caches(stage, application, options.expiring)
-    check_direct_visitors(measure.direct)
-    result = Result(name, measure.requests, measure.spared | {OPTIMUM: measure.optimum})
-    report.results.append(result)
-    for cache in CACHES:
-        report.add_views(result, cache, *compare_visits(measure.direct, measure.cached[cache]))
-    if options.no_story or options.expiring:
-        return
+def compare_stories(name: str, report: Report) -> None:
+    measure = report.measures[name]
+    meridian, packages = measure.stage.meridian, measure.stage.packages
     # A play mostly waits for its slow origin, so all run at once.
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        plays = [pool.submit(play_story, Stage(options.meridian, options.packages), application, cache)
-                 for cache in [None, *CACHES]]
-    direct, *stories = (play.result() for play in plays)
-    check_direct_play(direct)
-    for cache, story in zip(CACHES, stories, strict=True):
-        report.add_views(result, cache, *compare_visits(direct.collect_visits(), story.collect_visits()))
-        report.add_story(name, cache, story)
+        plays = {cache: pool.submit(play_story, Stage(meridian, packages), measure.application, cache, program)
+                 for cache, program in measure.caches.items()}
+    stories = {cache: play.result() for cache, play in plays.items()}
+    check_direct_play(stories[None])
+    report.add_visits(name, {cache: story.collect_visits() for cache, story in stories.items()})
+    for cache in filter(None, stories):
+        report.add_story(name, cache, stories[cache])
+
+
+def test_applications(names: list[str], options: argparse.Namespace) -> Report:
+    """TTLs expire in real time. All applications keep running, so they share each wait, and other work fills it."""
+    caches = list_caches(options.meridian, options.baseline)
+    measures = {}
+    report = Report(measures)
+    with contextlib.ExitStack() as stages:
+        for name in names:
+            print(f"{name}: visitors at once", flush=True)
+            stage = stages.enter_context(Stage(options.meridian, options.packages))
+            measures[name] = Measure(stage, APPLICATIONS[name], caches)
+            measures[name].send_at_once()
+        rounds = [("a guest after an expiry", Measure.send_after_expiry),
+                  ("a user after an expiry", Measure.send_after_expiry),
+                  ("an outage after an expiry", Measure.send_in_outage)]
+        for number, (title, send_visitors) in enumerate(rounds):
+            for name in names[number::len(rounds)]:
+                print(f"{name}: a herd", flush=True)
+                measures[name].send_herd()
+                if not options.no_story:
+                    print(f"{name}: the story", flush=True)
+                    compare_stories(name, report)
+            print(title, flush=True)
+            for measure in measures.values():
+                send_visitors(measure)
+    for name, measure in measures.items():
+        report.add_visits(name, measure.visits)
+    return report
 
 
 def main() -> None:
@@ -74,7 +100,7 @@ def main() -> None:
     parser.add_argument("packages", type=pathlib.Path)
     parser.add_argument("names", nargs="*")
     parser.add_argument("--advice", action="store_true")
-    parser.add_argument("--expiring", action="store_true")
+    parser.add_argument("--baseline", type=os.path.realpath)
     parser.add_argument("--no-story", action="store_true")
     options = parser.parse_intermixed_args()
     if unknown := set(options.names) - set(ADVISED if options.advice else APPLICATIONS):
@@ -84,15 +110,11 @@ def main() -> None:
             with Stage(options.meridian, options.packages) as stage:
                 test_advice(name, stage, ADVISED[name])
         return
-    report = Report()
-    for name in options.names or APPLICATIONS:
-        print(name, flush=True)
-        test_application(name, options, report)
+    report = test_applications(options.names or list(APPLICATIONS), options)
     report.print_tables()
-    if not options.expiring:
-        report.check_each_origin()
-        if not options.names:
-            report.check_total()
+    report.check_each_origin()
+    if not options.names:
+        report.check_total()
     if report.failures:
         raise SystemExit("\n".join(f"FAIL {failure}" for failure in report.failures))
 

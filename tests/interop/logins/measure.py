@@ -1,67 +1,113 @@
-"""Counts the requests of 20 visitors that each cache spares the origin, and those that it could safely spare."""
+"""Sends the same visitors through each cache and through none: at once, after each expiry, as a herd, in an outage."""
 
 import collections
+import concurrent.futures
 import dataclasses
-import math
 import time
 import urllib.request
 
 from application import Application
-from caches import CACHES, start_cache, start_relay
+from caches import start_cache, start_relay
+from checks import check_direct_visitors
 from client import USERS, Client, Visit
 from freshness import allows_caching
 from recording import Recording, record_visit
 from stage import Stage
+from story import OUTAGE
 from visitor import Visitor
 
 VISITORS = 20
-EXPIRING_WAVES = 4
+# Meridian and Varnish guess TTLs of up to two minutes.
+EXPIRY_SECONDS = 125
+HERD_VISITORS = 10
+HERD_URLS = 6
+# Makes the requests of a herd overlap, also at a quick origin.
+HERD_DELAY = 0.1
 # A cache starts a background fetch during the request that causes it, or right after it.
 QUIET_SECONDS = 0.5
 GUEST_HEADERS = {"Accept", "Accept-encoding", "Accept-language", "User-agent"}
 
 
-class Crowd:
-    """The visitors of one cache, or of none. They come one after the other, and every second one logs in."""
+@dataclasses.dataclass
+class Counts:
+    """One row of the table. The last three are requests that reached the origin."""
 
-    def __init__(self, stage: Stage, application: Application, recording: Recording, cache: str | None) -> None:
+    leaks: int = 0
+    wrong_views: int = 0
+    outage_requests: int = 0
+    outage_pages: int = 0
+    at_once: int = 0
+    after_expiry: int = 0
+    herd: int = 0
+
+
+class Crowd:
+    """The visitors of one cache, or of none. Every second one logs in."""
+
+    def __init__(self, stage: Stage, application: Application, recording: Recording, cache: str | None,
+                 program: str | None = None) -> None:
         self.stage, self.application, self.recording = stage, application, recording
         self.relay = start_relay(stage)
-        port = start_cache(stage, cache, self.relay) if cache else self.relay.server_port
+        port = start_cache(stage, cache, program, self.relay) if cache else self.relay.server_port
         self.site = f"http://{application.host}:{port}"
         self.visitors: list[Visitor] = []
+        self.idle_since = time.monotonic()
 
     def wait_for_origin(self, idle_seconds: float) -> None:
         self.stage.wait_until("the origin is idle", lambda: self.relay.is_idle(idle_seconds))
 
-    def send_wave(self, size: int) -> float:
-        """Returns the seconds that it took."""
-        began = time.monotonic()
-        for _ in range(size):
-            number = len(self.visitors)
-            logs_in = number % 2 == 1
-            name = USERS[number // 2 % len(USERS)] if logs_in else "guest"
-            visitor = Visitor(name, self.site, self.application, self.recording)
-            visitor.phase = f"visitor {number + 1}"
-            self.visitors.append(visitor)
-            visitor.browse(logs_in)
-            self.wait_for_origin(0)
-        return time.monotonic() - began
+    def wait_for_expiry(self) -> None:
+        time.sleep(max(0, self.idle_since + EXPIRY_SECONDS - time.monotonic()))
 
-    def count_requests(self) -> int:
-        return sum(len(visitor.exchanges) for visitor in self.visitors)
+    def take_origin_count(self) -> int:
+        """Returns the number of requests that reached the origin since the last call."""
+        self.wait_for_origin(QUIET_SECONDS)
+        count = len(self.relay.requests)
+        self.relay.requests.clear()
+        return count
+
+    def add_visitor(self, phase: str = "visitor") -> Visitor:
+        number = len(self.visitors)
+        name = USERS[number // 2 % len(USERS)] if number % 2 else "guest"
+        visitor = Visitor(name, self.site, self.application, self.recording)
+        visitor.phase = f"{phase} {number + 1}"
+        self.visitors.append(visitor)
+        return visitor
+
+    def send_wave(self, size: int) -> None:
+        for _ in range(size):
+            visitor = self.add_visitor()
+            visitor.browse(visitor.name in USERS)
+            self.wait_for_origin(0)
+        self.idle_since = time.monotonic()
+
+    def gather_herd(self) -> None:
+        for _ in range(HERD_VISITORS):
+            visitor = self.add_visitor("herd")
+            if visitor.name in USERS:
+                visitor.log_in()
+
+    def send_herd(self) -> None:
+        """All request the first page at the same moment, and then each of its first assets."""
+        self.relay.delay = HERD_DELAY
+        with concurrent.futures.ThreadPoolExecutor(HERD_VISITORS) as pool:
+            for request in self.recording.guest_requests[:HERD_URLS]:
+                list(pool.map(Visitor.replay_request, self.visitors, [request] * HERD_VISITORS))
+
+    def visit_in_outage(self) -> list[Visit]:
+        """A new guest and the last user request all pages. Returns their visits of the public ones."""
+        self.relay.refuse_connections()
+        user = self.visitors[-1]
+        visits = []
+        for visitor in [self.add_visitor(), user]:
+            visitor.phase = OUTAGE
+            visits += map(visitor.send, self.application.public_pages + self.application.more_pages)
+            for target in self.application.private_pages:
+                visitor.send(target)
+        return visits
 
     def collect_visits(self) -> dict[str, Visit]:
         return {step: visit for visitor in self.visitors for step, visit in visitor.visits.items()}
-
-
-@dataclasses.dataclass
-class Measure:
-    requests: int
-    optimum: int
-    spared: dict[str, int]  # by cache; negative if it sends more requests than it receives
-    direct: dict[str, Visit]
-    cached: dict[str, dict[str, Visit]]
 
 
 def count_safe_repeats(visitors: list[Visitor]) -> int:
@@ -73,44 +119,73 @@ def count_safe_repeats(visitors: list[Visitor]) -> int:
     public_pages = {}
     counts = collections.Counter()
     for request, page in (exchange for visitor in visitors for exchange in visitor.exchanges):
-        if request.get_method() != "GET" or not allows_caching(page.headers):
+        if request.get_method() != "GET" or not allows_caching(page):
             continue
         url = request.full_url
         if url not in public_pages:
             headers = {name: value for name, value in request.headers.items() if name in GUEST_HEADERS}
             public_pages[url] = guest.fetch_page(urllib.request.Request(url, headers=headers))
         public = public_pages[url]
-        if allows_caching(public.headers) and (public.status, public.text) == (page.status, page.text):
+        if allows_caching(public) and (public.status, public.text) == (page.status, page.text):
             counts[url] += 1
     return counts.total() - len(counts)
 
 
-def measure_caches(stage: Stage, application: Application, is_expiring: bool) -> Measure:
-    """One start of the application serves all caches, because the URLs of assets can differ between two starts."""
-    application.start(stage)
-    recording = record_visit(stage, application, start_relay(stage))
-    waves = EXPIRING_WAVES if is_expiring else 1
-    size = VISITORS // waves
-    direct = Crowd(stage, application, recording, None)
-    longest_wave = max(direct.send_wave(size) for _ in range(waves))
-    optimum = sum(count_safe_repeats(direct.visitors[first:first + size]) for first in range(0, VISITORS, size))
+class Measure:
+    """One start of the application serves all caches, because the URLs of assets can differ between two starts.
 
-    ttl = math.ceil(1.5 * longest_wave) + 2 if is_expiring else None
-    crowds = {cache: Crowd(stage, application, recording, cache) for cache in CACHES}
-    for crowd in crowds.values():
-        # `up` looks at the origin when it starts, which no visitor causes.
-        crowd.wait_for_origin(QUIET_SECONDS)
-        crowd.relay.requests.clear()
-        crowd.relay.max_ttl = ttl
-    for _ in range(waves):
-        for cache, crowd in crowds.items():
-            if ttl:
-                crowd.wait_for_origin(ttl + 1)  # caches round to seconds
-            seconds = crowd.send_wave(size)
-            if ttl and seconds > ttl:
-                print(f"  a wave through {cache} took {seconds:.0f} s, longer than the TTL of {ttl} s", flush=True)
-    for crowd in crowds.values():
-        crowd.wait_for_origin(QUIET_SECONDS)
-    spared = {cache: crowd.count_requests() - len(crowd.relay.requests) for cache, crowd in crowds.items()}
-    cached = {cache: crowd.collect_visits() for cache, crowd in crowds.items()}
-    return Measure(direct.count_requests(), optimum, spared, direct.collect_visits(), cached)
+    The dictionaries are by cache. `None` stands for no cache, and comes first.
+    """
+
+    def __init__(self, stage: Stage, application: Application, caches: dict[str, str | None]) -> None:
+        self.stage, self.application, self.caches = stage, application, {None: None} | caches
+        application.start(stage)
+        self.recording = record_visit(stage, application, start_relay(stage))
+        self.crowds = self.start_crowds(stage)
+        self.counts = {cache: Counts() for cache in self.caches}
+        self.visits = {cache: {} for cache in self.caches}
+        self.optimum = 0
+
+    def start_crowds(self, stage: Stage) -> dict[str | None, Crowd]:
+        return {cache: Crowd(stage, self.application, self.recording, cache, program)
+                for cache, program in self.caches.items()}
+
+    def send_at_once(self) -> None:
+        for crowd in self.crowds.values():
+            crowd.send_wave(VISITORS)
+        for cache, crowd in self.crowds.items():
+            self.counts[cache].at_once = crowd.take_origin_count()
+        direct = self.crowds[None]
+        check_direct_visitors(direct.collect_visits())
+        self.optimum = count_safe_repeats(direct.visitors)
+        direct.take_origin_count()
+
+    def send_herd(self) -> None:
+        """The herd has its own caches, which are cold."""
+        with Stage(self.stage.meridian, self.stage.packages) as stage:
+            stage.port = self.stage.port
+            crowds = self.start_crowds(stage)
+            for crowd in crowds.values():
+                crowd.gather_herd()
+            for crowd in crowds.values():
+                crowd.take_origin_count()  # of the logins
+                crowd.send_herd()
+            for cache, crowd in crowds.items():
+                self.counts[cache].herd = crowd.take_origin_count()
+                self.visits[cache] |= crowd.collect_visits()
+
+    def send_after_expiry(self) -> None:
+        for crowd in self.crowds.values():
+            crowd.wait_for_expiry()
+            crowd.send_wave(1)
+        for cache, crowd in self.crowds.items():
+            self.counts[cache].after_expiry += crowd.take_origin_count()
+        check_direct_visitors(self.crowds[None].collect_visits())
+
+    def send_in_outage(self) -> None:
+        for cache, crowd in self.crowds.items():
+            crowd.wait_for_expiry()
+            visits = crowd.visit_in_outage()
+            self.counts[cache].outage_requests = len(visits)
+            self.counts[cache].outage_pages = sum(visit.view.status == 200 for visit in visits)
+            self.visits[cache] |= crowd.collect_visits()

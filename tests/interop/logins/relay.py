@@ -1,4 +1,4 @@
-"""A relay in front of an application. It records requests, and can delay them, refuse them or change TTLs."""
+"""A relay in front of an application. It records requests, and can delay them, refuse them or set headers."""
 
 import contextlib
 import dataclasses
@@ -7,13 +7,12 @@ import http.server
 import threading
 import time
 
-from freshness import shorten_ttl
+from freshness import ASSET_TYPES
 from stage import TIMEOUT
 from support import free_port
 
 # The time at which the relay sent a response. It shows a hit in the same way for every cache.
 SENT_HEADER = "X-Relayed-At"
-ASSET_TYPES = ("text/css", "text/javascript", "application/javascript", "image/", "font/")
 HOP_HEADERS = {"connection", "keep-alive", "transfer-encoding"}
 
 
@@ -47,8 +46,6 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
             application.endheaders(upload)
             response = application.getresponse()
             body = response.read()
-        if self.server.max_ttl:
-            shorten_ttl(response.headers, self.server.max_ttl)
         if response.headers.get_content_type().startswith(ASSET_TYPES):
             for name, value in self.server.asset_headers.items():
                 del response.headers[name]
@@ -76,10 +73,9 @@ class Relay(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", free_port()), Forwarder)
         self.target = target
         self.delay = 0
-        self.max_ttl = None
         self.asset_headers = {}  # for all assets, including those of one user
         self.requests = []
-        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+        threading.Thread(target=self.serve_forever, args=[0.2], daemon=True).start()
 
     def is_idle(self, seconds: float = 0) -> bool:
         """Whether no request has been in flight for so long."""

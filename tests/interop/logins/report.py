@@ -1,27 +1,16 @@
 """Collects the results of all applications, prints the tables, and decides whether Meridian passes."""
 
 import dataclasses
-import statistics
-from collections import Counter
 
-from caches import CACHES, PEERS
+from caches import MERIDIAN, PEERS
+from checks import compare_visits
+from measure import Counts, Measure
 from story import OUTAGE, Story
 
 MIN_SHARE_OF_OPTIMUM = 0.8
-OPTIMUM = "safe optimum"
+MAX_COST_AFTER_EXPIRY = 1.1
 STORY_ROW = "{:<18} {:<9} {:>23} {:>31}"
-ROW = "{:<18} {:>8} {:>13} {:>9} {:>9} {:>9} {:>14} {:>15}"
-
-
-@dataclasses.dataclass
-class Result:
-    """The counts are by cache."""
-
-    name: str
-    requests: int
-    spared: dict[str, int]  # also for `OPTIMUM`
-    leaks: Counter[str] = dataclasses.field(default_factory=Counter)
-    wrong_views: Counter[str] = dataclasses.field(default_factory=Counter)
+ROW = "{:<18} {:<9} {:>14} {:>17} {:>20} {:>16} {:>14}"
 
 
 def format_hits(visits):
@@ -42,63 +31,79 @@ def format_share(share: float) -> str:
     return f"{100 * share:.1f} %"
 
 
+def print_rows(name: str, counts: dict[str | None, Counts], optimum: int) -> None:
+    direct = counts[None]
+    print(ROW.format(name, "requests", "", direct.at_once, direct.after_expiry, direct.outage_requests, direct.herd))
+    print(ROW.format("", "optimum", "", format_share(optimum / direct.at_once), "", "", "").rstrip())
+    for cache, row in counts.items():
+        if cache:
+            wrong = f"{row.leaks + row.wrong_views} ({row.leaks})"
+            shares = [1 - row.at_once / direct.at_once, 1 - row.after_expiry / direct.after_expiry]
+            print(ROW.format("", cache, wrong, *map(format_share, shares), row.outage_pages, row.herd), flush=True)
+
+
 class Report:
-    def __init__(self) -> None:
-        self.results: list[Result] = []
+    def __init__(self, measures: dict[str, Measure]) -> None:
+        self.measures = measures
         self.story_rows: list[list[str]] = []
         self.failures: list[str] = []
 
     def add_errors(self, name: str, cache: str, kind: str, lines: list[str]) -> None:
-        """Those of nginx and Varnish are only counted."""
-        if cache == "Meridian" and lines:
-            print(*(f"  {kind}: {line}" for line in lines), sep="\n", flush=True)
+        """Those of the other caches are only counted."""
+        if cache == MERIDIAN and lines:
+            print(*(f"  {name}: {kind}: {line}" for line in lines), sep="\n", flush=True)
             self.failures.append(f"Meridian in front of {name}: {kind}")
 
-    def add_views(self, result: Result, cache: str, leaks: list[str], wrong_views: list[str]) -> None:
-        result.leaks[cache] += len(leaks)
-        result.wrong_views[cache] += len(wrong_views)
-        self.add_errors(result.name, cache, "leak", leaks)
-        self.add_errors(result.name, cache, "wrong view", wrong_views)
+    def add_visits(self, name: str, visits: dict[str | None, dict]) -> None:
+        for cache in filter(None, visits):
+            leaks, wrong_views = compare_visits(visits[None], visits[cache])
+            counts = self.measures[name].counts[cache]
+            counts.leaks += len(leaks)
+            counts.wrong_views += len(wrong_views)
+            self.add_errors(name, cache, "leak", leaks)
+            self.add_errors(name, cache, "wrong view", wrong_views)
 
     def add_story(self, name: str, cache: str, story: Story) -> None:
         self.story_rows.append([name, cache, format_hits(story.collect_visits()), format_assets(story.assets)])
         misses = [asset.target for asset in story.assets if asset.is_required and not asset.is_user_hit]
         self.add_errors(name, cache, "a hit only for guests", misses)
 
-    def sum_results(self) -> Result:
-        total = Result("total", 0, Counter())
-        for result in self.results:
-            total.requests += result.requests
-            total.spared.update(result.spared)
-            total.leaks.update(result.leaks)
-            total.wrong_views.update(result.wrong_views)
-        return total
+    def sum_counts(self) -> dict[str | None, Counts]:
+        rows = {}
+        for measure in self.measures.values():
+            for cache, counts in measure.counts.items():
+                rows.setdefault(cache, []).append(dataclasses.astuple(counts))
+        return {cache: Counts(*map(sum, zip(*values, strict=True))) for cache, values in rows.items()}
+
+    def sum_optimum(self) -> int:
+        return sum(measure.optimum for measure in self.measures.values())
 
     def print_tables(self) -> None:
         if self.story_rows:
             head = ["application", "cache", "hits of guests / users", "asset hits of guests / users"]
             print("\nHits in the story, where a guest without cookies comes first:")
             print(*(STORY_ROW.format(*row) for row in [head, *self.story_rows]), sep="\n")
-        columns = [OPTIMUM, *CACHES]
-        print(f"\nRequests of the visitors that the origin was spared, and all errors of {' / '.join(CACHES)}:")
-        print(ROW.format("application", "requests", *columns, "leaks", "wrong views"))
-        for result in [*self.results, self.sum_results()]:
-            shares = [format_share(result.spared[column] / result.requests) for column in columns]
-            errors = [" / ".join(str(count[cache]) for cache in CACHES) for count in [result.leaks, result.wrong_views]]
-            print(ROW.format(result.name, result.requests, *shares, *errors))
-        # The applications with many assets dominate the total.
-        means = [statistics.mean(one.spared[column] / one.requests for one in self.results) for column in columns]
-        print(ROW.format("average", "", *map(format_share, means), "", "").rstrip(), flush=True)
+        print("\nWrong answers, requests spared, public pages served in an outage, and origin requests under a herd:")
+        print(ROW.format("application", "", "wrong (leaks)", "spared at once", "spared after expiry", "pages in outage",
+                         "herd requests"))
+        for name, measure in self.measures.items():
+            print_rows(name, measure.counts, measure.optimum)
+        print_rows("total", self.sum_counts(), self.sum_optimum())
 
     def check_each_origin(self) -> None:
-        self.failures += [f"Meridian spares {result.name} nothing" for result in self.results
-                          if result.spared[OPTIMUM] > 0 >= result.spared["Meridian"]]
+        for name, measure in self.measures.items():
+            direct, cached = measure.counts[None], measure.counts[MERIDIAN]
+            if measure.optimum and cached.at_once >= direct.at_once:
+                self.failures.append(f"Meridian spares {name} nothing")
+            if cached.after_expiry > MAX_COST_AFTER_EXPIRY * direct.after_expiry:
+                self.failures.append(f"after each expiry, {name} gets {cached.after_expiry} requests through Meridian, "
+                                     f"and {direct.after_expiry} directly")
 
     def check_total(self) -> None:
-        spared = self.sum_results().spared
-        share = spared["Meridian"] / spared[OPTIMUM]
+        total = self.sum_counts()
+        share = (total[None].at_once - total[MERIDIAN].at_once) / self.sum_optimum()
         print(f"Meridian reaches {format_share(share)} of the safe optimum.", flush=True)
         if share < MIN_SHARE_OF_OPTIMUM:
             self.failures.append(f"Meridian reaches less than {format_share(MIN_SHARE_OF_OPTIMUM)} of the safe optimum")
         self.failures += [f"Meridian spares no more than {peer}" for peer in PEERS
-                          if spared["Meridian"] <= spared[peer]]
+                          if total[MERIDIAN].at_once >= total[peer].at_once]

@@ -5,6 +5,7 @@ import dataclasses
 import time
 
 from client import USERS, Client, make_secret
+from freshness import may_be_placeholder
 
 SLOW_SECONDS = 1.5
 OUTAGE = "outage"
@@ -90,6 +91,7 @@ class Story:
 
     def measure_asset(self, target):
         self.crawler.send(target, is_asset=True)
+        self.users[0].send(target, is_asset=True)  # lets a cache compare what a user gets
         began = time.monotonic()
         guest = self.crawler.send(target, is_asset=True)
         users = [client.send(target, is_asset=True) for client in self.users]
@@ -97,7 +99,9 @@ class Story:
         # Only the guest's copy can forbid its reuse. What a miss returns to a user is no excuse.
         vary = ",".join(guest.page.headers.get_all("vary", [])).lower()
         is_forbidden = any(name in vary for name in ["cookie", "authorization", "x-api-key"])
-        is_required = guest.is_hit and not has_expired and not is_forbidden
+        # Meridian compares only the responses to cookies, not those to a login in a header.
+        is_unproved = may_be_placeholder(guest.page.headers) and bool(self.users[0].headers)
+        is_required = guest.is_hit and not (has_expired or is_forbidden or is_unproved)
         return Asset(guest.target, guest.is_hit, all(visit.is_hit for visit in users), is_required)
 
     def read_pages(self, clients, targets=None):

@@ -25,10 +25,13 @@ class Visitor(Client):
         for request in self.recording.guest_requests:
             self.replay_request(request)
         if logs_in:
-            self.application.log_in(self)
-            self.user = self.name
+            self.log_in()
             for request in self.recording.user_requests:
                 self.replay_request(request)
+
+    def log_in(self) -> None:
+        self.application.log_in(self)
+        self.user = self.name
 
     def replay_request(self, request: Request) -> None:
         headers = {name: self.personalize_text(value) for name, value in request.headers.items()}
