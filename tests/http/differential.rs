@@ -25,7 +25,7 @@
 mod allowed;
 mod case;
 mod compare;
-mod dice;
+pub(crate) mod dice;
 mod first_guest;
 mod keys;
 mod message;
@@ -45,7 +45,7 @@ mod variants;
 use crate::differential::case::count_cases_per_cycle;
 use crate::differential::run::run_cases;
 
-fn read_setting(name: &str) -> Option<usize> {
+pub(crate) fn read_setting(name: &str) -> Option<usize> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }
 

@@ -18,6 +18,7 @@ mod differential;
 mod functions;
 mod hostile;
 mod https;
+mod last_word;
 mod matrix;
 mod origin_failures;
 mod privacy;

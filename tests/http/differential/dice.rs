@@ -4,14 +4,14 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-pub(super) struct Dice {
+pub(crate) struct Dice {
     rng: StdRng,
     /// The text of the case's sites, in lower case.
     hints: String,
 }
 
 impl Dice {
-    pub(super) fn new(seed: usize, number: usize) -> Self {
+    pub(crate) fn new(seed: usize, number: usize) -> Self {
         let rng = StdRng::seed_from_u64((seed as u64).rotate_left(32) ^ number as u64);
         Self { rng, hints: String::new() }
     }
@@ -24,7 +24,7 @@ impl Dice {
         self.hints.contains(word)
     }
 
-    pub(super) fn chance(&mut self, share: f64) -> bool {
+    pub(crate) fn chance(&mut self, share: f64) -> bool {
         self.rng.random_bool(share)
     }
 
@@ -33,7 +33,7 @@ impl Dice {
         self.chance(if words.iter().any(|word| self.has_hint(word)) { 0.5 } else { 0.06 })
     }
 
-    pub(super) fn pick<T: Clone>(&mut self, values: &[T]) -> T {
+    pub(crate) fn pick<T: Clone>(&mut self, values: &[T]) -> T {
         values.choose(&mut self.rng).unwrap().clone()
     }
 
