@@ -1,11 +1,11 @@
 //! The guest check is the only request that the edge invents, so it must be rare.
 
-use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use super::fixtures::{
     ANNA, BEN, CSS, Cdn, EXPIRED, HTML, Header, IMAGE, MAX_AGE, MODIFIED, PUBLIC, ROUTES, Route,
-    TAG, add_headers, guard_file, is_guest, list_clients, name_folder, serve_file,
+    TAG, add_headers, guard_file, is_guest, list_clients, name_client, name_folder, serve_file,
 };
 use crate::access::mismatches::Mismatches;
 
@@ -97,8 +97,26 @@ async fn the_users_request_follows_a_refused_revalidation() {
         origin.script_fn("", guard_file(&[IMAGE, MAX_AGE]));
         wrong.compare(format!("{route:?}"), &*cdn.read("/a.png", &[ANNA]).await, "200 secret");
         let want = vec!["anna", "guest", "guest", "anna"];
-        wrong.compare(format!("{route:?}"), list_clients(&origin, "/a.png"), want);
+        // The refusal withdraws the copy, which causes a recheck.
+        let mut requests = origin.requests("/a.png");
+        requests.retain(|seen| seen.header("user-agent") != Some("meridian-recheck"));
+        wrong.compare(format!("{route:?}"), requests.iter().map(name_client).collect(), want);
         wrong.compare(format!("{route:?}"), &*cdn.read("/a.png", &[BEN]).await, "403 denied");
+    }
+    wrong.assert_none();
+}
+
+/// In maintenance mode, only guests get the 503.
+#[tokio::test]
+async fn the_users_request_follows_a_guests_503() {
+    let mut wrong = Mismatches::default();
+    for route in ROUTES {
+        let origin = ScriptedOrigin::start().await;
+        origin.script_default(add_headers(ok("old"), &[CSS, MAX_AGE, EXPIRED]));
+        let cdn = Cdn::start(&origin, route, "").await;
+        cdn.visit("/a.css", &[]).await;
+        origin.script_fn("", |seen| if is_guest(seen) { status(503) } else { ok("new") });
+        wrong.compare(format!("{route:?}"), &*cdn.read("/a.css", &[ANNA]).await, "200 new");
     }
     wrong.assert_none();
 }

@@ -1,10 +1,12 @@
 //! Which copy replaces which failure, and for whom.
 
-use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use super::fixtures::{
     ANNA, BEARER, BROWSER, CSS, Cdn, EXPIRED, HTML, Header, IMAGE, JSON, LAST_RESORT, MAX_AGE,
-    MODIFIED, RELOAD, ROUTES, TAG, add_headers, disable_breakers,
+    MODIFIED, PUBLIC, RELOAD, ROUTES, TAG, add_headers, disable_breakers, is_guest,
+    summarize_reply,
 };
 use crate::access::mismatches::Mismatches;
 
@@ -98,7 +100,8 @@ async fn a_health_check_gets_no_old_page() {
 
 #[tokio::test]
 async fn a_reload_gets_the_origins_error() {
-    let rows: [Row; 2] = [
+    let rows: [Row; 3] = [
+        (&[CSS, MAX_AGE, EXPIRED], &[ANNA, RELOAD], NO_ANSWER),
         (&[HTML, MAX_AGE, EXPIRED], &[BROWSER, RELOAD], NO_ANSWER),
         (&[HTML, TAG], &[BROWSER, RELOAD], NO_ANSWER),
     ];
@@ -107,7 +110,8 @@ async fn a_reload_gets_the_origins_error() {
 
 #[tokio::test]
 async fn data_replaces_few_failures() {
-    let rows: [Row; 4] = [
+    let rows: [Row; 5] = [
+        (&[JSON, PUBLIC, EXPIRED], USER, NO_ANSWER),
         (&[JSON, MODIFIED, EXPIRED], GUEST, NO_ANSWER),
         (&[JSON, MODIFIED, EXPIRED], USER, NONE),
         (&[JSON, TAG], GUEST, NONE),
@@ -132,4 +136,40 @@ async fn a_last_resort_never_gives_a_user_the_guests_empty_cart() {
         (&[JSON], &[BEARER], NONE),
     ];
     check_rows(LAST_RESORT, &rows).await;
+}
+
+#[tokio::test]
+async fn a_waiting_client_gets_no_copy_that_was_chosen_for_another() {
+    let mut wrong = Mismatches::default();
+    for route in ROUTES {
+        let origin = ScriptedOrigin::start().await;
+        let cdn = Cdn::start_with(&origin, route, "", disable_breakers).await;
+        // The first client gets a 502. `fails_guests` says whether the second would.
+        let rows: [(&str, &[Header], &[Header], bool); 3] = [
+            ("/after-bearer", &[BEARER], GUEST, false),
+            ("/after-cookie", USER, GUEST, false),
+            ("/reload", GUEST, &[RELOAD], true),
+        ];
+        for (path, first, second, fails_guests) in rows {
+            origin.script(path, add_headers(ok("copy"), &[HTML, MAX_AGE, EXPIRED]));
+            cdn.visit(path, GUEST).await;
+            let gate = Gate::closed();
+            let held = gate.clone();
+            origin.script_fn(path, move |seen| {
+                let code = if fails_guests || !is_guest(seen) { 502 } else { 200 };
+                status(code).body("new").wait_for(&held)
+            });
+            let send_second = async {
+                eventually("the origin has the first request", WAIT_TIMEOUT, async || {
+                    (origin.count(path) > 1).then_some(())
+                })
+                .await;
+                tokio::join!(cdn.edge.get_with(path, second), cdn.open_gate(&gate, 2)).0
+            };
+            let (_, reply) = tokio::join!(cdn.edge.get_with(path, first), send_second);
+            let want = if fails_guests { "502 new" } else { "200 new" };
+            wrong.compare(format!("{route:?} {path}"), &*summarize_reply(&reply), want);
+        }
+    }
+    wrong.assert_none();
 }

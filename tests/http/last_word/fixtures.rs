@@ -111,17 +111,18 @@ impl Cdn {
         gate: &Gate,
     ) -> Vec<Reply> {
         let requests = join_all(clients.iter().map(|headers| self.edge.get_with(path, headers)));
-        let release = async {
-            eventually("all requests have arrived", WAIT_TIMEOUT, async || {
-                let arrived = self.edge.metric("edge_requests_in_flight").await;
-                (arrived >= clients.len() as f64).then_some(())
-            })
-            .await;
-            gate.open();
-        };
-        let (replies, ()) = tokio::join!(requests, release);
+        let (replies, ()) = tokio::join!(requests, self.open_gate(gate, clients.len()));
         self.wait_for_fetches().await;
         replies
+    }
+
+    /// Opens `gate` when the edge has this many requests.
+    pub(super) async fn open_gate(&self, gate: &Gate, requests: usize) {
+        eventually("all requests have arrived", WAIT_TIMEOUT, async || {
+            (self.edge.metric("edge_requests_in_flight").await >= requests as f64).then_some(())
+        })
+        .await;
+        gate.open();
     }
 
     async fn wait_for_fetches(&self) {

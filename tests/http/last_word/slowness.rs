@@ -7,7 +7,8 @@ use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 
 use super::fixtures::{
-    ANNA, BROWSER, Cdn, EXPIRED, HTML, JSON, MAX_AGE, ROUTES, Route, add_headers, summarize_reply,
+    ANNA, BROWSER, Cdn, EXPIRED, HTML, Header, JSON, MAX_AGE, ROUTES, Route, TAG, add_headers,
+    summarize_reply,
 };
 use crate::access::mismatches::Mismatches;
 
@@ -44,12 +45,22 @@ async fn clients_wait_for_a_slow_origin_despite_an_expired_copy() {
 
 #[tokio::test]
 async fn only_guests_get_the_copy_of_one_hung_page() {
+    check_hung_page(&[HTML, TAG]).await;
+}
+
+/// An origin behind a cache of its own sends `Age`, however quickly it answers.
+#[tokio::test]
+async fn a_copy_that_arrived_with_an_age_replaces_a_hung_page_too() {
+    check_hung_page(&[HTML, MAX_AGE, EXPIRED]).await;
+}
+
+async fn check_hung_page(copy: &[Header]) {
     let origin = ScriptedOrigin::start().await;
     let cdn = Cdn::start_with(&origin, Route::Direct, "", |edge| {
         edge.origin[0].breaker.slow_call = timer(2_000);
     })
     .await;
-    origin.script("/", add_headers(ok("old"), &[HTML, MAX_AGE, EXPIRED]));
+    origin.script("/", add_headers(ok("old"), copy));
     cdn.visit("/", &[BROWSER]).await;
     let gate = Gate::closed();
     origin.script("/", add_headers(ok("new"), &[HTML]).wait_for(&gate));

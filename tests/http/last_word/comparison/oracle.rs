@@ -187,10 +187,13 @@ impl Evidence<'_> {
         let kind = self.resource.kind;
         let is_guest = self.visit.login.is_none();
         let is_users_data = !is_guest && kind == Kind::Data;
-        if self.visit.is_reload || is_users_data || source.status >= 400 || !is_storable(source) {
+        if self.visit.is_reload || is_users_data || !is_storable(source) {
             return None;
         }
         let is_admitted = self.admit_client(source).is_some();
+        if source.status >= 400 && !is_admitted {
+            return None;
+        }
         let is_outage = (502..=504).contains(&status);
         if !["no-cache", "s-maxage=3600"].contains(&source.cache_control) {
             if is_admitted {
