@@ -97,6 +97,7 @@ services:
       REGION: iad
       URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}87
       ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}88
+      ORIGIN_IDEMPOTENCY_KEYS: "true"
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
       ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
     networks: [internet, iad]
@@ -112,6 +113,7 @@ services:
       REGION: fra
       URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}89
       ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}90
+      ORIGIN_IDEMPOTENCY_KEYS: "true"
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
       ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
     networks: [internet, fra]
@@ -127,6 +129,7 @@ services:
       REGION: nrt
       URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}91
       ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}92
+      ORIGIN_IDEMPOTENCY_KEYS: "true"
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
       ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
     networks: [internet, nrt]

@@ -73,6 +73,7 @@ services:
       URL: ${URL:?}
       ADMIN_URL: http://${HOST:?}:9080
       ORIGIN: ${HOST_1:?}:8085
+      ORIGIN_IDEMPOTENCY_KEYS: "true"
       ORIGIN_TLS: "${ORIGIN_TLS:-false}"
       ORIGIN_NETWORK: "${ORIGIN_NETWORK:-public}"
     secrets: [edge-token, admin-token, read-token, ca.pem, edge.pem, edge.key]

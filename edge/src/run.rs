@@ -5,7 +5,7 @@ use std::num::{NonZeroU32, NonZeroUsize};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use std::{io, thread};
+use std::{env, io, thread};
 
 use arc_swap::ArcSwap;
 use meridian_config::edge::shield::default_max_cursors;
@@ -20,6 +20,7 @@ use meridian_control_node::sys::{self, ReservedListener, handover};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::error::RunError;
+use meridian_edge_base::message::request_body_file::BodyDisk;
 use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_base::message::via::{CdnLoop, Via};
 use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
@@ -303,6 +304,7 @@ pub(crate) fn build_edge(
         trials: Arc::new(Trials::new(traffic.max_trial.get())),
         memory_files: MemoryFiles::new(config.cache.memory_files),
         body_memory: BodyMemory::new(config.accept.body_memory.get()),
+        body_disk: build_body_disk(config),
         background: Arc::new(Semaphore::new(to_usize(config.cache.max_background))),
         tunnels: Tunnels::new(tunnels, accept.tunnel_idle_timeout.get()),
         compressor: Compressor::new(&config.compression, Arc::clone(&memory)),
@@ -328,6 +330,13 @@ fn build_via(name: &str) -> Result<Via, RunError> {
 }
 
 /// The configured sizes of the memory and disk caches.
+/// Prefers the edge's own folders: the root of a container may be read-only.
+fn build_body_disk(config: &EdgeConfig) -> BodyDisk {
+    let cache = config.disk.as_ref().map(|disk| disk.folder.clone());
+    let folder = cache.or_else(|| config.control.as_ref()?.state.clone());
+    BodyDisk::new(folder.unwrap_or_else(env::temp_dir), config.accept.effective_body_disk().get())
+}
+
 fn cache_sizes(config: &EdgeConfig) -> CacheSizes {
     let disk = config.disk.as_ref();
     CacheSizes {

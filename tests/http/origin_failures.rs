@@ -5,6 +5,7 @@ mod breakers_and_retries;
 mod broken_pages;
 mod faulty_origin;
 mod health_checks;
+mod maintenance;
 mod outage;
 mod restarts;
 mod shared_connections;

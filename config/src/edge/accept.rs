@@ -60,16 +60,22 @@ pub struct Accept {
     /// The period over which `min_rate` is averaged.
     /// Range: 10ms to 1h.
     pub rate_grace: HumanDuration,
-    /// Maximum size of a request body. A larger one gets a 413. Bodies are streamed to the origin,
-    /// so this does not affect the memory of the edge. Lower it for an origin without a limit of
+    /// Maximum size of a request body. A larger one gets a 413. Large bodies are not kept in memory,
+    /// so this does not affect that of the edge. Lower it for an origin without a limit of
     /// its own.
     pub body_size: ByteSize,
     /// Memory for buffered request bodies (see `origin.retry_buffer`). When it is used up, bodies
-    /// are streamed to the origin, or refused if `origin.buffer_uploads` needs their length. Up to
-    /// half of it keeps the start of streamed bodies, which are resent if the origin has not taken
-    /// the request.
+    /// with a length are streamed to the origin. Up to half of it keeps the start of streamed
+    /// bodies, which are resent if the origin has not taken the request.
     /// Range: 0B to 1TiB.
     pub body_memory: ByteSize,
+    /// Disk space for request bodies without a length (see `origin.buffer_uploads`). One body may
+    /// use half of it. The files have no name, and are in `disk.folder`, or else in `control.state`
+    /// or the system's temporary directory.
+    /// Range: 0B to 1TiB.
+    /// Default: `"1GiB"`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_disk: Option<ByteSize>,
     /// Graceful shutdown: how long requests in flight may take to finish.
     /// Range: 0s to 1h.
     pub drain_timeout: HumanDuration,
@@ -104,6 +110,13 @@ pub struct Accept {
 /// Upper limit of [`Accept::max_ranges`].
 pub const MAX_RANGES: u16 = 1_024;
 
+impl Accept {
+    /// `body_disk`, or its default.
+    pub fn effective_body_disk(&self) -> ByteSize {
+        self.body_disk.unwrap_or(ByteSize::gib(1))
+    }
+}
+
 impl Default for Accept {
     fn default() -> Self {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
@@ -121,6 +134,7 @@ impl Default for Accept {
             min_rate: ByteSize::bytes(256),        // a tenth of the slowest mobile networks
             rate_grace: HumanDuration::secs(60),   // outlasts a brief loss of signal
             body_size: ByteSize::tib(1), // bodies are streamed; container image layers take gigabytes
+            body_disk: None,
             body_memory: ByteSize::mib(64), // a thousand bodies of the default `retry_buffer` size
             drain_timeout: HumanDuration::secs(10), // below the 30 s that orchestrators allow
             trusted_proxies: NetworkSet::default(), // any client can forge the headers

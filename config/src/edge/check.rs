@@ -420,6 +420,7 @@ impl Accept {
         check_timeout(&key("rate_grace"), self.rate_grace, HumanDuration::secs(3_600), errors);
         let max = ByteSize::gib(1_024);
         check_range(&key("body_memory"), self.body_memory, ByteSize::bytes(0), max, errors);
+        check_range(&key("body_disk"), self.effective_body_disk(), ByteSize::bytes(0), max, errors);
         if let Some(limit) = self.max_tunnels {
             check_range(&key("max_tunnels"), limit, min_count, count(1_000_000), errors);
         }

@@ -57,7 +57,11 @@ impl Shield {
                 let rule = "has h2c, which is for origins: edges use HTTP/1.1 between each other";
                 errors.push(entry.invalid(name, rule).with(&at.key("origin")));
             }
-            if edge.origin.iter().any(|origin| origin.name == *name && origin.buffer_uploads) {
+            if edge
+                .origin
+                .iter()
+                .any(|origin| origin.name == *name && origin.buffer_uploads == Some(true))
+            {
                 let rule = "has buffer_uploads, which is for origins: set it there on every edge";
                 errors.push(entry.invalid(name, rule).with(&at.key("origin")));
             }
@@ -75,6 +79,15 @@ impl Shield {
                 .any(|origin| origin.name == *name && origin.retry.wait_for_restart.is_some())
             {
                 let rule = "has retry.wait_for_restart, which is for origins: a shield is skipped";
+                errors.push(entry.invalid(name, rule).with(&at.key("origin")));
+            }
+            if edge
+                .origin
+                .iter()
+                .any(|origin| origin.name == *name && origin.retry.idempotency_keys)
+            {
+                let rule =
+                    "has retry.idempotency_keys, which is for origins: set it there on every edge";
                 errors.push(entry.invalid(name, rule).with(&at.key("origin")));
             }
             self.check_not_origin(edge, name, &entry, at, errors);

@@ -94,8 +94,8 @@ impl Adaptive {
     }
 }
 
-/// Retries. A request is only retried if that is safe (by its method, with an `Idempotency-Key`, or
-/// if nothing was sent), within the timeout, before the client has received a byte, and if no stale
+/// Retries. A request is only retried if that is safe (by its method, by `idempotency_keys`, or if
+/// nothing was sent), within the timeout, before the client has received a byte, and if no stale
 /// response is available.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
@@ -114,6 +114,10 @@ pub struct Retry {
     pub statuses: Vec<u16>,
     /// Whether to retry after a timeout. This adds load to a slow origin.
     pub timeouts: bool,
+    /// Whether the origin honours `Idempotency-Key`, so that a POST or PATCH with that header may be
+    /// sent again. All origins that the request can go to need this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub idempotency_keys: bool,
     /// The backoff before a retry is random, up to this limit, which doubles with each retry.
     /// Range: 0s to 1m.
     pub pause: HumanDuration,
@@ -147,6 +151,7 @@ impl Default for Retry {
             retries: 1,          // if the first retry fails, the second usually does, too
             statuses: vec![503], // 502 and 504 come from gateways, which retry themselves
             timeouts: false,     // repeating requests makes a slow origin slower
+            idempotency_keys: false,
             pause: HumanDuration::millis(25),
             pause_max: HumanDuration::secs(1),
             budget_share: Ratio::new(0.2),
@@ -201,6 +206,11 @@ pub struct Breaker {
     /// Statuses that are failures, in addition to missing responses.
     /// Range: 400 to 599.
     pub statuses: Vec<u16>,
+    /// Whether the breaker rejects all requests when quick responses with these `statuses` have
+    /// opened it, as it does after missing or slow ones. By default it then stops only retries,
+    /// background fetches and requests that have a stale response or another origin.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub refuse_after_errors: bool,
     /// A request is slow if its response has not started after this time.
     /// Range: 10ms to 1h.
     pub slow_call: HumanDuration,
@@ -236,6 +246,7 @@ impl Default for Breaker {
             min_calls: nonzero(20),
             failure_share: Ratio::new(0.5),
             statuses: vec![502, 503, 504], // a 500 is usually the fault of one page
+            refuse_after_errors: false,
             slow_call: HumanDuration::secs(5),
             slow_share: Ratio::new(0.8),
             cool_down: HumanDuration::secs(1),

@@ -127,17 +127,18 @@ pub struct Upstream {
     pub max_headers: NonZeroU16,
     /// Request bodies up to this size are buffered before they are sent, if
     /// `accept.body_memory` has room. A slow client then does not occupy the origin, and idempotent
-    /// requests (PUT, DELETE, or any with an `Idempotency-Key`) can be retried. A body without a
-    /// length gets one, unless it is a stream.
+    /// requests (PUT, DELETE, or see `retry.idempotency_keys`) can be retried.
     /// Range: 0B to 16MiB.
     #[serde(default = "default_retry_buffer")]
     pub retry_buffer: ByteSize,
-    /// Waits for the end of a request body without a length, and forwards it with
-    /// `Content-Length`. Use it for an origin that rejects chunked uploads. A body larger than
-    /// `accept.body_memory` gets a 413, and one for which too little of it is free a 503. gRPC, Connect
-    /// streams, event streams and requests with trailers never wait.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub buffer_uploads: bool,
+    /// Whether the edge waits for the end of a request body without a length, and forwards it with
+    /// `Content-Length`. With `true`, a body that does not fit into `accept.body_disk` and
+    /// `accept.body_memory` gets a 413, or a 503 if others have used them up. With `false`, every
+    /// such body is streamed. gRPC, Connect streams, event streams and requests with trailers never wait.
+    /// Default: it waits, and streams a body that does not fit.
+    /// Example: `true`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub buffer_uploads: Option<bool>,
     /// How long a request may wait for a slot. After that, or if the queue is full, the client gets
     /// a stale response or a 503.
     /// Range: 10ms to 1h.
@@ -297,7 +298,7 @@ fn default_upload_share() -> Ratio {
     Ratio::new(0.5) // slow uploads then delay only other uploads
 }
 fn default_between_bytes() -> HumanDuration {
-    HumanDuration::secs(10)
+    HumanDuration::secs(60) // as in nginx: an export may pause between its parts
 }
 fn default_event_stream() -> HumanDuration {
     HumanDuration::secs(3_600) // many servers send no heartbeat
@@ -306,7 +307,7 @@ fn default_min_rate() -> ByteSize {
     ByteSize::bytes(256) // same as for clients; a slower page is of no use
 }
 fn default_rate_grace() -> HumanDuration {
-    HumanDuration::secs(30) // tolerates a slow start
+    HumanDuration::secs(120) // tolerates a pause of `between_bytes_timeout`
 }
 fn default_max_idle() -> NonZeroU32 {
     NonZeroU32::new(64).unwrap_or(NonZeroU32::MIN)

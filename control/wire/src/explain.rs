@@ -300,8 +300,11 @@ pub struct ExplainedBreaker {
     pub set: String,
     /// Why the state last changed.
     pub reason: Option<String>,
-    /// How long it still blocks every request.
+    /// The time until its next probes.
     pub probes_in_seconds: Option<f64>,
+    /// Quick error responses have opened it, so requests without an alternative still pass.
+    #[serde(default)]
+    pub passes_clients: bool,
     /// Whether requests of this site obey it.
     pub enabled: bool,
 }

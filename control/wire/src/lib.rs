@@ -251,7 +251,7 @@ pub struct Ping {
     /// Requests to origins, each attempt counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts_total: Option<u64>,
-    /// Origins whose breaker lets no request through.
+    /// Origins whose breaker is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub breakers_open: Option<u32>,
     /// Origins whose breaker lets single requests through, to see whether they succeed.
@@ -399,7 +399,7 @@ pub struct EdgeView {
     /// Requests to origins, each attempt counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts_total: Option<u64>,
-    /// Origins whose breaker lets no request through.
+    /// Origins whose breaker is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub breakers_open: Option<u32>,
     /// Origins whose breaker lets single requests through, to see whether they succeed.

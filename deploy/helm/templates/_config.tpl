@@ -159,6 +159,7 @@ origin-1 = "origin:8080"
 
 [[origin]]
 name = "origin-1"
+retry.idempotency_keys = true
 {{- end }}
 
 {{ include "meridian.identity" "edge" }}

@@ -291,6 +291,11 @@ fn format_breaker(breaker: &ExplainedBreaker) -> String {
             let until =
                 breaker.probes_in_seconds.map(|time| format!(", next attempt in {time:.1} s"));
             let cause = cause.unwrap_or_default();
+            if breaker.passes_clients {
+                return format!(
+                    ", its breaker is {state}{cause}, but requests without a stale response pass"
+                );
+            }
             let until = until.unwrap_or_default();
             format!(", its breaker is {state}{cause}{until}")
         }

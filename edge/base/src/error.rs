@@ -71,9 +71,9 @@ pub enum FetchError {
     /// The request body exceeded `accept.body_size` while it was forwarded.
     #[error("the request body is larger than {limit} bytes")]
     RequestTooLarge { limit: u64 },
-    /// With `buffer_uploads`, a body without a length does not fit into `accept.body_memory`:
+    /// With `buffer_uploads`, a body without a length does not fit into `accept.body_disk`:
     /// never if it `is_too_large`, and otherwise not beside the others.
-    #[error("the request body does not fit into accept.body_memory ({limit} bytes)")]
+    #[error("the request body does not fit into its share of accept.body_disk ({limit} bytes)")]
     UploadNotBuffered { limit: u64, is_too_large: bool },
     /// The origin wants a proxy to send a file in place of its response.
     #[error("{upstream} sent X-Accel-Redirect, which needs nginx between it and the edge")]
@@ -291,7 +291,7 @@ impl FetchError {
             }
             Self::RequestTooLarge { limit } => Some(format!("over accept.body_size ({limit})")),
             Self::UploadNotBuffered { limit, .. } => {
-                Some(format!("see accept.body_memory ({limit})"))
+                Some(format!("see accept.body_disk ({limit})"))
             }
             Self::InternalRedirect { .. } => Some("X-Accel-Redirect needs nginx".to_owned()),
             Self::DestinationUnavailable { .. } => Some("its breaker is open".to_owned()),

@@ -549,7 +549,7 @@ pub(crate) fn upstream_error(
             "the site is being changed; try again later"
         }
         _ if matches!(error, FetchError::UploadNotBuffered { .. }) => {
-            "the upload has no Content-Length, and does not fit into accept.body_memory"
+            "the upload has no Content-Length, and does not fit into accept.body_disk"
         }
         _ if matches!(error, FetchError::InternalRedirect { .. }) => {
             "the origin sent X-Accel-Redirect: keep nginx behind the edge, as its origin"

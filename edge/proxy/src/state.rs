@@ -32,6 +32,7 @@ use meridian_control_wire::peers::PeerList;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::host::{normalize_authority, without_port};
+use meridian_edge_base::message::request_body_file::BodyDisk;
 use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_base::message::via::{CdnLoop, Via};
 use meridian_edge_base::sys::clock::{self, SharedClock};
@@ -147,6 +148,7 @@ pub struct Edge {
     pub memory: Arc<MemoryTracker>,
     pub memory_files: MemoryFiles,
     pub body_memory: BodyMemory,
+    pub body_disk: BodyDisk,
     pub background: Arc<Semaphore>,
     pub tunnels: Arc<Tunnels>,
     pub compressor: Compressor,

@@ -438,6 +438,7 @@ fn explain_origin(upstream: &Upstream, site: &Site, now: Now) -> ExplainedOrigin
             set: breaker.forced.as_str().to_owned(),
             reason: breaker.last_reason.map(|reason| reason.as_str().to_owned()),
             probes_in_seconds: breaker.probes_in.map(|time| time.as_secs_f64()),
+            passes_clients: breaker.passes_clients,
             enabled: guard.has_breaker(site.resilience.is_enabled),
         },
         latency_seconds: [seconds(0.5), seconds(0.99)],

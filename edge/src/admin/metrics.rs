@@ -286,6 +286,14 @@ impl EdgeCollector {
         )?;
         write_gauge(
             encoder,
+            "edge_request_body_files",
+            "Disk space of request bodies without a length. At accept.body_disk, new ones may be \
+             forwarded without one",
+            bytes,
+            self.0.body_disk.used(),
+        )?;
+        write_gauge(
+            encoder,
             "edge_fetches",
             "Collapsed fetches in flight. A rise: the origin is slow",
             None,

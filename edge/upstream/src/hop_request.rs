@@ -16,6 +16,7 @@ const ROLLOUT: HeaderName = HeaderName::from_static("meridian-rollout");
 pub(crate) const NEED_CURSOR: HeaderName = HeaderName::from_static("meridian-need-cursor");
 const RESTORED_CURSOR: HeaderName = HeaderName::from_static("meridian-restored-cursor");
 const SHARED: HeaderName = HeaderName::from_static("meridian-shared");
+const HAS_FALLBACK: HeaderName = HeaderName::from_static("meridian-has-fallback");
 const SEEN_AS: HeaderName = HeaderName::from_static("meridian-seen-as");
 const FUNCTION_KEY: HeaderName = HeaderName::from_static("meridian-said");
 const VISITOR: HeaderName = HeaderName::from_static("meridian-visitor");
@@ -52,6 +53,8 @@ pub struct HopRequest {
     pub restored_cursor: Option<Cursor>,
     /// Whether the child may cache or share the response. Releases before 0.5.0 do not report it.
     pub is_shared: Option<bool>,
+    /// No client of the child depends on the response, so it must not pass an open breaker.
+    pub has_fallback: bool,
     /// The client-facing URL, if it was rewritten.
     pub client_targets: Option<Arc<ClientTargets>>,
     /// The cache key component for headers that a function has set or changed.
@@ -72,6 +75,7 @@ impl HopRequest {
             required_cursor: None,
             restored_cursor: None,
             is_shared: None,
+            has_fallback: false,
             client_targets: None,
             function_key: None,
             visitor: None,
@@ -88,6 +92,7 @@ impl HopRequest {
             required_cursor,
             restored_cursor,
             is_shared,
+            has_fallback,
             client_targets,
             function_key,
             visitor,
@@ -113,6 +118,7 @@ impl HopRequest {
             (NEED_CURSOR, required_cursor.as_ref().map(Cursor::as_str)),
             (RESTORED_CURSOR, restored_cursor.as_ref().map(Cursor::as_str)),
             (SHARED, is_shared.map(|is_shared| if is_shared { "yes" } else { "no" })),
+            (HAS_FALLBACK, has_fallback.then_some("yes")),
             (SEEN_AS, client_targets.as_deref().map(ClientTargets::as_str)),
             (FUNCTION_KEY, unique_key.as_deref().or(function_key.as_deref())),
             (VISITOR, visitor.as_deref()),
@@ -141,6 +147,7 @@ impl HopRequest {
             required_cursor: text(NEED_CURSOR).and_then(|text| text.parse().ok()),
             restored_cursor: text(RESTORED_CURSOR).and_then(|text| text.parse().ok()),
             is_shared: text(SHARED).map(|text| text != "no"),
+            has_fallback: headers.contains_key(HAS_FALLBACK),
             client_targets: text(SEEN_AS).and_then(ClientTargets::parse),
             function_key: text(FUNCTION_KEY).map(Arc::from),
             visitor: text(VISITOR).map(str::to_owned),

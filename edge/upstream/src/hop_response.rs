@@ -14,6 +14,7 @@ const FOR_ANYONE: HeaderName = HeaderName::from_static("meridian-for-anyone");
 const GUEST_CHECKED: HeaderName = HeaderName::from_static("meridian-guest-checked");
 const AFFINITY: HeaderName = HeaderName::from_static("meridian-affinity");
 const BEHIND: HeaderName = HeaderName::from_static("meridian-behind");
+const PAST_BREAKER: HeaderName = HeaderName::from_static("meridian-past-breaker");
 const WITHDRAWN: HeaderName = HeaderName::from_static("meridian-withdrawn");
 /// How releases before 0.5.0 mark a last-resort copy.
 const LAST_RESORT: HeaderName = HeaderName::from_static("meridian-last-resort");
@@ -66,6 +67,8 @@ pub struct HopResponse {
     pub affinity_cookie: Option<HeaderValue>,
     /// The parent has bypassed its cache, because it lacks the required purges.
     pub is_behind: bool,
+    /// The request has passed a breaker that quick error responses have opened.
+    pub is_past_open_breaker: bool,
     /// With an error: how long ago the origin withdrew the page, so that no older copy replaces it.
     pub withdrawn: Option<Duration>,
 }
@@ -80,6 +83,7 @@ impl HopResponse {
             is_for_anyone: false,
             affinity_cookie: None,
             is_behind: false,
+            is_past_open_breaker: false,
             withdrawn: None,
         }
     }
@@ -102,6 +106,7 @@ impl HopResponse {
             is_for_anyone,
             affinity_cookie,
             is_behind,
+            is_past_open_breaker,
             withdrawn,
         } = self;
         let values = [
@@ -114,6 +119,7 @@ impl HopResponse {
             (GUEST_CHECKED, Some(YES)),
             (AFFINITY, affinity_cookie),
             (BEHIND, is_behind.then_some(YES)),
+            (PAST_BREAKER, is_past_open_breaker.then_some(YES)),
             (WITHDRAWN, withdrawn.map(|age| u64::try_from(age.as_millis()).unwrap_or(0).into())),
         ];
         for (name, value) in values {
@@ -141,6 +147,7 @@ impl HopResponse {
             is_for_anyone: headers.contains_key(FOR_ANYONE),
             affinity_cookie: headers.get(AFFINITY).cloned(),
             is_behind: headers.contains_key(BEHIND),
+            is_past_open_breaker: headers.contains_key(PAST_BREAKER),
             withdrawn: text(WITHDRAWN).map(|text| Duration::from_millis(text.parse().unwrap_or(0))),
         }
     }
@@ -173,6 +180,7 @@ mod tests {
                 is_for_anyone: true,
                 affinity_cookie: Some(HeaderValue::from_static("server=1")),
                 is_behind: verdict == Shared,
+                is_past_open_breaker: verdict == Personal,
                 withdrawn: (verdict == Error).then_some(Duration::from_millis(1_500)),
             };
             let mut headers = HeaderMap::new();

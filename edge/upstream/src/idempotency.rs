@@ -5,16 +5,20 @@ use meridian_edge_base::message::header_kinds::IDEMPOTENCY_KEY;
 use meridian_edge_base::message::unkeyed_input::is_override;
 
 /// Whether repeating the request has the same effect as sending it once (RFC 9110 §9.2.2), because
-/// of its method or an `Idempotency-Key`. A method override header may request something that is
-/// not idempotent.
-pub fn is_repeatable(method: &Method, names: impl IntoIterator<Item: AsRef<str>>) -> bool {
+/// of its method, or an `Idempotency-Key` if the origin `honours_keys`. A method override header may
+/// request something that is not idempotent.
+pub fn is_repeatable(
+    method: &Method,
+    names: impl IntoIterator<Item: AsRef<str>>,
+    honours_keys: bool,
+) -> bool {
     let by_method = matches!(
         *method,
         Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE | Method::PUT | Method::DELETE
     );
     let mut is_overridden = false;
     for name in names {
-        if name.as_ref() == IDEMPOTENCY_KEY {
+        if honours_keys && name.as_ref() == IDEMPOTENCY_KEY {
             return true;
         }
         is_overridden |= is_override(name.as_ref());
@@ -42,11 +46,12 @@ mod tests {
         for (method, want) in rows {
             let method: Method = method.parse().unwrap();
             let plain = ["accept", "age"];
-            assert_eq!(is_repeatable(&method, plain), want, "{method}");
+            assert_eq!(is_repeatable(&method, plain, true), want, "{method}");
             let keyed = ["accept", IDEMPOTENCY_KEY];
-            assert!(is_repeatable(&method, keyed), "{method} with a key");
+            assert!(is_repeatable(&method, keyed, true), "{method} with a key");
+            assert_eq!(is_repeatable(&method, keyed, false), want, "{method} with an ignored key");
             let overridden = ["x-http-method-override"];
-            assert!(!is_repeatable(&method, overridden), "{method} overridden");
+            assert!(!is_repeatable(&method, overridden, true), "{method} overridden");
         }
     }
 }

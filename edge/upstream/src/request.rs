@@ -27,6 +27,8 @@ pub struct OriginRequest<'a> {
     pub body_memory: Option<&'a BodyMemory>,
     /// Whether another origin gets the request if this one does not take it.
     pub has_alternative: bool,
+    /// Whether an `Idempotency-Key` makes the request repeatable.
+    pub trusts_idempotency_key: bool,
 }
 
 impl<'a> OriginRequest<'a> {
@@ -36,7 +38,16 @@ impl<'a> OriginRequest<'a> {
         headers: RequestHeaderLines,
         body: RequestBody,
     ) -> Self {
-        Self { method, target, headers, body, pin: None, body_memory: None, has_alternative: false }
+        Self {
+            method,
+            target,
+            headers,
+            body,
+            pin: None,
+            body_memory: None,
+            has_alternative: false,
+            trusts_idempotency_key: false,
+        }
     }
 
     /// A GET for `target`.
@@ -66,7 +77,8 @@ impl<'a> OriginRequest<'a> {
     /// Whether the request is idempotent and its body can be replayed.
     pub(crate) fn may_repeat(&self) -> bool {
         let names = self.headers.filter_by_kind(HeaderKinds::REPEAT).map(|(name, _)| name);
-        is_repeatable(&self.method, names) && self.body.try_clone().is_some()
+        is_repeatable(&self.method, names, self.trusts_idempotency_key)
+            && self.body.try_clone().is_some()
     }
 
     /// If this is a gRPC or Connect call, marks its upload as a stream and returns `true`. Both sides may then

@@ -23,7 +23,7 @@ mod budget;
 pub mod bulkhead;
 pub(crate) mod bulkhead_limits;
 pub mod deadline;
-pub(crate) mod failure_scope;
+pub mod failure_scope;
 mod gradient;
 pub mod guard;
 mod hang;

@@ -95,7 +95,8 @@ pub struct Upstream {
     pub(crate) http1_support: Http1Support,
     /// Max size of a request body that is buffered for retries.
     pub retry_buffer: u64,
-    pub buffer_uploads: bool,
+    pub buffer_uploads: Option<bool>,
+    pub honours_idempotency_keys: bool,
     /// Whether requests that cannot be repeated use idle connections, too.
     pub(crate) always_reuse: bool,
     /// Whether a connection without a request is known to cost the server no thread.
@@ -407,6 +408,7 @@ impl Upstream {
             http1_support: Http1Support::default(),
             retry_buffer: config.retry_buffer.get(),
             buffer_uploads: config.buffer_uploads,
+            honours_idempotency_keys: config.retry.idempotency_keys,
             always_reuse: config.always_reuse,
             allows_spares: is_shield
                 || config.enabled_tls().is_some_and(|tls| tls.spare_connection),

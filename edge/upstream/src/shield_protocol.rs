@@ -287,6 +287,7 @@ mod tests {
             rollout: Some(3),
             required_cursor: Some("c7".parse().unwrap()),
             is_shared: Some(false),
+            has_fallback: true,
             client_targets: Some(ClientTargets::prepend("/a", None)),
             function_key: Some("a1".into()),
             visitor: Some("visitor".to_owned()),

@@ -24,7 +24,7 @@ const MAX_GUARDED_SIZE: u64 = 32 << 10;
 
 /// The timeout for a connection whose requests may not be repeatable.
 pub(crate) fn find_ack_timeout(upstream: &Upstream) -> Duration {
-    upstream.limits.between_bytes.max(MIN_TIMEOUT)
+    upstream.limits.connect.max(MIN_TIMEOUT)
 }
 
 /// Sets the timeout of a connection that was idle, for `request`.

@@ -26,6 +26,7 @@ async fn outages_serve_stale_responses_and_fail_fast() {
     origin.script("/kept", kept.clone());
     origin.script("/kept-too", kept);
     let edge = EdgeProcess::start(&origin, |edge| {
+        edge.origin[0].breaker.refuse_after_errors = true;
         edge.origin[0].breaker.cool_down = HumanDuration::secs(600);
         edge.origin[0].breaker.cool_down_max = HumanDuration::secs(600);
     })

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
+use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::process::Process;
@@ -106,7 +107,8 @@ async fn all_order(edges: &[EdgeProcess], key: Option<&'static str>) -> Vec<Vec<
 async fn edges(shop: &Shop) -> Vec<EdgeProcess> {
     let mut edges = Vec::new();
     for _ in 0..EDGES {
-        edges.push(EdgeProcess::in_front_of(&shop.address, |_| {}).await);
+        let trust_keys = |edge: &mut Edge| edge.origin[0].retry.idempotency_keys = true;
+        edges.push(EdgeProcess::in_front_of(&shop.address, trust_keys).await);
     }
     edges
 }

@@ -194,6 +194,7 @@ async fn an_origin_that_closes_a_kept_connection_under_a_request_fails_no_reques
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.peers.insert("origin-1".parse().unwrap(), address.to_string().parse().unwrap());
+        edge.origin[0].retry.idempotency_keys = true;
     })
     .await;
     assert_eq!(edge.get("/1").await.text(), "ok");

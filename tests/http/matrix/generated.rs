@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::matrix::exchange::{Exchange, FORM, Message, RETRY_BUFFER, Row, make_body};
+use crate::matrix::exchange::{Exchange, FORM, Message, Row, make_body};
 
 const ROWS: usize = 6;
 
@@ -81,7 +81,7 @@ fn generate_exchange(rng: &mut StdRng) -> Exchange {
     let (path, query) = (escape_text(&path).replace('`', "%60"), escape_text(&query));
     let mut forwarded =
         Message { start: format!("{method} /$ID/{path}?q={query}"), ..request.clone() };
-    if request.trailers.is_empty() && (1..=RETRY_BUFFER).contains(&request.body.len()) {
+    if request.trailers.is_empty() && !request.body.is_empty() {
         forwarded = forwarded.without("content-length").sized(request.body.clone());
     }
     Exchange::forward(request, response).origin_gets(forwarded)

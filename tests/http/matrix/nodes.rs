@@ -260,7 +260,7 @@ fn configure_edge(edge: &mut Edge, origin: OriginProtocol, function: &Path, site
     // With `tls` set, the harness never puts a relay in front of the origin.
     let table = |name| format!("name = '{name}'{UPSTREAM}tls.enabled = false\n{h2c}");
     edge.origin = ["origin-1", "routed"].map(|name| toml::from_str(&table(name)).unwrap()).into();
-    edge.origin[1].buffer_uploads = true;
+    edge.origin[1].buffer_uploads = Some(true);
     let address = edge.peers.values().next().unwrap().clone();
     edge.peers.insert("routed".parse().unwrap(), address);
     edge.site = vec![toml::from_str(site).unwrap()];

@@ -333,6 +333,13 @@ fn list_bodies() -> Vec<Row> {
     let head = Exchange::forward(Message::new("HEAD /$ID/x"), ok().streamed(""));
     vec![
         Row::new("HEAD", [head]),
+        Row::new(
+            "503 to a POST with a key",
+            [Exchange::forward(
+                post().header("idempotency-key", "k").sized("a"),
+                uncached("503").sized("b"),
+            )],
+        ),
         Row::new("204", [Exchange::forward(get(), uncached("204"))]),
         Row::new(
             "small POST",
@@ -345,7 +352,11 @@ fn list_bodies() -> Vec<Row> {
         ),
         Row::new(
             "chunked",
-            [Exchange::forward(post().streamed(body.clone()), uncached("200").streamed(body))],
+            [Exchange::forward(
+                post().streamed(body.clone()),
+                uncached("200").streamed(body.clone()),
+            )
+            .origin_gets(post().sized(body))],
         ),
         Row::new(
             "Expect, accepted",
@@ -354,7 +365,6 @@ fn list_bodies() -> Vec<Row> {
     ]
 }
 
-/// Forms, because the edge waits for the end of other types only briefly.
 fn list_unsized_bodies() -> Vec<Row> {
     let form = |start: &str| Message::new(start).header("content-type", FORM);
     let buffer = |start, size| {
@@ -363,7 +373,8 @@ fn list_unsized_bodies() -> Vec<Row> {
     };
     let sizes = [0, 1, RETRY_BUFFER].map(|size| buffer("POST /$ID/x", size));
     let without_body = Exchange::forward(post(), ok()).origin_gets(post().sized(""));
-    let larger = form("POST /$ID/x").streamed(make_body(RETRY_BUFFER + 1));
+    // The second goes through a file.
+    let larger = [RETRY_BUFFER + 1, 300_000].map(|size| buffer("POST /$ID/x", size));
     let by_function = buffer("PUT /f/$ID/x", 9).client_gets(ok().header("x-function", "1"));
     let too_large = form("POST /small/$ID/x").streamed(make_body(1_025));
     let put = |folder| Message::new(&format!("PUT /{folder}/$ID/x"));
@@ -376,10 +387,15 @@ fn list_unsized_bodies() -> Vec<Row> {
         Row::new("no length, with buffer_uploads", [configured, large]),
         Row::new("no length, no body", [without_body]),
         Row::new("no length, within the buffer", sizes),
-        Row::new("no length, beyond the buffer", [Exchange::forward(larger, ok())]),
+        Row::new("no length, beyond the buffer", larger),
         Row::new("no length, through a function", [by_function]),
         Row::new("no length, beyond body_size", [Exchange::refuse(too_large, "413")]),
     ]
+}
+
+/// The edge does not wait for the end of such a body.
+fn mark_as_stream(request: Message) -> Message {
+    request.header("content-type", "text/event-stream")
 }
 
 /// Over HTTP/1.1, a late request without a length is chunked.
@@ -401,7 +417,10 @@ fn list_late_ends() -> Vec<Row> {
     };
     let with_body = [
         Exchange::forward(get(), page()),
-        bypass(get().streamed(make_body(100_000)).late()),
+        Exchange {
+            request: get().streamed(make_body(100_000)).late(),
+            ..bypass(get().sized(make_body(100_000)))
+        },
         bypass(get().sized("query").late()),
         Exchange::hit(get(), page()),
     ];
@@ -409,7 +428,7 @@ fn list_late_ends() -> Vec<Row> {
         timing: Timing::Lockstep,
         response: uncached("200").streamed("ping"),
         client_gets: uncached("200").streamed("ping"),
-        ..bypass(get().streamed("ping"))
+        ..bypass(mark_as_stream(get()).streamed("ping"))
     };
     vec![
         Row::new("GET that ends late", empty),
@@ -443,7 +462,7 @@ fn list_streams() -> Vec<Row> {
         Row::new("unannounced response trailers", [unary]),
         Row::new("trailers-only response", [trailers_only]),
         Row::new("request trailers", [uploaded]),
-        Row::new("echo in lockstep", [echo(post(), uncached("200"))]),
+        Row::new("echo in lockstep", [echo(mark_as_stream(post()), uncached("200"))]),
         Row::new("gRPC in lockstep", [echo(call(), finish(grpc()))]),
     ]
 }
@@ -472,7 +491,7 @@ fn list_function_calls() -> Vec<Row> {
         [pass(get(first), page.clone()), Exchange::hit(get(second), page.header("x-function", "1"))]
     };
     let streamed = pass(
-        Message::new("POST /f/$ID/stream").streamed(make_body(300)),
+        mark_as_stream(Message::new("POST /f/$ID/stream")).streamed(make_body(300)),
         uncached("200").streamed(make_body(300)),
     );
     vec![
@@ -482,7 +501,8 @@ fn list_function_calls() -> Vec<Row> {
         ),
         Row::new(
             "function: chunked",
-            [pass(post().streamed(body.clone()), uncached("200").streamed(body))],
+            [pass(post().streamed(body.clone()), uncached("200").streamed(body.clone()))
+                .origin_gets(post().sized(body))],
         ),
         Row::new(
             "function: Expect",

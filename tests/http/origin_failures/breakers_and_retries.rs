@@ -11,13 +11,15 @@ use meridian_config::units::{HumanDuration, Ratio};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
+use meridian_tests::raw_origin::{RawOrigin, send_and_close};
 use meridian_tests::variant::keep_origins_direct;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use serde_json::json;
 
-/// A breaker that opens and closes quickly.
+/// A breaker that opens and closes quickly, and refuses every request in between.
 fn quick(edge: &mut Edge) {
     let breaker = &mut edge.origin[0].breaker;
+    breaker.refuse_after_errors = true;
     breaker.consecutive_failures = 3;
     breaker.cool_down = HumanDuration::millis(200);
     breaker.cool_down_max = HumanDuration::millis(400);
@@ -232,6 +234,7 @@ async fn retries_only_repeatable_requests() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].retry.budget_floor = 100.0;
+        edge.origin[0].retry.idempotency_keys = true;
     })
     .await;
     let key: &[_] = &[("idempotency-key", "\"k\"")];
@@ -259,6 +262,26 @@ async fn retries_only_repeatable_requests() {
         assert_eq!(seen.len(), if want == 200 { 2 } else { 1 }, "row {row}");
         assert!(seen.iter().all(|seen| seen.body == body), "row {row}: the whole body each time");
     }
+}
+
+#[tokio::test]
+async fn a_key_alone_repeats_no_post() {
+    keep_origins_direct();
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, |edge| edge.origin[0].retry.budget_floor = 100.0).await;
+    let key: &[_] = &[("idempotency-key", "\"k\"")];
+    for method in [Method::POST, Method::PATCH] {
+        let path = format!("/{method}");
+        fails_once(&origin, &path, None);
+        let reply =
+            Client::request(method, &format!("{}{path}", edge.url()), key, "a".into()).await;
+        assert_eq!((reply.status.as_u16(), origin.count(&path)), (503, 1), "{path}");
+    }
+    // It reads the order, and closes the connection.
+    let mute = RawOrigin::start(|_| send_and_close("")).await;
+    let edge = EdgeProcess::in_front_of(&mute.address(), |_| {}).await;
+    let reply = Client::request(Method::POST, &format!("{}/a", edge.url()), key, "a".into()).await;
+    assert_eq!((reply.status.as_u16(), mute.requests().len()), (502, 1));
 }
 
 #[tokio::test]

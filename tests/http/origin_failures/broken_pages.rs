@@ -15,6 +15,7 @@ fn patient(edge: &mut Edge) {
     edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
     edge.site[0].failure_ttl = Some(HumanDuration::millis(0));
     edge.origin[0].retry.enabled = Some(false);
+    edge.origin[0].breaker.refuse_after_errors = true;
     edge.origin[0].breaker.cool_down = HumanDuration::secs(600);
     edge.origin[0].breaker.cool_down_max = HumanDuration::secs(600);
 }

@@ -108,6 +108,7 @@ async fn a_restart_behind_a_proxy_ends_the_errors_unless_the_origin_flaps() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
         let breaker = &mut edge.origin[0].breaker;
+        breaker.refuse_after_errors = true;
         breaker.cool_down = HOUR;
         breaker.cool_down_max = HOUR;
         breaker.ramp_up = HOUR;

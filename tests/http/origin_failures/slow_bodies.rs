@@ -11,6 +11,8 @@ use meridian_tests::origin::{Script, ScriptedOrigin, ok};
 use meridian_tests::raw_client::{RawClient, RawEvent};
 use meridian_tests::raw_origin::{RawOrigin, ok_response, send_and_close};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled, timer};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const EVERY: Duration = Duration::from_millis(100);
@@ -192,4 +194,24 @@ async fn slow_clients_do_not_count_against_the_origin() {
     let RawEvent::Response(answer) = slow.next_event().await else { panic!("it was ended") };
     assert_eq!(answer.body.len(), LARGE);
     assert_eq!(edge.metric(ENDED).await, 0.0);
+}
+
+#[tokio::test]
+async fn a_download_may_pause_for_13_seconds_by_default() {
+    let origin = ScriptedOrigin::start().await;
+    let export = ok("a").then_drip(Duration::from_secs(13)).header("content-length", "2");
+    origin.script("/export", export.header("cache-control", "no-store"));
+    // An origin that is only a URL has the program's own defaults.
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.site[0].origins = vec![origin.url().parse().unwrap()];
+    })
+    .await;
+    let mut client = TcpStream::connect(edge.address()).await.unwrap();
+    client
+        .write_all(b"GET /export HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
+        .await
+        .unwrap();
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.unwrap();
+    assert_eq!(response.split_once("\r\n\r\n").unwrap().1.len(), 2, "{response}");
 }

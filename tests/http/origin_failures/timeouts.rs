@@ -238,6 +238,7 @@ async fn post_uses_another_origin_only_if_the_first_got_nothing() {
         let edge = EdgeProcess::start(&next, |edge| {
             let second = edge.peers.insert("origin-1".parse().unwrap(), first.parse().unwrap());
             edge.peers.insert("origin-2".parse().unwrap(), second.unwrap());
+            edge.origin[0].retry.idempotency_keys = true;
             let origin = edge.origin[0].clone();
             edge.origin.push(Upstream { name: "origin-2".parse().unwrap(), ..origin });
             edge.site[0].origins.push("origin-2".parse().unwrap());

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use crate::proxy::limit_messages::list_reached_limits;
 
 const SHED: &str = "upstream_connection_limit_reached";
+const FILES: &str = "edge_request_body_files_bytes";
 const WRITE_TIMEOUTS: &str =
     "edge_fetch_errors_total{upstream=\"origin-1\",error=\"connection_write_timeout\"}";
 
@@ -120,9 +121,13 @@ async fn uploads_are_streamed_without_free_memory() {
 }
 
 #[tokio::test]
-async fn chunks_get_a_length_while_there_is_memory() {
+async fn without_disk_space_chunks_get_a_length_while_there_is_memory() {
     let origin = origin().await;
-    let edge = edge(&origin, |edge| edge.accept.body_memory = ByteSize::bytes(8)).await;
+    let edge = edge(&origin, |edge| {
+        edge.accept.body_memory = ByteSize::bytes(8);
+        edge.accept.body_disk = Some(ByteSize::bytes(0));
+    })
+    .await;
     for (count, length) in [(2, Some("8")), (3, None)] {
         let chunks = "4\r\npart\r\n".repeat(count);
         let request = format!(
@@ -134,7 +139,7 @@ async fn chunks_get_a_length_while_there_is_memory() {
         assert_eq!(seen.body, "part".repeat(count));
         reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
     }
-    assert_eq!(list_reached_limits(edge.admin()).await, ["accept.body_memory"]);
+    assert_eq!(list_reached_limits(edge.admin()).await, ["accept.body_disk"]);
 }
 
 /// Negative control for the tests above.
@@ -274,6 +279,7 @@ async fn interrupted_uploads_look_incomplete() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), |edge| {
         edge.origin[0].between_bytes_timeout = timer(1_000); // it never ends its answers
+        edge.origin[0].buffer_uploads = Some(false);
     })
     .await;
     let early = "HTTP/1.1 202 Accepted\r\nContent-Length: 6\r\n\r\nearly"; // one byte is missing
@@ -348,64 +354,112 @@ async fn uploads_continue_while_the_client_does_not_read() {
     assert!(answer.len() > length && answer.ends_with(b"yyy"));
 }
 
+/// A body in which a part that is lost, repeated or out of order shows.
+fn make_body(length: usize) -> String {
+    (0..).flat_map(|n: u32| format!("{n} ").into_bytes()).take(length).map(char::from).collect()
+}
+
 /// A chunked PUT of `length` bytes, without its last chunk.
 async fn start_chunked(edge: &EdgeProcess, length: usize) -> TcpStream {
     let mut client = TcpStream::connect(edge.address()).await.unwrap();
     let head = "PUT /write HTTP/1.1\r\nHost: h\r\nConnection: close\r\nTransfer-Encoding: chunked";
-    let start = format!("{head}\r\n\r\n{length:x}\r\n{}\r\n", "x".repeat(length));
+    let start = format!("{head}\r\n\r\n{length:x}\r\n{}\r\n", make_body(length));
     client.write_all(start.as_bytes()).await.unwrap();
     client
 }
 
-async fn finish_chunked(mut client: TcpStream) -> String {
+/// Ends the upload, checks that all of it arrived, and returns whether it had a length.
+async fn finish_chunked(mut client: TcpStream, origin: &ScriptedOrigin, length: usize) -> bool {
     client.write_all(b"0\r\n\r\n").await.unwrap();
-    answer(client, 0).await
+    let written = answer(client, 0).await;
+    assert!(written.ends_with("written"), "{written}");
+    let seen = origin.requests("/write").pop().unwrap();
+    assert!(seen.body == make_body(length), "{} of {length} bytes", seen.body.len());
+    seen.header("content-length").is_some()
 }
 
 #[tokio::test]
-async fn buffer_uploads_gives_large_and_parallel_uploads_a_length() {
+async fn large_uploads_get_a_length_by_default() {
     let origin = origin().await;
-    let edge = EdgeProcess::start(&origin, |edge| edge.origin[0].buffer_uploads = true).await;
-    for (count, length) in [(1, 20 << 20), (6, 10 << 20)] {
-        let clients = join_all((0..count).map(|_| start_chunked(&edge, length))).await;
-        reaches(&edge, "edge_request_bodies_bytes", (count * length) as f64).await;
-        for client in clients {
-            assert!(finish_chunked(client).await.ends_with("written"));
-            let seen = origin.requests("/write").pop().unwrap();
-            assert_eq!(seen.header("content-length"), Some(&*length.to_string()));
-            assert_eq!(seen.body.len(), length);
-        }
-        reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
+    let edge = edge(&origin, |edge| edge.accept.body_memory = ByteSize::mib(1)).await;
+    for length in [70_000, 3_000_000] {
+        let client = start_chunked(&edge, length).await;
+        assert!(finish_chunked(client, &origin, length).await, "{length} bytes have no length");
     }
+    reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
+    reaches(&edge, FILES, 0.0).await;
+}
+
+#[tokio::test]
+async fn an_upload_with_a_pause_gets_a_length_by_default() {
+    let origin = origin().await;
+    let edge = edge(&origin, |_| {}).await;
+    let client = start_chunked(&edge, 10_000).await;
+    pause(Duration::from_secs(1)).await; // the client's pause
+    assert!(finish_chunked(client, &origin, 10_000).await);
+}
+
+#[tokio::test]
+async fn an_upload_beyond_its_share_of_the_disk_streams_on() {
+    let origin = origin().await;
+    let edge = edge(&origin, |edge| edge.accept.body_disk = Some(ByteSize::mib(2))).await;
+    let client = start_chunked(&edge, 2_000_000).await;
+    reaches(&edge, "edge_upstream_in_flight", 1.0).await;
+    reaches(&edge, FILES, 0.0).await;
+    assert!(!finish_chunked(client, &origin, 2_000_000).await);
+    assert_eq!(list_reached_limits(edge.admin()).await, ["accept.body_disk"]);
+}
+
+#[tokio::test]
+async fn an_abandoned_upload_frees_its_file() {
+    let origin = origin().await;
+    let edge = edge(&origin, |_| {}).await;
+    let client = start_chunked(&edge, 900_000).await;
+    reaches(&edge, FILES, f64::from(1 << 20)).await;
+    drop(client);
+    reaches(&edge, FILES, 0.0).await;
+    assert_eq!(origin.count("/write"), 0);
+}
+
+#[tokio::test]
+async fn without_buffer_uploads_every_upload_streams() {
+    let origin = origin().await;
+    let edge = edge(&origin, |edge| edge.origin[0].buffer_uploads = Some(false)).await;
+    let client = start_chunked(&edge, 10).await;
+    reaches(&edge, "edge_upstream_in_flight", 1.0).await;
+    assert!(!finish_chunked(client, &origin, 10).await);
+}
+
+#[tokio::test]
+async fn buffer_uploads_gives_parallel_uploads_a_length_from_disk_and_memory() {
+    let origin = origin().await;
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.origin[0].buffer_uploads = Some(true);
+        edge.accept.body_disk = Some(ByteSize::mib(2));
+    })
+    .await;
+    for client in join_all((0..4).map(|_| start_chunked(&edge, 2_000_000))).await {
+        assert!(finish_chunked(client, &origin, 2_000_000).await);
+    }
+    reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
 }
 
 #[tokio::test]
 async fn buffer_uploads_refuses_what_it_cannot_give_a_length() {
     let origin = origin().await;
     let edge = edge(&origin, |edge| {
-        edge.origin[0].buffer_uploads = true;
+        edge.origin[0].buffer_uploads = Some(true);
         edge.accept.body_memory = ByteSize::kib(64);
+        edge.accept.body_disk = Some(ByteSize::bytes(0));
     })
     .await;
     let too_large = answer(start_chunked(&edge, 65 << 10).await, 0).await;
-    assert!(too_large.starts_with("HTTP/1.1 413") && too_large.contains("accept.body_memory"));
+    assert!(too_large.starts_with("HTTP/1.1 413") && too_large.contains("accept.body_disk"));
     reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
     let first = start_chunked(&edge, 64 << 10).await;
     reaches(&edge, "edge_request_bodies_bytes", 65_536.0).await;
     let second = answer(start_chunked(&edge, 1).await, 0).await;
     assert!(second.starts_with("HTTP/1.1 503") && second.contains("retry-after: 1"), "{second}");
-    assert!(finish_chunked(first).await.ends_with("written"));
+    assert!(finish_chunked(first, &origin, 64 << 10).await);
     assert_eq!(origin.count("/write"), 1);
-}
-
-#[tokio::test]
-async fn a_large_upload_stays_chunked_by_default() {
-    let origin = origin().await;
-    let edge = edge(&origin, |_| {}).await;
-    let client = start_chunked(&edge, 2_000_000).await;
-    reaches(&edge, "edge_upstream_in_flight", 1.0).await;
-    assert!(finish_chunked(client).await.ends_with("written"));
-    let seen = &origin.requests("/write")[0];
-    assert_eq!((seen.header("content-length"), seen.body.len()), (None, 2_000_000));
-    reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
 }

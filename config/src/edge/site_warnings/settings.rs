@@ -210,7 +210,12 @@ fn add_compression_warnings(site: &Site, at: &KeyPath<'_>, warnings: &mut Vec<Vi
 
 fn add_upstream_warnings(upstream: &Upstream, at: &KeyPath<'_>, warnings: &mut Vec<Violation>) {
     let Upstream { adaptive, retry, breaker, .. } = upstream;
-    let no_retry = Retry { enabled: Some(false), ..Retry::default() };
+    // That key also applies to reused connections.
+    let no_retry = Retry {
+        enabled: Some(false),
+        idempotency_keys: retry.idempotency_keys,
+        ..Retry::default()
+    };
     // These keys also apply to health checks and latency statistics.
     let no_breaker = Breaker {
         enabled: Some(false),

@@ -91,7 +91,7 @@ pub(crate) fn full_edge() -> Edge {
             "contact = 'a@b'\nroots = 'r'\nexternal_account = { key_id = 'k', hmac_key_file = 'h' }",
         )
         .ok(),
-        accept: Accept { proxy_protocol: ProxyProtocol::Off, max_connections: Some(some(9)), max_tunnels: Some(some(3)), ..Accept::default() },
+        accept: Accept { proxy_protocol: ProxyProtocol::Off, max_connections: Some(some(9)), max_tunnels: Some(some(3)), body_disk: Some(ByteSize::mib(2)), ..Accept::default() },
         geoip: GeoIp { header: Some("a".to_owned()), file: Some("f".into()) },
         cache: Cache::default(),
         disk: Some(Disk {
@@ -172,7 +172,7 @@ pub(crate) fn full_upstream() -> Upstream {
         max_header_size: ByteSize::kib(10),
         max_headers: NonZeroU16::new(11).unwrap(),
         retry_buffer: ByteSize::kib(9),
-        buffer_uploads: true,
+        buffer_uploads: Some(true),
         queue_timeout: HumanDuration::secs(9),
         client_reserve: Ratio::new(0.5),
         upload_share: Ratio::new(0.75),
@@ -182,10 +182,11 @@ pub(crate) fn full_upstream() -> Upstream {
         adaptive: Adaptive::default(),
         retry: Retry {
             enabled: Some(true),
+            idempotency_keys: true,
             wait_for_restart: Some(HumanDuration::secs(1)),
             ..Retry::default()
         },
-        breaker: Breaker { enabled: Some(true), ..Breaker::default() },
+        breaker: Breaker { enabled: Some(true), refuse_after_errors: true, ..Breaker::default() },
         health: resilience::Health {
             path: Some("/".to_owned()),
             host: Some("h".parse().unwrap()),

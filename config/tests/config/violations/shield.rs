@@ -29,6 +29,10 @@ fn shields_are_other_edges_with_addresses() {
             "shield.nodes[0] = 'iad-1': has buffer_uploads",
         ),
         (
+            row("['iad-1']") + " & origin[1].retry.idempotency_keys = true",
+            "shield.nodes[0] = 'iad-1': has retry.idempotency_keys",
+        ),
+        (
             "shield = { secret_file = '' }".to_owned(),
             "shield.secret_file = '': must be a non-empty path",
         ),

@@ -38,7 +38,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 const LENIENT_TIMEOUTS: &str = "\
 connect_timeout = \"30s\"
 queue_timeout = \"30s\"
-between_bytes_timeout = \"30s\"
 [breaker]
 slow_call = \"30s\"
 probe_timeout = \"30s\"

@@ -230,6 +230,7 @@ impl AuthCheck {
         let url = format!("{}{path}", self.base_url);
         let asked = upstream.guard.call_key(self.client, &url);
         let call = upstream.guard.admit(asked, self.site.resilience.is_enabled, true, core.mono());
+        let call = call.or_else(|error| upstream.guard.admit_past(asked).ok_or(error));
         let call = call.map_err(|error| error.to_string())?;
         let mut headers = RequestHeaderLines::default();
         headers.push(&header::HOST, &upstream.authority);

@@ -1,5 +1,6 @@
 //! Upstream attempts of a request, up to the response head. Start at [`send_upstream`].
 //!
+//! - [`upload`] buffers the request body first
 //! - [`exchange`] one attempt, with its [`request`] and [`response`]
 //! - [`hop`] what these add for an owner or a shield
 //! - [`retry`] failover and retries, which are prepared only after an attempt has failed
@@ -19,6 +20,7 @@ mod response;
 mod restart;
 mod resume;
 mod retry;
+mod upload;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -26,21 +28,22 @@ use std::time::Instant;
 
 use http::Response;
 use meridian_edge_access::target::split_query;
-use meridian_edge_base::error::{BodyError, FetchError};
+use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
-use meridian_edge_base::message::unsized_body::{Buffering, buffer_unsized, choose_wait};
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::try_files::{Candidate, list_candidates};
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::resilience::deadline::Deadline;
+use meridian_edge_upstream::resilience::failure_scope::CallKey;
 use meridian_edge_upstream::resilience::guard::UpstreamCall;
 use meridian_edge_upstream::server::Upstream;
 
 use crate::downstream::client_request::ClientRequest;
+use crate::fetch::attempts::upload::buffer_body;
 use crate::fetch::for_function::{record_failure, tag_response};
 use crate::fetch::request_head::Purpose;
-use crate::fetch::send_options::SendOptions;
+use crate::fetch::send_options::{SendOptions, Urgency};
 use crate::fetch::upstream_order::{UpstreamOrder, explain_empty_order, order_upstreams};
 use crate::site::Site;
 use crate::state::Core;
@@ -98,6 +101,8 @@ struct Position<'a> {
     prior_attempts: u32,
     /// The attempts so far that followed a pause.
     retries: u32,
+    /// It has passed an open breaker, so it is not retried.
+    is_past_open: bool,
 }
 
 /// Sends a request to the URL's owner, and the site's shields and origins.
@@ -166,53 +171,6 @@ async fn try_upstreams(
     }
 }
 
-/// Buffers the body if allowed, so that no breaker or permit waits for a slow client.
-async fn buffer_body(
-    context: &RequestContext,
-    mut body: RequestBody,
-) -> Result<RequestBody, FetchError> {
-    let RequestContext { core, site, client, .. } = context;
-    let max = site.origins.iter().map(|upstream| upstream.retry_buffer).max().unwrap_or(0);
-    let memory = &core.edge.body_memory;
-    if body.open_ended_rate().is_none() {
-        return body.buffer(max, memory).await.map_err(map_body_error);
-    }
-    let needs_length =
-        site.list_reachable_origins(client.plan.rules()).any(|origin| origin.buffer_uploads);
-    let max = if needs_length { memory.limit() } else { max };
-    // The client's edge has waited already.
-    if max == 0 && !needs_length || client.child.is_some() {
-        return Ok(body);
-    }
-    let Some(wait) = choose_wait(&client.headers, needs_length) else { return Ok(body) };
-    let buffering = Box::pin(buffer_unsized(&mut body, max, wait, memory));
-    let outcome = buffering.await.map_err(map_body_error)?;
-    // Such an origin would take a chunked body for an empty one.
-    if needs_length && outcome != Buffering::Complete {
-        core.edge.report_limit("accept.body_memory", site, "upload without a length refused");
-        let is_too_large = outcome == Buffering::Streamed;
-        return Err(FetchError::UploadNotBuffered { limit: max, is_too_large });
-    }
-    if outcome == Buffering::OutOfMemory {
-        core.edge.report_limit("accept.body_memory", site, "body forwarded without a length");
-    }
-    Ok(body)
-}
-
-const fn map_body_error(error: BodyError) -> FetchError {
-    match error {
-        BodyError::TooLarge(limit) => FetchError::RequestTooLarge { limit },
-        BodyError::Incomplete
-        | BodyError::Stalled(_)
-        | BodyError::TooSlow(..)
-        | BodyError::ClientGone
-        | BodyError::Changed
-        | BodyError::Abandoned => {
-            FetchError::HttpRequestError { reason: "its body was incomplete" }
-        }
-    }
-}
-
 impl<'a> Attempts<'a> {
     /// Tries the upstreams of `order`, within a timeout that starts at `since`.
     async fn try_in_order(
@@ -225,7 +183,7 @@ impl<'a> Attempts<'a> {
         let mut attempt = if self.may_wait(deadline, now) {
             Box::pin(self.admit_or_wait(deadline, now)).await?
         } else {
-            self.admit_next(0, self.order.len(), now)?
+            self.admit_untried(0, now)?
         };
         attempt.position.upstream.guard.record_request(self.core.meters.edge, now);
         let mut declined_by: Option<&Upstream> = None;
@@ -290,50 +248,106 @@ impl<'a> Attempts<'a> {
         None
     }
 
-    /// The first of `count` upstreams, cyclically from index `from`, whose circuit breaker admits a
-    /// call.
+    /// Whether a client waits for the response and has no alternative, here or at a child edge.
+    fn is_needed(&self) -> bool {
+        self.options.urgency == Urgency::Client
+            && self.client.child.as_ref().is_none_or(|child| !child.hop.has_fallback)
+    }
+
+    /// The first upstream from index `from` on whose circuit breaker admits a call. If there is
+    /// none, a needed request goes to the first that still answers quickly.
     ///
     /// # Errors
     /// The last breaker's error, if none admits the call.
-    fn admit_next(
-        &self,
-        from: usize,
-        count: usize,
-        now: Instant,
-    ) -> Result<Attempt<'a>, FetchError> {
-        let Self { core, site, client, is_timed, .. } = *self;
-        let mut last_error = None;
-        for (index, &upstream) in self.order.iter().cycle().enumerate().skip(from).take(count) {
-            let guard = &upstream.guard;
-            if guard.is_hung() {
-                continue; // only shields are marked as hung, so an origin comes later
-            }
-            // This parent had another version of the site a moment ago.
-            if upstream.is_shield
-                && upstream.bypasses.should_skip(&site.name, site.version_id(), is_timed, now)
-            {
-                continue;
-            }
-            let network = client.client_network(|address| core.edge.is_trusted_proxy(address));
-            let key = guard.call_key(network, &client.target);
-            // These must not open a breaker for real clients.
-            let admitted = if core.is_rehearsal() || self.options.is_guest_check() {
-                Ok(guard.admit_unreported(key))
-            } else {
-                guard.admit(key, site.resilience.is_enabled, is_timed, now)
-            };
-            match admitted {
-                Ok(call) => {
-                    let position = Position { upstream, index, prior_attempts: 0, retries: 0 };
-                    return Ok(Attempt { position, call, since: now });
+    fn admit_untried(&self, from: usize, now: Instant) -> Result<Attempt<'a>, FetchError> {
+        let mut refusals = Vec::new();
+        let mut admitted = None;
+        for (index, &upstream) in self.order.iter().enumerate().skip(from) {
+            match self.ask_breaker(upstream, now) {
+                Some(Ok(call)) => {
+                    admitted = Some(Attempt::new(upstream, index, call, now));
+                    break;
                 }
-                Err(error) => {
-                    core.meters.edge.increment(&guard.counters.rejected);
-                    core.meters.edge.record(|| upstream.counters.count_error(&error));
-                    last_error = Some(error);
-                }
+                Some(Err(error)) => refusals.push((index, upstream, error)),
+                None => {}
             }
         }
-        Err(last_error.unwrap_or(FetchError::ProxyInternalError))
+        let mut last_error = FetchError::ProxyInternalError;
+        for (index, upstream, error) in refusals {
+            if admitted.is_none()
+                && self.is_needed()
+                && let Some(call) = upstream.guard.admit_past(self.build_call_key(upstream))
+            {
+                admitted = Some(Attempt::new(upstream, index, call, now));
+                continue;
+            }
+            self.count_refusal(upstream, &error);
+            last_error = error;
+        }
+        admitted.ok_or(last_error)
+    }
+
+    /// An attempt at `upstream`, which has this `index`, if its circuit breaker admits a call.
+    fn admit_at(
+        &self,
+        index: usize,
+        upstream: &'a Arc<Upstream>,
+        now: Instant,
+    ) -> Option<Attempt<'a>> {
+        let admitted = self.ask_breaker(upstream, now)?;
+        let call = admitted.inspect_err(|error| self.count_refusal(upstream, error)).ok()?;
+        Some(Attempt::new(upstream, index, call, now))
+    }
+
+    /// `None`: `upstream` is a parent that is skipped for now.
+    fn ask_breaker(
+        &self,
+        upstream: &Upstream,
+        now: Instant,
+    ) -> Option<Result<UpstreamCall, FetchError>> {
+        let Self { core, site, is_timed, .. } = *self;
+        let guard = &upstream.guard;
+        if guard.is_hung() {
+            return None; // only shields are marked as hung, so an origin comes later
+        }
+        // This parent had another version of the site a moment ago.
+        if upstream.is_shield
+            && upstream.bypasses.should_skip(&site.name, site.version_id(), is_timed, now)
+        {
+            return None;
+        }
+        let key = self.build_call_key(upstream);
+        // Rehearsals and guest checks must not open a breaker for real clients.
+        if core.is_rehearsal() {
+            return Some(Ok(guard.admit_unreported(key)));
+        }
+        if self.options.is_guest_check() {
+            return Some(guard.admit_if_closed(key, site.resilience.is_enabled));
+        }
+        Some(guard.admit(key, site.resilience.is_enabled, is_timed, now))
+    }
+
+    fn build_call_key(&self, upstream: &Upstream) -> CallKey {
+        let network =
+            self.client.client_network(|address| self.core.edge.is_trusted_proxy(address));
+        upstream.guard.call_key(network, &self.client.target)
+    }
+
+    fn count_refusal(&self, upstream: &Upstream, error: &FetchError) {
+        self.core.meters.edge.increment(&upstream.guard.counters.rejected);
+        self.core.meters.edge.record(|| upstream.counters.count_error(error));
+    }
+}
+
+impl<'a> Attempt<'a> {
+    const fn new(
+        upstream: &'a Arc<Upstream>,
+        index: usize,
+        call: UpstreamCall,
+        since: Instant,
+    ) -> Self {
+        let is_past_open = call.is_past_open();
+        let position = Position { upstream, index, prior_attempts: 0, retries: 0, is_past_open };
+        Self { position, call, since }
     }
 }

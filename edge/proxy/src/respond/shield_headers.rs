@@ -17,6 +17,7 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict, UNKNOWN_CURSOR};
+use meridian_edge_upstream::resilience::guard::PastOpenBreaker;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
@@ -33,6 +34,7 @@ pub(crate) fn add_for_origin<B>(
 ) {
     let fill = ShieldFill::from_response(response);
     let is_current = fill.is_none_or(ShieldFill::is_current);
+    let is_past_open_breaker = response.extensions().get::<PastOpenBreaker>().is_some();
     response.extensions_mut().insert(HopResponse {
         verdict: fill.map_or(HopVerdict::Shared, |fill| fill.verdict),
         fill_cursor: if is_current { child.cursor_header.clone() } else { Some(UNKNOWN_CURSOR) },
@@ -41,6 +43,7 @@ pub(crate) fn add_for_origin<B>(
         is_for_anyone: fill.is_some_and(|fill| fill.is_for_anyone),
         affinity_cookie,
         is_behind: false,
+        is_past_open_breaker,
         withdrawn: None,
     });
 }
@@ -112,6 +115,7 @@ fn mark_shared<B, F>(
         return; // this edge has rejected the request's range, condition or encodings
     }
     add_tags(surrogate, response.headers_mut());
+    let is_past_open_breaker = response.extensions().get::<PastOpenBreaker>().is_some();
     response.extensions_mut().insert(HopResponse {
         verdict: HopVerdict::Shared,
         fill_cursor,
@@ -120,6 +124,7 @@ fn mark_shared<B, F>(
         is_for_anyone: head.is_for_anyone(),
         affinity_cookie: None,
         is_behind: false,
+        is_past_open_breaker,
         withdrawn: None,
     });
 }

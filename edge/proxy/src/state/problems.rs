@@ -217,7 +217,13 @@ fn check_upstreams(
         } else if breaker.phase == BreakerPhase::Open
             || breaker.phase == BreakerPhase::HalfOpen && has_failed
         {
-            let message = format_args!("this {role} fails, and its circuit breaker is open");
+            let exception = if breaker.passes_clients {
+                "; requests without a stale response still pass"
+            } else {
+                ""
+            };
+            let message =
+                format_args!("this {role} fails, and its circuit breaker is open{exception}");
             problems.add("breaker_open", name, message);
         }
         if !guard.is_up(now) || upstream.restart.is_down() {

@@ -173,7 +173,7 @@ impl EdgeCollector {
         let metric = encoder.encode_descriptor(
             "edge_breaker_state",
             "1 for the current state of an origin's breaker, 0 for the others. Open: the origin \
-             gets no requests",
+             fails",
             None,
             MetricType::Gauge,
         )?;

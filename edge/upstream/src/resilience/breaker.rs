@@ -10,11 +10,14 @@
 //! ramp the rest: a flapping origin is used in most of its good periods, but less and less often in
 //! its bad ones. A restart of the origin closes it at once, with a ramp that admits light traffic.
 //!
+//! An origin that sends its errors quickly has the last word: a caller without an alternative may
+//! then pass in any state ([`Breaker::admit_past`]), until several calls in a row get no answer.
+//!
 //! # Invariants
-//! - Half-open, at most [`BreakerSettings::probes`] calls are in flight, even if none ever reports.
+//! - Half-open, at most [`BreakerSettings::probes`] probes are in flight, even if none ever reports.
 //! - It never remains half-open: a probe that does not report in time counts as failed, or is
 //!   replaced if its client was slow.
-//! - A call that was admitted in an earlier state has no effect on the current one.
+//! - A call that was admitted in an earlier state causes no transition.
 
 use std::time::{Duration, Instant};
 
@@ -26,6 +29,8 @@ const MIN_RAMP_SHARE: f64 = 0.1;
 const ISOLATED_GAP: Duration = Duration::from_millis(100);
 /// Concurrent calls that the ramp after a restart always admits: more than a browser makes for a page.
 const LIGHT_CALLS: u32 = 128;
+/// Calls in a row without a quick answer, after which no caller passes. One may be a slow page.
+const MAX_UNANSWERED: u8 = 3;
 /// Jitter that shortens a cool-down, so that edges do not probe simultaneously.
 const JITTER: f64 = 0.25;
 /// Suggested retry delay if it is unknown when calls will be admitted again.
@@ -125,6 +130,8 @@ pub struct BreakerSnapshot {
     pub probes_in: Option<Duration>,
     /// Probes admitted so far.
     pub probes: u64,
+    /// It is open or half-open, but callers without an alternative pass.
+    pub passes_clients: bool,
 }
 
 /// The result of a call, or an intermediate state.
@@ -138,6 +145,17 @@ pub(crate) enum CallResult {
     /// Too slow, whether or not it has ended. Another outcome may follow.
     Slow,
     Failure,
+}
+
+/// What a call shows about whether the origin still answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Answer {
+    /// A quick response with a failure status.
+    Error,
+    /// Another quick response, past the open breaker.
+    Success,
+    /// None, or a slow or incomplete one.
+    Missing,
 }
 
 /// An admitted call, whose outcome must be reported.
@@ -156,6 +174,10 @@ pub(crate) struct BreakerPermit {
 }
 
 impl BreakerPermit {
+    const fn new(generation: u64, probe: Option<u64>) -> Self {
+        Self { generation, probe, is_counted: false, has_started: false, is_light: false }
+    }
+
     /// Whether the call is a probe of a half-open breaker.
     pub(crate) const fn is_probe(&self) -> bool {
         self.probe.is_some()
@@ -212,6 +234,8 @@ pub(crate) struct Breaker {
     probes: u64,
     /// The reason for the last transition.
     last_reason: Option<TransitionReason>,
+    /// How many more calls may go unanswered while callers pass. 0: none passes.
+    unanswered_left: u8,
 }
 
 impl BreakerPhase {
@@ -288,6 +312,7 @@ impl Breaker {
             doublings: 0,
             probes: 0,
             last_reason: None,
+            unanswered_left: 0,
         }
     }
 
@@ -300,6 +325,16 @@ impl Breaker {
             (ForcedState::Auto, State::Open { .. }) => BreakerPhase::Open,
             (ForcedState::Auto, State::HalfOpen { .. }) => BreakerPhase::HalfOpen,
         }
+    }
+
+    /// Whether it is open or half-open.
+    pub(crate) fn is_open(&self) -> bool {
+        matches!(self.phase(), BreakerPhase::Open | BreakerPhase::HalfOpen)
+    }
+
+    /// Whether the recent failures are quick error responses.
+    pub(crate) fn is_passable(&self) -> bool {
+        self.unanswered_left > 0 && self.forced == ForcedState::Auto
     }
 
     pub(crate) const fn forced(&self) -> ForcedState {
@@ -322,6 +357,7 @@ impl Breaker {
             last_reason: self.last_reason.filter(|_| !was_reset),
             probes_in,
             probes: self.probes,
+            passes_clients: self.is_open() && self.is_passable(),
         }
     }
 
@@ -375,13 +411,7 @@ impl Breaker {
         random: f64,
     ) -> Result<BreakerPermit, BreakerRejection> {
         let generation = self.generation;
-        let permit = |probe| BreakerPermit {
-            generation,
-            probe,
-            is_counted: false,
-            has_started: false,
-            is_light: false,
-        };
+        let permit = |probe| BreakerPermit::new(generation, probe);
         match self.forced {
             ForcedState::Auto => {}
             ForcedState::Open => {
@@ -423,6 +453,20 @@ impl Breaker {
                 Ok(permit(Some(self.probes)))
             }
         }
+    }
+
+    /// Admits a rejected call that has no alternative, if the origin still answers. It is no probe:
+    /// its success does not close the breaker.
+    pub(crate) fn admit_past(&self) -> Option<BreakerPermit> {
+        self.is_passable().then(|| BreakerPermit::new(self.generation, None))
+    }
+
+    pub(crate) fn record_answer(&mut self, answer: Answer) {
+        self.unanswered_left = match answer {
+            Answer::Success if self.unanswered_left == 0 => 0,
+            Answer::Error | Answer::Success => MAX_UNANSWERED,
+            Answer::Missing => self.unanswered_left.saturating_sub(1),
+        };
     }
 
     /// Reports that the call waits for its own client. If that takes too long, the duration does

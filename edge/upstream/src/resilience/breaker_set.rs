@@ -23,8 +23,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::resilience::breaker::{
-    self, Breaker, BreakerPhase, BreakerRejection, BreakerSettings, BreakerSnapshot, CallResult,
-    ForcedState, Transition, TransitionReason,
+    self, Answer, Breaker, BreakerPhase, BreakerRejection, BreakerSettings, BreakerSnapshot,
+    CallResult, ForcedState, Transition, TransitionReason,
 };
 use crate::resilience::failure_scope::{CallKey, FailureScope, find_failure_scope};
 
@@ -152,19 +152,36 @@ impl BreakerSet {
         now: Instant,
         random: f64,
     ) -> Result<CallPermit, BreakerRejection> {
-        let is_auto = self.forced() == ForcedState::Auto;
         let is_timed = is_timed && !self.is_slow_path(&key, now);
-        let scoped = self.scoped.iter_mut().find(|scoped| is_auto && scoped.scope.contains(&key));
-        let (breaker_id, breaker) = match scoped {
-            Some(ScopedBreaker { id, breaker, .. }) => (Some(*id), breaker),
-            None => (None, &mut self.general),
-        };
+        let (breaker_id, breaker) = self.find_breaker(&key);
         let permit = breaker.admit(now, random)?;
         if !is_timed {
             breaker.stop_timing(&permit);
         }
         self.probes += u64::from(permit.is_probe());
         Ok(CallPermit { key, breaker_id, permit })
+    }
+
+    /// See [`Breaker::admit_past`].
+    pub(crate) fn admit_past(&mut self, key: CallKey) -> Option<CallPermit> {
+        let (breaker_id, breaker) = self.find_breaker(&key);
+        Some(CallPermit { key, breaker_id, permit: breaker.admit_past()? })
+    }
+
+    /// The breaker that applies to `key`, with its id if it is a scoped one.
+    pub(crate) fn find_breaker(&mut self, key: &CallKey) -> (Option<u64>, &mut Breaker) {
+        let is_auto = self.forced() == ForcedState::Auto;
+        match self.scoped.iter_mut().find(|scoped| is_auto && scoped.scope.contains(key)) {
+            Some(ScopedBreaker { id, breaker, .. }) => (Some(*id), breaker),
+            None => (None, &mut self.general),
+        }
+    }
+
+    /// Call it before [`Self::report`], which may move the breaker to a scope.
+    pub(crate) fn record_answer(&mut self, key: &CallKey, answer: Answer, now: Instant) {
+        if answer != Answer::Missing || !self.is_slow_path(key, now) {
+            self.find_breaker(key).1.record_answer(answer);
+        }
     }
 
     /// Whether a rejected call may pass as a trial. Its success shows a restart of the origin.

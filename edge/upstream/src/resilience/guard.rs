@@ -21,7 +21,8 @@ use tracing::{info, warn};
 
 use crate::resilience::backoff;
 use crate::resilience::breaker::{
-    self, BreakerPhase, BreakerSnapshot, CallResult, ForcedState, Transition, TransitionReason,
+    self, Answer, BreakerPhase, BreakerSnapshot, CallResult, ForcedState, Transition,
+    TransitionReason,
 };
 use crate::resilience::breaker_set::{BreakerSet, CallPermit};
 use crate::resilience::budget::{self, RetryBudget};
@@ -39,6 +40,7 @@ pub struct UpstreamGuard {
     pub retry: RetryPolicy,
     has_breaker: Option<bool>,
     failure_statuses: Vec<u16>,
+    refuses_after_errors: bool,
     slow_call: Duration,
     first_byte: FirstByteTimeout,
     breakers: Mutex<BreakerSet>,
@@ -175,6 +177,7 @@ impl UpstreamGuard {
             },
             has_breaker: breaker.enabled,
             failure_statuses: unless_shield(&breaker.statuses),
+            refuses_after_errors: breaker.refuse_after_errors,
             slow_call: if is_shield { Duration::MAX } else { breaker.slow_call.get() },
             first_byte,
             breakers: Mutex::new(breakers),
@@ -221,21 +224,62 @@ impl UpstreamGuard {
         let changes = breakers.tick(now, random_unit());
         let admitted = breakers.admit(key, is_timed, now, random_unit());
         let is_trial = admitted.is_err() && breakers.admit_trial(now);
+        let (_, breaker) = breakers.find_breaker(&key);
+        let is_past_open = breaker.is_open() && breaker.is_passable();
         drop(breakers);
         self.log_transitions(changes);
         match admitted {
             Err(_) if is_trial => {
                 let mut call = UpstreamCall::new(self, key, None);
                 call.is_trial = true;
+                call.is_past_open = is_past_open;
                 Ok(call)
             }
-            Ok(permit) => Ok(UpstreamCall::new(self, key, Some(permit))),
+            Ok(permit) => {
+                let mut call = UpstreamCall::new(self, key, Some(permit));
+                call.is_past_open = is_past_open;
+                Ok(call)
+            }
             Err(rejection) => {
                 let upstream = self.name.clone();
                 let retry_after = rejection.retry_after;
                 Err(FetchError::DestinationUnavailable { upstream, retry_after })
             }
         }
+    }
+
+    /// Admits a call that [`Self::admit`] has rejected and that has no alternative, if quick error
+    /// responses have opened the breaker.
+    pub fn admit_past(self: &Arc<Self>, key: CallKey) -> Option<UpstreamCall> {
+        let mut breakers = self.breakers.lock();
+        let permit = breakers.admit_past(key)?;
+        let is_open = breakers.find_breaker(&key).1.is_open();
+        drop(breakers);
+        let mut call = UpstreamCall::new(self, key, Some(permit));
+        call.is_past_open = is_open;
+        Some(call)
+    }
+
+    /// Like [`Self::admit_unreported`], but only while the breaker is closed.
+    ///
+    /// # Errors
+    /// If it is open or half-open.
+    pub fn admit_if_closed(
+        self: &Arc<Self>,
+        key: CallKey,
+        is_resilient: bool,
+    ) -> Result<UpstreamCall, FetchError> {
+        let mut breakers = self.breakers.lock();
+        let applies = self.has_breaker(is_resilient) || breakers.forced() != ForcedState::Auto;
+        if applies && breakers.find_breaker(&key).1.is_open() {
+            let upstream = self.name.clone();
+            return Err(FetchError::DestinationUnavailable {
+                upstream,
+                retry_after: Duration::ZERO,
+            });
+        }
+        drop(breakers);
+        Ok(self.admit_unreported(key))
     }
 
     /// Admits a call whose result affects neither the breaker nor the health state.
@@ -423,6 +467,10 @@ pub struct UpstreamCall {
     has_started: bool,
     /// It has passed an open breaker, to find out whether the origin is back.
     is_trial: bool,
+    /// See [`PastOpenBreaker`].
+    is_past_open: bool,
+    /// The breaker has its [`Answer`].
+    is_answer_recorded: bool,
     ended: bool,
 }
 
@@ -436,8 +484,24 @@ impl UpstreamCall {
             is_connected: true,
             has_started: false,
             is_trial: false,
+            is_past_open: false,
+            is_answer_recorded: false,
             ended: false,
         }
+    }
+
+    /// See [`PastOpenBreaker`].
+    pub const fn is_past_open(&self) -> bool {
+        self.is_past_open
+    }
+
+    /// Records the first answer of this call: an error that comes late stays a slow call.
+    fn record_answer(&mut self, answer: Answer, now: Instant) {
+        if self.ended || self.is_answer_recorded || self.guard.refuses_after_errors {
+            return;
+        }
+        self.is_answer_recorded = true;
+        self.guard.breakers.lock().record_answer(&self.key, answer, now);
     }
 
     /// Reports that the call is already too slow.
@@ -446,6 +510,7 @@ impl UpstreamCall {
         if !self.ended && guard.hang.lock().record_wait(self.key.path, guard.slow_call, now) {
             guard.record_hang(now);
         }
+        self.record_answer(Answer::Missing, now);
         self.report(CallResult::Slow, now);
     }
 
@@ -472,7 +537,11 @@ impl UpstreamCall {
             self.guard.counters.last_failure.record_success(false);
         }
         let is_slow = elapsed.is_some_and(|elapsed| elapsed >= self.guard.slow_call);
+        if is_slow {
+            self.record_answer(Answer::Missing, now);
+        }
         if is_failure {
+            self.record_answer(Answer::Error, now);
             self.report_failure(status == StatusCode::BAD_GATEWAY && !is_slow, now);
             return None;
         }
@@ -495,6 +564,9 @@ impl UpstreamCall {
     /// Reports a complete response.
     pub(crate) fn report_success(mut self, now: Instant) {
         self.guard.record_health(HealthSignal::CallSucceeded, now);
+        if self.is_past_open {
+            self.record_answer(Answer::Success, now);
+        }
         self.ended = true;
         self.report(CallResult::Success, now);
     }
@@ -526,6 +598,7 @@ impl UpstreamCall {
         }
         self.is_connected = !error.is_connect_error();
         self.guard.counters.last_failure.record(error.token(), error.to_string(), now);
+        self.record_answer(Answer::Missing, now);
         self.report_failure(false, now);
     }
 

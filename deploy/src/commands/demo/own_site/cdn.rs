@@ -27,7 +27,7 @@ pub(super) const MAX_BODY: ByteSize = ByteSize::mib(16);
 const UPSTREAM: &str = r#"
 name = "origin"
 connect_timeout = "30s"
-between_bytes_timeout = "30s"
+breaker.refuse_after_errors = true
 retry.enabled = false
 "#;
 

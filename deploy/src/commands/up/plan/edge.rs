@@ -136,6 +136,14 @@ impl Planner<'_> {
     fn upstream(&self) -> Upstream {
         let mut settings = self.options.origin_settings.clone();
         settings.insert("name".to_owned(), "origin-1".into());
+        let site = &self.options.site;
+        if !matches!(site, SiteSource::Server(_)) {
+            enable_by_default(&mut settings, "retry", "idempotency_keys");
+        }
+        // The lessons show a breaker that spares its origin.
+        if matches!(site, SiteSource::Sample | SiteSource::Trace(_)) {
+            enable_by_default(&mut settings, "breaker", "refuse_after_errors");
+        }
         // Parsing cannot fail: `read_origin_settings` has validated these settings.
         Upstream { s3: self.options.bucket.clone(), ..parse_table(&settings.to_string()) }
     }
@@ -168,6 +176,12 @@ impl Planner<'_> {
     fn disk(&self, edge: &NodeName) -> Option<Disk> {
         let capacity = self.options.disk?;
         Some(Disk { capacity, ..Disk::new(self.dir.disk_dir(edge)) })
+    }
+}
+
+fn enable_by_default(settings: &mut toml::Table, table: &str, key: &str) {
+    if let Some(table) = settings.entry(table).or_insert(toml::Table::new().into()).as_table_mut() {
+        table.entry(key).or_insert(true.into());
     }
 }
 

@@ -14,7 +14,7 @@ use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::exchange::{ExchangeFailure, send_request};
 use meridian_edge_upstream::resilience::bulkhead::{BulkheadFull, RequestKind};
 use meridian_edge_upstream::resilience::deadline::Deadline;
-use meridian_edge_upstream::resilience::guard::UpstreamCall;
+use meridian_edge_upstream::resilience::guard::{PastOpenBreaker, UpstreamCall};
 use meridian_edge_upstream::resilience::permit::BulkheadPermit;
 use meridian_edge_upstream::resilience::slow_call::CallTimer;
 use meridian_edge_upstream::restart_probe::watch_for_restart;
@@ -205,6 +205,9 @@ impl Attempts<'_> {
         } else if let Some(bytes) = self.core.meters.edge.select(&self.site.traffic.origin_bytes) {
             response.body_mut().count_bytes_in(bytes);
             record_encoding(self.site, self.client, upstream, response);
+        }
+        if call.is_past_open() {
+            response.extensions_mut().insert(PastOpenBreaker);
         }
         if let Some(call) = call.report_response(response.status(), latency, now) {
             response.body_mut().report_to(call, now);

@@ -13,6 +13,7 @@ use meridian_edge_upstream::hop_response::{
     HopResponse, HopVerdict, is_guest_checked, is_legacy_response,
 };
 use meridian_edge_upstream::request_headers::RequestHeaderLines;
+use meridian_edge_upstream::resilience::guard::PastOpenBreaker;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_protocol::{REHEARSAL, ShieldCounters, is_from_shield};
 use meridian_edge_upstream::shield_response::ShieldFill;
@@ -48,6 +49,7 @@ impl Attempts<'_> {
                 .restored_cursor()
                 .filter(|_| client.child.as_ref().is_none_or(|child| !child.is_out_of_step())),
             is_shared: Some(purpose.is_shared()),
+            has_fallback: !self.is_needed(),
             client_targets: client.plan.client_targets().cloned(),
             function_key: client.function_key.clone(),
             visitor: client.visitor.format(),
@@ -112,6 +114,9 @@ impl Attempts<'_> {
             fill.verdict = HopVerdict::Personal;
         }
         head.extensions.insert(fill);
+        if hop.is_past_open_breaker {
+            head.extensions.insert(PastOpenBreaker);
+        }
         if let Some(cookie) = hop.affinity_cookie {
             head.extensions.insert(NewCookie(cookie));
         }

@@ -73,6 +73,7 @@ impl<'a> Attempts<'a> {
         request.pin =
             pin_key(site, client, self.purpose).filter(|_| request.credentials().eq(own()));
         request.body_memory = Some(&edge.body_memory);
+        request.trusts_idempotency_key = self.honours_idempotency_keys();
         request.has_alternative =
             self.order.last().is_some_and(|last| !std::ptr::eq(last.as_ref(), upstream));
         Ok(request)

@@ -56,7 +56,7 @@ impl<'a> Attempts<'a> {
         if let Some(attempt) = self.wait_for_restart(deadline).await? {
             return Ok(attempt);
         }
-        self.admit_next(0, self.order.len(), self.core.mono())
+        self.admit_untried(0, self.core.mono())
     }
 
     /// The attempt that follows `error` while an origin is restarting. `None`: the retry policy decides.
@@ -122,9 +122,9 @@ impl<'a> Attempts<'a> {
         now: Instant,
         is_usable: impl Fn(&Upstream) -> bool,
     ) -> Option<Attempt<'a>> {
-        let usable =
+        let mut usable =
             self.order.iter().enumerate().skip(from).filter(|(_, upstream)| is_usable(upstream));
-        usable.map(|(index, _)| index).find_map(|index| self.admit_next(index, 1, now).ok())
+        usable.find_map(|(index, upstream)| self.admit_at(index, upstream, now))
     }
 }
 

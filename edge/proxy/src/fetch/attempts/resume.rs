@@ -46,7 +46,7 @@ impl UpstreamResponse {
             return;
         }
         // Only a shared fetch has lost the headers that could override its method.
-        if !purpose.is_shared() && !is_repeatable(&client.method, client.headers.keys()) {
+        if !purpose.is_shared() && !is_repeatable(&client.method, client.headers.keys(), false) {
             return;
         }
         let Some(remainder) = Remainder::from_response(response.status(), response.headers())

@@ -81,8 +81,7 @@ impl<'a> Attempts<'a> {
             RetryDecision::Stop => None,
             RetryDecision::Failover => {
                 // Without a pause, so it must not wrap around to an upstream that has failed.
-                let untried = self.order.len().saturating_sub(failed.index + 1);
-                match self.admit_next(failed.index + 1, untried, now.mono) {
+                match self.admit_untried(failed.index + 1, now.mono) {
                     Ok(next) => Some((next, None)),
                     Err(refusal) => {
                         if self.is_hidden_from_client(failed, outcome) {
@@ -100,7 +99,7 @@ impl<'a> Attempts<'a> {
                 let next = following
                     .take(self.order.len())
                     .filter(|(_, upstream)| !(skips_edges && upstream.is_shield))
-                    .find_map(|(index, _)| self.admit_next(index, 1, now.mono).ok())?;
+                    .find_map(|(index, upstream)| self.admit_at(index, upstream, now.mono))?;
                 let headers = outcome.as_ref().ok().map(Response::headers);
                 let delay = failed.upstream.guard.retry.delay(failed.retries, headers, now.wall)?;
                 if delay >= deadline.remaining(now.mono) {
@@ -125,13 +124,15 @@ impl<'a> Attempts<'a> {
     }
 
     fn describe_retry(&self, failed: Position<'_>) -> RetryContext {
-        let Position { upstream, index, retries, .. } = failed;
+        let Position { upstream, index, retries, is_past_open, .. } = failed;
         RetryContext {
             is_enabled: upstream.guard.retry.enabled.unwrap_or(self.site.resilience.is_enabled),
             retries,
             is_repeatable: self.is_repeatable(),
             has_others: index + 1 < self.order.len(),
-            is_needed: self.options.urgency == Urgency::Client && !self.core.is_rehearsal(),
+            is_needed: self.options.urgency == Urgency::Client
+                && !is_past_open
+                && !self.core.is_rehearsal(),
         }
     }
 
@@ -139,7 +140,14 @@ impl<'a> Attempts<'a> {
     pub(super) fn is_repeatable(&self) -> bool {
         let is_sent =
             |name: &&HeaderName| !(self.purpose.is_shared() && is_override(name.as_str()));
-        is_repeatable(&self.client.method, self.client.headers.keys().filter(is_sent))
+        let names = self.client.headers.keys().filter(is_sent);
+        is_repeatable(&self.client.method, names, self.honours_idempotency_keys())
+    }
+
+    /// Whether every origin that may get the request does, also by way of a shield.
+    pub(super) fn honours_idempotency_keys(&self) -> bool {
+        let mut origins = self.order.iter().filter(|upstream| !upstream.is_shield).peekable();
+        origins.peek().is_some() && origins.all(|origin| origin.honours_idempotency_keys)
     }
 }
 

@@ -1,0 +1,61 @@
+//! Buffers a request body before the first attempt, so that no breaker or permit waits for a slow
+//! client, and a body without a length gets one.
+
+use meridian_edge_base::error::{BodyError, FetchError};
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_base::message::unsized_body::{
+    BufferLimits, Buffering, buffer_unsized, is_stream,
+};
+
+use crate::state::request_context::RequestContext;
+
+pub(super) async fn buffer_body(
+    context: &RequestContext,
+    mut body: RequestBody,
+) -> Result<RequestBody, FetchError> {
+    let RequestContext { core, site, client, .. } = context;
+    let retry_buffer = site.origins.iter().map(|upstream| upstream.retry_buffer).max().unwrap_or(0);
+    let memory = &core.edge.body_memory;
+    if body.open_ended_rate().is_none() {
+        return body.buffer(retry_buffer, memory).await.map_err(map_body_error);
+    }
+    let settings = || {
+        let origins = site.list_reachable_origins(client.plan.rules());
+        origins.filter(|origin| !origin.has_only_files()).map(|origin| origin.buffer_uploads)
+    };
+    // A child edge has waited already.
+    if client.child.is_some()
+        || is_stream(&client.headers)
+        || settings().all(|it| it == Some(false))
+    {
+        return Ok(body);
+    }
+    let needs_length = settings().any(|it| it == Some(true));
+    let limits = BufferLimits { retry_buffer, needs_length, memory, disk: &core.edge.body_disk };
+    let outcome = Box::pin(buffer_unsized(&mut body, limits)).await.map_err(map_body_error)?;
+    if outcome == Buffering::Complete {
+        return Ok(body);
+    }
+    // Such an origin would take a chunked body for an empty one.
+    if needs_length {
+        core.edge.report_limit("accept.body_disk", site, "upload without a length refused");
+        let is_too_large = outcome == Buffering::TooLarge;
+        return Err(FetchError::UploadNotBuffered { limit: limits.disk.limit(), is_too_large });
+    }
+    core.edge.report_limit("accept.body_disk", site, "body forwarded without a length");
+    Ok(body)
+}
+
+const fn map_body_error(error: BodyError) -> FetchError {
+    match error {
+        BodyError::TooLarge(limit) => FetchError::RequestTooLarge { limit },
+        BodyError::Incomplete
+        | BodyError::Stalled(_)
+        | BodyError::TooSlow(..)
+        | BodyError::ClientGone
+        | BodyError::Changed
+        | BodyError::Abandoned => {
+            FetchError::HttpRequestError { reason: "its body was incomplete" }
+        }
+    }
+}
