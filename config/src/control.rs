@@ -363,7 +363,7 @@ pub struct Front {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_file: Option<PathBuf>,
     /// Networks or addresses of load balancers and TLS proxies in front of `site`. Their
-    /// `X-Forwarded-*` and `Forwarded` headers are kept and extended, `X-Real-IP` is forwarded, and
+    /// `X-Forwarded-*` headers are kept and extended, `X-Real-IP` is forwarded, and
     /// they may name the client in a PROXY protocol header.
     /// Example: `["10.0.0.0/8"]`
     #[serde(default)]

@@ -42,7 +42,8 @@ pub struct Function {
     #[serde(default)]
     pub on_error: OnError,
     /// The requests that the function handles; by default all. The conditions are those of rules,
-    /// except that `status` and `response_header` cannot be used: the response is not known yet.
+    /// except that `status`, `kind` and `response_header` cannot be used: the response is not known
+    /// yet.
     #[serde(default)]
     pub when: When,
     /// Strings that the function gets as `env`. Together with `secrets`, at most 64 values and

@@ -52,7 +52,7 @@ mod value_matcher;
 pub(crate) mod when;
 
 pub use crate::site_rule::value_matcher::FieldTest;
-pub use crate::site_rule::when::{Form, When, status_range};
+pub use crate::site_rule::when::{Form, ResponseKind, When, status_range};
 
 /// Max rules per site: edges track the rules that match a request in a bit set of this size.
 pub const MAX_RULES: usize = 512;
@@ -69,7 +69,7 @@ const UNNAMED: &str = "unnamed-rule";
 ///
 /// The TTL of a response comes from the first of: `ttl` of a rule, `CDN-Cache-Control`,
 /// `Surrogate-Control`, `Cache-Control` (`s-maxage`, then `max-age`), `Expires`, the heuristic,
-/// `site.negative`, `site.default_ttl`.
+/// `site.negative`, `default_ttl` of a rule, `site.default_ttl`.
 ///
 /// Rules can change at run time. Their effects on requests (bypass, origin, cache key, request
 /// headers) apply from the next request. A cached response keeps the TTLs and headers of the
@@ -136,6 +136,20 @@ pub struct SiteRule {
     /// Example: `"1d"`
     #[serde(default, alias = "edge_lifetime", rename(serialize = "edge_lifetime"))]
     pub ttl: Option<HumanDuration>,
+    /// The TTL of a response that has no caching headers and no heuristic TTL. Unlike `ttl`, it
+    /// never replaces the origin's.
+    /// Range: 0s to 365d.
+    /// Default: `site.default_ttl`.
+    /// Example: `"5m"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_ttl: Option<HumanDuration>,
+    /// Replaces `site.store_with_cookies`. With `true`, a response to a request with a login is
+    /// shared if it is `public`, or has `s-maxage` or a rule's `ttl`. Set it only where such
+    /// responses are the same for everyone.
+    /// Default: `site.store_with_cookies`.
+    /// Example: `true`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_with_cookies: Option<bool>,
     /// With `ttl`: also caches responses with `no-store`, `no-cache` or `private`. All clients then
     /// get a response that was made for one of them, so use it only if the origin sends these
     /// directives needlessly.
@@ -166,7 +180,7 @@ pub struct SiteRule {
     /// the origin fails. It overrides `must-revalidate`, `no-cache`, `s-maxage` and `stale_max`, and
     /// also applies to responses without caching headers. `"0s"` turns it off.
     /// Range: 0s to 365d.
-    /// Default: off; `"1d"` with a preset.
+    /// Default: off; with a preset, `"1d"` for pages and assets.
     /// Example: `"1d"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_resort: Option<HumanDuration>,
@@ -193,7 +207,8 @@ pub struct SiteRule {
     #[serde(default)]
     pub set_cookie: Option<SetCookie>,
     /// Request headers for the origin. They replace the client's, and their values are treated as
-    /// secrets. Values may contain `$client_ip`, `$host`, `$scheme`, `$country` and `$request_id`.
+    /// secrets. Values may contain `$client_ip`, `$host`, `$scheme`, `$country`, `$request_id`, and
+    /// `$forwarded_for`, which is the client's address in the syntax of `Forwarded`.
     /// With `$host` or `$country`, that value is part of the cache key.
     /// Example: `["X-Tenant: shop"]`
     #[serde(default)]

@@ -80,7 +80,7 @@ pub struct Accept {
     /// Range: 0s to 1h.
     pub drain_timeout: HumanDuration,
     /// Networks or addresses of proxies and load balancers in front of the edge. Their
-    /// `X-Forwarded-For`, `X-Forwarded-Proto`, `X-Forwarded-Host` and `Forwarded` headers are kept
+    /// `X-Forwarded-For`, `X-Forwarded-Proto` and `X-Forwarded-Host` headers are kept
     /// and extended, and `X-Forwarded-Port`, `X-Forwarded-Prefix` and `X-Real-IP` are forwarded.
     /// Their scheme, port and prefix become part of the cache key. They may start a
     /// connection with a PROXY protocol header (version 1 or 2). The headers are dropped from

@@ -64,8 +64,8 @@ pub struct OriginTls {
     /// Cheroot, each would occupy a thread.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub spare_connection: bool,
-    /// The scheme that is reported to the origin for all clients, in `X-Forwarded-Proto`,
-    /// `Forwarded` and `Origin`. Use it for an application that insists on HTTPS behind an edge
+    /// The scheme that is reported to the origin for all clients, in `X-Forwarded-Proto`
+    /// and `Origin`. Use it for an application that insists on HTTPS behind an edge
     /// that serves cleartext.
     /// Default: the scheme that each client uses.
     /// Example: `"https"`

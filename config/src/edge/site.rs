@@ -455,6 +455,7 @@ pub enum Profile {
     /// The safe defaults of a typical CDN.
     #[default]
     Cdn,
-    /// Strict RFC 9111. The directives of requests also need `honour_client_directives`.
+    /// Strict RFC 9111, and origins get `Via`. The directives of requests also need
+    /// `honour_client_directives`.
     Rfc,
 }

@@ -13,14 +13,12 @@ use crate::preset::COMMON;
 use crate::query::Query;
 use crate::site_rule::check::{find_overriding, list_keys};
 use crate::site_rule::{SiteRule, When};
-use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
 /// The keys of a site that a preset may have.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct PresetFile {
-    default_ttl: Option<HumanDuration>,
     store_with_cookies: Option<bool>,
     serve_with_cookies: Option<bool>,
     harmless_cookies: Vec<String>,
@@ -87,7 +85,6 @@ impl Site {
 
     fn add_preset(&mut self, file: PresetFile) {
         let PresetFile {
-            default_ttl,
             store_with_cookies,
             serve_with_cookies,
             harmless_cookies,
@@ -95,7 +92,6 @@ impl Site {
             query,
             mut rule,
         } = file;
-        self.default_ttl = self.default_ttl.or(default_ttl);
         self.store_with_cookies = self.store_with_cookies.or(store_with_cookies);
         self.serve_with_cookies = self.serve_with_cookies.or(serve_with_cookies);
         add_missing(&mut self.harmless_cookies, harmless_cookies);
@@ -105,6 +101,9 @@ impl Site {
         }
         if !self.accepts_preset_files() {
             rule.retain(|rule| rule.try_files.is_none());
+        }
+        if self.default_ttl.is_some() {
+            rule.retain(|rule| rule.default_ttl.is_none());
         }
         let site_rules = mem::take(&mut self.rule);
         rule.retain(|rule| {

@@ -45,11 +45,11 @@ const ALLOWED_KEYS: &[(&[&str], &str)] = &[
         "name bypass key_headers key_cookies ttl override_no_store browser_ttl stale_while_revalidate \
          stale_if_error last_resort control_loss max_control_lag disk set_cookie request_set request_remove \
          response_set response_remove variables image_types delta body_size redirects rewrite security_headers \
-         error_pages try_files",
+         error_pages try_files default_ttl store_with_cookies",
     ),
     (
         &["rule.when", "rule.unless", "function.when"],
-        "path path_regex ignore_case host method cookie network country status",
+        "path path_regex ignore_case host method cookie network country status kind",
     ),
     (&HEADER_CONDITIONS, "name present equals one_of matches regex ignore_case"),
     (&["rule.cookies"], "keep remove"),

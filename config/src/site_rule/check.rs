@@ -112,6 +112,7 @@ fn check_actions(
 ) {
     let ttls = [
         ("ttl", rule.ttl),
+        ("default_ttl", rule.default_ttl),
         ("browser_ttl", rule.browser_ttl),
         ("stale_while_revalidate", rule.stale_while_revalidate),
         ("stale_if_error", rule.stale_if_error),
@@ -132,6 +133,8 @@ fn check_actions(
             ("disk", rule.disk.is_some()),
             ("delta", rule.delta.as_ref().is_some_and(|delta| !delta.is_empty())),
             ("ttl", rule.ttl.is_some()),
+            ("default_ttl", rule.default_ttl.is_some()),
+            ("store_with_cookies", rule.store_with_cookies.is_some()),
             ("stale_while_revalidate", rule.stale_while_revalidate.is_some()),
             ("stale_if_error", rule.stale_if_error.is_some()),
             ("last_resort", rule.last_resort.is_some()),
@@ -182,13 +185,15 @@ fn pre_cache_keys(rule: &SiteRule) -> [(&'static str, bool); 14] {
 }
 
 /// The settings that apply to the path under which a response is cached, and whether each is set.
-fn cache_keys(rule: &SiteRule) -> [(&'static str, bool); 22] {
+fn cache_keys(rule: &SiteRule) -> [(&'static str, bool); 24] {
     [
         ("bypass", rule.bypass.is_some()),
         ("origin", rule.origin.is_some()),
         ("try_files", rule.try_files.is_some()),
         ("query", rule.query.is_some()),
         ("ttl", rule.ttl.is_some()),
+        ("default_ttl", rule.default_ttl.is_some()),
+        ("store_with_cookies", rule.store_with_cookies.is_some()),
         ("browser_ttl", rule.browser_ttl.is_some()),
         ("stale_while_revalidate", rule.stale_while_revalidate.is_some()),
         ("stale_if_error", rule.stale_if_error.is_some()),
@@ -340,8 +345,8 @@ fn check_headers(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>)
                 "request_set" if name == "host" => {
                     Some("is a reserved header: use preserve_host or default_host of the site")
                 }
-                // Some origins do not compress for a proxy. `CDN-Loop` still detects loops.
-                "request_remove" if name == "via" => None,
+                // Origins get it only with the profile `rfc`, and loops are detected by `CDN-Loop`.
+                "request_set" | "request_remove" if name == "via" => None,
                 _ if RESERVED_HEADERS.contains(&name.as_str()) || name.starts_with("meridian-") => {
                     Some("is a hop-by-hop or reserved header: rules cannot change it")
                 }

@@ -8,6 +8,7 @@ use crate::network_set::NetworkSet;
 use crate::pattern::PathPattern;
 use crate::regex_pattern::RegexPattern;
 use crate::site_rule::value_matcher::FieldTest;
+use crate::site_rule::when::ResponseKind;
 
 /// One key of `when`, with its entries.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +33,8 @@ pub enum Condition<'w> {
     Query(&'w [FieldTest]),
     /// `status`
     Status(&'w [String]),
+    /// `kind`
+    Kind(&'w [ResponseKind]),
     /// `response_header`
     ResponseHeader(&'w [FieldTest]),
 }
@@ -50,6 +53,7 @@ impl Condition<'_> {
             Self::Header(_) => "header",
             Self::Query(_) => "query",
             Self::Status(_) => "status",
+            Self::Kind(_) => "kind",
             Self::ResponseHeader(_) => "response_header",
         }
     }
@@ -61,6 +65,7 @@ impl Condition<'_> {
             Self::Host(hosts) => hosts.len(),
             Self::PathRegex(regexes) => regexes.len(),
             Self::Network(networks) => networks.len(),
+            Self::Kind(kinds) => kinds.len(),
             Self::Method(names)
             | Self::Status(names)
             | Self::Cookie(names)
@@ -78,14 +83,14 @@ impl Condition<'_> {
             Self::Cookie(_) | Self::Network(_) | Self::Country(_) => true,
             // Every key has the path, and a response is only cached under the rules for a GET.
             Self::Path(_) | Self::PathRegex(_) | Self::Method(_) => false,
-            Self::Status(_) | Self::ResponseHeader(_) => false,
+            Self::Status(_) | Self::Kind(_) | Self::ResponseHeader(_) => false,
         }
     }
 
     /// Whether the condition can only be evaluated once the response has arrived.
     pub const fn needs_response(self) -> bool {
         match self {
-            Self::Status(_) | Self::ResponseHeader(_) => true,
+            Self::Status(_) | Self::Kind(_) | Self::ResponseHeader(_) => true,
             Self::Path(_)
             | Self::PathRegex(_)
             | Self::Host(_)

@@ -9,6 +9,8 @@ use serde_json::Value;
 pub enum Variable {
     /// The client's address.
     ClientIp,
+    /// The client's address as the value of `for` in `Forwarded` (RFC 7239 §6).
+    ForwardedFor,
     /// The host of the request, with its port.
     Host,
     /// `http` or `https`.
@@ -24,9 +26,10 @@ pub enum Variable {
 }
 
 /// The variables by name, including their nginx aliases.
-const VARIABLES: [(&str, Variable); 10] = [
+const VARIABLES: [(&str, Variable); 11] = [
     ("client_ip", Variable::ClientIp),
     ("remote_addr", Variable::ClientIp),
+    ("forwarded_for", Variable::ForwardedFor),
     ("host", Variable::Host),
     ("http_host", Variable::Host),
     ("scheme", Variable::Scheme),

@@ -55,10 +55,25 @@ pub struct When {
     /// Response statuses, or classes of them.
     /// Example: `["404", "5xx"]`
     pub status: Vec<String>,
+    /// Kinds of response, by their `Content-Type`.
+    /// Example: `["page", "asset"]`
+    pub kind: Vec<ResponseKind>,
     /// A condition on a response header. All must match.
     pub response_header: Vec<FieldTest>,
     /// How it was written.
     pub form: Form,
+}
+
+/// What a response is to a browser.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ResponseKind {
+    /// HTML, or a response without a type.
+    Page,
+    /// A script, style sheet, font, image, audio or video.
+    Asset,
+    /// Anything else, such as JSON, plain text or a PDF.
+    Data,
 }
 
 /// Metadata about the conditions, for the checks and the serializer. It does not affect matching,
@@ -104,6 +119,8 @@ struct RawWhen {
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    kind: Option<Vec<ResponseKind>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     response_header: Option<Vec<FieldTest>>,
 }
 
@@ -130,6 +147,7 @@ impl From<RawWhen> for When {
             header: read!(header),
             query: read!(query),
             status: read!(status),
+            kind: read!(kind),
             response_header: read!(response_header),
             form: Form { is_exception: false, empty_lists },
         }
@@ -157,6 +175,7 @@ impl From<When> for RawWhen {
             header: write_list!(header, keep_empty),
             query: write_list!(query, keep_empty),
             status: write_list!(status, keep_empty),
+            kind: write_list!(kind, false),
             response_header: write_list!(response_header, keep_empty),
         }
     }
@@ -177,6 +196,7 @@ impl When {
             header,
             query,
             status,
+            kind,
             response_header,
             form: _,
         } = self;
@@ -191,6 +211,7 @@ impl When {
             Condition::Header(header),
             Condition::Query(query),
             Condition::Status(status),
+            Condition::Kind(kind),
             Condition::ResponseHeader(response_header),
         ];
         all.into_iter().filter(|condition| condition.entry_count() > 0)
@@ -268,7 +289,7 @@ fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, errors: &mut Vec<
         errors.extend(invalid.map(|(index, entry)| at.index(index).invalid(entry, rule)));
     };
     match condition {
-        Condition::Network(_) => {} // networks are validated when they are parsed
+        Condition::Network(_) | Condition::Kind(_) => {} // these are validated when they are parsed
         Condition::Path(patterns) => foreign_syntax::check_paths(patterns, at, errors),
         Condition::Host(hosts) => foreign_syntax::check_hosts(hosts, at, errors),
         Condition::PathRegex(regexes) => {

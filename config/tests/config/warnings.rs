@@ -165,6 +165,13 @@ fn presets_cause_no_warnings_and_shift_no_index() {
             (&format!("preset = '{preset}' | bypass = true"), ""),
         ]);
     }
+    check(&[
+        ("preset = 'django'; default_ttl = '7m'", ""),
+        (
+            "default_ttl = '7m' | name = 'django-default-ttl'; default_ttl = '1m'",
+            "takes precedence",
+        ),
+    ]);
     check(&[(
         "preset = 'spa' | when.path = '/api/prices/*'; edge_lifetime = '1m'",
         "f: rule[0].edge_lifetime = '1m': has no effect: rule spa-api has bypass = true for all of \

@@ -425,6 +425,7 @@ fn separates_more(rules: &SiteRules, other: RuleSet, own: RuleSet) -> bool {
         || adds_setting(rules, other, own, |rule| rule.bypass)
         || adds_setting(rules, other, own, |rule| rule.has_zero_ttl)
         || adds_setting(rules, other, own, |rule| rule.passes_cookie)
+        || adds_setting(rules, other, own, |rule| rule.refuses_logins)
 }
 
 /// Whether a rule that only `other` has may turn on a setting that can be off under `own`.
@@ -472,8 +473,8 @@ fn exposes_credentials(
 
 /// The cheap conditions of [`exposes_credentials`].
 fn may_expose_credentials(site: &CompiledSite, own: RuleSet, headers: &HeaderMap) -> bool {
-    site.policy.store_with_identity != Some(false)
-        && !site.rules.withholding.without(own).is_empty()
+    !site.rules.withholding.without(own).is_empty()
+        && (site.policy.store_with_identity != Some(false) || site.rules.stores_with_cookies(own))
         && !site.rules.bypasses(own)
         && headers.keys().any(is_credential_header)
         && !site.list_reachable_origins(own).all(|origin| origin.has_only_files())

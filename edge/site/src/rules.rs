@@ -338,6 +338,11 @@ impl SiteRules {
         self.select(matched).any(|rule| rule.overrides.lift_restrictions)
     }
 
+    /// Whether one of these rules may cache a response to a request with a login.
+    pub fn stores_with_cookies(&self, matched: RuleSet) -> bool {
+        self.select(matched).any(|rule| rule.store_with_cookies == Some(true))
+    }
+
     /// The `delta` pattern, split at each `*`, for the last URL in `targets`, which is the
     /// client's.
     pub fn find_delta_pattern(&self, targets: &str) -> Option<Vec<String>> {

@@ -90,6 +90,39 @@ async fn wordpress_gives_feeds_the_ttl_of_pages() {
 }
 
 #[tokio::test]
+async fn presets_guess_no_ttl_for_data() {
+    let html = [("content-type", "text/html")];
+    let css = [("content-type", "text/css")];
+    for (preset, ttl) in [("wordpress", 300), ("django", 60)] {
+        let rows: [Row<'_>; 3] =
+            [("/", 200, &html, ttl), ("/style", 200, &css, ttl), ("/stock", 200, &[JSON], 0)];
+        check_ttls(preset, &rows).await;
+    }
+}
+
+#[tokio::test]
+async fn the_default_ttl_of_a_site_replaces_that_of_its_preset() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/", ok("page"));
+    let edge = EdgeProcess::start(&origin, site("preset = 'wordpress'\ndefault_ttl = '0s'")).await;
+    get(&edge, "/", &[]).await;
+    get(&edge, "/", &[]).await;
+    assert_eq!(origin.count("/"), 2);
+}
+
+#[tokio::test]
+async fn presets_keep_pages_for_an_outage_but_no_data() {
+    let (origin, edge) = start("drupal").await;
+    let rows = [("/news", "text/html", 200), ("/basket", "application/json", 503)];
+    for (path, content_type, want) in rows {
+        origin.script(path, ok("[]").header("content-type", content_type));
+        get(&edge, path, &[]).await;
+        origin.script(path, status(503));
+        assert_eq!(get(&edge, path, &[("accept", content_type)]).await.status, want, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn wordpress_keeps_pages_apart_from_their_json() {
     let (origin, edge) = start("wordpress").await;
     origin.script_fn("/post/", |seen| {

@@ -12,11 +12,13 @@ use crate::site_rule::{SetCookie, SiteRule, split_header};
 use crate::violation::{KeyPath, Violation};
 
 /// The keys that only affect cached responses.
-pub(super) const CACHE_ONLY_KEYS: [&str; 10] = [
+pub(super) const CACHE_ONLY_KEYS: [&str; 12] = [
     "query",
     "key_headers",
     "key_cookies",
     "ttl",
+    "default_ttl",
+    "store_with_cookies",
     "stale_while_revalidate",
     "stale_if_error",
     "last_resort",

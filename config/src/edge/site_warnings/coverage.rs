@@ -27,6 +27,7 @@ pub(super) fn covers(outer: &When, inner: &When) -> bool {
         header,
         query,
         status,
+        kind,
         response_header,
         form: _,
     } = outer;
@@ -47,6 +48,7 @@ pub(super) fn covers(outer: &When, inner: &When) -> bool {
         && (network.is_empty() || *network == inner.network)
         && covers_list(country, &inner.country, PartialEq::eq)
         && covers_list(status, &inner.status, covers_status)
+        && covers_list(kind, &inner.kind, PartialEq::eq)
         && header.iter().all(|test| inner.header.contains(test))
         && query.iter().all(|test| inner.query.contains(test))
         && response_header.iter().all(|test| inner.response_header.contains(test))

@@ -33,8 +33,16 @@ pub(super) fn add_override_warnings(
     at: &KeyPath<'_>,
     warnings: &mut Vec<Violation>,
 ) {
+    let Some(rule) = site.rule.get(index) else { return };
     // Overriding the rules of a preset is how a site adjusts it.
-    let Some(rule) = site.rule.get(index).filter(|rule| !is_from_preset(rule)) else { return };
+    if is_from_preset(rule) {
+        // The site got its own `default_ttl` after the preset was expanded.
+        if rule.default_ttl.is_some() && site.default_ttl.is_some() {
+            let text = "takes precedence over the site's default_ttl: change or remove this rule";
+            warnings.push(at.key("default_ttl").error(text));
+        }
+        return;
+    }
     let covering = site.rule.iter().enumerate().filter(|(_, other)| covers_rule(other, rule));
     let neighbours = Neighbours { site, index, rule, covering: covering.collect() };
     let mut keys: Vec<_> = list_keys(rule).collect();

@@ -33,7 +33,7 @@ use meridian_config::site_rule::rate_limits::{LimitKey, RateLimit};
 use meridian_config::site_rule::redirect::Redirect;
 use meridian_config::site_rule::security_headers::SecurityHeaders;
 use meridian_config::site_rule::signed::Signed;
-use meridian_config::site_rule::{FieldTest, Form, SetCookie, SiteRule, When};
+use meridian_config::site_rule::{FieldTest, Form, ResponseKind, SetCookie, SiteRule, When};
 use meridian_config::tls::{CertificateFiles, CertificateSource, ClearText, Tls, TlsVersion};
 use meridian_config::units::{ByteSize, HumanDuration, Ratio};
 
@@ -321,6 +321,7 @@ pub(crate) fn full_when() -> When {
         header: test(),
         query: test(),
         status: one("404"),
+        kind: vec![ResponseKind::Page],
         response_header: test(),
         form: Form::default(),
     }
@@ -349,6 +350,8 @@ pub(crate) fn full_rule() -> SiteRule {
         max_control_lag: Some(HumanDuration::millis(270)),
         disk: Some(false),
         set_cookie: Some(SetCookie::Strip),
+        default_ttl: Some(HumanDuration::secs(1)),
+        store_with_cookies: Some(true),
         request_set: one("a: b").into(),
         request_remove: one("a"),
         variables: Some(false),

@@ -14,6 +14,7 @@ pub(crate) fn full(when: When) -> Function {
         on_error: OnError::Pass,
         when: When {
             status: vec![],
+            kind: vec![],
             response_header: vec![],
             network: NetworkSet::default(),
             country: vec![],

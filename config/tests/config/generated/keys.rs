@@ -27,10 +27,11 @@ pub(crate) static FILES: LazyLock<[File; 4]> = LazyLock::new(|| {
 });
 
 /// Fields of a shared struct that the checks reject in this place.
-pub(crate) const NOT_ALLOWED: [&str; 4] = [
+pub(crate) const NOT_ALLOWED: [&str; 5] = [
     "site.function.when.network",
     "site.function.when.country",
     "site.function.when.status",
+    "site.function.when.kind",
     "site.function.when.response_header",
 ];
 

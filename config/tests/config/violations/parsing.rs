@@ -79,10 +79,7 @@ fn unknown_keys_of_sites_get_a_short_hint() {
         ("[[rule]]\nbypass = true\npath = '/a'", "did you mean `when.path`?"),
         ("[[rule]]\nbypass = true\npaths = '/a'", "did you mean `when.path`?"),
         ("[[rule]]\nbypass = true\ncookie = 'a'", "`when.cookie` or "),
-        (
-            "[[rule]]\nbypass = true\ndefault_ttl = '1s'",
-            "in the site itself, above its first table",
-        ),
+        ("[[rule]]\nbypass = true\nstale_max = '1s'", "in the site itself, above its first table"),
         ("[[rule]]\nbypass = true\nwhen.ttl = '1s'", "it belongs directly in [[rule]]"),
         ("[[rule]]\nbypass = true\nexpires = '1d'", "use `browser_ttl`"),
     ];

@@ -156,6 +156,8 @@ fn early_settings_cannot_depend_on_the_response() {
             "request_set = ['a: b'] & when.response_header = [{ name = 'a' }]",
             &early("request_set", "response_header"),
         ),
+        ("default_ttl = '1m' & store_with_cookies = true & when.kind = ['page', 'asset']", ""),
+        ("key_cookies = ['a'] & when.kind = ['data']", &early("key_cookies = ['a']", "kind")),
         ("query.sort = true & when.path = ['/a']", ""),
         ("query.sort = true & when.host = ['a']", &purged("host")),
         ("query.sort = true & when.header = [{ name = 'a' }]", &purged("header")),

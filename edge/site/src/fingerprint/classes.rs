@@ -303,9 +303,11 @@ impl Classifier<'_> {
             bypass,
             set_cookie,
             override_no_store,
+            store_with_cookies,
             // Rule TTL, in `list_rule_ttls`. Its length is retained.
             ttl,
             // Retained. For `image_types`, the origin's `Vary` separates the variants.
+            default_ttl,
             browser_ttl,
             stale_while_revalidate,
             stale_if_error,
@@ -353,6 +355,7 @@ impl Classifier<'_> {
         out.add("bypass", bypass.filter(|_| is_selective(rule)));
         out.add("set_cookie", set_cookie);
         out.add_flag("override_no_store", *override_no_store);
+        out.add("store_with_cookies", store_with_cookies);
         if self.depth == Depth::All {
             out.add("bypass", bypass);
             out.add("stale_if_error", stale_if_error);
@@ -372,6 +375,7 @@ impl Classifier<'_> {
         }
         if self.depth >= Depth::Visible {
             out.add("ttl", ttl);
+            out.add("default_ttl", default_ttl);
             out.add("browser_ttl", browser_ttl);
             out.add("stale_while_revalidate", stale_while_revalidate);
             out.add("response_set", response_set);
@@ -469,6 +473,7 @@ fn is_selective(rule: &SiteRule) -> bool {
 fn affects_sharing(rule: &SiteRule) -> bool {
     rule.bypass.is_some()
         || rule.set_cookie.is_some()
+        || rule.store_with_cookies.is_some()
         || rule.cookies.is_some()
         || !rule.key_headers.is_empty()
         || !rule.key_cookies.is_empty()
@@ -564,6 +569,7 @@ fn hash_conditions(when: &When) -> u64 {
         header,
         query,
         status,
+        kind,
         response_header,
         form: _,
     } = when;
@@ -579,6 +585,7 @@ fn hash_conditions(when: &When) -> u64 {
     out.add("header", header.iter().map(hash_matcher));
     out.add("query", query.iter().map(hash_matcher));
     out.add("status", status);
+    out.add("kind", kind);
     out.add("response_header", response_header.iter().map(hash_matcher));
     out.finish()
 }

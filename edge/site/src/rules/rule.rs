@@ -24,7 +24,7 @@ use crate::rules::cookie_patterns::CookiePatterns;
 use crate::rules::response_effects::ResponseEffects;
 use crate::rules::separation::Separation;
 use crate::rules::variables::{HeaderTemplate, KEYED_VALUES};
-use crate::rules::when::{RuleInput, When};
+use crate::rules::when::{RuleInput, When, find_kind};
 
 #[derive(Debug)]
 pub(super) struct CookieFilter {
@@ -69,6 +69,8 @@ pub(super) struct CompiledRule {
     /// not depend on it.
     pub(super) is_access_only: bool,
     pub(super) overrides: RuleOverrides,
+    default_lifetime: Option<Duration>,
+    pub(super) store_with_cookies: Option<bool>,
     pub(super) browser_lifetime: Option<Duration>,
     pub(super) control_loss: Option<ControlLoss>,
     pub(super) max_control_lag: Option<LagLimit>,
@@ -181,6 +183,8 @@ impl CompiledRule {
                 last_resort: config.last_resort.map(|limit| limit.get()),
                 memory_only: false, // does not affect what clients get
             },
+            default_lifetime: config.default_ttl.map(|lifetime| lifetime.get()),
+            store_with_cookies: config.store_with_cookies,
             browser_lifetime: config.browser_ttl.map(|lifetime| lifetime.get()),
             control_loss: config.control_loss,
             max_control_lag: config.max_control_lag.map(|lag| LagLimit::new(lag.get())),
@@ -230,8 +234,10 @@ impl CompiledRule {
     }
 
     pub(super) fn matches_response(&self, status: StatusCode, headers: &HeaderMap) -> bool {
-        let is_exempt =
-            |unless: &When| unless.needs_response() && unless.matches_response(status, headers);
+        let is_exempt = |unless: &When| {
+            unless.needs_response() && unless.matches_response(status, headers)
+                || unless.names_kind() && find_kind(status, headers).is_none()
+        };
         self.when.matches_response(status, headers) && !self.unless.as_ref().is_some_and(is_exempt)
     }
 
@@ -242,6 +248,7 @@ impl CompiledRule {
             || self.try_files.is_some()
             || self.overrides.lift_restrictions
             || self.set_cookie.is_some()
+            || self.store_with_cookies.is_some()
             || !self.request_templates.is_empty()
             || self.image_types.is_some()
             || self.bypass.is_some()
@@ -256,6 +263,7 @@ impl CompiledRule {
             bypass,
             overrides,
             set_cookie,
+            store_with_cookies,
             key_headers,
             key_cookies,
             keyed_variables: _, // in `key_headers`
@@ -276,6 +284,7 @@ impl CompiledRule {
             origin: _,
             try_files: _,
             query: _,
+            default_lifetime: _,
             browser_lifetime: _,
             control_loss: _,
             max_control_lag: _,
@@ -292,6 +301,7 @@ impl CompiledRule {
             bypass: *bypass,
             has_zero_ttl: overrides.lifetime.map(|ttl| ttl.is_zero()),
             passes_cookie: set_cookie.map(|mode| mode == SetCookie::Pass),
+            refuses_logins: store_with_cookies.map(|stores| !stores),
             key_headers,
             key_cookies,
             withholds_headers: cookies.is_some()
@@ -313,6 +323,7 @@ impl CompiledRule {
         !self.is_access_rule
             && !self.separation().limits_sharing()
             && self.bypass.is_none()
+            && self.store_with_cookies.is_none()
             && self.origin.is_none()
             && self.try_files.is_none()
             && self.query.is_none()
@@ -327,8 +338,10 @@ impl CompiledRule {
         self.origin.is_some()
             || self.try_files.is_some()
             || self.overrides != RuleOverrides::default()
+            || self.default_lifetime.is_some()
             || self.browser_lifetime.is_some()
             || self.set_cookie.is_some()
+            || self.store_with_cookies.is_some()
             || !self.request.is_empty()
             || !self.response.is_empty()
             || !self.request_patterns.is_empty()
@@ -364,6 +377,10 @@ impl CompiledRule {
         overrides.last_resort = self.overrides.last_resort.or(overrides.last_resort);
         if covers_status && self.browser_lifetime.is_some() {
             effects.edits.browser_lifetime = self.browser_lifetime;
+        }
+        effects.policy.default_lifetime = self.default_lifetime.or(effects.policy.default_lifetime);
+        if let Some(stores) = self.store_with_cookies {
+            effects.policy.store_with_identity = Some(stores);
         }
         if let Some(mode) = self.set_cookie {
             effects.strips_cookie = mode == SetCookie::Strip;
@@ -406,6 +423,8 @@ impl CompiledRule {
             list("key by", header_names(&self.key_headers)),
             list("key by cookie", self.key_cookies.iter().map(ToString::to_string).collect()),
             seconds("ttl", self.overrides.lifetime),
+            seconds("default_ttl", self.default_lifetime),
+            self.store_with_cookies.map(|stores| format!("store_with_cookies {stores}")),
             self.overrides.lift_restrictions.then(|| "override_no_store".to_owned()),
             seconds("browser_ttl", self.browser_lifetime),
             seconds("stale_while_revalidate", self.overrides.stale_while_revalidate),

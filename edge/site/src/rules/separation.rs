@@ -8,6 +8,8 @@ pub(crate) struct Separation<'a> {
     pub(crate) bypass: Option<bool>,
     pub(crate) has_zero_ttl: Option<bool>,
     pub(crate) passes_cookie: Option<bool>,
+    /// `store_with_cookies = false`.
+    pub(crate) refuses_logins: Option<bool>,
     pub(crate) key_headers: &'a [HeaderName],
     pub(crate) key_cookies: &'a [Box<str>],
     /// The origin does not get some of the client's headers or cookies.
@@ -30,6 +32,7 @@ impl Separation<'_> {
     fn declares_personal(&self) -> bool {
         self.bypass == Some(true)
             || self.passes_cookie == Some(true)
+            || self.refuses_logins == Some(true)
             || !self.key_headers.is_empty()
             || !self.key_cookies.is_empty()
     }

@@ -1,6 +1,7 @@
 //! Header values with variables, filled in for one request.
 
 use std::borrow::Cow;
+use std::net::IpAddr;
 
 use http::{HeaderName, HeaderValue};
 use meridian_config::site_rule::header_template::{Part, Variable, split_value};
@@ -25,6 +26,11 @@ impl VariableValues<'_> {
         let Visitor { address, country, .. } = self.visitor;
         match variable {
             Variable::ClientIp => address.map(|ip| ip.to_string()).unwrap_or_default().into(),
+            Variable::ForwardedFor => match address.map(|ip| ip.to_canonical()) {
+                Some(IpAddr::V4(ip)) => ip.to_string().into(),
+                Some(IpAddr::V6(ip)) => format!("\"[{ip}]\"").into(),
+                None => "unknown".into(),
+            },
             Variable::Host => self.host.unwrap_or_default().to_ascii_lowercase().into(),
             Variable::Scheme => self.scheme.into(),
             Variable::Country => country.as_ref().map_or("", |country| country.as_str()).into(),

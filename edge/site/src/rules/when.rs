@@ -3,19 +3,20 @@
 
 use std::borrow::Cow;
 
-use http::header::HeaderName;
+use http::header::{CONTENT_TYPE, HeaderName};
 use http::{HeaderMap, Method, StatusCode};
 use meridian_config::host_pattern::HostPattern;
 use meridian_config::network_set::NetworkSet;
 use meridian_config::pattern::PathPattern;
 use meridian_config::regex_pattern::RegexPattern;
 use meridian_config::site_rule::condition::Condition;
-use meridian_config::site_rule::{FieldTest, When as WhenConfig, status_range};
+use meridian_config::site_rule::{FieldTest, ResponseKind, When as WhenConfig, status_range};
 use meridian_edge_access::aliases;
 use meridian_edge_access::countries::Country;
 use meridian_edge_access::interpretations::Interpretations;
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
+use meridian_edge_semantics::content_kind::ContentKind;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use regex::bytes::Regex;
 
@@ -86,6 +87,7 @@ enum RequestMatcher {
 #[derive(Debug, Clone)]
 enum ResponseMatcher {
     Status(Box<[(u16, u16)]>),
+    Kind(Box<[ResponseKind]>),
     Header(Box<[(HeaderName, ValueTest)]>),
 }
 
@@ -137,6 +139,7 @@ impl When {
                     let ranges = statuses.iter().filter_map(|status| status_range(status));
                     when.response.push(ResponseMatcher::Status(ranges.collect()));
                 }
+                Condition::Kind(kinds) => when.response.push(ResponseMatcher::Kind(kinds.into())),
                 Condition::ResponseHeader(tests) => {
                     when.response.push(ResponseMatcher::Header(headers(tests)));
                 }
@@ -147,6 +150,10 @@ impl When {
 
     pub(crate) fn names_status(&self) -> bool {
         self.response.iter().any(|matcher| matches!(matcher, ResponseMatcher::Status(_)))
+    }
+
+    pub(super) fn names_kind(&self) -> bool {
+        self.response.iter().any(|matcher| matches!(matcher, ResponseMatcher::Kind(_)))
     }
 
     pub(crate) fn needs_response(&self) -> bool {
@@ -292,9 +299,28 @@ impl When {
             ResponseMatcher::Status(ranges) => {
                 ranges.iter().any(|(first, last)| (*first..=*last).contains(&status.as_u16()))
             }
+            ResponseMatcher::Kind(kinds) => {
+                find_kind(status, headers).is_some_and(|kind| kinds.contains(&kind))
+            }
             ResponseMatcher::Header(tests) => all_pass(tests, headers),
         })
     }
+}
+
+/// `None`: the response only refers to a body that the edge does not have. A 304 or 206 for a cached
+/// response is merged into that before rules see it.
+pub(super) fn find_kind(status: StatusCode, headers: &HeaderMap) -> Option<ResponseKind> {
+    let hides_type = || {
+        headers.get(CONTENT_TYPE).is_none_or(|value| value.as_bytes().starts_with(b"multipart/"))
+    };
+    if status == StatusCode::NOT_MODIFIED || status == StatusCode::PARTIAL_CONTENT && hides_type() {
+        return None;
+    }
+    let kind = ContentKind::from_headers(headers);
+    if kind.is_static_asset() {
+        return Some(ResponseKind::Asset);
+    }
+    Some(if kind == ContentKind::Page { ResponseKind::Page } else { ResponseKind::Data })
 }
 
 impl PathMatcher {
