@@ -123,8 +123,8 @@ impl Framing {
             else {
                 return Ok(bare_lf);
             };
-            self.scan(escaped)?;
-            buf.put_slice(escaped);
+            self.scan(&escaped)?;
+            buf.put_slice(&escaped);
             buffered.advance(1);
         }
     }
@@ -155,7 +155,7 @@ impl Framing {
     }
 
     /// The position of the next byte of a target that needs escaping, and its escaped form.
-    fn find_escape(&self, bytes: &[u8]) -> Option<(usize, &'static [u8])> {
+    fn find_escape(&self, bytes: &[u8]) -> Option<(usize, [u8; 3])> {
         let Self::Head(HeadLines { mut position, .. }) = *self else { return None };
         for (at, byte) in bytes.iter().enumerate() {
             match position {
@@ -387,6 +387,7 @@ mod tests {
                 "GET /`?\"<a>`\" HTTP/1.1\r\nA: \"b\"\r\n\r\n",
                 "GET /%60?%22%3Ca%3E`%22 HTTP/1.1\r\nA: \"b\"\r\n\r\n",
             ),
+            ("GET /é?é HTTP/1.1\r\nA: é\r\n\r\n", "GET /%C3%A9?%C3%A9 HTTP/1.1\r\nA: é\r\n\r\n"),
             ("\r\nGET /< HTTP/1.1\r\n\r\n", "\r\nGET /%3C HTTP/1.1\r\n\r\n"),
             ("G\"T / \"\r\n\r\n", "G\"T / \"\r\n\r\n"),
             ("GET /\nA: \"b\"\r\n\r\n", "GET /\nA: \"b\"\r\n\r\n"),

@@ -73,7 +73,7 @@ pub fn parse_request(message: &[u8], limits: HeadLimits) -> Option<Request<Clien
     let (head, body) = message.split_at_checked(length)?;
     let is_complete = head.ends_with(b"\r\n\r\n") && (is_post || body.is_empty());
     let is_within_limits = head.len() <= limits.bytes && parsed.headers.len() <= limits.headers;
-    let target = parsed.path.filter(|target| target.starts_with('/'))?;
+    let target = parsed.path.filter(|target| target.starts_with('/') && target.is_ascii())?;
     if !is_complete || !is_within_limits || parsed.version != Some(1) {
         return None;
     }

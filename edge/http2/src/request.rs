@@ -282,6 +282,7 @@ pub(crate) fn trim_spaces(mut value: &[u8]) -> &[u8] {
 fn parse_path(value: &[u8]) -> Option<PathAndQuery> {
     PathAndQuery::from_maybe_shared(copy_value(value))
         .ok()
+        .filter(|_| value.is_ascii())
         .or_else(|| PathAndQuery::try_from(escape_target(value)?).ok())
 }
 

@@ -177,7 +177,7 @@ pub(crate) const LINES: &[Shape] = &[
     ("HTTP/2.0 without its preface", b"GET @ HTTP/2.0\r\nHost: h\r\n\r\n", Refused(400)),
     ("HTTP/1.1 in the target", b"GET @ HTTP/1.1 HTTP/1.1\r\nHost: h\r\n\r\n", Refused(400)),
     ("a control in the target", b"GET @\x01 HTTP/1.1\r\nHost: h\r\n\r\n", Refused(400)),
-    ("a byte beyond ASCII in the target", b"GET @\xff HTTP/1.1\r\nHost: h\r\n\r\n", Refused(400)),
+    ("a byte beyond ASCII in the target", b"GET @\xff HTTP/1.1\r\nHost: h\r\n\r\n", GoesOn(&[("%FF", "")])),
 ];
 
 /// The host of a message, and what follows it.

@@ -112,9 +112,20 @@ impl Message {
     }
 }
 
+/// The bytes of `text`, in which `$E9` stands for that byte alone, which is not UTF-8.
+pub(super) fn encode_text(text: &str) -> Vec<u8> {
+    text.split("$E9").map(str::as_bytes).collect::<Vec<_>>().join(&0xe9)
+}
+
+pub(super) fn encode_values(headers: &[(String, String)]) -> Vec<(&str, Vec<u8>)> {
+    headers.iter().map(|(name, value)| (name.as_str(), encode_text(value))).collect()
+}
+
 /// Headers as the raw clients take them.
-pub(super) fn borrow_bytes(headers: &[(String, String)]) -> Vec<(&[u8], &[u8])> {
-    headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect()
+pub(super) fn borrow_bytes(
+    headers: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)],
+) -> Vec<(&[u8], &[u8])> {
+    headers.iter().map(|(name, value)| (name.as_ref(), value.as_ref())).collect()
 }
 
 /// When the origin responds.

@@ -3,7 +3,7 @@
 use meridian_tests::tls::Stream;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-use crate::matrix::exchange::{Event, Failure, Headers, Message};
+use crate::matrix::exchange::{Event, Failure, Headers, Message, encode_text};
 
 /// What is left of the message that is being read.
 #[derive(Debug, Clone, Copy)]
@@ -64,7 +64,7 @@ impl Http1 {
             message.has_content() && message.find_header("content-length").is_none();
         let framing = if self.writes_chunks { "transfer-encoding: chunked\r\n" } else { "" };
         let head = format!("{line}\r\n{}{framing}\r\n", format_headers(&message.headers));
-        self.write_bytes(head.as_bytes()).await
+        self.write_bytes(&encode_text(&head)).await
     }
 
     pub(super) async fn write_data(&mut self, data: &[u8]) -> Result<(), Failure> {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use meridian_tests::hpack;
 use meridian_tests::raw_h2::{Frame, RawH2};
 
-use crate::matrix::exchange::{Event, Failure, Message, borrow_bytes};
+use crate::matrix::exchange::{Event, Failure, Message, borrow_bytes, encode_values};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -62,6 +62,7 @@ impl Http2 {
         self.id += if self.id == 0 { 1 } else { 2 };
         (self.stream_credit, self.has_ended) = (0, false);
         let fields = request.list_request_fields(self.scheme);
+        let fields = encode_values(&fields);
         self.raw.open_stream(self.id, &borrow_bytes(&fields), !request.has_content()).await;
     }
 

@@ -3,7 +3,7 @@
 use meridian_tests::raw_h3::{RawH3, decode_section, encode_h3_frame, encode_section, split_frame};
 use quinn::{ReadError, RecvStream, SendStream};
 
-use crate::matrix::exchange::{Event, Failure, HOST, Message, borrow_bytes};
+use crate::matrix::exchange::{Event, Failure, HOST, Message, borrow_bytes, encode_values};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -26,7 +26,8 @@ impl Http3 {
     pub(super) async fn write_head(&mut self, request: &Message) -> Result<(), Failure> {
         self.stream = Some(self.raw.quic.open_bi().await?);
         self.end = None;
-        let head = encode_section(&borrow_bytes(&request.list_request_fields("https")));
+        let fields = request.list_request_fields("https");
+        let head = encode_section(&borrow_bytes(&encode_values(&fields)));
         self.write_frame(HEADERS, &head).await;
         if !request.has_content() {
             self.write_end(&[]).await;
