@@ -70,6 +70,18 @@ async fn redirects_every_request_to_the_nearest_edge() {
 }
 
 #[tokio::test]
+async fn a_browser_gets_plain_words_without_edges() {
+    let (replica, _) = cluster(&[]).await;
+    let door = Door::start(&[("control-1", replica.address)], |_| ()).await;
+    let answer = ask(door.address, "GET", "/").header("accept", "text/html").send().await;
+    assert_eq!((answer.status, answer.header("content-type")), (503, "text/html; charset=utf-8"));
+    assert_eq!(answer.header("retry-after"), "1");
+    assert!(answer.header("proxy-status").contains("details=\"no edge is available"));
+    door.stop().await;
+    replica.stop().await;
+}
+
+#[tokio::test]
 async fn limits_the_fields_over_http2() {
     let (replica, _) = cluster(&[]).await;
     let door = Door::start(&[("control-1", replica.address)], |config| {

@@ -9,7 +9,7 @@
 //!   `dns_message.rs`: the wire format
 //! - `redirect.rs`: from a request to its `Location`. `admin.rs`: metrics, health and status
 //! - `proxy.rs`: the proxy listener, which forwards requests to edges; also purges at the
-//!   redirecting listener
+//!   redirecting listener. `error_response.rs`: the errors of both
 //! - `reload.rs`: applies a changed configuration. `memory.rs`: the memory budget
 //! - `tls.rs`: HTTPS on all client listeners; `acme_certificates.rs`: ACME certificates and
 //!   challenges from the control plane
@@ -32,6 +32,7 @@ mod dns_message;
 mod dns_zone;
 mod edge_monitor;
 mod edge_probes;
+mod error_response;
 mod memory;
 mod metrics;
 mod poller;

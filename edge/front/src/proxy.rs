@@ -55,6 +55,7 @@ use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::connection_auth::is_single_client;
+use meridian_edge_http::error_page::accepts_html;
 use meridian_edge_http::header_pool::recycle_map;
 use meridian_edge_http::listener::connection::Connection;
 use meridian_edge_http::listener::limits::Limits;
@@ -70,6 +71,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::acme_certificates::AcmeCertificates;
+use crate::error_response::build_error_response;
 use crate::memory::no_memory_error;
 use crate::metrics::ProxyOutcome;
 use crate::proxy::buffers::{BodyBuffers, has_room};
@@ -223,6 +225,7 @@ impl HttpService for Proxy {
             return response.map(ProxyBody::Local);
         }
         let is_head = *request.method() == Method::HEAD;
+        let is_browser = accepts_html(request.headers());
         let span = self.start_span(&mut request, &connection);
         let result = self.0.proxy_request(request, &connection).await;
         let outcome = match &result {
@@ -231,7 +234,8 @@ impl HttpService for Proxy {
         };
         self.0.front.metrics.count_proxied(outcome);
         let mut response = result.unwrap_or_else(|error| {
-            let response = error.into_response();
+            let name = self.0.front.config.name.as_str();
+            let response = build_error_response(name, error, is_browser);
             let response = if is_head { without_body(response) } else { response };
             response.map(ProxyBody::Local)
         });

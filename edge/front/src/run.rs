@@ -20,6 +20,7 @@ use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::error_page::accepts_html;
 use meridian_edge_http::http3::shared::Http3Shared;
 use meridian_edge_http::listener::api::serve_api;
 use meridian_edge_http::listener::connection::Connection;
@@ -38,6 +39,7 @@ use tokio_util::task::TaskTracker;
 use crate::acme_certificates::AcmeCertificates;
 use crate::admin::AdminHandler;
 use crate::dns::Nameserver;
+use crate::error_response::build_error_response;
 use crate::memory::FrontMemory;
 use crate::metrics::{FrontMetrics, RedirectOutcome};
 use crate::proxy::{Proxy, ProxyBody, is_purge};
@@ -463,7 +465,8 @@ impl RedirectService {
                     _ => RedirectOutcome::Rejected,
                 };
                 self.front.metrics.count_request(outcome);
-                error.into_response()
+                let name = self.front.config.name.as_str();
+                build_error_response(name, error, accepts_html(request.headers()))
             }
         }
     }

@@ -10,6 +10,7 @@
 //! - [`loopback`] protects local listeners from requests of web pages
 //! - [`linger`] closes a connection without losing its last response; [`early_response`] announces that
 //! - [`close_delimited`] shows HTTP/1.0 clients that a body is incomplete
+//! - [`error_page`] what browsers get if a request fails
 //!
 //! Proxying:
 //! - [`http1`] the HTTP/1.1 client, with its connection pool; [`overrides`] headers that replace a method
@@ -23,6 +24,7 @@ pub mod client_body;
 pub mod close_delimited;
 pub mod connection_auth;
 pub mod early_response;
+pub mod error_page;
 pub mod file_server;
 pub mod flow;
 pub mod forwarded;

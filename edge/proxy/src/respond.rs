@@ -22,6 +22,7 @@ use meridian_edge_base::message::header_value_cache;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::{HeaderFormat, HeaderLines, unpack_head};
+use meridian_edge_http::error_page::accepts_html;
 use meridian_edge_http::header_pool::take_map;
 use meridian_edge_http::http1::writer::MAX_COPY;
 use meridian_edge_semantics::cache_status::CacheStatus;
@@ -564,8 +565,8 @@ pub(crate) fn upstream_error(
         StatusCode::BAD_REQUEST => "the request cannot be forwarded to the origin",
         _ => "the origin sent no usable response",
     };
-    let mut response = if error_page::accepts_html(&client.headers) {
-        error_page(&client.method, error.status(), &code, detail, core.is_rehearsal())
+    let mut response = if accepts_html(&client.headers) {
+        error_page(&client.method, error.status(), core.is_rehearsal())
     } else {
         problem(&client.method, error.status(), &code, detail)
     };

@@ -73,12 +73,12 @@ async fn the_error_page_of_a_rehearsal_does_not_blame_the_web_server() {
     let cookie = format!("meridian-outage={}", sign_mark(&edge).await);
     let browser = [("accept", "text/html"), ("cookie", cookie.as_str())];
     let reply = get_with(&edge, "/", &browser).await;
-    assert!(reply.text().contains("rehearsal") && !reply.text().contains("running"), "{reply:?}");
+    assert!(reply.text().contains("rehearsal") && !reply.text().contains("try again"), "{reply:?}");
     let link = reply.text().split_once("href=\"").unwrap().1.split('"').next().unwrap();
     let stopped = get_with(&edge, link, &browser).await;
     assert!(stopped.header("set-cookie").unwrap().contains("Max-Age=0"), "{stopped:?}");
     drop(origin);
-    assert!(get_with(&edge, "/", &browser[..1]).await.text().contains("web server running"));
+    assert!(get_with(&edge, "/", &browser[..1]).await.text().contains("try again"));
 }
 
 #[tokio::test]
