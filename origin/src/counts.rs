@@ -1,6 +1,6 @@
 //! Counts requests and body bytes by path and by client.
 //!
-//! The client is the last pseudonym in `Via` (RFC 9110 §7.6.3): the edge that sent the request.
+//! The client is the last member of `CDN-Loop` (RFC 8586): the edge that sent the request.
 //!
 //! # Invariants
 //! - A request is counted before it is served or a fault applies; its bytes are counted as they are
@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use http::HeaderMap;
-use http::header::VIA;
+use meridian_edge_semantics::cdn_loop::find_last_node;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-/// The name for clients without `Via`.
+/// The name for clients without `CDN-Loop`.
 const DIRECT: &str = "direct";
 /// The name for edges beyond the limit.
 const OTHER: &str = "other";
@@ -207,37 +207,24 @@ impl Report {
     }
 }
 
-/// The pseudonym in the last member of `Via`, added by the sender of the request.
+/// The name of the edge that sent the request.
 fn last_pseudonym(headers: &HeaderMap) -> Option<&str> {
-    let line = headers.get_all(VIA).iter().next_back()?.to_str().ok()?;
-    let mut depth = 0_u32;
-    let mut last = 0; // comments may be nested and contain commas
-    for (index, byte) in line.bytes().enumerate() {
-        match byte {
-            b'(' => depth += 1,
-            b')' => depth = depth.saturating_sub(1),
-            b',' if depth == 0 => last = index + 1,
-            _ => {}
-        }
-    }
-    let member = line.get(last..)?.split('(').next()?.trim();
-    let (_protocol, by) = member.split_once([' ', '\t'])?;
-    let by = by.trim();
-    let is_name = !by.is_empty() && by.bytes().all(|byte| byte.is_ascii_graphic());
-    Some(if is_name && by.len() <= MAX_PSEUDONYM { by } else { OTHER })
+    let name = str::from_utf8(find_last_node(headers)?).unwrap_or_default();
+    let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
+    Some(if is_name && name.len() <= MAX_PSEUDONYM { name } else { OTHER })
 }
 
 #[cfg(test)]
 mod tests {
     use http::HeaderMap;
-    use http::header::VIA;
+    use meridian_edge_semantics::cdn_loop::CDN_LOOP;
 
     use super::{NotCounted, RequestCounts, last_pseudonym};
 
-    fn via(lines: &[&str]) -> HeaderMap {
+    fn name_senders(lines: &[&str]) -> HeaderMap {
         let mut headers = HeaderMap::new();
         for line in lines {
-            headers.append(VIA, line.parse().unwrap());
+            headers.append(CDN_LOOP, line.parse().unwrap());
         }
         headers
     }
@@ -248,31 +235,28 @@ mod tests {
 
     #[test]
     fn identifies_edges_by_the_last_pseudonym() {
-        let long = format!("1.1 {}", "x".repeat(64));
-        let rows: [(&[&str], Option<&str>); 10] = [
-            (&["1.1 iad-1 (a, (b), 1.1 c), 1.1 fra-1"], Some("fra-1")),
+        let long = "x".repeat(64);
+        let rows: [(&[&str], Option<&str>); 7] = [
             (&[], None),
-            (&["1.1 fra-1"], Some("fra-1")),
-            (&["1.1 iad-1, 2 fra-1"], Some("fra-1")),
-            (&["1.1 iad-1", "1.1 fra-1"], Some("fra-1")),
-            (&["HTTP/1.1 fra-1:80 (a, b)"], Some("fra-1:80")),
-            (&["1.1\tfra-1 "], Some("fra-1")),
-            (&["fra-1"], None),
-            (&["1.1 a b"], Some("other")),
+            (&["fra-1; id=00ff"], Some("fra-1")),
+            (&["iad-1; id=00fe, fra-1 ;id=00ff"], Some("fra-1")),
+            (&["iad-1", "fra-1"], Some("fra-1")),
+            (&["fra-1; note=\"a, b\""], Some("fra-1")),
+            (&["a b"], Some("other")),
             (&[&long], Some("other")),
         ];
         for (lines, want) in rows {
-            assert_eq!(last_pseudonym(&via(lines)), want, "{lines:?}");
+            assert_eq!(last_pseudonym(&name_senders(lines)), want, "{lines:?}");
         }
     }
 
     #[test]
     fn counts_by_path_and_edge() {
         let counts = RequestCounts::new(10, 10);
-        counts.record_request("/a", &via(&["1.1 fra-1"])).record_bytes(5);
-        counts.record_request("/a", &via(&["1.1 fra-1"])).record_bytes(7);
-        counts.record_request("/a?q=1", &via(&["1.1 iad-1"])).record_bytes(1);
-        counts.record_request("/ab", &via(&[])).record_bytes(100);
+        counts.record_request("/a", &name_senders(&["fra-1"])).record_bytes(5);
+        counts.record_request("/a", &name_senders(&["fra-1"])).record_bytes(7);
+        counts.record_request("/a?q=1", &name_senders(&["iad-1"])).record_bytes(1);
+        counts.record_request("/ab", &name_senders(&[])).record_bytes(100);
         assert_eq!(
             counted(&counts, Some("/a")),
             r#"{"path":"/a","requests":3,"body_bytes":13,"by":{"fra-1":{"requests":2,"body_bytes":12},"iad-1":{"requests":1,"body_bytes":1}}}"#
@@ -293,8 +277,8 @@ mod tests {
     #[test]
     fn counts_paths_and_edges_beyond_the_limit_together() {
         let counts = RequestCounts::new(2, 2);
-        for (target, edge) in [("/a", "1.1 e1"), ("/b", "1.1 e2"), ("/c", "1.1 e3")] {
-            counts.record_request(target, &via(&[edge])).record_bytes(1);
+        for (target, edge) in [("/a", "e1"), ("/b", "e2"), ("/c", "e3")] {
+            counts.record_request(target, &name_senders(&[edge])).record_bytes(1);
         }
         assert_eq!(counts.report(Some("/c")).unwrap_err(), NotCounted { limit: 2 });
         assert_eq!(

@@ -18,7 +18,7 @@
 //!   `request_body`: bodies of requests; `timestamp`: times
 //! - `admin`: the admin listener
 //!
-//! Absent on purpose: the work of edges, which the origin only counts by `Via`, and precompressed
+//! Absent on purpose: the work of edges, which the origin only counts by `CDN-Loop`, and precompressed
 //! variants.
 
 mod request_limits;

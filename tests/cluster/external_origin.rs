@@ -44,9 +44,10 @@ async fn last_modified_gives_a_heuristic_lifetime() {
     assert_eq!(origin.count("/old.html"), 2);
     assert_eq!(origin.count("/never.html"), 4);
     let seen = origin.requests("/five.html");
-    let mut via: Vec<_> = seen.iter().map(|seen| seen.header("via").unwrap_or_default()).collect();
-    via.sort_unstable();
-    assert_eq!(via, ["1.1 fra-1", "1.1 iad-1"]);
+    let senders = seen.iter().filter_map(|seen| seen.header("cdn-loop")?.split(';').next());
+    let mut senders: Vec<_> = senders.collect();
+    senders.sort_unstable();
+    assert_eq!(senders, ["fra-1", "iad-1"]);
 }
 
 #[tokio::test]

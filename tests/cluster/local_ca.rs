@@ -180,7 +180,7 @@ async fn browsers_get_http3_at_the_front_door() {
     let seen = origin.requests("/upload").pop().unwrap();
     assert!(seen.body == body, "{} bytes", seen.body.len());
     assert_eq!(seen.header("x-forwarded-proto"), Some("https"));
-    assert_eq!(seen.header("via"), Some("3 front"), "{seen:?}");
+    assert_eq!(seen.header("via"), None, "{seen:?}");
 }
 
 #[tokio::test]

@@ -70,10 +70,8 @@ async fn a_function_changes_requests_and_responses() {
     let own = edge.get("/own").await;
     assert_eq!((own.status.as_u16(), own.text(), own.header("x-a")), (418, "mine", Some("b")));
     let seen = origin.requests("/shop/a?lang=de").pop().unwrap();
-    assert_eq!(
-        (seen.header("via"), seen.header("x-forwarded-for")),
-        (Some("1.1 fra-1"), Some("127.0.0.1"))
-    );
+    assert!(seen.header("cdn-loop").unwrap().starts_with("fra-1;"), "{seen:?}");
+    assert_eq!(seen.header("x-forwarded-for"), Some("127.0.0.1"));
     assert_eq!(edge.metric("edge_function_requests_total").await, 3.0);
 }
 

@@ -18,7 +18,7 @@ use crate::cdn_loop::{CDN_LOOP, is_loop};
 use crate::coding::AcceptEncoding;
 use crate::directive::{Argument, parse_directives};
 use crate::fixtures::START;
-use crate::forwarded::{self, Hop};
+use crate::forwarded;
 use crate::partial::ContentRange;
 use crate::policy::Policy;
 use crate::proxy_status::ProxyStatus;
@@ -367,15 +367,11 @@ proptest! {
     fn own_element_survives_any_forwarded_field(
         lines in vec(value("\""), 0..8),
         copies in 1..300_usize,
-        (address, host) in (any::<u128>(), any::<String>()),
+        address in any::<u128>(),
     ) {
         let address = IpAddr::V6(address.into());
         let (mut own, mut value) = (Vec::new(), Vec::new());
-        Hop { address, proto: "http", host: Some(&host) }.write_element(&mut own);
-        let members: Vec<_> = list::split_members(&own).collect();
-        prop_assert!(members.len() == 1 && members[0].closed, "{own:?}");
-        own.clear();
-        Hop { address, proto: "http", host: None }.write_element(&mut own);
+        forwarded::write_address(&mut own, address);
         let others = lines.iter().flat_map(|line| std::iter::repeat_n(line.as_bytes(), copies));
         forwarded::write_list(&mut value, others, |into| into.extend(&own));
         prop_assert!(value.len() <= forwarded::MAX_LENGTH);

@@ -26,6 +26,12 @@ pub fn is_loop(headers: &HeaderMap, name: &str, id: &str) -> bool {
     })
 }
 
+/// The name of the node that sent the request.
+pub fn find_last_node(headers: &HeaderMap) -> Option<&[u8]> {
+    let line = headers.get_all(CDN_LOOP).iter().next_back()?;
+    split_parameters(list::split_members(line.as_bytes()).last()?.text).next()
+}
+
 /// Whether this member is `name` with a parameter `id`.
 fn is_this_node(member: &[u8], name: &str, id: &str) -> bool {
     let mut parts = split_parameters(member);

@@ -1,5 +1,4 @@
-//! Headers that identify the client of a request to the next node: `Forwarded` (RFC 7239) and the
-//! older `X-Forwarded-*`.
+//! `X-Forwarded-For`, which identifies the client of a request to the next node.
 //!
 //! Members from previous nodes are kept only if the caller trusts them. If the list gets too long,
 //! the oldest are dropped first: any client can forge those.
@@ -12,46 +11,15 @@ use crate::list;
 /// Max length of a header, including the members of previous nodes.
 pub const MAX_LENGTH: usize = 2048;
 
-/// The client information that a node forwards with a request.
-#[derive(Debug, Clone, Copy)]
-pub struct Hop<'a> {
-    /// The client's IP address.
-    pub address: IpAddr,
-    /// `http` or `https`.
-    pub proto: &'a str,
-    /// The requested host, if it may be revealed to the next node.
-    pub host: Option<&'a str>,
-}
-
-impl Hop<'_> {
-    /// Writes the element of `Forwarded` (RFC 7239 §4).
-    pub fn write_element(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(b"for=");
-        if self.address.to_canonical().is_ipv4() {
-            self.write_address(out);
-        } else {
-            out.extend_from_slice(b"\"[");
-            self.write_address(out);
-            out.extend_from_slice(b"]\"");
-        }
-        out.extend_from_slice(b";proto=");
-        out.extend_from_slice(self.proto.as_bytes());
-        if let Some(host) = self.host {
-            out.extend_from_slice(b";host=");
-            write_value(out, host.as_bytes());
-        }
-    }
-
-    /// Writes the member of `X-Forwarded-For`.
-    pub fn write_address(&self, out: &mut Vec<u8>) {
-        match self.address.to_canonical() {
-            IpAddr::V4(address) => write_ipv4(out, address),
-            IpAddr::V6(address) => drop(write!(out, "{address}")), // cannot fail
-        }
+/// Writes this node's member.
+pub fn write_address(out: &mut Vec<u8>, address: IpAddr) {
+    match address.to_canonical() {
+        IpAddr::V4(address) => write_ipv4(out, address),
+        IpAddr::V6(address) => drop(write!(out, "{address}")), // cannot fail
     }
 }
 
-/// Writes the same text as `Display` in a tenth of the time. Each forwarded request needs it twice.
+/// Writes the same text as `Display` in a tenth of the time.
 fn write_ipv4(out: &mut Vec<u8>, address: Ipv4Addr) {
     for octet in address.octets() {
         for (unit, min) in [(100, 100), (10, 10), (1, 0)] {
@@ -62,21 +30,6 @@ fn write_ipv4(out: &mut Vec<u8>, address: Ipv4Addr) {
         out.push(b'.');
     }
     out.pop();
-}
-
-/// Writes a token as is, and anything else as a quoted string (RFC 7239 §4, RFC 9110 §5.6.4).
-fn write_value(out: &mut Vec<u8>, value: &[u8]) {
-    if !value.is_empty() && value.iter().all(|byte| list::is_tchar(*byte)) {
-        return out.extend_from_slice(value);
-    }
-    out.push(b'"');
-    for byte in value {
-        if matches!(byte, b'"' | b'\\') {
-            out.push(b'\\');
-        }
-        out.push(*byte);
-    }
-    out.push(b'"');
 }
 
 /// Writes the members of all `lines`, and then this node's. Drops the oldest members if the list would
@@ -121,22 +74,6 @@ mod tests {
     fn append_own(lines: &[&str]) -> String {
         let lines = lines.iter().map(|line| line.as_bytes());
         collect_text(|into| write_list(into, lines, |into| into.extend(b"own")))
-    }
-
-    #[test]
-    fn quotes_values_that_are_not_tokens() {
-        let rows = [
-            ("192.0.2.7", Some("shop.example"), "for=192.0.2.7;proto=http;host=shop.example"),
-            ("192.0.2.7", Some("h:81"), "for=192.0.2.7;proto=http;host=\"h:81\""),
-            ("2001:db8::7", None, "for=\"[2001:db8::7]\";proto=http"),
-            ("::ffff:192.0.2.7", None, "for=192.0.2.7;proto=http"),
-            ("::1", Some("[::1]:81"), "for=\"[::1]\";proto=http;host=\"[::1]:81\""),
-            ("::1", Some("a\"b\\c"), "for=\"[::1]\";proto=http;host=\"a\\\"b\\\\c\""),
-        ];
-        for (address, host, want) in rows {
-            let hop = Hop { address: address.parse().unwrap(), proto: "http", host };
-            assert_eq!(collect_text(|into| hop.write_element(into)), want);
-        }
     }
 
     #[test]

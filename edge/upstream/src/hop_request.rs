@@ -61,7 +61,7 @@ pub struct HopRequest {
     pub function_key: Option<Arc<str>>,
     /// What rules may know about the client.
     pub visitor: Option<String>,
-    /// The address that the last edge adds to `Forwarded` and `X-Forwarded-For`.
+    /// The address that the last edge adds to `X-Forwarded-For`.
     pub client: Option<IpAddr>,
 }
 

@@ -15,16 +15,16 @@ async fn counts_by_path_and_last_pseudonym() {
     let origin = Running::trace("key,size\n1,1000\n2,50\n/a?b=c,7\n").await;
     let mut client = origin.client().await;
     for (target, via) in [
-        ("/o/1", "Via: 1.1 fra-1"),
-        ("/o/1", "Via: 1.1 nrt-1, 1.1 fra-1"),
-        ("/o/1", "Via: 1.1 nrt-1"),
-        ("/o/2", "Via: 2 fra-1"),
+        ("/o/1", "CDN-Loop: fra-1"),
+        ("/o/1", "CDN-Loop: nrt-1, fra-1"),
+        ("/o/1", "CDN-Loop: nrt-1"),
+        ("/o/2", "CDN-Loop: fra-1"),
         ("/a?b=c", "X: y"),
     ] {
         assert_eq!(client.exchange("GET", target, &[via]).await.status, 200);
     }
-    client.exchange("HEAD", "/o/1", &["Via: 1.1 fra-1"]).await;
-    client.exchange("GET", "/o/1", &["Via: 1.1 fra-1", "Range: bytes=0-9"]).await;
+    client.exchange("HEAD", "/o/1", &["CDN-Loop: fra-1"]).await;
+    client.exchange("GET", "/o/1", &["CDN-Loop: fra-1", "Range: bytes=0-9"]).await;
     assert_eq!(
         counted(&origin, "?path=/o/1").await,
         json!({"path": "/o/1", "requests": 5, "body_bytes": 3_010, "by": {

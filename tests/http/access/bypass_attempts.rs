@@ -330,7 +330,7 @@ async fn a_shield_refuses_clients_but_answers_edges() {
         .await;
         enters(&child, layer).await;
         let from_child = origin.all_requests();
-        assert!(from_child.iter().all(|seen| seen.headers.get_all("via").iter().count() == 2));
+        assert!(from_child.iter().all(|seen| seen.headers.get_all("cdn-loop").iter().count() == 2));
         for edge in [&shield, &child] {
             use_up(edge, layer).await;
             assert!(edge.get(PAGE).await.status.is_client_error(), "{}", layer.name());

@@ -126,7 +126,10 @@ async fn rate_limits_and_shields_see_the_headers_that_rules_remove() {
         get(&edge, "/c", &[("x-key", "one"), ("x-forwarded-for", "10.0.0.2")]).await;
     assert_eq!(from_elsewhere.status, 429);
     for seen in origin.all_requests() {
-        assert_eq!((seen.header("x-key"), seen.headers.get_all("via").iter().count()), (None, 2));
+        assert_eq!(
+            (seen.header("x-key"), seen.headers.get_all("cdn-loop").iter().count()),
+            (None, 2)
+        );
     }
 }
 

@@ -155,7 +155,7 @@ async fn other_access_rules_apply_at_the_edge_its_function_and_its_shield() {
         let [edge, _shield] = start_shielded(&origin, &text).await;
         let link = format!("{start}/staff/pay");
         assert_eq!(get(&edge, &link, &[credentials]).await.text(), "pay");
-        assert_eq!(origin.all_requests()[0].headers.get_all("via").iter().count(), 2);
+        assert_eq!(origin.all_requests()[0].headers.get_all("cdn-loop").iter().count(), 2);
         assert_eq!(edge.get(&link).await.status, refusal);
         assert_eq!(refused(&edge.get(&format!("{start}/music/a")).await), "signature_invalid");
         for disguised in

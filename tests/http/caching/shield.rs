@@ -126,7 +126,7 @@ async fn edges_share_the_shields_responses() {
     assert!(tiers.shield.get("/a").await.cache_statuses().starts_with("iad-1; hit"));
     let seen = &tiers.origin.requests("/a")[..];
     assert_eq!(seen.len(), 1);
-    assert_eq!(seen[0].headers.get_all("via").iter().count(), 2);
+    assert_eq!(seen[0].headers.get_all("cdn-loop").iter().count(), 2);
     assert_eq!(seen[0].header("x-forwarded-for"), Some("127.0.0.1"));
     assert_eq!(count(&tiers.child, "edge_shield_fetches_total", "current").await, 1.0);
     assert_eq!(count(&tiers.shield, "edge_shield_needs_total", "met").await, 1.0);

@@ -52,11 +52,7 @@ async fn clients_choose_protocol_and_version() {
         }
     }
     let seen = origin.requests("/a").pop().unwrap();
-    let rows = [
-        ("x-forwarded-proto", "https"),
-        ("forwarded", "for=127.0.0.1;proto=https"),
-        ("x-forwarded-for", "127.0.0.1"),
-    ];
+    let rows = [("x-forwarded-proto", "https"), ("x-forwarded-for", "127.0.0.1")];
     for (name, want) in rows {
         assert_eq!(seen.header(name), Some(want), "{name}");
     }

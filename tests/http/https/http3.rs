@@ -62,7 +62,6 @@ async fn a_site_is_the_same_over_http3() {
     assert_eq!(over_tcp.header("alt-svc"), Some(alternative.as_str()));
     assert_eq!(edge.get("/a").await.header("alt-svc"), None, "clear text has no alternative");
     let seen = origin.requests("/a").pop().unwrap();
-    assert_eq!(seen.header("via"), Some("3 fra-1"));
     assert_eq!(seen.header("x-forwarded-proto"), Some("https"));
     assert_eq!(seen.header("x-forwarded-for"), Some("127.0.0.1"));
     assert_eq!(edge.metric("edge_http3_connections").await, 1.0);

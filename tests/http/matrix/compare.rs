@@ -13,15 +13,14 @@ use crate::matrix::nodes::Route;
 use crate::matrix::origin::OriginProtocol;
 
 /// Headers that describe the connection, the route or the time, and so differ by design.
-const IGNORED: [&str; 11] = [
+const IGNORED: [&str; 10] = [
     "connection",
     "transfer-encoding",
     "alt-svc",
-    "via",
     "cdn-loop",
     "cache-status",
-    "forwarded",
     "x-forwarded-host",
+    "x-forwarded-port",
     "x-forwarded-proto",
     "date",
     "age",
@@ -162,6 +161,8 @@ fn describe_headers(prefix: &str, headers: &[(String, String)]) -> Vec<String> {
     for (name, value) in headers.iter().filter(|header| !IGNORED.contains(&header.0.as_str())) {
         values.entry(name.as_str()).or_default().push(value.as_str());
     }
+    // Only responses name their route.
+    values.retain(|name, _| *name != "via" || prefix.starts_with("origin"));
     // Every route adds the client's address, and no other.
     values.retain(|name, all| *name != "x-forwarded-for" || *all != ["127.0.0.1"]);
     values.iter().map(|(name, all)| format!("{prefix} {name}: {}", all.join(" | "))).collect()

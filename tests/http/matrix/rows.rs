@@ -89,6 +89,11 @@ fn list_targets() -> Vec<Row> {
             "escapes in a DELETE",
             [target("DELETE /$ID/%c3%a4%7E?f=a%2fb%7E", "DELETE /$ID/%c3%a4%7E?f=a%2fb%7E")],
         ),
+        Row::new("not UTF-8", [target("GET /$ID/$E9?q=%$E9", "GET /$ID/%E9?q=%%E9")]),
+        Row::new(
+            "beyond ASCII in a DELETE",
+            [target("DELETE /$ID/ä$E9?q=$E9ä%7E", "DELETE /$ID/%C3%A4%E9?q=%E9%C3%A4%7E")],
+        ),
         Row::new("rewrite with redirect", [rewritten]),
         Row::new("dropped parameter with redirect", [dropped]),
     ]
@@ -307,7 +312,9 @@ fn list_headers() -> Vec<Row> {
     let empty_cookie = Exchange::forward(get().header("cookie", "a=1; "), ok())
         .origin_gets(get().header("cookie", "a=1;"));
     let report = Exchange::forward(get().header("meridian-hung-edge", "iad-1"), ok());
+    let proxied = get().header("via", "1.1 outer").header("forwarded", "for=192.0.2.7");
     vec![
+        Row::new("Via and Forwarded", [Exchange::forward(proxied, ok()).origin_gets(get())]),
         Row::new("a client reports a hung edge", [report.origin_gets(get())]),
         Row::new("empty last cookie", [empty_cookie]),
         Row::new("white space around a value", [padded]),

@@ -1,4 +1,4 @@
-//! Fields between client, edge and origin (RFC 9110 §7, RFC 8586, RFC 7239), and requests that must
+//! Fields between client, edge and origin (RFC 9110 §7, RFC 8586), and requests that must
 //! not reach an origin.
 
 mod trusted_proxies;
@@ -7,12 +7,14 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use meridian_tests::client::Client;
 use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
-use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::raw;
 use meridian_tests::variant::{
     keep_clients_on_http, keep_origins_direct, keep_origins_on_http1, origin_url,
 };
+
+use crate::access::fixtures::{get, start_shielded};
 
 #[tokio::test]
 async fn the_edge_identifies_the_client_to_the_origin() {
@@ -42,14 +44,14 @@ async fn the_edge_identifies_the_client_to_the_origin() {
         ("x-forwarded-for", Some("127.0.0.1")),
         ("x-forwarded-proto", Some("http")),
         ("x-forwarded-host", Some(host)),
-        ("forwarded", Some(&format!("for=127.0.0.1;proto=http;host=\"{host}\""))),
+        ("forwarded", None),
         ("x-original-url", None),
         ("x-http-method-override", None),
         ("meridian-need-cursor", None),
         ("x-hop", None),
         ("te", Some("trailers")),
         ("connection", Some("te")),
-        ("via", Some("1.0 before")),
+        ("via", None),
         ("accept", Some("text/html")),
     ];
     for (name, want) in rows {
@@ -499,17 +501,71 @@ async fn links_to_an_alias_of_the_origin_stay_in_the_cdn() {
     }
 }
 
-/// code-server compares the quotes too, and then refuses every WebSocket.
+/// The origin of a redirect that Spring's `ForwardedHeaderFilter` builds: `Forwarded` takes
+/// precedence, and a forwarded scheme discards the port of `Host`.
+fn find_spring_origin(seen: &ReceivedRequest) -> String {
+    let name = seen.header("host").unwrap().split(':').next().unwrap();
+    if let Some(forwarded) = seen.header("forwarded") {
+        let host = forwarded.split_once("host=").map_or(name, |(_, host)| host.trim_matches('"'));
+        return format!("http://{host}");
+    }
+    let scheme = seen.header("x-forwarded-proto").unwrap();
+    let host = seen.header("x-forwarded-host").unwrap_or(name);
+    match seen.header("x-forwarded-port") {
+        Some(port) => format!("{scheme}://{}:{port}", host.split(':').next().unwrap()),
+        None => format!("{scheme}://{host}"),
+    }
+}
+
 #[tokio::test]
-async fn forwarded_repeats_no_host_that_needs_quotes() {
+async fn redirects_of_spring_keep_their_port() {
+    keep_clients_on_http();
+    keep_origins_direct();
+    keep_origins_on_http1();
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/", |seen| {
+        status(302).header("location", &format!("{}/login", find_spring_origin(seen)))
+    });
+    // Without `preserve_host`, the origin names itself, and the edge reduces that to a path.
+    let rows = [("preserve_host = true", "http://shop.example:8080/login"), ("", "/login")];
+    for (setting, want) in rows {
+        let [edge, shield] = start_shielded(&origin, setting).await;
+        for node in [&edge, &shield] {
+            let reply = get(node, "/", &[("host", "shop.example:8080")]).await;
+            assert_eq!(reply.header("location"), Some(want), "{setting}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn nginx_compresses_for_edges_and_shields() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/", |seen| ok(if seen.header("via").is_none() { "gzip" } else { "plain" }));
+    let [edge, shield] = start_shielded(&origin, "").await;
+    for node in [&edge, &shield] {
+        // The client is a trusted proxy, which may have passed on what its own client sent.
+        let claims = [("via", "1.1 outer"), ("forwarded", "for=6.6.6.6;host=evil.example")];
+        assert_eq!(get(node, "/", &claims).await.text(), "gzip");
+        assert_eq!(origin.requests("/").pop().unwrap().header("forwarded"), None);
+    }
+}
+
+#[tokio::test]
+async fn a_rule_adds_forwarded_and_via() {
     keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::start(&origin, |edge| edge.site[0].preserve_host = true).await;
-    for (host, want) in [("shop.example:8080", ""), ("shop.example", ";host=shop.example")] {
-        edge.get_with("/", &[("host", host)]).await;
-        let seen = origin.requests("/").pop().unwrap();
-        assert_eq!(seen.header("forwarded"), Some(&*format!("for=127.0.0.1;proto=http{want}")));
-        assert_eq!([seen.header("host"), seen.header("x-forwarded-host")], [Some(host); 2]);
+    let rule = r#"[[rule]]
+        request_set = ['Forwarded: for=$forwarded_for;proto=$scheme;host="$host"', 'Via: 1.1 cdn']"#;
+    let [edge, _shield] = start_shielded(&origin, rule).await;
+    for (address, node) in [("192.0.2.7", "192.0.2.7"), ("2001:db8::7", "\"[2001:db8::7]\"")] {
+        let path = format!("/{address}");
+        let claims = [("x-forwarded-for", address), ("forwarded", "for=6.6.6.6"), ("via", "2 a")];
+        get(&edge, &path, &[&claims[..], &[("host", "shop.example:81")]].concat()).await;
+        let seen = origin.requests(&path).pop().unwrap();
+        let forwarded = format!("for={node};proto=http;host=\"shop.example:81\"");
+        for (name, want) in [("forwarded", forwarded.as_str()), ("via", "1.1 cdn")] {
+            assert_eq!(Vec::from_iter(seen.headers.get_all(name)), [want]);
+        }
     }
 }
 
@@ -574,7 +630,7 @@ async fn a_browser_gets_a_page_when_the_origin_is_gone_and_a_program_json() {
     })
     .await;
     let rows = [
-        ("text/html,application/xhtml+xml,*/*;q=0.8", "text/html; charset=utf-8", "<h1>"),
+        ("text/html,application/xhtml+xml,*/*;q=0.8", "text/html; charset=utf-8", "not available"),
         ("*/*", "application/problem+json", "\"code\""),
     ];
     for (accept, content_type, part) in rows {
@@ -582,6 +638,10 @@ async fn a_browser_gets_a_page_when_the_origin_is_gone_and_a_program_json() {
         assert_eq!(reply.status, StatusCode::BAD_GATEWAY);
         assert_eq!(reply.header("content-type"), Some(content_type));
         assert!(reply.text().contains(part), "{}", reply.text());
-        assert!(reply.header("proxy-status").is_some());
+        let cause = reply.header("proxy-status").unwrap();
+        assert!(cause.contains("error=connection_refused"), "{cause}");
+        let is_technical =
+            ["origin", "upstream", "meridian"].iter().any(|it| reply.text().contains(it));
+        assert_eq!(is_technical, accept == "*/*", "{}", reply.text());
     }
 }

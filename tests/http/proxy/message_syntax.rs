@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::BodyExt;
+use meridian_config::edge::Profile;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
@@ -15,6 +16,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+use crate::access::fixtures::site;
 use crate::functions::{file, with};
 use crate::rules::rules;
 
@@ -206,14 +208,14 @@ async fn sends_100_continue_before_the_origin_answers() {
 }
 
 #[tokio::test]
-async fn via_has_the_received_version() {
+async fn with_the_profile_rfc_via_has_the_received_version() {
     keep_origins_on_http1();
     let origin = ScriptedOrigin::start().await;
     for path in ["/10", "/11", "/2"] {
         origin
             .script(path, ok("a").header("via", "1.0 inner").header("cache-control", "max-age=9"));
     }
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let edge = EdgeProcess::start(&origin, |edge| edge.site[0].profile = Profile::Rfc).await;
     reported(&edge, "GET /10 HTTP/1.0\r\nVia: 1.1 outer\r\n\r\n").await;
     reported(&edge, "GET /11 HTTP/1.1\r\nHost: h\r\nVia: 1.1 outer\r\n\r\n").await;
     let request = Request::get("/2").header("via", "1.1 outer").body(Bytes::new()).unwrap();
@@ -324,13 +326,7 @@ async fn extends_forwarding_fields_of_trusted_proxies() {
         ("x-forwarded-for", Some("2001:db8::7, 10.1.1.1, 127.0.0.1")),
         ("x-forwarded-proto", Some("https")),
         ("x-forwarded-host", Some("shop.example")),
-        (
-            "forwarded",
-            Some(
-                "for=\"[2001:db8::7]\";host=\"shop.example\", \
-                 for=127.0.0.1;proto=https;host=shop.example",
-            ),
-        ),
+        ("forwarded", None),
     ];
     for (name, want) in rows {
         assert_eq!(seen.header(name), want, "{name}");
@@ -339,10 +335,29 @@ async fn extends_forwarding_fields_of_trusted_proxies() {
     assert_eq!(Client::get_with(&url, &fields).await.text(), "https");
     let seen = origin.requests("/a").pop().unwrap();
     assert_eq!(seen.header("x-forwarded-host"), None);
-    assert_eq!(seen.header("forwarded"), Some("for=127.0.0.1;proto=https"));
     assert_eq!(edge.get("/a").await.text(), "http");
     assert_eq!(Client::get_with(&url, &fields).await.text(), "https");
     assert_eq!(origin.count("/a"), 3);
+}
+
+#[tokio::test]
+async fn a_byte_that_is_not_utf8_is_the_same_as_its_escape() {
+    keep_clients_on_http();
+    let origin = telling(&["/caf%E9?q=%E9", "/caf%E9?q=%E8"]).await;
+    let closed = "[[rule]]\nwhen.path = ['/priv%E9/*']\nrespond.status = 403";
+    let edge = EdgeProcess::start(&origin, site(closed)).await;
+    let rows: [(&[u8], &str); 4] = [
+        (b"/caf\xe9?q=\xe9", "/caf%E9?q=%E9"),
+        (b"/caf%e9?q=%E9", "/caf%E9?q=%E9"),
+        (b"/caf\xe9?q=\xe8", "/caf%E9?q=%E8"),
+        (b"/priv\xe9/a", "403 Forbidden"),
+    ];
+    for (target, want) in rows {
+        let head = [b"GET ", target, b" HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"].concat();
+        let answer = raw::exchange(edge.url(), &head, |_| false).await;
+        assert!(answer.contains(want), "{want}: {answer}");
+    }
+    assert_eq!(origin.all_requests().len(), 2, "both spellings have one cache key");
 }
 
 #[tokio::test]

@@ -124,8 +124,8 @@ async def check_bidirectional_cancellation(channel):
 
 
 async def check_shield(channel):
-    via = (await channel.unary_unary("/test.Test/Header")(b"via")).decode()
-    expect(f"hops in Via: {via}", len(via.split(",")), 2)
+    hops = (await channel.unary_unary("/test.Test/Header")(b"cdn-loop")).decode()
+    expect(f"hops in CDN-Loop: {hops}", len(hops.split(",")), 2)
 
 
 # Each of the following starts calls, and returns a function that completes them after the silence.

@@ -6,8 +6,7 @@ use meridian_control_wire::traffic::{
 
 /// What to do about an origin that sends large text uncompressed.
 pub const COMPRESSION_REMEDY: &str =
-    "  Edges compress only what they may cache, so turn on compression at the origin.
-  nginx needs `gzip_proxied any` in addition to `gzip on`. See `meridian help caching`.";
+    "  Edges compress only what they may cache, so turn on compression at the origin.";
 
 /// One sentence about the requests of `row`.
 pub fn summarize_cause(row: &Detail) -> String {

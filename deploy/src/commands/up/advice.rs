@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use http::header::{
-    ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, LOCATION, SET_COOKIE, USER_AGENT,
-    VARY, VIA,
+    ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, LOCATION, SET_COOKIE, USER_AGENT, VARY,
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use meridian_config::edge::Site;
@@ -112,7 +111,6 @@ pub(super) struct Advisor {
     aliases: Vec<String>,
     has_preset: bool,
     site_file: Option<PathBuf>,
-    removes_via: bool,
     /// The `--dir` argument for suggested commands.
     dir_flag: String,
 }
@@ -127,8 +125,6 @@ impl Advisor {
             _ => options.preserve_host,
         };
         let aliases = file.into_iter().flat_map(|file| &file.site.origin_aliases);
-        let rules = file.into_iter().flat_map(|file| &file.site.rule);
-        let mut removed = rules.flat_map(|rule| &rule.request_remove);
         Self {
             server: server.clone(),
             host: default_host
@@ -139,7 +135,6 @@ impl Advisor {
             has_preset: options.preset.is_some()
                 || file.is_some_and(|file| file.explicit_keys.contains("preset")),
             site_file: options.site_file.as_ref().map(|file| file.path.clone()),
-            removes_via: removed.any(|name| name.eq_ignore_ascii_case("via")),
             dir_flag: report::dir_flag(dir),
         }
     }
@@ -189,9 +184,6 @@ impl Advisor {
         }
         let (client, mut extra) = self.prepare_probe()?;
         extra.insert(ACCEPT_ENCODING, HeaderValue::from_static("br, zstd, gzip"));
-        if !self.removes_via {
-            extra.insert(VIA, HeaderValue::from_static("1.1 meridian"));
-        }
         let target = &page.target;
         let (status, headers, body) =
             client.exchange(Method::GET, target, &extra, Bytes::new()).await.ok()?;
@@ -384,7 +376,6 @@ mod tests {
             aliases: vec!["localhost:81".to_owned()],
             has_preset: false,
             site_file: None,
-            removes_via: false,
             dir_flag: String::new(),
         };
         let rows = [

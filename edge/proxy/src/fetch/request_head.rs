@@ -10,8 +10,8 @@ use std::borrow::Cow;
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method};
 use meridian_edge_base::error::FetchError;
-use meridian_edge_base::message::host::normalize_authority;
-use meridian_edge_base::message::proxy_headers::X_REAL_IP;
+use meridian_edge_base::message::host::{normalize_authority, without_port};
+use meridian_edge_base::message::proxy_headers::{X_FORWARDED_PORT, X_REAL_IP};
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::signed::must_keep_accept_encoding;
 use meridian_edge_base::message::unkeyed_input::{SENSITIVE, is_forwarding_header, is_override};
@@ -21,7 +21,7 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_http::trailers::TE_PACKED;
 use meridian_edge_semantics::derived::{has_derived_tag, restore_origin_tags};
 use meridian_edge_semantics::dictionary::is_dictionary_header;
-use meridian_edge_semantics::forwarded::{Hop, write_list};
+use meridian_edge_semantics::forwarded::{write_address, write_list};
 use meridian_edge_semantics::hop_by_hop::max_forwards;
 use meridian_edge_semantics::lookup::has_header;
 use meridian_edge_semantics::partial::if_range;
@@ -34,7 +34,6 @@ use meridian_edge_upstream::shield_protocol::is_internal;
 
 use crate::downstream::client_request::{ClientRequest, is_range_or_condition};
 
-const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The headers of most requests fit into this many bytes.
@@ -43,7 +42,8 @@ const HEAD_CAPACITY: usize = 1024;
 /// The identity of the edge in requests.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProxyIdentity<'a> {
-    pub(crate) via: &'a Via,
+    /// `None`: the request gets no `Via`, not even the client's.
+    pub(crate) via: Option<&'a Via>,
     pub(crate) cdn_loop: &'a CdnLoop,
     pub(crate) preserve_host: bool,
     /// The `Host` of shared requests. If it is set, unshared requests use the client's host.
@@ -164,6 +164,9 @@ pub(crate) fn build_request_head<'a>(
     add_forwarding_headers(&mut headers, client, upstream, proxy, scheme);
     // The default port is not in the cache key, and is wrong for another scheme.
     headers.extend(client.public_url.to_headers(!is_shared && scheme == client.scheme));
+    if !upstream.is_shield && headers.get("x-forwarded-host").is_none() {
+        add_host_port(&mut headers);
+    }
     add_hop_headers(&mut headers, client, upstream, purpose)?;
     apply_max_forwards(&mut headers, client);
     // RFC 9110 §8.6. Over HTTP/2, only timing distinguishes an empty body from none.
@@ -209,10 +212,12 @@ fn copy_headers(
     }
 }
 
-/// Whether the edge drops the header, and writes its own instead.
+/// Whether the edge drops the header, and writes its own if one is needed.
 fn is_replaced_by_edge(name: &HeaderName) -> bool {
-    matches!(*name, header::HOST | header::CONTENT_LENGTH | header::EXPECT | FORWARDED)
-        || is_forwarding_header(name.as_str())
+    matches!(
+        *name,
+        header::HOST | header::CONTENT_LENGTH | header::EXPECT | header::FORWARDED | header::VIA
+    ) || is_forwarding_header(name.as_str())
         || is_internal(name)
 }
 
@@ -244,7 +249,8 @@ fn restore_origin_etags(headers: &mut RequestHeaderLines, method: &Method, clien
     }
 }
 
-/// `Via` (RFC 9110 §7.6.3), `CDN-Loop` (RFC 8586), `Forwarded` (RFC 7239) and its predecessors.
+/// `X-Forwarded-*`, `Via` (RFC 9110 §7.6.3) and `CDN-Loop` (RFC 8586). There is no `Forwarded`:
+/// applications prefer it to the others, and disagree on its syntax.
 fn add_forwarding_headers(
     headers: &mut RequestHeaderLines,
     client: &ClientRequest,
@@ -252,43 +258,47 @@ fn add_forwarding_headers(
     proxy: &ProxyIdentity<'_>,
     scheme: &'static str,
 ) {
-    let host = client.effective_host().filter(|_| proxy.forwards_host);
-    // A port needs quotes, which some applications take for a part of the name. Without `host`, they
-    // read `Host`.
-    let is_repeated =
-        |host: &&str| host.contains(':') && headers.get("host") == Some(host.as_bytes());
-    let hop =
-        Hop { address: client.address, proto: scheme, host: host.filter(|it| !is_repeated(it)) };
-    // A host from an earlier `Forwarded` replaces this edge's own.
-    let forwarded = trusted_values(client, FORWARDED).filter(|_| proxy.forwards_host);
     let addresses = trusted_values(client, X_FORWARDED_FOR);
     if upstream.is_shield {
-        // The last edge adds the client's hop, so that the origin gets the same lists from every edge.
-        let forwarded = forwarded.map(|line| ("forwarded", line));
-        for (name, line) in forwarded.chain(addresses.map(|line| ("x-forwarded-for", line))) {
-            headers.push_with(name, |into| into.extend(line));
+        // The last edge adds the client's address, so that the origin gets the same list from every edge.
+        for line in addresses {
+            headers.push_with("x-forwarded-for", |into| into.extend(line));
         }
     } else {
-        headers.push_with("forwarded", |into| {
-            write_list(into, forwarded, |into| hop.write_element(into))
-        });
         headers.push_with("x-forwarded-for", |into| {
-            write_list(into, addresses, |into| hop.write_address(into))
+            write_list(into, addresses, |into| write_address(into, client.address))
         });
     }
     if let Some(address) = client.real_ip() {
         headers.push(&X_REAL_IP, address);
     }
-    if let Some(host) = host {
+    if let Some(host) = client.effective_host().filter(|_| proxy.forwards_host) {
         headers.push_with("x-forwarded-host", |into| into.extend(host.as_bytes()));
     }
     headers.push_with("x-forwarded-proto", |into| into.extend(scheme.as_bytes()));
     if scheme != client.scheme {
         rewrite_origin_scheme(headers, client.scheme, scheme);
     }
-    headers.push_static("via", proxy.via.entry(client.version));
+    if let Some(via) = proxy.via {
+        for line in client.headers.get_all(header::VIA) {
+            headers.push(&header::VIA, line);
+        }
+        headers.push_static("via", via.entry(client.version));
+    }
     if let Some(member) = proxy.cdn_loop.member() {
         headers.push_static("cdn-loop", member);
+    }
+}
+
+/// Repeats the port of `Host` in `X-Forwarded-Port`, unless a trusted proxy has set that. Spring
+/// discards the port of `Host` when it sees `X-Forwarded-Proto`.
+fn add_host_port(headers: &mut RequestHeaderLines) {
+    let host = headers.get("host").and_then(|host| str::from_utf8(host).ok());
+    let port = host.and_then(|host| host.strip_prefix(without_port(host)?)?.strip_prefix(':'));
+    if let Some(port) = port.and_then(|port| port.parse::<u16>().ok())
+        && headers.get("x-forwarded-port").is_none()
+    {
+        headers.push(&X_FORWARDED_PORT, &HeaderValue::from(port));
     }
 }
 

@@ -41,9 +41,8 @@ async fn origin_failures_do_not_count_against_the_shield() {
         assert_eq!(reply.status, 503, "{path}");
         let seen = tiers.origin.requests(&path);
         assert!(seen.len() <= 2, "{path}: asked {} times", seen.len());
-        let tiers_passed = |vias: usize| vias == 2;
-        let vias = seen.iter().map(|seen| seen.headers.get_all("via").iter().count());
-        assert!(vias.into_iter().all(tiers_passed), "{path}: somebody went past the shield");
+        let mut hops = seen.iter().map(|seen| seen.headers.get_all("cdn-loop").iter().count());
+        assert!(hops.all(|hops| hops == 2), "{path}: somebody went past the shield");
     }
     assert_eq!(breaker(&tiers.shield, "origin-1").await, "open");
     assert_eq!(breaker(&tiers.child, "iad-1").await, "closed");

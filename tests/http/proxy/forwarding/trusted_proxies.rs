@@ -17,10 +17,12 @@ fn trust_loopback(edge: &mut Edge) {
     edge.accept.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()].into();
 }
 
-/// Serves a cacheable page with the port and prefix that the origin got.
+/// Serves a cacheable page with the port and prefix that the origin got, other than its own port.
 fn serve_echo(origin: &ScriptedOrigin) {
     origin.script_fn("/a", |seen| {
-        let values = [PORT.0, PREFIX.0].map(|name| seen.header(name).unwrap_or("-"));
+        let own = seen.header("host").unwrap().rsplit(':').next();
+        let port = seen.header(PORT.0).filter(|port| Some(*port) != own);
+        let values = [port, seen.header(PREFIX.0)].map(|value| value.unwrap_or("-"));
         ok(values.join(" ")).header("cache-control", "max-age=3600")
     });
 }

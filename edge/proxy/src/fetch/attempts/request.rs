@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use http::{HeaderValue, header};
+use meridian_config::edge::Profile;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_access::target::{join_query, split_query};
 use meridian_edge_base::error::FetchError;
@@ -29,8 +30,10 @@ impl<'a> Attempts<'a> {
         let edge = &self.core.edge;
         let site = self.site;
         let client = self.client;
+        // nginx does not compress for a request with `Via`, so origins get it only where RFC 9110 rules.
+        let sends_via = upstream.is_shield || site.config.profile == Profile::Rfc;
         let sender = ProxyIdentity {
-            via: &edge.via,
+            via: sends_via.then_some(&edge.via),
             cdn_loop: &edge.cdn_loop,
             preserve_host: site.preserve_host,
             default_host: site.default_host.as_deref(),
