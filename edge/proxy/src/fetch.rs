@@ -121,7 +121,7 @@ impl Fetch {
         let is_age_unknown = fill.is_some_and(|fill| !fill.may_be_stored());
 
         // 2. Judge: may the response be cached and shared, and what does it mean for older ones?
-        let source = choose_source(validated, &reply.response);
+        let source = choose_source(forward.validate.as_ref(), &reply.response);
         let verdict = context.judge(source, &view(&reply.response), fill, &times);
 
         // 3. Apply that to the older responses, which may be outdated or withdrawn now.

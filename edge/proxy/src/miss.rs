@@ -30,6 +30,8 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::reusable::{may_serve_fresh, may_serve_while_revalidate};
+use meridian_edge_semantics::stored::StoredHead;
 use tokio::time::timeout_at;
 
 use crate::collapse::flight::{ArrivingResponse, FetchResult, Flight, WaiterGuard};
@@ -168,9 +170,7 @@ impl<'a> Miss<'a> {
 
             // A 5xx. Each client gets a stale or last-resort copy if one may replace it.
             FetchResult::ServerError { cause, status } => {
-                // If either has credentials, a follower might get another answer than the leader.
-                let are_both_guests = flight.is_anonymous() && self.context.is_guest();
-                if !(self.is_leader || are_both_guests || self.has_stale()) {
+                if !self.shares_failure(flight) {
                     return None;
                 }
                 let failure = Failure::from_status(status, cause);
@@ -239,6 +239,26 @@ impl<'a> Miss<'a> {
     /// Whether upstream has got this client's own request.
     fn is_own_fetch(&self) -> bool {
         self.is_leader && self.renewal.is_none()
+    }
+
+    /// Whether the origin's 5xx to the leader of `flight` stands for its answer to this client. If
+    /// either has credentials, it might not, as in an application's maintenance mode.
+    fn shares_failure(&self, flight: &Flight) -> bool {
+        self.is_own_fetch()
+            || flight.is_anonymous()
+                && self.context.is_guest()
+                && !self.context.fallback_client().refuses_cache
+    }
+
+    /// Whether a parent has sent `head` in place of a failure.
+    fn is_parents_fallback<F>(&self, flight: &Flight, head: &StoredHead<F>) -> bool {
+        if !flight.is_from_parent() {
+            return false;
+        }
+        let now = self.context.core.now();
+        head.has_ttl()
+            && !may_serve_fresh(head, now)
+            && !may_serve_while_revalidate(head, &self.context.site.policy, now)
     }
 
     /// Whether this client shares a cached response with the others, and so also their failure.

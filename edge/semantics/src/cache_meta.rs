@@ -2,6 +2,7 @@
 //! directives and selecting headers, so a cache can keep one copy for all of them.
 
 use std::hash::{Hash, Hasher};
+use std::time::Duration;
 
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -75,6 +76,22 @@ pub struct CacheMeta {
     pub is_personal: bool,
     /// A copy of the response at the URL's owner, which may have newer knowledge.
     pub is_hot_copy: bool,
+    /// How long the origin took to send it.
+    pub delay: Delay,
+}
+
+/// A response time in tenths of a second, so that many responses have the same. At most 25.5 s.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Delay(u8);
+
+impl Delay {
+    pub fn new(time: Duration) -> Self {
+        Self(u8::try_from(time.as_millis() / 100).unwrap_or(u8::MAX))
+    }
+
+    pub fn get(self) -> Duration {
+        Duration::from_millis(u64::from(self.0) * 100)
+    }
 }
 
 impl CacheMeta {
@@ -114,7 +131,7 @@ impl Hash for CacheMeta {
         (status, lifetime_source, authorized, must_revalidate, no_cache).hash(state);
         (self.stale_while_revalidate, self.stale_if_error, self.stale_if_disconnected).hash(state);
         (self.immutable, self.memory_only, self.last_resort, self.fits_last_resort).hash(state);
-        (self.audience, self.is_superseded, self.kind).hash(state);
+        (self.audience, self.is_superseded, self.kind, self.delay).hash(state);
         self.vary.names().for_each(|name| name.hash(state));
         self.edits.as_ref().map(|edits| (edits.rule_set, &edits.original)).hash(state);
     }
@@ -156,6 +173,7 @@ mod tests {
                 memory_only: false,
                 is_personal: false,
                 is_hot_copy: false,
+                delay: Delay::default(),
             })
         };
         assert_eq!(hash("0"), hash("0"));

@@ -349,8 +349,9 @@ mod tests {
             ("Cache-Control: max-age=60\nAge: 60", 0, "stale s+"),
             ("Cache-Control: max-age=60\nDate: @-60", 0, "stale s+"),
             ("Cache-Control: no-cache, max-age=60\nETag: \"a\"", 0, "stale v+"),
-            ("Last-Modified: @-1000", 99, "serve"),
-            ("Last-Modified: @-1000", 100, "stale vs+"),
+            ("Last-Modified: @-1000\nContent-Type: text/css", 99, "serve"),
+            ("Last-Modified: @-1000\nContent-Type: text/css", 100, "stale vs+"),
+            ("Last-Modified: @-1000\nContent-Type: text/html", 0, "stale vs+"),
             ("ETag: \"a\"", 0, "stale vs+"),
             ("Cache-Control: max-age=9, stale-while-revalidate=5", 9, "serve, stale s+"),
             ("Cache-Control: max-age=9, stale-while-revalidate=5", 14, "stale s+"),
@@ -369,10 +370,11 @@ mod tests {
 
     #[test]
     fn a_guessed_lifetime_yields_to_a_client_that_wants_to_know() {
-        let (guessed, stated) = ("Last-Modified: @-1000", "Cache-Control: max-age=100");
+        let guessed = "Last-Modified: @-1000\nContent-Type: text/css";
+        let stated = "Cache-Control: max-age=100";
         let rows = [
             ("Cache-Control: no-cache", guessed, "request vs+"),
-            ("Cache-Control: max-age=0", guessed, "request vs+"), // as apt asks for an index
+            ("Cache-Control: max-age=0", guessed, "request vs+"), // a reload
             ("Cache-Control: max-age=60", guessed, "serve"),
             ("Cache-Control: no-store", guessed, "serve"),
             ("Cache-Control: no-cache", stated, "serve"),

@@ -63,7 +63,7 @@ pub struct FallbackClient {
     /// The narrowest audience that it belongs to.
     audience: Audience,
     /// It has sent `no-cache`.
-    refuses_cache: bool,
+    pub refuses_cache: bool,
     /// Its `Accept` names HTML, as that of a health check does not.
     pub accepts_html: bool,
     /// The response is a public variant that its request does not select.

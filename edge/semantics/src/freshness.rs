@@ -267,9 +267,10 @@ mod tests {
             ("Last-Modified: @-1000\nCache-Control: max-age=1", 1, LifetimeSource::MaxAge),
         ];
         for (response, want, from) in rows {
-            assert_eq!(lifetime_of(200, response, &Policy::cdn()), (want, from), "{response:?}");
+            let asset = &format!("{response}\nContent-Type: font/woff2");
+            assert_eq!(lifetime_of(200, asset, &Policy::cdn()), (want, from), "{response:?}");
         }
-        let old = "Last-Modified: @-100000000";
+        let old = "Last-Modified: @-100000000\nContent-Type: font/woff2";
         assert_eq!(lifetime_of(200, old, &Policy::rfc()).0, day);
         let off = Policy { heuristic_fraction: 0.0, ..Policy::cdn() };
         assert_eq!(lifetime_of(200, old, &off), (0, LifetimeSource::Unspecified));
@@ -297,16 +298,19 @@ mod tests {
     #[test]
     fn default_lifetime_comes_last() {
         let policy = Policy { default_lifetime: Some(secs(30)), ..Policy::cdn() };
-        assert_eq!(lifetime_of(404, "", &policy), (3, LifetimeSource::Negative));
-        let policy = Policy { negative: NegativeTtls::default(), ..policy };
         let rows = [
             (200, "", (30, LifetimeSource::Default)),
-            (404, "", (30, LifetimeSource::Default)),
+            (404, "", (0, LifetimeSource::Unspecified)),
             (200, "Content-Type: application/json", (30, LifetimeSource::Default)),
             (200, "Content-Type: text/event-stream", (0, LifetimeSource::Unspecified)),
             (500, "", (0, LifetimeSource::Unspecified)),
             (302, "", (0, LifetimeSource::Unspecified)),
-            (200, "Last-Modified: @-1000", (100, LifetimeSource::Heuristic)),
+            (200, "Last-Modified: @-1000", (30, LifetimeSource::Default)),
+            (
+                200,
+                "Last-Modified: @-1000\nContent-Type: image/png",
+                (100, LifetimeSource::Heuristic),
+            ),
             (200, "Cache-Control: max-age=0", (0, LifetimeSource::MaxAge)),
         ];
         for (status, response, want) in rows {
@@ -315,8 +319,10 @@ mod tests {
     }
 
     #[test]
-    fn errors_with_last_modified_get_heuristic_lifetimes() {
-        let (cdn, modified) = (Policy::cdn(), "Last-Modified: @-1000");
+    fn errors_with_last_modified_get_heuristic_lifetimes_if_the_site_guesses_for_all() {
+        let negative = NegativeTtls::new([(404, 404, secs(3)), (500, 599, secs(1))]);
+        let cdn = Policy { negative, guess_only_assets: false, ..Policy::cdn() };
+        let modified = "Last-Modified: @-1000";
         let rows = [
             (599, "", (1, LifetimeSource::Negative)),
             (599, modified, (0, LifetimeSource::Unspecified)),

@@ -3,7 +3,7 @@
 use http::HeaderMap;
 
 use crate::audience::has_public_ttl;
-use crate::cache_meta::Audience;
+use crate::cache_meta::{Audience, Delay};
 use crate::content_kind::ContentKind;
 use crate::exchange::ResponseView;
 use crate::freshness::{Lifetime, compute_lifetime};
@@ -31,6 +31,7 @@ pub fn migrate_head<F>(
     }
     head.lifetime = lifetime.length.into();
     head.lifetime_source = lifetime.source;
+    head.delay = Delay::new(head.initial_age.get());
     head.kind = ContentKind::from_headers(headers);
     let audience = Audience::for_anonymous(head, false);
     head.limit_audience(audience);

@@ -15,7 +15,7 @@ use http::StatusCode;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
-use crate::cache_meta::{Audience, CacheMeta};
+use crate::cache_meta::{Audience, CacheMeta, Delay};
 use crate::content_kind::ContentKind;
 use crate::freshness::LifetimeSource;
 use crate::header_edits::{AppliedEdits, BrowserLifetime};
@@ -144,6 +144,7 @@ impl PersistedHead {
             memory_only: false,
             is_personal: false,
             is_hot_copy: false,
+            delay: Delay::default(),
         };
         let mut head = StoredHead {
             headers,
@@ -275,6 +276,8 @@ mod tests {
             let mut head = store(response, &policy).unwrap();
             // Not in `PersistedHead`.
             head.fits_last_resort = false;
+            head.kind = ContentKind::Other;
+            head.is_stale_use_stated = false;
             for seconds in [0, 30, 100] {
                 assert_eq!(format!("{:?}", after(&head, seconds, &policy)), format!("{head:?}"));
                 head.apply_edits(&amendment);

@@ -173,7 +173,7 @@ fn is_understood(status: StatusCode) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{store, store_for};
+    use crate::fixtures::{secs, store, store_for};
     use crate::policy::NegativeTtls;
     use crate::stored::StoredHead;
 
@@ -254,7 +254,7 @@ mod tests {
         ];
         for (status, stated, modified, public) in rows {
             for policy in [Policy::cdn(), Policy::rfc()] {
-                let policy = Policy { negative: NegativeTtls::default(), ..policy };
+                let policy = Policy { guess_only_assets: false, ..policy };
                 let outcome = |response| why(store_for("", status, response, &policy));
                 assert_eq!(outcome("Cache-Control: max-age=60"), stated, "{status}");
                 assert_eq!(outcome("Last-Modified: @-600"), modified, "{status}");
@@ -304,19 +304,21 @@ mod tests {
             // status, response, in `cdn`, in `rfc`
             (503, "", Ok(1), Err(Status)),
             (404, "", Ok(3), Err(NotStorable::NoLifetime)),
-            (404, "Last-Modified: @-600", Ok(60), Ok(60)), // a ground for a heuristic
+            (404, "Last-Modified: @-600", Err(Status), Ok(60)), // a ground for a heuristic
             (503, "Last-Modified: @-600", Err(Status), Err(Status)),
             (403, "", Err(Status), Err(Status)),
             (503, "Cache-Control: max-age=9", Ok(9), Ok(9)), // its own lifetime wins
-            (404, "Cache-Control: s-maxage=0", Err(NoValidator), Err(NoValidator)),
-            (404, "Expires: 0", Ok(0), Ok(0)), // useful only while upstream is unreachable
+            (404, "Cache-Control: s-maxage=0", Err(Status), Err(NoValidator)),
+            (404, "Expires: 0", Err(Status), Ok(0)), // useful only while upstream is unreachable
             (503, "Cache-Control: no-store", Err(NoStore), Err(NoStore)),
             (503, "Cache-Control: private", Err(Private), Err(Private)),
-            (503, "Cache-Control: no-cache", Err(NoValidator), Err(Status)),
+            (503, "Cache-Control: no-cache", Err(Status), Err(Status)),
             (404, "Set-Cookie: a=b", Err(SetCookie), Err(NotStorable::NoLifetime)),
         ];
+        let negative = NegativeTtls::new([(404, 404, secs(3)), (500, 599, secs(1))]);
+        let site = Policy { negative, ..Policy::cdn() };
         for (status, response, cdn, rfc) in rows {
-            for (policy, want) in [(Policy::cdn(), cdn), (Policy::rfc(), rfc)] {
+            for (policy, want) in [(site.clone(), cdn), (Policy::rfc(), rfc)] {
                 let got = store_for("", status, response, &policy);
                 assert_eq!(
                     got.map(|head| head.lifetime.get().as_secs()),

@@ -14,7 +14,7 @@ use http::header::{AGE, DATE, HeaderMap, SET_COOKIE};
 
 use crate::age;
 use crate::cache_control::CacheControl;
-use crate::cache_meta::{Audience, CacheMeta};
+use crate::cache_meta::{Audience, CacheMeta, Delay};
 use crate::content_kind::ContentKind;
 use crate::date;
 use crate::exchange::{ExchangeTimes, RequestView, ResponseView};
@@ -207,6 +207,7 @@ impl DraftHead {
             memory_only: is_personal || policy.overrides.memory_only,
             is_personal,
             is_hot_copy: false,
+            delay: Delay::new(times.received.mono.saturating_duration_since(times.sent.mono)),
         };
         Self {
             validators: Validators::with_date(headers, Some(date)),

@@ -96,11 +96,12 @@ impl ShieldFill {
         self.verdict == HopVerdict::LastResort
     }
 
-    /// Limits the lifetime to that at the shield.
+    /// Limits the lifetime to that at the shield, which alone knows whether the origin was quick.
     pub fn limit_lifetime<F>(self, head: &mut Storable<F>) {
         if let Some(lifetime) = self.lifetime {
             head.limit_lifetime(lifetime);
         }
+        head.assume_slow_origin();
     }
 }
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
 use meridian_edge_disk::{FileRange, RecordBody};
-use meridian_edge_semantics::cache_meta::Audience;
+use meridian_edge_semantics::cache_meta::{Audience, Delay};
 use meridian_edge_semantics::coding::Coding;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::freshness::LifetimeSource;
@@ -131,6 +131,7 @@ struct ContentRecord {
     kind: ContentKind,
     has_user_headers: bool,
     is_stale_use_stated: bool,
+    delay: Delay,
 }
 
 /// What decoding needs to know about the site of a record.
@@ -193,6 +194,7 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
                     kind: head.kind,
                     has_user_headers: head.has_user_headers,
                     is_stale_use_stated: head.is_stale_use_stated,
+                    delay: head.delay,
                 }),
             });
         }
@@ -381,6 +383,7 @@ impl RecordDecoder<'_> {
         match usage.content {
             Some(content) => {
                 head.kind = content.kind;
+                head.delay = content.delay;
                 head.has_user_headers = content.has_user_headers;
                 head.is_stale_use_stated = content.is_stale_use_stated;
             }
@@ -587,7 +590,7 @@ pub(super) mod tests {
         let (text, bodies) = encode(&all, &moment(now, 10)).unwrap();
         let version_3 = [&[3], &VERSION_1[1..], &[3], &[0, 1].repeat(3)].concat();
         let version_4 = [&[4], &VERSION_1[1..], &[3], &[0, 1, 1, 0, 0].repeat(3)].concat();
-        let version_5 = [&[5], &version_4[1..], &[3], &[0, 0, 0].repeat(3)].concat();
+        let version_5 = [&[5], &version_4[1..], &[3], &[0, 0, 0, 0].repeat(3)].concat();
         assert_eq!(text.escape_ascii().to_string(), version_5.escape_ascii().to_string());
         for (old, is_public) in [(VERSION_1, false), (&version_3, true), (&version_4, true)] {
             let written = (old.to_vec(), bodies.clone());

@@ -201,6 +201,11 @@ impl Flight {
         let _first = self.fill_stamp.set(stamp);
     }
 
+    /// Whether an owner or a shield has sent the response.
+    pub(crate) fn is_from_parent(&self) -> bool {
+        self.fill_stamp.get().is_some()
+    }
+
     /// Number of purges that the response reflects.
     pub(crate) fn fill_stamp(&self) -> u64 {
         self.fill_stamp.get().map_or(self.stamp(), |fill_stamp| self.stamp().min(*fill_stamp))

@@ -72,11 +72,16 @@ fn select_headers(visit: &RequestContext, vary: &Vary) -> Option<HeaderMap> {
     Some(headers)
 }
 
-/// The headers that select a format, or describe the way of the request.
+/// The headers that select a format, ask for a current response, or describe the way of the request.
 fn is_sent_by_guests(name: &HeaderName) -> bool {
     matches!(
         *name,
-        header::FORWARDED | header::HOST | header::ORIGIN | header::USER_AGENT | header::VIA
+        header::CACHE_CONTROL
+            | header::FORWARDED
+            | header::HOST
+            | header::ORIGIN
+            | header::USER_AGENT
+            | header::VIA
     ) || name.as_str().starts_with("accept")
         || name == SEC_FETCH_SITE
         || name == "cdn-loop"

@@ -173,8 +173,7 @@ impl Miss<'_> {
             context.client.headers.get("sec-fetch-dest").is_some_and(|dest| dest == "empty");
         let may_be_long_poll =
             !head.has_ttl() && (is_from_script || head.kind == ContentKind::Other);
-        // The age on arrival includes the time that the origin took.
-        (!may_be_long_poll && head.initial_age.get() < slow_call / 2).then_some(copy)
+        (!may_be_long_poll && head.delay.get() < slow_call / 2).then_some(copy)
     }
 
     /// Each request first waits as for a stale response, so an origin that has recovered can answer it.

@@ -215,6 +215,9 @@ impl Miss<'_> {
         if !self.is_own_fetch() && (head.needs_own_fetch() || !self.context.admits(head)) {
             return false;
         }
+        if self.is_parents_fallback(flight, head) && !self.shares_failure(flight) {
+            return false;
+        }
         // A response from a shield may be older than this edge's fetch. It may still be served if
         // only a soft purge has made it stale.
         if flight.is_older_than_fetch() {

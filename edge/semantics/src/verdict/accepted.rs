@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use http::HeaderMap;
 
-use crate::cache_meta::Audience;
+use crate::cache_meta::{Audience, Delay};
 use crate::header_edits::RuleEdits;
 use crate::stored::{HeadMut, StoredHead};
 use crate::time::CompactDuration;
@@ -101,6 +101,12 @@ impl<F> Storable<F> {
     pub fn set_arrival(&mut self, arrived: Instant, initial_age: Duration) {
         self.0.arrived = arrived;
         self.0.initial_age = initial_age.into();
+        self.assume_slow_origin();
+    }
+
+    /// For a response from another edge, whose age includes the time that the origin took.
+    pub fn assume_slow_origin(&mut self) {
+        self.0.delay = Delay::new(self.initial_age.get());
     }
 
     /// For a response whose `Vary` header does not show what selects it, such as a slice.

@@ -28,6 +28,11 @@ fn judge_get(request: &str, response: &str, policy: &Policy) -> Verdict {
     judge_at(0, &headers(request), Source::Get, &response, policy)
 }
 
+/// With `store_with_cookies = true`.
+fn trust_public() -> Policy {
+    Policy { store_with_identity: Some(true), ..Policy::cdn() }
+}
+
 fn find_effect(
     old: &StoredHead,
     second: u64,
@@ -49,7 +54,7 @@ fn responses_change_older_ones_as_the_table_says() {
         // status, headers; anonymous: fresh, stale; with credentials: fresh, stale
         (500, "", [Keep, Keep, Keep, Keep]),
         (503, "Cache-Control: no-store", [Keep, Keep, Keep, Keep]),
-        (200, "Cache-Control: public, max-age=5", [Keep, Keep, Keep, Keep]),
+        (200, "Cache-Control: public, max-age=5", [Keep, Keep, Keep, Outdate]),
         (200, "Cache-Control: private", [Withdraw, Withdraw, Keep, Outdate]),
         (200, "Cache-Control: no-store", [Withdraw, Withdraw, Keep, Outdate]),
         (304, "Cache-Control: private", [Withdraw, Withdraw, Keep, Outdate]),
@@ -106,7 +111,8 @@ fn every_credential_keeps_pages_without_caching_headers_out_of_the_cache() {
     for (request, want) in rows {
         assert_eq!(judge_get(request, "", &by_default).new.map(drop), want, "{request}");
         assert_eq!(judge_get(request, public, &strict).new.map(drop), want, "{request}");
-        assert!(judge_get(request, public, &by_default).new.is_ok(), "{request}");
+        assert_eq!(judge_get(request, public, &by_default).new.map(drop), want, "{request}");
+        assert!(judge_get(request, public, &trust_public()).new.is_ok(), "{request}");
     }
 }
 
@@ -120,7 +126,8 @@ fn a_304_to_a_logged_in_client_needs_caching_headers_of_its_own() {
         ("Cookie: a=1", "Cache-Control: public, max-age=10", true),
     ];
     for (request, not_modified, is_stored) in rows {
-        let (request, policy) = (headers(request), Policy::cdn());
+        let request = headers(request);
+        let policy = trust_public();
         let update = Update::merge(&old, &request, &headers(not_modified), policy.language);
         let verdict = judge_at(20, &request, Source::Update(&update), &update.view(), &policy);
         assert_eq!(verdict.new.is_ok(), is_stored, "{request:?} {not_modified}");
@@ -157,7 +164,7 @@ fn credentials_in_vary_stay_off_the_disk() {
 
 #[test]
 fn a_response_to_credentials_needs_a_stated_ttl() {
-    let policy = Policy { default_lifetime: Some(secs(60)), ..Policy::cdn() };
+    let policy = Policy { default_lifetime: Some(secs(60)), ..trust_public() };
     let rows = [
         ("Cache-Control: public, max-age=60", true),
         ("Cache-Control: public\nExpires: @60", true),
@@ -190,9 +197,13 @@ fn a_plain_max_age_does_not_share_the_response_to_a_login() {
         ("CDN-Cache-Control: max-age=60", [true, true]),
     ];
     for (response, want) in rows {
-        let got = ["Cookie: a=1", "X-Api-Key: a"]
-            .map(|request| judge_get(request, response, &Policy::cdn()).new.is_ok());
-        assert_eq!(got, want, "{response}");
+        let check = |policy| {
+            ["Cookie: a=1", "X-Api-Key: a"]
+                .map(|request| judge_get(request, response, &policy).new.is_ok())
+        };
+        assert_eq!(check(trust_public()), want, "{response}");
+        let by_default = if response.contains("Vary") { want } else { [false; 2] };
+        assert_eq!(check(Policy::cdn()), by_default, "{response}");
     }
 }
 

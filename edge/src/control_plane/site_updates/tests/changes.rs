@@ -52,6 +52,7 @@ fn content_and_audience_purge_and_mismatch() {
         "try_files = ['/a']",
         "harmless_cookies = ['c']",
         "store_with_cookies = false",
+        "store_with_cookies = true",
         "store_set_cookie = true",
         "store_post = true",
         "store_provoked_errors = true",
@@ -117,7 +118,7 @@ fn content_and_audience_purge_and_mismatch() {
 #[test]
 fn other_changes_keep_the_cache() {
     let rows = [
-        ("", "default_ttl = '1m'\nshielded = false\nstore_with_cookies = true"),
+        ("", "default_ttl = '1m'\nshielded = false"),
         ("", "rule = [{ ttl = '1m', response_set = ['a: $host'] }]"),
         ("", "rule = [{ when.path = ['/a'], bypass = true }]"),
         ("", "rule = [{ when.cookie = ['a'], respond.status = 403 }]"),
