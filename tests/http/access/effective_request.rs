@@ -196,12 +196,12 @@ async fn a_wildcard_removes_all_request_headers_but_the_essential_ones() {
     };
     let private = [ANNA, ("cookie", "s=1"), ("x-api-key", "1"), ("x-device", "phone")];
     get(&edge, "/third/a", &private).await;
-    assert_eq!(names("/third/a"), "accept-encoding cdn-loop host via x-device x-tenant");
+    assert_eq!(names("/third/a"), "accept-encoding cdn-loop host x-device x-tenant");
     get(&edge, "/third/a", &[("x-device", "phone")]).await;
     assert_eq!(origin.count("/third/a"), 1, "the cache sees what the origin does");
     let form = [("content-type", "text/plain"), ("cookie", "s=1")];
     Client::request(Method::POST, &format!("{}/third/b", edge.url()), &form, "a".into()).await;
-    assert_eq!(names("/third/b"), "cdn-loop content-length content-type host via x-tenant");
+    assert_eq!(names("/third/b"), "cdn-loop content-length content-type host x-tenant");
     get(&edge, "/some/a", &[("x-amz-id", "1"), ("x_amz_id", "1"), ("x-other", "1")]).await;
     let seen = names("/some/a");
     assert!(!seen.contains("amz") && seen.contains("x-other"), "{seen}");

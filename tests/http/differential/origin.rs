@@ -75,6 +75,8 @@ fn read_request(server: &str, address: &str, request: &ReceivedRequest) -> Messa
     for value in message.0.values_mut().filter(|value| value.contains(address)) {
         *value = value.replace(address, &format!("{server}.origin"));
     }
+    let own_port = address.rsplit(':').next().unwrap();
+    message.edit("header x-forwarded-port", |port| port.replace(own_port, "its own"));
     message.add("server", server);
     message.add("method", request.method.as_str());
     message.add("target", &request.path);
