@@ -105,14 +105,14 @@ async fn a_clone_is_read_while_the_response_goes_to_the_client() {
 }
 
 #[tokio::test]
-async fn a_transformed_upload_has_a_length_if_it_is_small() {
+async fn a_transformed_upload_has_a_length() {
     let code = "export default { fetch: (request) => fetch(request, { body: request.body.pipeThrough(new TransformStream()) }) };";
     let origin = ScriptedOrigin::start().await;
     origin.script_fn("/a", |seen: &ReceivedRequest| {
         ok(format!("{} {}", seen.body.len(), seen.header("content-length").unwrap_or("chunked")))
     });
     let (edge, _file) = edge(&origin, code, "").await;
-    for (size, want) in [(200_000, "200000 200000"), (3_000_000, "3000000 chunked")] {
+    for (size, want) in [(200_000, "200000 200000"), (3_000_000, "3000000 3000000")] {
         let (url, body) = (format!("{}/a", edge.url()), Bytes::from(vec![7; size]));
         assert_eq!(Client::request(Method::POST, &url, &[], body).await.text(), want);
     }

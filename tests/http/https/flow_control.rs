@@ -106,6 +106,7 @@ impl Setup {
             }
         });
         let edge = EdgeProcess::with_http3(&address, &[&["localhost"]], |edge| {
+            edge.origin[0].buffer_uploads = Some(false); // the origin decides when an upload stalls
             edge.peers.insert("origin-1".parse().unwrap(), address.parse().unwrap());
             edge.memory.limit = Some(memory);
             edge.accept.min_rate = ByteSize::bytes(0);

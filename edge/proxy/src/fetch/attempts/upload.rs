@@ -1,12 +1,18 @@
 //! Buffers a request body before the first attempt, so that no breaker or permit waits for a slow
 //! client, and a body without a length gets one.
 
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+
+use http_body::Body as _;
 use meridian_edge_base::error::{BodyError, FetchError};
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::unsized_body::{
     BufferLimits, Buffering, buffer_unsized, is_stream,
 };
 
+use crate::fetch::upstream_order::is_read;
 use crate::state::request_context::RequestContext;
 
 pub(super) async fn buffer_body(
@@ -31,6 +37,10 @@ pub(super) async fn buffer_body(
         return Ok(body);
     }
     let needs_length = settings().any(|it| it == Some(true));
+    // Some clients never end a GET. It has had its time to show a body.
+    if is_read(client) && !needs_length && is_silent(&mut body).await? {
+        return Ok(body);
+    }
     let limits = BufferLimits { retry_buffer, needs_length, memory, disk: &core.edge.body_disk };
     let outcome = Box::pin(buffer_unsized(&mut body, limits)).await.map_err(map_body_error)?;
     if outcome == Buffering::Complete {
@@ -44,6 +54,16 @@ pub(super) async fn buffer_body(
     }
     core.edge.report_limit("accept.body_disk", site, "body forwarded without a length");
     Ok(body)
+}
+
+/// Whether nothing of `request` has arrived yet.
+async fn is_silent(request: &mut RequestBody) -> Result<bool, FetchError> {
+    let RequestBody::Client { body, .. } = request else { return Ok(false) };
+    let polled = poll_fn(|context| Poll::Ready(Pin::new(&mut *body).poll_frame(context))).await;
+    let Poll::Ready(frame) = polled else { return Ok(true) };
+    let frame = frame.transpose().map_err(|_gone| map_body_error(BodyError::ClientGone))?;
+    body.unread(frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default());
+    Ok(false)
 }
 
 const fn map_body_error(error: BodyError) -> FetchError {
