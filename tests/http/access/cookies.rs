@@ -21,7 +21,8 @@ async fn a_page_for_a_cookie_reaches_no_other_client() {
     let origin = ScriptedOrigin::start().await;
     echo_cookies(&origin, "/a");
     origin.script("/stated", ok("for all").header("cache-control", "public, max-age=3600"));
-    let edge = EdgeProcess::start(&origin, site("default_ttl = '1h'")).await;
+    let edge =
+        EdgeProcess::start(&origin, site("default_ttl = '1h'\nstore_with_cookies = true")).await;
     let cookie = [("cookie", "comment_author_1=anna")];
     assert_eq!(get(&edge, "/a", &cookie).await.text(), "comment_author_1=anna");
     let explained = Client::get(&format!("{}/v1/explain?url=/a", edge.admin())).await.json();

@@ -21,7 +21,8 @@ async fn a_header_that_a_function_sets_is_in_the_key_even_if_the_client_sent_it(
          return fetch(new Request(request, { headers }).clone());",
     );
     let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::start(&origin, site(&table)).await;
+    let edge =
+        EdgeProcess::start(&origin, site(&format!("store_with_cookies = true\n{table}"))).await;
     for path in ["/set", "/append", "/object"] {
         origin.script_fn(path, |seen: &ReceivedRequest| {
             let user = seen.header("x-user").unwrap_or("none").to_owned();

@@ -26,7 +26,8 @@ async fn start(text: &str) -> (ScriptedOrigin, ScriptedOrigin, EdgeProcess) {
     });
     let text =
         text.replace("AUTH", &format!("timeout = '1m', url = '{}/check?group=a'", auth.url()));
-    let edge = EdgeProcess::start(&origin, site(&text)).await;
+    let edge =
+        EdgeProcess::start(&origin, site(&format!("store_with_cookies = true\n{text}"))).await;
     (origin, auth, edge)
 }
 

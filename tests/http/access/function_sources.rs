@@ -59,6 +59,7 @@ async fn an_entry_keeps_clients_apart_like_its_source() {
         });
     }
     origin.script("/public", ok("public").header(TTL.0, TTL.1));
+    text.insert_str(0, "store_with_cookies = true\n");
     let [edge, _shield] = start_shielded(&origin, &text).await;
     let mut wrong = Mismatches::default();
     for way in WAYS {

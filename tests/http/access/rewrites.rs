@@ -124,7 +124,7 @@ async fn a_personal_page_is_not_shared_under_another_url() {
     ];
     let origin = ScriptedOrigin::start().await;
     let (_file, function) = function("return fetch(request);");
-    let mut rules = vec![rule("/*", "ttl = '1h'")];
+    let mut rules = vec!["store_with_cookies = true\n".to_owned(), rule("/*", "ttl = '1h'")];
     for (row, (setting, _)) in rows.iter().enumerate() {
         rules.push(format!(
             "[[rule]]\nname = 'row{row}'\nwhen.path = ['/me/{row}.html']\n{setting}\n"

@@ -236,6 +236,7 @@ async fn a_purge_covers_every_encoding_of_a_file_name() {
 #[tokio::test]
 async fn a_purge_covers_the_other_urls_of_a_page() {
     let origin = start_origin(&["/50%25.png", "/%5Bid%5D/a", "/x?q=it%27s+a", "/q/k"]).await;
+    origin.script_default(cacheable("page"));
     let directory = tempfile::tempdir().unwrap();
     std::fs::create_dir(directory.path().join("docs")).unwrap();
     std::fs::write(directory.path().join("docs/index.html"), "page").unwrap();

@@ -180,7 +180,7 @@ fn read_object(seen: &ReceivedRequest) -> Script {
     };
     let response = response.header("etag", "\"1\"").header("x-amz-meta-surrogate-key", "objects");
     match parts[0] {
-        "stale" => response.header("cache-control", "max-age=0"),
+        "stale" => response.header("cache-control", "max-age=0, stale-if-error=600"),
         "private" => response.header("cache-control", "private, max-age=0"),
         _ => response,
     }

@@ -47,7 +47,8 @@ async fn lifetimes_allow_reuse_and_prohibitions_prevent_it() {
 #[tokio::test]
 async fn old_files_get_heuristic_lifetimes() {
     let origin = ScriptedOrigin::start().await;
-    origin.script("/a", ok("a").header("last-modified", "Mon, 03 Jan 2022 00:00:00 GMT"));
+    let file = ok("a").header("last-modified", "Mon, 03 Jan 2022 00:00:00 GMT");
+    origin.script("/a", file.header("content-type", "text/css"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     assert!(reused(&edge, &origin, "/a").await);
     let capped = edge.get("/a").await;
@@ -82,10 +83,16 @@ async fn stores_redirects_and_errors_with_a_lifetime() {
 #[tokio::test]
 async fn authorized_answers_need_permission_to_be_shared() {
     let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
-    for (path, cache_control, shared) in
-        [("/own", "max-age=60", false), ("/public", "public, max-age=60", true)]
-    {
+    let rule = "when.path = ['/allowed/*']\nstore_with_cookies = true";
+    let edge =
+        EdgeProcess::start(&origin, |edge| edge.site[0].rule = vec![toml::from_str(rule).unwrap()])
+            .await;
+    let rows = [
+        ("/public", "public, max-age=60", false),
+        ("/allowed/own", "max-age=60", false),
+        ("/allowed/public", "public, max-age=60", true),
+    ];
+    for (path, cache_control, shared) in rows {
         origin.script(path, ok(path).header("cache-control", cache_control));
         let url = format!("{}{path}", edge.url());
         for _ in 0..2 {

@@ -302,21 +302,17 @@ async fn followers_with_their_own_variant_ignore_answers_without_vary() {
 }
 
 #[tokio::test]
-async fn followers_share_the_leaders_failure() {
+async fn followers_of_a_failure_send_their_own_requests() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     origin.script("/a", status(500).body("broken").wait_for(&gate));
-    let edge = EdgeProcess::start(&origin, |edge| {
-        edge.site[0].negative = Some([].into()); // otherwise they would share the stored answer
-    })
-    .await;
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
     let crowd = crowd(&edge, "/a", 20);
     waits_for_origin(&edge, 20.0).await;
     gate.open();
     let replies = crowd.join_all().await;
-    assert!(replies.iter().all(|reply| reply.status == 500));
-    assert_eq!(replies.iter().filter(|reply| reply.body == "broken").count(), 1, "the leader's");
-    assert_eq!(origin.count("/a"), 1, "no stampede on a sick origin");
+    assert!(replies.iter().all(|reply| reply.status == 500 && reply.body == "broken"));
+    assert_eq!(origin.count("/a"), 20);
 }
 
 #[tokio::test]

@@ -35,7 +35,7 @@ async fn head_freshens_or_outdates_stored_responses() {
                 .header("x-n", "1")
         });
         edge.get(path).await;
-        let head = ask(&edge, Method::HEAD, path, &[]).await;
+        let head = ask(&edge, Method::HEAD, path, &[("accept", "text/html")]).await;
         // A stored response replaces an error, as for GET.
         let want = if code >= 500 { (200, Some("1")) } else { (code, Some("2")) };
         assert_eq!((head.status.as_u16(), head.header("x-n")), want, "{path}");

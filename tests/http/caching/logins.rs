@@ -287,7 +287,11 @@ async fn a_reload_drops_what_a_ttl_rule_no_longer_shares() {
     for (name, rule) in changes {
         let origin = ScriptedOrigin::start().await;
         origin.script_fn("", greet_client(&[HTML]));
-        let edge = start_edge(&origin, "[[rule]]\nwhen.path = ['/*']\nttl = '1d'").await;
+        let edge = start_edge(
+            &origin,
+            "store_with_cookies = true\n[[rule]]\nwhen.path = ['/*']\nttl = '1d'",
+        )
+        .await;
         for path in ["/account", "/orders"] {
             edge.get_with(path, &[COOKIE]).await;
             assert_eq!(edge.get(path).await.text(), "anna", "the rule is too wide");
@@ -322,7 +326,7 @@ async fn assert_own_pages(settings: &str, headers: &[Header]) {
 
 #[tokio::test]
 async fn a_guests_page_with_last_modified_answers_no_user() {
-    assert_own_pages("", &[HTML, MODIFIED]).await;
+    assert_own_pages("heuristic_fraction = 0.1", &[HTML, MODIFIED]).await;
 }
 
 #[tokio::test]
@@ -335,7 +339,6 @@ async fn a_guests_error_answers_no_user() {
     let rows = [
         ("negative = { 404 = '1h' }", 404),
         ("negative = { 5xx = '1h' }\nfailure_ttl = '0s'", 500),
-        ("negative = {}\nfailure_ttl = '1h'", 500),
     ];
     let mut wrong = Mismatches::default();
     for (settings, code) in rows {
@@ -491,34 +494,36 @@ async fn a_public_error_for_a_visitor_with_cookies_answers_no_user() {
         "guest" => status(404).header("cache-control", "public, max-age=600"),
         user => ok(user),
     });
-    let edge = start_edge(&origin, "").await;
+    let edge = start_edge(&origin, "store_with_cookies = true").await;
     assert_eq!(edge.get_with("/draft", &[CONSENT]).await.status, 404);
     assert_eq!(edge.get_with("/draft", &[COOKIE]).await.text(), "anna");
     assert!(edge.get("/draft").await.is_hit());
 }
 
 #[tokio::test]
-async fn users_get_only_static_assets_with_a_guessed_ttl() {
-    let assets = [
-        "text/javascript; charset=utf-8",
-        "application/javascript",
-        "text/css",
-        "font/woff2",
+async fn users_get_only_scripts_style_sheets_and_fonts_with_a_guests_guessed_ttl() {
+    let assets =
+        ["text/javascript; charset=utf-8", "application/javascript", "text/css", "font/woff2"];
+    let documents = [
+        "text/html",
+        "text/plain",
+        "application/json",
+        "application/pdf",
         "image/png",
         "image/svg+xml",
         "audio/mpeg",
         "video/mp4",
     ];
-    let documents = ["text/html", "text/plain", "application/json", "application/pdf"];
     let origin = ScriptedOrigin::start().await;
-    let edge = start_edge(&origin, "").await;
+    let edge = start_edge(&origin, "heuristic_fraction = 0.1").await;
     let mut wrong = Mismatches::default();
     for (index, kind) in assets.into_iter().chain(documents).enumerate() {
         // The type decides, and not the name.
         let path = format!("/{index}.js");
         origin.script(&path, add_headers(ok("file"), &[MODIFIED, ("content-type", kind)]));
         edge.get(&path).await;
-        for login in LOGINS {
+        // The cookie comes last, because it starts a guest check.
+        for login in LOGINS.into_iter().rev() {
             let is_hit = edge.get_with(&path, &[login]).await.is_hit();
             wrong.compare(format!("{kind} {}", login.0), is_hit, assets.contains(&kind));
         }
@@ -575,8 +580,10 @@ async fn users_get_the_public_copy_in_an_outage() {
     let mut check_pages = async |outage: &str| {
         for (path, _) in pages {
             for login in LOGINS {
-                let reply = edge.get_with(path, &[login]).await;
-                wrong.compare(format!("{outage} {path} {}", login.0), reply.text(), "guest");
+                let reply = edge.get_with(path, &[login, ("accept", "text/html")]).await;
+                // A 500 may concern only this user, who could not have got those pages.
+                let want = if outage == "down" || path == "/stated" { "guest" } else { "" };
+                wrong.compare(format!("{outage} {path} {}", login.0), reply.text(), want);
             }
         }
     };

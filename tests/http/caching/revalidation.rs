@@ -88,7 +88,8 @@ async fn stale_responses_replace_errors() {
     keep_origins_direct();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
-    let keep = ok("kept").header("cache-control", "max-age=0").header("etag", "\"1\"");
+    let keep =
+        ok("kept").header("cache-control", "max-age=1").header("age", "9").header("etag", "\"1\"");
     let strict = "max-age=0, must-revalidate";
     origin.script("/a", keep.clone());
     origin.script("/strict", ok("kept").header("cache-control", strict).header("etag", "\"1\""));

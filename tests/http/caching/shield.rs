@@ -170,6 +170,7 @@ async fn only_edges_get_internal_fields() {
     let want = [
         "meridian-fill-cursor",
         "meridian-for-anyone",
+        "meridian-guest-checked",
         "meridian-lifetime",
         "meridian-node",
         "meridian-verdict",
@@ -361,7 +362,7 @@ async fn ranges_slices_and_errors_pass_both_tiers() {
         }
         assert_eq!(tiers.child.get("/file").await.body, body, "{fill:?}");
         assert!(tiers.child.get("/file").await.cache_statuses().contains("fra-1; hit"), "{fill:?}");
-        tiers.origin.script("/gone", status(404));
+        tiers.origin.script("/gone", status(404).header("cache-control", "max-age=60"));
         assert_eq!(tiers.child.get("/gone").await.status, 404);
         assert!(tiers.child.get("/gone").await.cache_statuses().contains("fra-1; hit"));
         tiers.origin.script("/broken", status(500));

@@ -111,7 +111,7 @@ async fn errors_do_not_replace_stale_responses() {
     edge.get("/a").await;
     origin.script("/a", status(503));
     for _ in 0..3 {
-        assert_eq!(edge.get("/a").await.text(), "kept");
+        assert_eq!(edge.get_with("/a", &[("accept", "text/html")]).await.text(), "kept");
     }
 }
 
@@ -139,7 +139,9 @@ async fn sites_choose_which_directives_they_obey() {
 #[tokio::test]
 async fn stores_redirects_by_lifetime_or_heuristic() {
     let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let edge =
+        EdgeProcess::start(&origin, crate::access::fixtures::site("heuristic_fraction = 0.1"))
+            .await;
     let modified = "Mon, 03 Jan 2022 00:00:00 GMT";
     for (code, by_heuristic) in [(301, true), (302, false), (303, false), (307, false), (308, true)]
     {

@@ -160,9 +160,7 @@ async fn limits_the_number_of_variants() {
 #[tokio::test]
 async fn applies_the_sites_query_rules() {
     let origin = ScriptedOrigin::start().await;
-    for path in ["/a?b=2&a=1&utm_source=x", "/a?a=1&b=2", "/a?a=1&b=3"] {
-        origin.script(path, ok(path).header("cache-control", "max-age=60"));
-    }
+    origin.script_default(ok("page").header("cache-control", "max-age=60"));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.site[0].query.sort = true;
         edge.site[0].query.drop = vec!["utm_*".to_owned()];

@@ -147,23 +147,23 @@ impl Check {
     fn start(self, hash: u128) {
         let core = Arc::clone(&self.visit.core);
         let Ok(permit) = Arc::clone(&core.edge.background).try_acquire_owned() else { return };
+        let Some(fetch) = self.lead_fetch() else { return };
         drop(core.tasks.spawn(async move {
-            self.run(hash).await;
+            self.run(&fetch, hash).await;
             drop(permit);
         }));
     }
 
-    async fn run(self, hash: u128) {
+    async fn run(self, fetch: &Fetch, hash: u128) {
         let Self { visit, key, expected, folder, .. } = &self;
         let core = &visit.core;
         let Some(turn) = folder.wait_for_turn().await else { return };
-        let Some(fetch) = self.lead_fetch() else { return };
         // Another check may have ended while the client was reading.
         if is_cached(visit, key, expected) {
             return fetch.leader.flight.complete(FetchResult::Cancelled);
         }
         let mut has_answer = false;
-        let is_equal = fetch_and_compare(&fetch, expected, hash, &mut has_answer).await.is_some();
+        let is_equal = fetch_and_compare(fetch, expected, hash, &mut has_answer).await.is_some();
         // A copy that this client cannot use would be fetched again for each of its requests.
         if is_equal && find_copy(visit, key).is_some() {
             return turn.record_success();

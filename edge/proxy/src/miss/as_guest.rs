@@ -36,7 +36,11 @@ impl Miss<'_> {
         let expired = forward.validate.as_ref().or(forward.stale.as_ref())?;
         // Otherwise the origin has sent something else since, and a guest check has to compare it.
         let is_current = !expired.is_withdrawn() && !expired.head().is_superseded;
-        if !matches!(forward.reason, Fwd::Stale | Fwd::Request)
+        // A reload lets a user find out that the origin now sends it something else.
+        let is_reload = || context.fallback_client().refuses_cache;
+        if forward.reason != Fwd::Stale
+            || context.identity().is_anonymous()
+            || is_reload()
             || !is_current
             || matches!(expired.body(), StoredBody::Parts(_))
         {

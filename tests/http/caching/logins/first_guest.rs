@@ -2,8 +2,7 @@
 //! the cache, and caches the response if it is the same.
 
 use bytes::Bytes;
-use http::Method;
-use meridian_tests::client::{Client, Reply};
+use meridian_tests::client::Reply;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -101,7 +100,7 @@ async fn the_guests_request_has_only_listed_headers_and_the_clients_address() {
 }
 
 #[tokio::test]
-async fn only_cookies_on_a_static_asset_cause_a_check() {
+async fn only_cookies_on_a_response_that_may_be_public_cause_a_check() {
     let origin = ScriptedOrigin::start().await;
     let edge = start_edge(&origin, "").await;
     let json = ("content-type", "application/json");
@@ -114,7 +113,7 @@ async fn only_cookies_on_a_static_asset_cause_a_check() {
         ("/key", &[COOKIE, API_KEY], &[CSS, PLAIN_TTL]),
         ("/bearer", &[COOKIE, BEARER], &[CSS, PLAIN_TTL]),
         ("/link?token=1", &[COOKIE], &[CSS, PLAIN_TTL]),
-        ("/public", &[COOKIE], &[CSS, ("cache-control", "public, max-age=60")]),
+        ("/pixel", &[COOKIE], &[IMAGE, TAG]),
     ];
     for (path, request, response) in rows {
         origin.script(path, add_headers(ok("file"), response));
@@ -158,7 +157,7 @@ async fn a_users_request_never_caches_the_placeholder() {
     assert_eq!(list_clients(&origin, "/avatar"), ["anna", "guest", "anna", "anna"]);
 }
 
-/// A public picture has expired. Then users or guests get another one.
+/// A public picture has expired. Then users get another one and reload, or guests get another one.
 #[tokio::test]
 async fn a_users_request_never_renews_a_placeholder() {
     let origin = ScriptedOrigin::start().await;
@@ -168,13 +167,16 @@ async fn a_users_request_never_renews_a_placeholder() {
             let tag = format!("\"{name}\"");
             let is_known = seen.header("if-none-match") == Some(&tag);
             let script = if is_known { status(304) } else { ok(name.to_owned()) };
-            add_headers(script, &[IMAGE, PLAIN_TTL]).header("etag", &tag)
+            add_headers(script, &[IMAGE, MODIFIED]).header("etag", &tag)
         };
         origin.script_fn(path, move |seen| serve("old", seen).header("age", "4000"));
-        edge.get(path).await;
+        visit(&edge, path, &[COOKIE]).await;
         origin.script_fn(path, move |seen| {
             serve(if name_client(seen) == "anna" { for_anna } else { for_guests }, seen)
         });
+        if for_anna == "new" {
+            visit(&edge, path, &[COOKIE, ("cache-control", "no-cache")]).await;
+        }
         for _ in 0..3 {
             assert_eq!(visit(&edge, path, &[COOKIE]).await.text(), for_anna, "{path}");
         }
@@ -192,7 +194,7 @@ async fn private_images_cost_few_requests_and_leave_style_sheets_alone() {
     }
     wait_for_fetches(&edge).await;
     let count = origin.all_requests().len();
-    assert!((1_001..=1_050).contains(&count), "{count}");
+    assert_eq!(count, 1_003);
     visit(&edge, "/late.css", &[COOKIE]).await;
     assert!(edge.get_with("/late.css", &[COOKIE]).await.is_hit());
 }
@@ -253,7 +255,8 @@ async fn behind_a_sticky_load_balancer_each_client_keeps_its_cookie() {
     edge.get("/expired.css").await;
     origin.script_fn("", serve);
     for path in ["/new.css", "/expired.css"] {
-        assert_eq!(visit(&edge, path, &[COOKIE]).await.header("set-cookie"), Some("server=anna"));
+        let own = (path == "/new.css").then_some("server=anna");
+        assert_eq!(visit(&edge, path, &[COOKIE]).await.header("set-cookie"), own);
         let reply = edge.get_with(path, &[OTHER_USER]).await;
         assert_eq!((reply.is_hit(), reply.header("set-cookie")), (true, None), "{path}");
     }
@@ -263,20 +266,18 @@ async fn behind_a_sticky_load_balancer_each_client_keeps_its_cookie() {
 async fn an_expired_asset_becomes_a_hit_again_if_only_users_request_it() {
     let origin = ScriptedOrigin::start().await;
     let edge = start_edge(&origin, "").await;
-    let rows = [(Method::GET, "old"), (Method::HEAD, "old"), (Method::GET, "new")];
-    for (method, version) in rows {
-        let path = format!("/{method}-{version}.css");
+    for version in ["old", "new"] {
+        let path = format!("/{version}.css");
         let file = File::at(&origin, &path, "old".into(), "\"old\"");
         file.says(CSS.0, CSS.1);
         file.says("age", "4000");
         edge.get(&path).await;
         file.says("age", "0");
         file.becomes(version.into(), &format!("\"{version}\""));
-        Client::request(method, &format!("{}{path}", edge.url()), &[COOKIE], "".into()).await;
-        wait_for_fetches(&edge).await;
+        assert_eq!(visit(&edge, &path, &[COOKIE]).await.text(), version);
         let reply = edge.get_with(&path, &[OTHER_USER]).await;
         assert_eq!((reply.is_hit(), reply.text()), (true, version), "{path}");
-        assert_eq!(list_clients(&origin, &path), ["guest", "anna", "guest"], "{path}");
+        assert_eq!(list_clients(&origin, &path), ["guest", "guest"], "{path}");
     }
 }
 
@@ -314,7 +315,7 @@ async fn an_asset_without_a_ttl_is_fetched_once_for_outages() {
         visit(&edge, "/a.css", &[COOKIE]).await;
     }
     assert_eq!(list_clients(&origin, "/a.css"), ["anna", "guest", "anna", "anna"]);
-    origin.script_default(status(502));
+    drop(origin);
     assert_eq!(edge.get_with("/a.css", &[COOKIE]).await.text(), "css");
 }
 

@@ -92,14 +92,14 @@ async fn a_slow_page_is_not_one_edit_behind() {
 }
 
 #[tokio::test]
-async fn only_pages_assets_and_public_responses_replace_an_error() {
+async fn only_pages_and_assets_replace_an_error_by_default() {
     let control = |directives| ("cache-control", directives);
     let rows: [(&str, &[Header], bool); 9] = [
         ("/me", &[JSON, TAG], false),
         ("/zero", &[JSON, control("max-age=0")], false),
         ("/page", &[HTML, TAG], true),
         ("/a.css", &[("content-type", "text/css"), TAG], true),
-        ("/public", &[JSON, TAG, control("public, max-age=0")], true),
+        ("/public", &[JSON, TAG, control("public, max-age=0")], false),
         ("/directive", &[JSON, TAG, control("max-age=0, stale-if-error=600")], true),
         ("/rule", &[JSON, TAG], true),
         ("/last-resort", &[JSON, TAG], true),
@@ -113,11 +113,12 @@ async fn only_pages_assets_and_public_responses_replace_an_error() {
     for (path, headers, stands_in) in rows {
         origin.script(path, add_headers(ok("guest"), headers));
         edge.get(path).await;
-        origin.script(path, status(500));
-        for client in [Some(COOKIE), None] {
-            let got = edge.get_with(path, client.as_slice()).await.status.as_u16();
-            wrong.compare(format!("{path} {client:?}"), got, if stands_in { 200 } else { 500 });
-        }
+        origin.script(path, status(503));
+        let browser = ("accept", "text/html");
+        let guest = edge.get_with(path, &[browser]).await.status.as_u16();
+        wrong.compare(path, guest, if stands_in { 200 } else { 503 });
+        let user = edge.get_with(path, &[browser, COOKIE]).await.status.as_u16();
+        wrong.compare(format!("{path}, user"), user, 503);
     }
     wrong.assert_none();
 }

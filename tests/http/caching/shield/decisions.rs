@@ -171,9 +171,14 @@ async fn a_post_through_a_shield_invalidates_a_location_with_the_origins_host() 
 async fn the_response_of_a_parent_without_a_verdict_is_not_used() {
     let origin = ScriptedOrigin::start().await;
     let parent = ScriptedOrigin::start().await;
-    for (path, name) in [("/old", "x-other"), ("/new", "meridian-verdict")] {
+    for (path, name) in
+        [("/old", "x-other"), ("/unchecked", "meridian-verdict"), ("/new", "meridian-verdict")]
+    {
         parent.script_fn(path, move |seen| {
-            let page = ok("page").header("cache-control", "max-age=600").header(name, "shared");
+            let mut page = ok("page").header("cache-control", "max-age=600").header(name, "shared");
+            if path == "/new" {
+                page = page.header("meridian-guest-checked", "yes");
+            }
             let cursor = seen.header("meridian-need-cursor").unwrap_or("c0");
             page.header("meridian-node", "iad-1").header("meridian-fill-cursor", cursor)
         });
@@ -187,6 +192,12 @@ async fn the_response_of_a_parent_without_a_verdict_is_not_used() {
         assert_eq!(child.get(path).await.text(), want);
     }
     assert_eq!([parent.count("/old"), parent.count("/new")], [1, 1]);
+
+    // A parent of 0.7.0 may have cached the page for a user.
+    for _ in 0..2 {
+        assert_eq!(child.get("/unchecked").await.text(), "page");
+    }
+    assert_eq!(parent.count("/unchecked"), 2);
 }
 
 #[tokio::test]
@@ -297,6 +308,7 @@ async fn a_404_for_one_user_does_not_hide_the_page_of_another() {
 async fn a_child_guesses_no_ttl_for_what_a_rule_of_its_shield_shares() {
     let tiers = tiers(|edge| {
         edge.site[0].default_ttl = Some("1h".parse().unwrap());
+        edge.site[0].store_with_cookies = Some(true);
         if edge.name.as_str() == "iad-1" {
             add_rule(edge, "ttl = '1h'");
         }
