@@ -30,8 +30,6 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::Forward;
-use meridian_edge_semantics::reusable::{may_serve_fresh, may_serve_while_revalidate};
-use meridian_edge_semantics::stored::StoredHead;
 use tokio::time::timeout_at;
 
 use crate::collapse::flight::{ArrivingResponse, FetchResult, Flight, WaiterGuard};
@@ -148,7 +146,11 @@ impl<'a> Miss<'a> {
         }
         // If the fetch goes through another edge of the region, that searches the others for a copy.
         let may_search = flight.owner().is_none();
-        match self.wait_for_result(flight, inline).await {
+        let result = self.wait_for_result(flight, inline).await;
+        if flight.is_fallback() && !self.shares_failure(flight) {
+            return None;
+        }
+        match result {
             // Cacheable: for each client that it matches, unless a purge came before that client.
             FetchResult::Complete(stored) => self.serve_complete(flight, &stored),
             FetchResult::Shared(arriving) if !self.is_leader && arriving.head.needs_own_fetch() => {
@@ -250,17 +252,6 @@ impl<'a> Miss<'a> {
                 && !self.context.fallback_client().refuses_cache
     }
 
-    /// Whether a parent has sent `head` in place of a failure.
-    fn is_parents_fallback<F>(&self, flight: &Flight, head: &StoredHead<F>) -> bool {
-        if !flight.is_from_parent() {
-            return false;
-        }
-        let now = self.context.core.now();
-        head.has_ttl()
-            && !may_serve_fresh(head, now)
-            && !may_serve_while_revalidate(head, &self.context.site.policy, now)
-    }
-
     /// Whether this client shares a cached response with the others, and so also their failure.
     fn has_stale(&self) -> bool {
         self.forward.find_own_stale().is_some()
@@ -335,13 +326,14 @@ impl<'a> Miss<'a> {
     pub(crate) fn exclude(&mut self, flight: &Flight) {
         self.tried.push(flight.id());
         self.needs_own_fetch |= !self.is_leader && flight.needs_own_fetch();
-        self.has_seen_failure |= match &*flight.result() {
-            Some(FetchResult::ServerError { .. }) => true,
-            Some(FetchResult::Failed(error)) => {
-                matches!(**error, FetchError::DestinationUnavailable { .. })
-            }
-            _ => false,
-        };
+        self.has_seen_failure |= flight.is_fallback()
+            || match &*flight.result() {
+                Some(FetchResult::ServerError { .. }) => true,
+                Some(FetchResult::Failed(error)) => {
+                    matches!(**error, FetchError::DestinationUnavailable { .. })
+                }
+                _ => false,
+            };
     }
 
     fn has_own_conditions(&self) -> bool {

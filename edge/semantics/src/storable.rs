@@ -329,7 +329,7 @@ mod tests {
         }
         let own = store_for("Authorization: x", 503, "", &Policy::cdn());
         assert_eq!(why(own), Err(Authorization));
-        let failed = store_for("", 503, "ETag: \"a\"", &Policy::cdn()).unwrap();
+        let failed = store_for("", 503, "ETag: \"a\"", &site).unwrap();
         let limits = [failed.stale_if_error, failed.stale_if_disconnected];
         assert!(
             limits.iter().all(|limit| limit.get().is_zero()),

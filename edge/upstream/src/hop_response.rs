@@ -12,6 +12,7 @@ const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
 const RULE_TTL: HeaderName = HeaderName::from_static("meridian-rule-ttl");
 const FOR_ANYONE: HeaderName = HeaderName::from_static("meridian-for-anyone");
 const GUEST_CHECKED: HeaderName = HeaderName::from_static("meridian-guest-checked");
+const FALLBACK: HeaderName = HeaderName::from_static("meridian-fallback");
 const AFFINITY: HeaderName = HeaderName::from_static("meridian-affinity");
 const BEHIND: HeaderName = HeaderName::from_static("meridian-behind");
 const PAST_BREAKER: HeaderName = HeaderName::from_static("meridian-past-breaker");
@@ -63,6 +64,8 @@ pub struct HopResponse {
     pub has_rule_ttl: bool,
     /// It is the parent's public copy, so it was not made for the cookies of this request.
     pub is_for_anyone: bool,
+    /// It replaces a failure, which the parent has decided for the client of this request.
+    pub is_fallback: bool,
     /// The `Set-Cookie` for session affinity, if the response is not cached.
     pub affinity_cookie: Option<HeaderValue>,
     /// The parent has bypassed its cache, because it lacks the required purges.
@@ -81,6 +84,7 @@ impl HopResponse {
             lifetime: None,
             has_rule_ttl: false,
             is_for_anyone: false,
+            is_fallback: false,
             affinity_cookie: None,
             is_behind: false,
             is_past_open_breaker: false,
@@ -104,6 +108,7 @@ impl HopResponse {
             lifetime,
             has_rule_ttl,
             is_for_anyone,
+            is_fallback,
             affinity_cookie,
             is_behind,
             is_past_open_breaker,
@@ -116,6 +121,7 @@ impl HopResponse {
             (LIFETIME, lifetime.map(|lifetime| lifetime.as_secs().into())),
             (RULE_TTL, has_rule_ttl.then_some(YES)),
             (FOR_ANYONE, is_for_anyone.then_some(YES)),
+            (FALLBACK, is_fallback.then_some(YES)),
             (GUEST_CHECKED, Some(YES)),
             (AFFINITY, affinity_cookie),
             (BEHIND, is_behind.then_some(YES)),
@@ -145,6 +151,7 @@ impl HopResponse {
             lifetime: text(LIFETIME).and_then(|text| text.parse().ok()).map(Duration::from_secs),
             has_rule_ttl: headers.contains_key(RULE_TTL),
             is_for_anyone: headers.contains_key(FOR_ANYONE),
+            is_fallback: headers.contains_key(FALLBACK),
             affinity_cookie: headers.get(AFFINITY).cloned(),
             is_behind: headers.contains_key(BEHIND),
             is_past_open_breaker: headers.contains_key(PAST_BREAKER),
@@ -181,6 +188,7 @@ mod tests {
                 affinity_cookie: Some(HeaderValue::from_static("server=1")),
                 is_behind: verdict == Shared,
                 is_past_open_breaker: verdict == Personal,
+                is_fallback: verdict == Shared,
                 withdrawn: (verdict == Error).then_some(Duration::from_millis(1_500)),
             };
             let mut headers = HeaderMap::new();

@@ -32,6 +32,8 @@ pub struct ShieldFill {
     pub has_rule_ttl: bool,
     /// See [`HopResponse::is_for_anyone`].
     pub is_for_anyone: bool,
+    /// See [`HopResponse::is_fallback`].
+    pub is_fallback: bool,
 }
 
 impl ShieldFill {
@@ -42,9 +44,16 @@ impl ShieldFill {
         cursors: &Cursors,
         counters: &ShieldCounters,
     ) -> Self {
-        let &HopResponse { verdict, lifetime, has_rule_ttl, is_for_anyone, .. } = hop;
+        let &HopResponse { verdict, lifetime, has_rule_ttl, is_for_anyone, is_fallback, .. } = hop;
         if verdict == HopVerdict::LastResort {
-            return Self { stamp: None, lifetime, verdict, has_rule_ttl, is_for_anyone };
+            return Self {
+                stamp: None,
+                lifetime,
+                verdict,
+                has_rule_ttl,
+                is_for_anyone,
+                is_fallback,
+            };
         }
         let cursor = hop.fill_cursor.as_ref().and_then(|value| value.to_str().ok());
         let (stamp, counter) = match (cursor, required) {
@@ -63,7 +72,7 @@ impl ShieldFill {
             }
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        Self { stamp, lifetime, verdict, has_rule_ttl, is_for_anyone }
+        Self { stamp, lifetime, verdict, has_rule_ttl, is_for_anyone, is_fallback }
     }
 
     /// The information from a shield, if the response came through one.

@@ -87,7 +87,8 @@ async fn stale_while_revalidate_answers_at_once() {
 async fn stale_responses_replace_errors() {
     keep_origins_direct();
     let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let edge =
+        EdgeProcess::start(&origin, crate::access::fixtures::site("failure_ttl = '0s'")).await;
     let keep =
         ok("kept").header("cache-control", "max-age=1").header("age", "9").header("etag", "\"1\"");
     let strict = "max-age=0, must-revalidate";

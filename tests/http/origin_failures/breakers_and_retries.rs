@@ -53,7 +53,10 @@ fn attempts(origin: &ScriptedOrigin, paths: usize) -> usize {
 #[tokio::test]
 async fn leaves_a_failing_origin_alone_until_it_recovers() {
     let origin = failing(100).await;
-    origin.script("/kept", ok("kept").header("cache-control", "max-age=0").header("etag", "\"1\""));
+    origin.script(
+        "/kept",
+        ok("kept").header("cache-control", "max-age=1").header("age", "9").header("etag", "\"1\""),
+    );
     let edge = EdgeProcess::start(&origin, |edge| {
         quick(edge);
         edge.origin[0].retry.enabled = Some(false);
@@ -353,7 +356,10 @@ async fn requests_without_a_free_slot_get_stale_responses_or_503() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     origin.script("/hangs", ok("late").wait_for(&gate));
-    origin.script("/kept", ok("kept").header("cache-control", "max-age=0").header("etag", "\"1\""));
+    origin.script(
+        "/kept",
+        ok("kept").header("cache-control", "max-age=1").header("age", "9").header("etag", "\"1\""),
+    );
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].max_requests = Some(1.try_into().unwrap());
         edge.origin[0].queue_timeout = HumanDuration::millis(50);

@@ -214,8 +214,12 @@ async fn the_wait_ends() {
 #[tokio::test]
 async fn a_backup_or_a_stale_response_comes_before_the_wait() {
     let backup = ScriptedOrigin::start().await;
-    backup
-        .script_default(ok("backup").header("cache-control", "max-age=0").header("etag", "\"1\""));
+    backup.script_default(
+        ok("backup")
+            .header("cache-control", "max-age=1")
+            .header("age", "9")
+            .header("etag", "\"1\""),
+    );
     let (_origin, edge) = start_edge(Link::Tcp, |edge| {
         enable_wait(edge);
         edge.site[0].backup_origins.push(backup.url().parse().unwrap());

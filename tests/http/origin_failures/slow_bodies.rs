@@ -52,7 +52,7 @@ async fn asks(edge: &EdgeProcess, path: &str) -> RawClient {
 #[tokio::test]
 async fn ends_slow_bodies_and_serves_the_stale_response() {
     let origin = ScriptedOrigin::start().await;
-    origin.script("/a", ok("kept").header("cache-control", "max-age=0"));
+    origin.script("/a", ok("kept").header("cache-control", "max-age=1").header("age", "9"));
     origin.script("/other", ok("other"));
     let edge = edge(&origin, true).await;
     assert_eq!(edge.get("/a").await.text(), "kept");

@@ -131,6 +131,7 @@ async fn signed_requests_stay_unchanged_and_share_answers_only_if_allowed() {
     }
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.site[0].languages = vec!["en".parse().unwrap()];
+        edge.site[0].store_with_cookies = Some(true);
     })
     .await;
     let rows = [
@@ -186,7 +187,8 @@ async fn shareable_answers_are_stored_despite_credentials() {
             script.header("cache-control", lifetime).header("etag", "\"1\"")
         });
     }
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let edge =
+        EdgeProcess::start(&origin, |edge| edge.site[0].store_with_cookies = Some(true)).await;
     let fields = [("authorization", "Bearer x"), ("if-none-match", "\"1\"")];
     for (path, count) in [("/all", 2), ("/own", 6)] {
         for _ in 0..3 {

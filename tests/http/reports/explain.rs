@@ -195,8 +195,9 @@ async fn reports_why_an_answer_was_not_stored() {
 #[tokio::test]
 async fn explain_names_the_credentials_that_keep_a_client_from_the_cache() {
     let origin = ScriptedOrigin::start().await;
-    origin.script("/", ok("page").header("last-modified", "Mon, 03 Jan 2022 00:00:00 GMT"));
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    origin.script("/", ok("page"));
+    let edge =
+        EdgeProcess::start(&origin, crate::access::fixtures::site("default_ttl = '1h'")).await;
     edge.get("/").await;
     let rows: [(Fields, Value); 3] = [
         (&[("cookie", "_ga=1")], Value::Null),

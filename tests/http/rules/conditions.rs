@@ -39,6 +39,7 @@ async fn clients_that_match_and_clients_that_do_not_share_no_response() {
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.geoip.header = Some("x-country".to_owned());
         site(&rules.collect::<String>())(edge);
+        edge.site[0].store_with_cookies = Some(true);
     })
     .await;
     for (row, (condition, matching, other)) in rows.iter().enumerate() {

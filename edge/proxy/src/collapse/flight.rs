@@ -102,7 +102,7 @@ pub(crate) enum Hop {
 /// 1. [`Self::new`] with the purge stamp, and [`Self::set_hop`], before others can find it.
 /// 2. Before it sends the request: [`Self::backdate`], [`Self::set_ticket`] and
 ///    [`Self::set_leader`]. A later ticket would miss a withdrawal in between.
-/// 3. With the response head or the error, those that apply: [`Self::set_fill_stamp`],
+/// 3. With the response head or the error, those that apply: [`Self::set_fill_stamp`], [`Self::mark_fallback`],
 ///    [`Self::set_personal_headers`], [`Self::set_transient`], [`Self::set_private_response`] and
 ///    [`Self::set_failure_expiry`].
 /// 4. [`Self::complete`]. Waiting requests may read all of the above at once, on other cores. If a
@@ -150,6 +150,8 @@ pub(crate) struct Flight {
     owner: OnceLock<Arc<Upstream>>,
     /// The response goes to the waiting requests, but not into the cache: its owner has it.
     is_transient: AtomicBool,
+    /// A parent has sent the response in place of a failure.
+    is_fallback: AtomicBool,
 }
 
 impl Flight {
@@ -173,6 +175,7 @@ impl Flight {
             personal_headers: OnceLock::new(),
             owner: OnceLock::new(),
             is_transient: AtomicBool::new(false),
+            is_fallback: AtomicBool::new(false),
         })
     }
 
@@ -201,9 +204,12 @@ impl Flight {
         let _first = self.fill_stamp.set(stamp);
     }
 
-    /// Whether an owner or a shield has sent the response.
-    pub(crate) fn is_from_parent(&self) -> bool {
-        self.fill_stamp.get().is_some()
+    pub(crate) fn mark_fallback(&self) {
+        self.is_fallback.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_fallback(&self) -> bool {
+        self.is_fallback.load(Ordering::Relaxed)
     }
 
     /// Number of purges that the response reflects.

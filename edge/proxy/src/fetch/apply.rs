@@ -37,6 +37,9 @@ impl Fetch {
         let Self { context, key, leader, .. } = self;
         if let Some(fill) = fill {
             leader.flight.set_fill_stamp(fill.stamp());
+            if fill.is_fallback {
+                leader.flight.mark_fallback();
+            }
             // The parent may know of a reason against sharing that the headers do not show.
             if fill.verdict != HopVerdict::Shared {
                 verdict.restrict_to_client();

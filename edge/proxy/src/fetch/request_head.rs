@@ -6,12 +6,13 @@
 //! its own instead.
 
 use std::borrow::Cow;
+use std::io::Write as _;
 
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::host::{normalize_authority, without_port};
-use meridian_edge_base::message::proxy_headers::{X_FORWARDED_PORT, X_REAL_IP};
+use meridian_edge_base::message::proxy_headers::X_REAL_IP;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::signed::must_keep_accept_encoding;
 use meridian_edge_base::message::unkeyed_input::{SENSITIVE, is_forwarding_header, is_override};
@@ -298,7 +299,7 @@ fn add_host_port(headers: &mut RequestHeaderLines) {
     if let Some(port) = port.and_then(|port| port.parse::<u16>().ok())
         && headers.get("x-forwarded-port").is_none()
     {
-        headers.push(&X_FORWARDED_PORT, &HeaderValue::from(port));
+        headers.push_with("x-forwarded-port", |into| drop(write!(into, "{port}")));
     }
 }
 

@@ -215,9 +215,6 @@ impl Miss<'_> {
         if !self.is_own_fetch() && (head.needs_own_fetch() || !self.context.admits(head)) {
             return false;
         }
-        if self.is_parents_fallback(flight, head) && !self.shares_failure(flight) {
-            return false;
-        }
         // A response from a shield may be older than this edge's fetch. It may still be served if
         // only a soft purge has made it stale.
         if flight.is_older_than_fetch() {
@@ -226,7 +223,8 @@ impl Miss<'_> {
         true
     }
 
-    /// Reports a fetched response to the Cache API, unless a shield had it from before a purge.
+    /// Reports where a fetched response is from: to a child, and to the Cache API unless a shield had
+    /// it from before a purge.
     fn report_source<F>(
         &self,
         flight: &Flight,
@@ -234,6 +232,9 @@ impl Miss<'_> {
         tags: &Tags,
         response: &mut Response<Body>,
     ) {
+        if flight.is_fallback() {
+            shield_headers::mark_fallback(response);
+        }
         if self.context.client.cache_sources().is_some() && flight.fill_stamp() >= flight.stamp() {
             self.context.report_source(head, tags, response);
         }
@@ -304,6 +305,7 @@ impl Miss<'_> {
         }
         let serve = |status: &CacheStatus<'_>| {
             let mut response = self.serve_cached(stored, now, status);
+            shield_headers::mark_fallback(&mut response);
             // A child would keep another encoding as this client's own variant, after the outage too.
             if !stored.head().vary.matches(&client.headers) {
                 shield_headers::mark_substitute(&mut response);

@@ -41,6 +41,7 @@ pub(crate) fn add_for_origin<B>(
         lifetime: fill.and_then(ShieldFill::lifetime),
         has_rule_ttl: fill.is_some_and(|fill| fill.has_rule_ttl),
         is_for_anyone: fill.is_some_and(|fill| fill.is_for_anyone),
+        is_fallback: fill.is_some_and(|fill| fill.is_fallback),
         affinity_cookie,
         is_behind: false,
         is_past_open_breaker,
@@ -98,6 +99,13 @@ pub(crate) fn mark_personal<B>(response: &mut Response<B>) {
     }
 }
 
+/// Keeps another edge from giving a stale response to waiting clients that might get a better one.
+pub(crate) fn mark_fallback<B>(response: &mut Response<B>) {
+    if let Some(hop) = response.extensions_mut().get_mut::<HopResponse>() {
+        hop.is_fallback = true;
+    }
+}
+
 /// Keeps another edge from caching a response, but not from sharing its next fetch.
 pub(crate) fn mark_substitute<B>(response: &mut Response<B>) {
     if let Some(hop) = response.extensions_mut().get_mut::<HopResponse>() {
@@ -122,6 +130,7 @@ fn mark_shared<B, F>(
         lifetime: Some(head.lifetime.get()),
         has_rule_ttl: head.lifetime_source == LifetimeSource::Rule && head.has_ttl(),
         is_for_anyone: head.is_for_anyone(),
+        is_fallback: false,
         affinity_cookie: None,
         is_behind: false,
         is_past_open_breaker,

@@ -187,17 +187,17 @@ async fn the_response_of_a_parent_without_a_verdict_is_not_used() {
     let home = tempfile::tempdir().unwrap();
     let tolerate_lag = |edge: &mut Edge| edge.site[0].max_control_lag = "1h".parse().unwrap();
     let child = node(&origin, &replica, &home, Some(&parent.address()), &tolerate_lag).await;
-    origin.script("/old", ok("from the origin"));
-    for (path, want) in [("/new", "page"), ("/new", "page"), ("/old", "from the origin")] {
-        assert_eq!(child.get(path).await.text(), want);
-    }
-    assert_eq!([parent.count("/old"), parent.count("/new")], [1, 1]);
-
     // A parent of 0.7.0 may have cached the page for a user.
     for _ in 0..2 {
         assert_eq!(child.get("/unchecked").await.text(), "page");
     }
     assert_eq!(parent.count("/unchecked"), 2);
+
+    origin.script("/old", ok("from the origin"));
+    for (path, want) in [("/new", "page"), ("/new", "page"), ("/old", "from the origin")] {
+        assert_eq!(child.get(path).await.text(), want);
+    }
+    assert_eq!([parent.count("/old"), parent.count("/new")], [1, 1]);
 }
 
 #[tokio::test]

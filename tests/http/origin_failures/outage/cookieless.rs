@@ -52,7 +52,7 @@ async fn the_copy_replaces_only_a_failure_and_crosses_no_other_rule() {
         shield.get(path).await;
         origin.script(path, ok("anna"));
         assert_eq!(get_with(&edge, path, USER).await.text(), "anna");
-        origin.script(path, status(500));
+        origin.script(path, status(503));
         for node in [&shield, &edge] {
             assert_eq!(node.get(path).await.text(), "public", "{path}");
             let reply = get_with(node, path, USER).await;
@@ -71,7 +71,7 @@ async fn a_withdrawal_under_either_key_ends_the_copy() {
         edge.get(path).await;
         origin.script(path, status(410));
         get_with(node, path, client).await;
-        origin.script(path, status(500));
+        origin.script(path, status(503));
         assert_eq!(get_with(&edge, path, USER).await.status, 500, "{path}");
     }
 }
@@ -88,7 +88,7 @@ async fn the_copy_is_read_from_disk() {
     origin.script("/", ok("public"));
     edge.get("/").await;
     wait_for_disk(&edge, 1).await;
-    origin.script("/", status(500));
+    origin.script("/", status(503));
     edge.restart(Signal::TERM).await;
     wait_for_disk(&edge, 1).await;
     assert!(is_copy(&get_with(&edge, "/", USER).await));

@@ -36,11 +36,12 @@ const NO_STORE: Headers<'_> = &[("cache-control", "no-store")];
 const COOKIE: Headers<'_> = &[("cache-control", "max-age=600"), ("set-cookie", "a=b")];
 
 /// Statuses and headers of the answer, and its effect for anonymous and for credentialed requests.
-const TABLE: [(&[u16], Headers<'_>, Effect, Effect); 13] = [
+const TABLE: [(&[u16], Headers<'_>, Effect, Effect); 14] = [
     (&[500, 503], &[], KEEP, KEEP),
     (&[500], PUBLIC, KEEP, KEEP),
-    (&[200, 301, 302, 403, 404, 410], PUBLIC, REPLACE, REPLACE),
-    (&[304], PUBLIC, REFRESH, REFRESH),
+    (&[200, 301, 302], PUBLIC, REPLACE, KEEP),
+    (&[403, 404, 410], PUBLIC, REPLACE, WITHDRAW_IF_STALE),
+    (&[304], PUBLIC, REFRESH, KEEP),
     (&[200, 304], PRIVATE, WITHDRAW, KEEP),
     (&[200, 304], NO_STORE, WITHDRAW, KEEP),
     (&[200, 304], COOKIE, KEEP, KEEP),
@@ -92,7 +93,7 @@ async fn check_table(credentials: Headers<'_>) {
                 edge.get(&path).await;
                 let name = credentials.first().map(|(name, _)| (*name).to_owned());
                 origin.script_fn(&path, move |seen| {
-                    // Guests still get the old page, when the edge refreshes it for a user.
+                    // Guests still get the old page, when the edge checks it for a user.
                     let is_refresh = name.as_ref().is_some_and(|name| seen.header(name).is_none())
                         && seen.header("user-agent") != Some("meridian-recheck");
                     if is_refresh { page("old", old) } else { build_answer(code, headers) }

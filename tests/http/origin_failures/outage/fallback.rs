@@ -13,11 +13,10 @@ use crate::origin_failures::outage::withdrawal::{NO_RULES, STALE, enable_slices,
 use crate::origin_failures::outage::{Headers, LAST_RESORT, get_with, page};
 
 #[tokio::test]
-async fn a_5xx_is_remembered_for_failure_ttl() {
+async fn a_5xx_is_remembered_for_clients_that_get_a_copy() {
     let origin = ScriptedOrigin::start().await;
     let edge = start_edge(&origin, LAST_RESORT, |edge| {
         edge.site[0].failure_ttl = Some(HumanDuration::secs(3_600));
-        edge.site[0].negative = None;
     })
     .await;
     let pages: [(_, Option<Headers<'_>>); 3] =
@@ -39,15 +38,17 @@ async fn a_5xx_is_remembered_for_failure_ttl() {
                 let reply = edge.get(&path).await;
                 assert_eq!(reply.status, if old.is_some() { 200 } else { code }, "{path}");
             }
-            let shares_body = edge.get(&path).await.text() == "trace";
-            wrong.compare(&path, (origin.count(&path) - before, shares_body), (0, false));
+            let gets_origins_page = edge.get(&path).await.text() == "trace";
+            let want = (old.is_none(), old.is_none());
+            wrong.compare(&path, (origin.count(&path) - before >= 6, gets_origins_page), want);
+            wrong.compare(&path, origin.count(&path) == before, old.is_some());
         }
     }
     wrong.assert_none();
 }
 
 #[tokio::test]
-async fn a_5xx_on_an_uncacheable_page_does_not_lock_out_logged_in_clients() {
+async fn a_5xx_on_an_uncacheable_page_locks_out_no_client() {
     let origin = ScriptedOrigin::start().await;
     let failure_ttl = Some(HumanDuration::secs(3_600));
     let edge = start_edge(&origin, NO_RULES, |edge| edge.site[0].failure_ttl = failure_ttl).await;
@@ -57,7 +58,7 @@ async fn a_5xx_on_an_uncacheable_page_does_not_lock_out_logged_in_clients() {
     origin.script("/", status(500));
     edge.get("/").await;
     origin.script("/", private());
-    assert_eq!(edge.get("/").await.status, 500);
+    assert_eq!(edge.get("/").await.text(), "page");
     assert_eq!(get_with(&edge, "/", &[("cookie", "session=a")]).await.text(), "page");
 }
 

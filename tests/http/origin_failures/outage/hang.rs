@@ -58,7 +58,8 @@ async fn one_slow_path_is_no_hang() {
     let paths = ["/report?1", "/report?2", "/report?3", "/report?4"];
     let edge = start_edge(&origin, &paths).await;
     origin.script_default(ok("new").with_delay(Duration::from_millis(700)));
-    let replies = join_all(paths.map(|path| edge.get(path))).await;
+    // Users get a copy only if the whole origin hangs.
+    let replies = join_all(paths.map(|path| edge.get_with(path, &[("cookie", "id=anna")]))).await;
     assert!(replies.iter().all(|reply| reply.text() == "new"), "{replies:?}");
 }
 

@@ -98,7 +98,7 @@ async fn a_remembered_failure_brings_no_page_back() {
     origin.script_default(status(204));
     send(&shield, "DELETE /page", &[]).await;
     wait_for_notice(&child, "/page").await;
-    assert_eq!(child.get("/page").await.status, 500);
+    assert_eq!(child.get("/page").await.status, 204);
 }
 
 #[tokio::test]

@@ -533,7 +533,8 @@ async fn a_login_redirect_withdraws_the_copy_of_one_forward_auth_user() {
         "[[rule]]\nforward_auth = {{ url = '{}/auth', copy_headers = ['Remote-User'], timeout = '1m' }}",
         origin.url()
     );
-    let edge = start_edge(&origin, rule.leak(), |_| {}).await;
+    let edge =
+        start_edge(&origin, rule.leak(), |edge| edge.site[0].store_with_cookies = Some(true)).await;
     for (name, refusal) in list_refusals() {
         let path = format!("/{name}");
         let visit = async |user: &str| edge.get_with(&path, &[("cookie", user)]).await;
@@ -554,7 +555,8 @@ async fn a_login_redirect_withdraws_the_copy_that_forward_auth_users_share() {
     origin.script("/auth", status(200));
     let rule =
         format!("[[rule]]\nforward_auth = {{ url = '{}/auth', timeout = '1m' }}", origin.url());
-    let edge = start_edge(&origin, rule.leak(), |_| {}).await;
+    let edge =
+        start_edge(&origin, rule.leak(), |edge| edge.site[0].store_with_cookies = Some(true)).await;
     for (path, is_closed) in [("/closed", true), ("/open", false)] {
         let visit = async |user: &str| edge.get_with(path, &[("cookie", user)]).await;
         origin.script(path, page("old", PUBLIC_STALE));
