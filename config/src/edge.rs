@@ -271,8 +271,8 @@ pub struct Cache {
     /// After the last client has disconnected, the edge still fetches and caches a body if at most
     /// this much of it is missing.
     pub finish_abandoned: ByteSize,
-    /// Maximum number of concurrent background fetches, which refresh stale responses and fetch
-    /// static assets as a guest. At the limit, such a fetch is left to a later request.
+    /// Maximum number of concurrent background fetches, which refresh stale responses and make
+    /// guest checks. At the limit, such a fetch is left to a later request.
     /// Range: 1 to 65536.
     pub max_background: NonZeroU32,
     /// After an uncacheable response, requests for its URL go to the origin in parallel for this

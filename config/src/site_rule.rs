@@ -51,8 +51,9 @@ pub mod try_files;
 mod value_matcher;
 pub(crate) mod when;
 
+pub use crate::site_rule::condition::ResponseKind;
 pub use crate::site_rule::value_matcher::FieldTest;
-pub use crate::site_rule::when::{Form, ResponseKind, When, status_range};
+pub use crate::site_rule::when::{Form, When, status_range};
 
 /// Max rules per site: edges track the rules that match a request in a bit set of this size.
 pub const MAX_RULES: usize = 512;
@@ -68,8 +69,8 @@ const UNNAMED: &str = "unnamed-rule";
 /// it: the origin, the cache key, request headers and access control.
 ///
 /// The TTL of a response comes from the first of: `ttl` of a rule, `CDN-Cache-Control`,
-/// `Surrogate-Control`, `Cache-Control` (`s-maxage`, then `max-age`), `Expires`, the heuristic,
-/// `site.negative`, `default_ttl` of a rule, `site.default_ttl`.
+/// `Surrogate-Control`, `Cache-Control` (`s-maxage`, then `max-age`), `Expires`, `site.negative`,
+/// the heuristic, `default_ttl` of a rule, `site.default_ttl`.
 ///
 /// Rules can change at run time. Their effects on requests (bypass, origin, cache key, request
 /// headers) apply from the next request. A cached response keeps the TTLs and headers of the
@@ -178,7 +179,8 @@ pub struct SiteRule {
     pub stale_if_error: Option<HumanDuration>,
     /// Keeps the last good public response for this long after it expires, and serves it only when
     /// the origin fails. It overrides `must-revalidate`, `no-cache`, `s-maxage` and `stale_max`, and
-    /// also applies to responses without caching headers. `"0s"` turns it off.
+    /// also applies to responses without caching headers. Users get no guest's data from it that had
+    /// no stated TTL. `"0s"` turns it off.
     /// Range: 0s to 365d.
     /// Default: off; with a preset, `"1d"` for pages and assets.
     /// Example: `"1d"`

@@ -2,7 +2,7 @@
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
 release_parts=(tests tls acme etcd interop profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 from-68695bb8
-    from-64bfe810 from-12b1eaa3 applications logins deployments swaps kubernetes kubernetes-upgrades kubernetes-options seed-{2..6} simulation-{1..4}
+    from-64bfe810 from-12b1eaa3 from-a0efdb4d applications logins deployments swaps kubernetes kubernetes-upgrades kubernetes-options seed-{2..6} simulation-{1..4}
     soak platforms)
 
 build_release() { # COMMIT
@@ -20,7 +20,7 @@ upgrade_chart() {
 # Upgrades a running cluster of a released commit, under load.
 upgrade_release() { # COMMIT
     local source=$target/released/$1 mode modes=(cp ap)
-    [[ $1 != 68695bb8 && $1 != 64bfe810 && $1 != 12b1eaa3 ]] || modes+=(tiers) # earlier releases have no region cache
+    [[ $1 != 68695bb8 && $1 != 64bfe810 && $1 != 12b1eaa3 && $1 != a0efdb4d ]] || modes+=(tiers) # earlier releases have no region cache
     build_release "$1"
     cargo build --locked --release -p meridian
     for mode in "${modes[@]}"; do

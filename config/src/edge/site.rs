@@ -171,8 +171,7 @@ pub struct Site {
     pub default_ttl: Option<HumanDuration>,
     /// Cookies that do not change responses, at most 64. `*` matches any characters. Those of
     /// analytics services need no entry. Any other cookie may be a login, unless a rule has it in
-    /// `key_cookies`: the response to it is cached only with `public, max-age=N`, `s-maxage` or a
-    /// rule's `ttl`.
+    /// `key_cookies`: see `store_with_cookies`.
     /// Example: `["consent*", "theme"]`
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub harmless_cookies: Vec<String>,
@@ -183,8 +182,8 @@ pub struct Site {
     /// Example: `true`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_with_cookies: Option<bool>,
-    /// With `true`, a request with any other cookie also gets what anonymous requests have cached
-    /// without a stated TTL: pages with a heuristic TTL or `default_ttl`, and errors. Set it only if
+    /// With `true`, a request with any other cookie also gets what guests have cached with a
+    /// heuristic TTL or `default_ttl`, and their cached errors. Set it only if
     /// a rule with `bypass` matches all logged-in users, as in the presets for applications.
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -205,8 +204,7 @@ pub struct Site {
     #[serde(default)]
     pub store_provoked_errors: Option<bool>,
     /// Honours `Cache-Control` in requests. Even without this, a client's `no-cache` and `max-age`
-    /// apply to responses with a heuristic TTL, because package managers request their index that
-    /// way.
+    /// apply to responses with a heuristic TTL, so that a reload gets the current file.
     /// Default: `false`.
     #[serde(default)]
     pub honour_client_directives: Option<bool>,

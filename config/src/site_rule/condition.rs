@@ -3,12 +3,25 @@
 //! To add one, follow "Add a rule condition" in the manual's page on contributing: the compiler
 //! finds most, but not all, of the places that have to handle it.
 
+use serde::{Deserialize, Serialize};
+
 use crate::host_pattern::HostPattern;
 use crate::network_set::NetworkSet;
 use crate::pattern::PathPattern;
 use crate::regex_pattern::RegexPattern;
 use crate::site_rule::value_matcher::FieldTest;
-use crate::site_rule::when::ResponseKind;
+
+/// What a response is to a browser.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ResponseKind {
+    /// HTML, or a response without a type.
+    Page,
+    /// A script, style sheet, font, image, audio or video.
+    Asset,
+    /// Anything else, such as JSON, plain text or a PDF.
+    Data,
+}
 
 /// One key of `when`, with its entries.
 #[derive(Debug, Clone, Copy)]

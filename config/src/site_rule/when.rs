@@ -8,7 +8,7 @@ use crate::host_pattern::HostPattern;
 use crate::network_set::NetworkSet;
 use crate::pattern::{PathPattern, glob_match};
 use crate::regex_pattern::RegexPattern;
-use crate::site_rule::condition::Condition;
+use crate::site_rule::condition::{Condition, ResponseKind};
 use crate::site_rule::foreign_syntax;
 use crate::site_rule::value_matcher::FieldTest;
 use crate::violation::{KeyPath, Violation};
@@ -62,18 +62,6 @@ pub struct When {
     pub response_header: Vec<FieldTest>,
     /// How it was written.
     pub form: Form,
-}
-
-/// What a response is to a browser.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ResponseKind {
-    /// HTML, or a response without a type.
-    Page,
-    /// A script, style sheet, font, image, audio or video.
-    Asset,
-    /// Anything else, such as JSON, plain text or a PDF.
-    Data,
 }
 
 /// Metadata about the conditions, for the checks and the serializer. It does not affect matching,

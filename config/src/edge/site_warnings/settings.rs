@@ -28,7 +28,6 @@ pub(super) fn add_setting_warnings(site: &Site, at: &KeyPath<'_>, warnings: &mut
     add_unused_keys(&list_unused_keys(site), at, warnings);
     add_stale_warnings(site, at, warnings);
     add_timeout_warning(site, at, warnings);
-    add_failure_ttl_warning(site, at, warnings);
     add_compression_warnings(site, &at.key("compression"), warnings);
     for (index, name) in site.tag_headers.iter().enumerate() {
         if STANDARD_TAG_HEADERS.iter().any(|standard| standard.eq_ignore_ascii_case(name)) {
@@ -168,18 +167,6 @@ fn add_timeout_warning(site: &Site, at: &KeyPath<'_>, warnings: &mut Vec<Violati
              [[upstream]]"
         );
         warnings.push(at.key("total_timeout").invalid(&timeout, text));
-    }
-}
-
-/// A `negative` that is written is taken as intended.
-fn add_failure_ttl_warning(site: &Site, at: &KeyPath<'_>, warnings: &mut Vec<Violation>) {
-    if site.profile != Profile::Cdn || site.negative.is_some() {
-        return;
-    }
-    if let Some(ttl) = site.failure_ttl.filter(|ttl| *ttl > HumanDuration::secs(1)) {
-        let text = "does not apply to a 5xx that negative caches, for 1s by default: set \
-                    negative = { 404 = \"3s\", 410 = \"3s\" }";
-        warnings.push(at.key("failure_ttl").invalid(&ttl, text));
     }
 }
 
