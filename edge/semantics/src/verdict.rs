@@ -205,10 +205,8 @@ impl Candidate<'_> {
     /// header.
     fn check_sharing(&self, mut head: DraftHead) -> Result<Draft, NotStorable> {
         let Self { request, source, response, times, .. } = *self;
-        let is_proven = match source {
-            Source::Update(update) => update.was_for_anyone,
-            other => matches!(other, Source::Proven),
-        };
+        let is_proven = matches!(source, Source::Proven)
+            || matches!(source, Source::Update(update) if update.was_for_anyone);
         head.audience = match request.identity.find_rejection() {
             None => Audience::for_anonymous(&head, is_proven),
             Some(reason) if !self.has_consent(&head) => return Err(reason),
