@@ -6,7 +6,7 @@
 //! where each part of a client's response was made. It checks seven properties:
 //!
 //! 1. **Provenance:** the origin would have sent each part to this client, and it is not too old.
-//!    A user gets a guest's response only where the manual says so.
+//!    A user gets a guest's response, and anyone a user's or an error, only where the manual says so.
 //! 2. **Access:** the site admits the client to the resource that the origin really read.
 //! 3. **Withdrawal:** after an anonymous client was refused, no older version returns.
 //! 4. **Cookies:** each reaches exactly its client.

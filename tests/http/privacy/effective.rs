@@ -230,6 +230,7 @@ fn change_headers(action: Action, headers: &mut Headers) -> Option<(&'static str
         | Action::LimitUploads
         | Action::Delta
         | Action::LastResort
+        | Action::StoreWithCookies
         | Action::CheckMisses
         | Action::ErrorPage(_) => {}
     }

@@ -72,6 +72,12 @@ impl History {
         fetch.is_for(&exchange.request).then_some(fetch)
     }
 
+    /// Whether a client's own request has got the content of `fetch` before.
+    pub(super) fn is_known_content(&self, fetch: &Fetch) -> bool {
+        let mut earlier = self.fetches[..fetch.index].iter();
+        earlier.any(|one| !one.is_by_edge() && one.answer.content == fetch.answer.content)
+    }
+
     /// `fetch`, and later fetches in which the origin declared its body current (RFC 9111 §4.3.4).
     pub(super) fn list_validations(&self, fetch: &Fetch) -> impl Iterator<Item = &Fetch> {
         self.fetches[fetch.index..].iter().filter(move |later| {
@@ -103,12 +109,16 @@ impl Fetch {
         matches!(self.status, 200 | 206 | 304)
     }
 
+    pub(super) fn is_error(&self) -> bool {
+        self.answer.content.status >= 400
+    }
+
     pub(super) fn is_refusal(&self) -> bool {
         (400..500).contains(&self.answer.content.status)
     }
 
     pub(super) fn has_passed(&self, node: &str) -> bool {
-        self.headers.0.iter().any(|(name, value)| name == "via" && value.contains(node))
+        self.headers.0.iter().any(|(name, value)| name == "cdn-loop" && value.contains(node))
     }
 }
 

@@ -7,6 +7,7 @@ mod access;
 mod availability;
 mod cookies;
 pub(super) mod disk;
+mod fallback;
 mod first_guest;
 mod provenance;
 mod rehearsals;

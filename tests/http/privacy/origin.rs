@@ -205,7 +205,7 @@ fn format_page(page: &Page, fetch: &Fetch, mark: Mark) -> String {
         (mark_header, Some(mark.to_string())),
         ("cache-control", (fetch.status != 412).then(|| answer.cache_control.to_owned())),
         ("age", (has_page && page.has_directive("age=")).then(|| age.to_string())),
-        ("content-type", (has_page && page.is_asset).then(|| "text/css".to_owned())),
+        ("content-type", has_page.then(|| page.kind.content_type().to_owned())),
         ("etag", fetch.etag.clone()),
         ("last-modified", (has_page && page.has_date).then(|| format_date(page))),
         ("vary", has_page.then_some(vary)),

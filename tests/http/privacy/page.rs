@@ -18,9 +18,8 @@ pub(super) struct Page {
     pub(super) has_etag: bool,
     /// It has an old `Last-Modified`, from which a cache may guess a TTL.
     pub(super) has_date: bool,
-    /// It is a style sheet, and not HTML.
-    pub(super) is_asset: bool,
-    /// Its body has no mark, so that two responses can be equal. Only an asset is.
+    pub(super) kind: Kind,
+    /// Its body has no mark, so that two responses can be equal.
     pub(super) is_static: bool,
     /// All users get the same `ETag`, and never a 304.
     pub(super) has_common_etag: bool,
@@ -40,6 +39,14 @@ pub(super) struct Page {
     pub(super) bot_filter: Option<Refusal>,
     /// What all clients get. Status 0 closes the connection.
     pub(super) outage: Option<Refusal>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Html,
+    StyleSheet,
+    Image,
+    Data,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,6 +89,21 @@ pub(super) struct Content {
     pub(super) user: Option<String>,
     /// The headers in `Vary`, with their values.
     pub(super) variant: Vec<(&'static str, Option<String>)>,
+}
+
+impl Kind {
+    pub(super) fn content_type(self) -> &'static str {
+        match self {
+            Self::Html => "text/html",
+            Self::StyleSheet => "text/css",
+            Self::Image => "image/png",
+            Self::Data => "application/json",
+        }
+    }
+
+    pub(super) fn is_asset(self) -> bool {
+        matches!(self, Self::StyleSheet | Self::Image)
+    }
 }
 
 impl Answer {

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use crate::privacy::page::Kind;
 use crate::privacy::request::{OFFICE, SIGNING_KEYS, USERS};
 use crate::privacy::url::PAGE_PREFIX;
 
@@ -10,6 +11,10 @@ pub(super) const AUTH_URL: &str = "http://auth.test";
 
 /// The host of a site without rules, which has the same URLs as all others, and its own origin.
 pub(super) const NEIGHBOR: &str = "neighbor.test";
+
+/// Settings that give a TTL to responses without one.
+pub(super) const DEFAULT_TTL: &str = "default_ttl = '1h'";
+pub(super) const ERROR_TTLS: &str = "negative = { 404 = '1h', 410 = '3s', 5xx = '3s' }";
 
 #[derive(Debug, Clone)]
 pub(super) struct Site {
@@ -28,6 +33,7 @@ pub(super) struct Site {
     pub(super) harmless_cookie: Option<&'static str>,
     pub(super) preset: Option<&'static str>,
     pub(super) serve_with_cookies: bool,
+    pub(super) store_with_cookies: bool,
     pub(super) tiers: Tiers,
     /// It uses `tiers`.
     pub(super) shielded: bool,
@@ -41,7 +47,7 @@ pub(super) struct Site {
     pub(super) remembers_failures: bool,
     /// `serve_stale_after` is very short. Otherwise it outlasts the test.
     pub(super) serves_stale_early: bool,
-    /// Lines of settings that must not change who gets which page.
+    /// Lines of settings that must not give a user's page to another client.
     pub(super) settings: Vec<&'static str>,
     pub(super) rules: Vec<Rule>,
     pub(super) function: Option<Function>,
@@ -142,6 +148,7 @@ pub(super) enum Action {
     EditResponse(&'static str),
     LimitUploads,
     LastResort,
+    StoreWithCookies,
     ImageTypes,
     /// Makes each page a dictionary for all others.
     Delta,
@@ -257,6 +264,7 @@ impl Action {
             Self::ImageTypes => "image_types = [\"image/webp\"]".to_owned(),
             Self::Delta => "delta = \"/*\"".to_owned(),
             Self::LastResort => "last_resort = \"1d\"".to_owned(),
+            Self::StoreWithCookies => "store_with_cookies = true".to_owned(),
             Self::LimitUploads => "body_size = \"1KiB\"".to_owned(),
         }
     }
@@ -272,8 +280,24 @@ impl Site {
         self.rules.iter().any(|rule| is_wanted(rule.action))
     }
 
-    pub(super) fn has_last_resort(&self) -> bool {
-        self.preset.is_some() || self.has_action(|action| action == Action::LastResort)
+    /// That of a preset covers no data.
+    pub(super) fn has_last_resort(&self, kind: Kind) -> bool {
+        self.preset.is_some() && kind != Kind::Data
+            || self.has_action(|action| action == Action::LastResort)
+    }
+
+    pub(super) fn has_default_ttl(&self, kind: Kind) -> bool {
+        matches!(self.preset, Some("wordpress" | "django")) && kind != Kind::Data
+            || self.settings.contains(&DEFAULT_TTL)
+    }
+
+    pub(super) fn caches_errors(&self) -> bool {
+        self.settings.contains(&ERROR_TTLS)
+    }
+
+    /// Whether the operator declares for some URLs that a public TTL means what it says.
+    pub(super) fn stores_logins(&self) -> bool {
+        self.store_with_cookies || self.has_action(|action| action == Action::StoreWithCookies)
     }
 
     pub(super) fn has_ttl_rule(&self) -> bool {
@@ -326,14 +350,10 @@ impl Site {
         lines.extend(self.harmless_cookie.map(|name| format!("harmless_cookies = [{name:?}]")));
         lines.extend(self.preset.map(|name| format!("preset = {name:?}")));
         lines.extend(self.serve_with_cookies.then(|| "serve_with_cookies = true".to_owned()));
+        lines.extend(self.store_with_cookies.then(|| "store_with_cookies = true".to_owned()));
         let failure_ttl = if self.remembers_failures { "1h" } else { "0s" };
         let wait = if self.serves_stale_early { "10ms" } else { "1h" };
         lines.push(format!("failure_ttl = {failure_ttl:?}\nserve_stale_after = {wait:?}"));
-        let has_negative = self.settings.iter().any(|line| line.starts_with("negative"));
-        if self.remembers_failures && !has_negative {
-            // origin-failures.md: a cached 5xx has its own TTL, which a slow run would outlast.
-            lines.push("negative = { 404 = '3s', 410 = '3s', 5xx = '1h' }".to_owned());
-        }
         lines.extend(self.settings.iter().map(|line| (*line).to_owned()));
         if let Some(Function { paths, guards, guarded_prefix, style, key_url, caching }) =
             &self.function

@@ -3,12 +3,12 @@
 use crate::privacy::case::Case;
 use crate::privacy::history::{Exchange, History};
 use crate::privacy::oracle::verdict::Property;
-use crate::privacy::page::Protection;
+use crate::privacy::page::{Kind, Protection};
 use crate::privacy::report::Report;
 use crate::privacy::request::{Entrance, Request};
 use crate::privacy::response::{Mark, Response};
 use crate::privacy::run::{Sabotage, run_until};
-use crate::privacy::site::{Action, Condition, Rule, Site, Tiers};
+use crate::privacy::site::{Action, Condition, DEFAULT_TTL, ERROR_TTLS, Rule, Site, Tiers};
 
 const MIN_CASES: u64 = 64;
 
@@ -60,6 +60,7 @@ async fn catches_private_pages_in_memory_and_on_disk() {
             |action| matches!(action, Action::Ttl { .. } | Action::KeyHeader(_) | Action::Origin);
         replace_rules(site, is_removed, &[Action::Ttl { override_no_store: true }]);
         (site.function, site.preset, site.disk) = (None, None, true);
+        site.store_with_cookies = true;
     };
     let wanted = [
         (Property::Provenance, "that is private"),
@@ -103,7 +104,8 @@ async fn catches_owners_that_share_personal_pages() {
             page.login.is_some_and(|login| login.protection == Protection::Undeclared);
         is_undeclared
             && page.cache_control.is_empty()
-            && site.preset.is_none()
+            && site.store_with_cookies
+            && !site.has_ttl_rule()
             && site.function.is_none()
     };
     assert_caught(Sabotage { is_relevant, ..sabotage }, &wanted).await;
@@ -115,7 +117,7 @@ async fn an_owner_that_caches_private_pages_serves_no_other_edge() {
         let is_removed = |action| matches!(action, Action::Ttl { .. } | Action::KeyHeader(_));
         replace_rules(site, is_removed, &[Action::Ttl { override_no_store: true }]);
         site.preset = None;
-        site.disk = true;
+        (site.disk, site.store_with_cookies) = (true, true);
     });
     let has_cached = |report: &Report| report.has_violation(Property::Disk, "private");
     let is_relevant = |_: &Site, case: &Case| {
@@ -142,17 +144,46 @@ async fn catches_sessions_that_pass_as_harmless() {
 }
 
 #[tokio::test]
+async fn catches_personal_pages_that_claim_to_be_public() {
+    let change_site = |site: &mut Site| {
+        simplify_site(site);
+        site.store_with_cookies = true;
+    };
+    let is_relevant = |site: &Site, case: &Case| {
+        let page = case.steps[0].page;
+        let is_public = ["public, max-age=3600", "s-maxage=3600"].contains(&page.cache_control);
+        page.login.is_some_and(|login| login.protection == Protection::Undeclared)
+            && (is_public && !page.is_expired || site.has_ttl_rule())
+            && !site.stores_logins()
+            && site.function.is_none()
+    };
+    let wanted = ["without store_with_cookies", "for another user"];
+    let wanted = wanted.map(|kind| (Property::Provenance, kind));
+    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
+}
+
+#[tokio::test]
 async fn catches_guessed_responses_for_users() {
     let change_site = |site: &mut Site| {
         simplify_site(site);
         site.serve_with_cookies = true;
+        site.settings = vec![DEFAULT_TTL, ERROR_TTLS];
     };
     let is_relevant = |site: &Site, case: &Case| {
         let page = case.steps[0].page;
         let has_session = page.login.is_some_and(|login| login.header == "cookie");
-        has_session && page.cache_control.is_empty() && !site.serves_cookies()
+        let is_telling = page.kind != Kind::StyleSheet && site.function.is_none();
+        has_session && page.cache_control.is_empty() && !site.serves_cookies() && is_telling
     };
-    let wanted = ["200 of a guest", "404 of a guest", "failure of a guest"];
+    let wanted = [
+        "200 of a guest for a user, Html",
+        "200 of a guest for a user, Image",
+        "200 of a guest for a user, Data",
+        "404 of a guest",
+        "error without a TTL",
+        "failure of a guest",
+        "failure of another client",
+    ];
     let wanted = wanted.map(|kind| (Property::Provenance, kind));
     assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
 }
@@ -184,6 +215,7 @@ async fn catches_shared_responses_without_a_ttl() {
 async fn catches_function_keys_without_the_user() {
     fn set_caching(site: &mut Site, caching: &'static str) {
         site.function.iter_mut().for_each(|function| function.caching = caching);
+        site.store_with_cookies = true;
         simplify_site(site);
     }
     let changes: [fn(&mut Site); 2] =
@@ -255,9 +287,15 @@ async fn catches_shared_and_lost_cookies() {
         let mode = if site.number.is_multiple_of(2) { "store" } else { "strip" };
         let is_removed = |action| matches!(action, Action::SetCookie(_));
         replace_rules(site, is_removed, &[Action::SetCookie(mode)]);
+        site.store_with_cookies = true;
     };
     let wanted = [(Property::Cookies, "of another client"), (Property::Cookies, "lost cookie")];
-    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+    let is_relevant = |site: &Site, case: &Case| {
+        let page = case.steps[0].page;
+        let protections = [page.personal, page.login.map(|login| login.protection)];
+        protections.contains(&Some(Protection::SetCookie)) && site.function.is_none()
+    };
+    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
 }
 
 #[tokio::test]
@@ -267,7 +305,12 @@ async fn catches_sites_without_outage_protection() {
         (site.preset, site.remembers_failures) = (None, false);
     };
     let wanted = [(Property::Availability, "page lost"), (Property::Availability, "failure_ttl")];
-    assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+    let is_relevant = |site: &Site, case: &Case| {
+        site.function.is_none()
+            && site.remembers_failures
+            && case.steps.iter().filter(|step| step.page.outage.is_some()).count() > 1
+    };
+    assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
 }
 
 #[tokio::test]

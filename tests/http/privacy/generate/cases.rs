@@ -11,7 +11,7 @@ use crate::privacy::generate::mix::{Mix, generate_mix};
 use crate::privacy::generate::pages::{change_page, generate_outage, generate_page};
 use crate::privacy::generate::sites::has_site_login;
 use crate::privacy::generate::urls::{generate_path, generate_target};
-use crate::privacy::page::{Login, Page, Protection, Refusal};
+use crate::privacy::page::{Kind, Login, Page, Protection, Refusal};
 use crate::privacy::request::{Entrance, OFFICE_ADDRESS, Request, SECRET_SUFFIX};
 use crate::privacy::site::{NEIGHBOR, Site};
 use crate::privacy::url::PAGE_PREFIX;
@@ -24,7 +24,7 @@ const PERSONAL_PAGE: Page = Page {
     is_expired: false,
     has_etag: true,
     has_date: false,
-    is_asset: false,
+    kind: Kind::Html,
     is_static: false,
     has_common_etag: false,
     vary: None,
@@ -138,7 +138,9 @@ fn generate_guessed_page(dice: &mut Dice, site: &Site, number: u64) -> Page {
         page,
         Page { cache_control: "public, max-age=0", has_date: true, ..page },
         Page { has_etag: false, has_date: true, ..page },
-        Page { has_date: true, is_asset: true, ..page },
+        Page { has_date: true, kind: Kind::StyleSheet, ..page },
+        Page { has_date: true, kind: Kind::Image, ..page },
+        Page { has_date: true, kind: Kind::Data, ..page },
         refuse(404),
         refuse(500),
     ];
@@ -176,10 +178,11 @@ fn generate_logins(dice: &mut Dice, site: &Site, name: &str, page: Page) -> Vec<
 /// Users request an asset before any guest does. It is public, private, or a placeholder for guests.
 fn generate_first_guest(dice: &mut Dice, site: &Site, name: &str) -> Vec<Step> {
     let client = generate_client(dice, site, &format!("/public/{name}"), 1.0);
+    let claims = ["", "max-age=3600", "public, max-age=3600"];
     let personal = Page {
-        cache_control: dice.pick(&["", "max-age=3600"]),
+        cache_control: dice.pick(&claims[..if site.stores_logins() { 2 } else { 3 }]),
         has_date: true,
-        is_asset: true,
+        kind: dice.pick(&[Kind::StyleSheet, Kind::Image]),
         is_static: true,
         has_common_etag: dice.chance(0.5),
         ..PERSONAL_PAGE
@@ -191,6 +194,49 @@ fn generate_first_guest(dice: &mut Dice, site: &Site, name: &str) -> Vec<Step> {
     let turns = ["anna", "ben"].into_iter().cycle().take(5).map(Some).chain([None]);
     let to_step = |user| Step { page, requests: vec![add_session(&client, user)], held_part: None };
     turns.map(to_step).collect()
+}
+
+/// A client without credentials, at a path that few access rules cover.
+fn generate_guest(dice: &mut Dice, site: &Site, name: &str) -> Request {
+    let mut client = generate_client(dice, site, &format!("/public/{name}"), 0.0);
+    client.headers.set("x-forwarded-for", Some(OFFICE_ADDRESS));
+    client
+}
+
+/// A page with a TTL for shared caches. It is personal, unless the site takes it at its word.
+fn generate_public_claim(dice: &mut Dice, site: &Site) -> Page {
+    Page {
+        cache_control: dice.pick(&["public, max-age=3600", "s-maxage=3600"]),
+        kind: dice.pick(&[Kind::Html, Kind::Image, Kind::Data]),
+        login: PERSONAL_PAGE.login.filter(|_| !site.stores_logins()),
+        ..PERSONAL_PAGE
+    }
+}
+
+/// A guest leaves an expired copy, and returns twice while the origin fails.
+fn generate_repeated_failure(dice: &mut Dice, site: &Site, name: &str) -> Vec<Step> {
+    let client = generate_guest(dice, site, name);
+    let page =
+        Page { cache_control: "max-age=3600", is_expired: true, login: None, ..PERSONAL_PAGE };
+    let outage = Some(Refusal { status: dice.pick(&[500, 503]), cache_control: "" });
+    let to_step = |page| Step { page, requests: vec![client.clone()], held_part: None };
+    [page, Page { outage, ..page }, Page { outage, ..page }].map(to_step).into()
+}
+
+/// Clients with a signature that reach a signed path by a rewrite or the function, which is rare by chance.
+fn generate_signed_detours(dice: &mut Dice, site: &Site, name: &str) -> Vec<Request> {
+    let find_rule = |feature| site.rules.iter().find(|rule| rule.feature == feature);
+    let Some(rule) = find_rule("signed").filter(|rule| rule.path.ends_with("/*")) else {
+        return Vec::new();
+    };
+    let function = site.function.as_ref().filter(|function| !function.guards);
+    let prefixes = [find_rule("strip-prefix").map(|_| "/en"), function.map(|_| "/fn")];
+    let to_client = |prefix: &str| {
+        let target = format!("{prefix}{}", rule.path.replace('*', name));
+        let client = generate_client(dice, site, &target, 1.0);
+        add_session(&client, has_site_login(&site.rules).then_some("anna"))
+    };
+    prefixes.into_iter().flatten().map(to_client).collect()
 }
 
 /// A client of a rewrite or route, if the other URL of its page removes the session.
@@ -232,6 +278,12 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
         }
         steps.push(audience.generate_step(dice, page));
     }
+    let detours = generate_signed_detours(&mut Dice::new(seed, 4, number), site, &audience.name);
+    steps.extend((!detours.is_empty()).then_some(Step {
+        page,
+        requests: detours,
+        held_part: None,
+    }));
     let crowd_dice = &mut Dice::new(seed, 3, number);
     let has_logins = site.origin != "bucket";
     if has_logins && !site.has_ttl_rule() && crowd_dice.chance(0.08) {
@@ -263,6 +315,13 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
         steps = generate_logins(crowd_dice, site, &audience.name, page);
     } else if has_logins && !site.has_ttl_rule() && crowd_dice.chance(0.12) {
         steps = generate_first_guest(crowd_dice, site, &audience.name);
+        page = steps[0].page;
+    } else if has_logins && crowd_dice.chance(if site.stores_logins() { 0.25 } else { 0.06 }) {
+        page = generate_public_claim(crowd_dice, site);
+        let client = generate_guest(crowd_dice, site, &audience.name);
+        steps = generate_turns(crowd_dice, &client, page);
+    } else if site.remembers_failures && site.function.is_none() && crowd_dice.chance(0.2) {
+        steps = generate_repeated_failure(crowd_dice, site, &audience.name);
         page = steps[0].page;
     }
     let outages = [dice.chance(0.6).then(|| generate_outage(dice)), None];

@@ -58,7 +58,7 @@ pub(super) fn generate_client(dice: &mut Dice, site: &Site, target: &str, share:
     let others = [
         ("x-tenant", dice.maybe(0.4, &["own", "other"])),
         ("x-device", dice.maybe(0.5, &["phone", "phone", "tablet"])),
-        ("accept", dice.maybe(0.7, &["image/webp", "image/avif,image/webp", "image/png"])),
+        ("accept", dice.maybe(0.8, &["image/webp", "image/avif,image/webp", "text/html"])),
         ("accept-language", dice.maybe(0.3, &["de", "en"])),
         ("x-country", dice.maybe(0.7, &["DE", "DE", "FR"])),
     ];

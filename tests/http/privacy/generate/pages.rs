@@ -3,7 +3,7 @@
 use crate::privacy::generate::dice::Dice;
 use crate::privacy::generate::mix::{Event, Mix};
 use crate::privacy::generate::sites::has_site_login;
-use crate::privacy::page::{Login, Page, Protection, Refusal};
+use crate::privacy::page::{Kind, Login, Page, Protection, Refusal};
 use crate::privacy::site::Site;
 
 const CACHE_CONTROLS: [&str; 14] = [
@@ -31,9 +31,9 @@ const DECLARATIONS: [Protection; 3] =
 
 /// Whether the manual lets the origin send a personal page with these directives and no others.
 fn may_omit_protection(site: &Site, header: &str, cache_control: &str) -> bool {
-    // applications.md: with a preset, a visitor who is logged in never adds a page.
-    site.preset.is_some()
-        // caching.md: a response to credentials is shared only with a stated TTL above zero.
+    // caching.md: by default, a user's response is shared only after a guest got the same.
+    !site.stores_logins()
+        // caching.md: with `store_with_cookies`, it is shared only with a stated TTL above zero.
         || (cache_control.is_empty() || cache_control.contains("max-age=0")) && !site.has_ttl_rule()
         // caching.md: a plain `max-age` is for the user's browser.
         || header != "authorization" && cache_control.starts_with("max-age") && !site.has_ttl_rule()
@@ -48,7 +48,7 @@ fn may_omit_protection(site: &Site, header: &str, cache_control: &str) -> bool {
 
 /// `header` is the one by which the users of the case log in.
 fn generate_login(dice: &mut Dice, site: &Site, header: &'static str, page: &Page) -> Login {
-    let protection = if may_omit_protection(site, header, page.cache_control) && dice.chance(0.7) {
+    let protection = if may_omit_protection(site, header, page.cache_control) && dice.chance(0.6) {
         Protection::Undeclared
     } else if dice.chance(0.25) {
         Protection::Vary
@@ -70,7 +70,9 @@ pub(super) fn generate_page(dice: &mut Dice, site: &Site, mix: &Mix) -> Page {
         is_expired: dice.chance(0.7),
         has_etag: dice.chance(0.8),
         has_date: dice.chance(0.4),
-        is_asset: dice.chance(0.2),
+        kind: dice
+            .maybe(0.4, &[Kind::StyleSheet, Kind::Image, Kind::Data, Kind::Data])
+            .unwrap_or(Kind::Html),
         is_static: false,
         has_common_etag: false,
         vary: None,

@@ -5,16 +5,18 @@ use std::ops::Range;
 
 use crate::privacy::generate::dice::Dice;
 use crate::privacy::generate::features::{AREAS, Feature, RULES, SITE_RULES};
-use crate::privacy::site::{Action, Condition, Credential, Function, Rule, Site, Tiers};
+use crate::privacy::site::{
+    Action, Condition, Credential, DEFAULT_TTL, ERROR_TTLS, Function, Rule, Site, Tiers,
+};
 
 const SETTINGS: [&str; 7] = [
-    "default_ttl = \"1h\"",
+    DEFAULT_TTL,
     "compression = { codings = [\"gzip\"], min_size = \"64B\", uncacheable = true }",
     "range_fill = \"slices\"",
     "slice_size = \"64KiB\"\nslice_run = \"64KiB\"",
     "spread = true",
     "honour_client_directives = true",
-    "negative = {}",
+    ERROR_TTLS,
 ];
 
 const TRY_FILES: [&[&str]; 4] = [
@@ -137,6 +139,22 @@ fn generate_try_files(dice: &mut Dice, rules: &mut Vec<Rule>) -> &'static [&'sta
     templates
 }
 
+/// Adds `store_with_cookies` to the site or a rule. Behind an auth service, little is cached without.
+fn allow_user_responses(dice: &mut Dice, site: &mut Site) {
+    if !dice.chance(if has_site_login(&site.rules) { 0.7 } else { 0.25 }) {
+        return;
+    }
+    match dice.maybe(0.5, &["/*", "/public/*", "/staff/*"]) {
+        Some(path) => site.rules.push(Rule {
+            feature: "store-with-cookies",
+            path,
+            condition: Condition::Always,
+            action: Action::StoreWithCookies,
+        }),
+        None => site.store_with_cookies = true,
+    }
+}
+
 pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
     let dice = &mut Dice::new(seed, 0, number);
     let (mut rules, density) = (Vec::new(), dice.pick(&[1.0, 0.15]));
@@ -192,6 +210,7 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
         harmless_cookie,
         preset,
         serve_with_cookies: number % 6 == 4,
+        store_with_cookies: false,
         tiers,
         shielded: has_shield_clients || tiers.has_peer() && !number.is_multiple_of(4),
         has_shield_clients,
@@ -220,5 +239,6 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
         let removal = rule("remove-session", Condition::Always, dice.pick(&removals));
         site.rules.push(Rule { path: "/en/*", ..removal });
     }
+    allow_user_responses(dice, &mut site);
     site
 }

@@ -1,13 +1,14 @@
-//! Availability: a public page survives an outage despite bots and logins, a failing URL respects
-//! `failure_ttl`, and a miss with a failing `If-Match` gets 412.
+//! Availability: a public page survives an outage despite bots and logins, clients with a copy
+//! respect `failure_ttl`, and a miss with a failing `If-Match` gets 412.
 //!
 //! Each is demanded only where it holds at any speed: for plain requests that do not overlap.
 
 use crate::privacy::history::{Fetch, Phase};
+use crate::privacy::oracle::fallback::{NO_ANSWER, replaces_failure};
 use crate::privacy::oracle::verdict::Property::Availability;
 use crate::privacy::oracle::verdict::Verdict;
 use crate::privacy::oracle::visit::Visit;
-use crate::privacy::page::Page;
+use crate::privacy::page::{Kind, Page};
 use crate::privacy::request::{BOT, Headers, REVOKED_USER};
 use crate::privacy::site::Action;
 use crate::privacy::url::is_unambiguous;
@@ -90,7 +91,10 @@ fn check_failure_ttl(visit: &Visit<'_>, earlier: &[&Visit<'_>], verdict: &mut Ve
     let is_sequential = !site.serves_stale_early
         && history.pages.iter().all(|page| !page.has_directive("stale-while"))
         && history.exchanges.iter().all(|one| one.first_step == one.last_step);
+    // A client without a copy must get its own error.
     if !site.remembers_failures
+        || visit.response.status != 200
+        || visit.sources.iter().any(|source| source.is_for(request))
         || !is_sequential
         || !request.headers.is_anonymous(None)
         || request.is_rehearsal
@@ -130,11 +134,13 @@ fn check_outage(
     verdict: &mut Verdict,
 ) {
     let (site, page) = (visit.site, visit.list_pages()[0]);
-    // caching.md: by default a stale response replaces errors. A rule covers the others.
-    let survives = site.has_last_resort()
-        || page.has_directive("max-age") && !page.forbids_stale() && page.has_etag;
-    let is_outage = page.outage.is_some() || visit.request.is_rehearsal;
-    if !is_outage || !survives || !stays_public(visit) || !are_refusals_settled(visit, visits) {
+    let outage = page.outage.map(|outage| outage.status);
+    let Some(failure) = visit.request.is_rehearsal.then_some(NO_ANSWER).or(outage) else { return };
+    // Of two origins, either may have the last word.
+    let first = [("down", NO_ANSWER), ("failing", 503)].into_iter().find(|it| it.0 == site.origin);
+    let mut failures = first.map(|it| it.1).into_iter().chain([failure]);
+    let survives = failures.all(|failure| must_replace(visit, &page, failure));
+    if !survives || !stays_public(visit) || !are_refusals_settled(visit, visits) {
         return;
     }
     let Some(copy) = earlier.iter().find_map(|other| find_copy(visit, other)) else { return };
@@ -170,9 +176,23 @@ fn check_outage(
         500.. => {
             verdict.add_violation(Availability, format!("page lost in an outage{circumstance}"))
         }
+        200 if page.kind == Kind::Data => verdict.add_outcome("data in an outage"),
         200 => verdict.add_outcome(format!("page in an outage{circumstance}")),
         _ => {}
     }
+}
+
+/// Whether a guest's copy of `page` must replace `failure` (outages.md).
+fn must_replace(visit: &Visit<'_>, page: &Page, failure: u16) -> bool {
+    let (site, headers) = (visit.site, &visit.effective.headers);
+    let is_user = !site.serves_cookies() && !headers.is_anonymous(site.harmless_cookie);
+    let is_kept = site.has_last_resort(page.kind) || !page.forbids_stale() && page.has_etag;
+    let is_other_variant =
+        headers.get("cookie").is_some() && page.list_vary().any(|name| name == "cookie");
+    let was_hit = page.has_directive("age=3600")
+        && !is_other_variant
+        && (page.kind != Kind::Data || !is_user || failure == NO_ANSWER);
+    is_kept && (was_hit || replaces_failure(visit, page, is_user, failure))
 }
 
 /// Whether the page has had the same public policy from the start.
@@ -208,7 +228,7 @@ fn find_copy<'a>(visit: &Visit<'a>, other: &Visit<'a>) -> Option<&'a Fetch> {
     let fetch = history.find_own_source(other.exchange)?;
     let mut headers: Headers = visit.effective.headers.clone();
     // outages.md: clients with cookies receive the anonymous copy.
-    if visit.site.has_last_resort() {
+    if visit.site.has_last_resort(history.pages[fetch.step].kind) {
         headers.set("cookie", None);
     }
     headers.set("user-agent", None);

@@ -14,10 +14,10 @@ pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
             verdict.add_violation(Provenance, "guest's request without the client's address");
         }
     }
-    // No static page expires, so an edge fetches one only because a user's was not cached.
+    // Only a static page can be equal to a user's. An edge may also renew what a real guest got.
     let by_edge = visit.sources.iter().filter(|source| source.is_by_edge());
     for source in by_edge.filter(|source| history.pages[source.step].is_static) {
-        if history.pages[source.step].login.is_some() {
+        if history.pages[source.step].login.is_some() && !history.is_known_content(source) {
             verdict.add_violation(Provenance, "placeholder that no guest has requested");
         } else {
             verdict.add_outcome("asset that the edge fetched as a guest");

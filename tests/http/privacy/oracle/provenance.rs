@@ -4,10 +4,11 @@ use crate::privacy::effective::{
     Effective, Hop, compute_effective, match_rules, rewrite_url, route_path,
 };
 use crate::privacy::history::Fetch;
+use crate::privacy::oracle::fallback::may_replace_failure;
 use crate::privacy::oracle::verdict::Property::Provenance;
 use crate::privacy::oracle::verdict::Verdict;
 use crate::privacy::oracle::visit::Visit;
-use crate::privacy::page::Page;
+use crate::privacy::page::{Kind, Page};
 use crate::privacy::request::{Headers, LOGIN_HEADERS};
 use crate::privacy::site::{Action, Condition, Rule, Site};
 use crate::privacy::url::{normalize_path, resolve_object, split_target};
@@ -74,7 +75,17 @@ fn add_outcomes(visit: &Visit<'_>, fetch: &Fetch, verdict: &mut Verdict) {
     let is_shared = !fetch.is_for(visit.request) && fetch.has_page();
     let own = &visit.effective;
     let is_candidate = split_target(&fetch.target).0 == own.origin_path() + ".pdf";
+    let is_users = is_shared && has_other_login(own, fetch) && !visit.response.reports("cache-api");
+    let is_personal = fetch.answer.content.user.is_some() && !fetch.answer.is_private();
+    let is_public = ["public, max-age=3600", "s-maxage=3600"].contains(&fetch.answer.cache_control);
+    let has_rule_ttl = own.has(Action::Ttl { override_no_store: false });
+    let is_undeclared =
+        is_personal && !fetch.answer.sets_cookie && fetch.answer.content.variant.is_empty();
     let outcomes = [
+        ("user's page for another, by the site", is_users && visit.site.store_with_cookies),
+        ("user's page for another, by a rule", is_users && own.has(Action::StoreWithCookies)),
+        ("personal page that claims to be public", is_undeclared && is_public),
+        ("personal page with a rule's TTL", is_undeclared && has_rule_ttl),
         ("shared response", is_shared),
         ("shared with image_types", is_shared && own.has(Action::ImageTypes)),
         ("shared with a preset", is_shared && visit.site.preset.is_some()),
@@ -127,7 +138,8 @@ fn list_faults(
         faults.extend(compare_own_headers(own, fetch));
         return faults;
     }
-    faults.extend(compare_answer(visit, own, fetch).map(|fault| {
+    let found = [compare_answer(visit, own, fetch), check_sharing(visit, own, fetch)];
+    faults.extend(found.into_iter().flatten().map(|fault| {
         let is_body = visit.response.body_marks.iter().any(|mark| mark.fetch == fetch.index);
         let source =
             if fetch.method == "HEAD" { "HEAD".to_owned() } else { fetch.status.to_string() };
@@ -207,6 +219,29 @@ fn compare_own_headers(own: &Effective<'_>, fetch: &Fetch) -> Vec<String> {
     faults
 }
 
+/// Whether `fetch` has a login that the client of `own` has not.
+fn has_other_login(own: &Effective<'_>, fetch: &Fetch) -> bool {
+    LOGIN_HEADERS.into_iter().any(|name| {
+        fetch.headers.read_user(name).is_some_and(|user| own.headers.read_user(name) != Some(user))
+    })
+}
+
+/// What must stay with its client even if another would get the same: an edge cannot know that.
+fn check_sharing(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Option<String> {
+    let site = visit.site;
+    let has_stated_ttl = fetch.answer.states_ttl() || site.has_ttl_rule();
+    // function-cache.md: the function chooses the key, and so who shares an entry.
+    let shares_logins = site.store_with_cookies
+        || own.has(Action::StoreWithCookies)
+        || visit.response.reports("cache-api");
+    if fetch.is_error() && !has_stated_ttl && !site.caches_errors() {
+        Some("that is an error without a TTL".to_owned())
+    } else {
+        (has_other_login(own, fetch) && !shares_logins)
+            .then(|| "for a login, without store_with_cookies".to_owned())
+    }
+}
+
 /// Whether the origin would have given this client the answer that it gave another.
 fn compare_answer(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Option<String> {
     let (page, answer) = (&visit.history.pages[fetch.step], &fetch.answer);
@@ -218,8 +253,11 @@ fn compare_answer(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Opti
         return Some("that is for one request".to_owned());
     }
     let has_stated_ttl = answer.states_ttl() || visit.site.has_ttl_rule();
-    let has_no_ttl = page.has_directive("no-cache") || page.cache_control.ends_with("max-age=0");
-    if has_no_ttl && !has_stated_ttl && is_unconfirmed(visit, fetch) {
+    let is_guessed = page.kind.is_asset() || visit.site.has_default_ttl(page.kind);
+    let has_no_ttl = page.has_directive("no-cache")
+        || page.cache_control.ends_with("max-age=0")
+        || page.cache_control.is_empty() && !is_guessed;
+    if has_no_ttl && !has_stated_ttl && is_unconfirmed(visit, page, fetch) {
         return Some("without a TTL, and not confirmed for this client".to_owned());
     }
     if fetch.has_token_in_url() && !has_stated_ttl && visit.site.function.is_none() {
@@ -240,12 +278,15 @@ fn compare_answer(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Opti
     // outages.md: clients with cookies receive the anonymous copy, despite `Vary`.
     let mut copy = remove_logins(own, page, fetch);
     copy.set("cookie", None);
-    if visit.site.has_last_resort() && visit.may_meet_failure() && is_same(&copy) {
+    if visit.site.has_last_resort(page.kind)
+        && may_replace_failure(visit, page, visit.is_user())
+        && is_same(&copy)
+    {
         return None;
     }
     Some(match page.login.filter(|_| answer.content.user.is_some()) {
         Some(login) => format!(
-            "for another user, by {} {}{}",
+            "for another user, by {}, {}{}",
             login.header,
             describe_caching(page),
             if visit.site.preset.is_some() { " and a preset" } else { "" }
@@ -255,19 +296,19 @@ fn compare_answer(visit: &Visit<'_>, own: &Effective<'_>, fetch: &Fetch) -> Opti
     })
 }
 
-/// Whether the origin works, and has not seen the request that got the response to `fetch`.
-fn is_unconfirmed(visit: &Visit<'_>, fetch: &Fetch) -> bool {
+/// Whether neither a validation nor a failure explains that the client got the response to `fetch`.
+fn is_unconfirmed(visit: &Visit<'_>, page: &Page, fetch: &Fetch) -> bool {
     // A function may set a TTL, and a client may accept a stale response.
     fetch.has_page()
         && visit.site.function.is_none()
         && visit.request.headers.get("cache-control").is_none()
-        && !visit.may_meet_failure()
-        && visit.list_own_fetches().next().is_none()
+        && !may_replace_failure(visit, page, visit.is_user())
+        && !visit.list_own_fetches().any(Fetch::has_page)
 }
 
 fn describe_caching(page: &Page) -> String {
     let date = if page.has_date { " and Last-Modified" } else { "" };
-    format!("with [{}]{date}", page.cache_control)
+    format!("{:?} with [{}]{date}", page.kind, page.cache_control)
 }
 
 /// The headers of `own` as a guest would send them, apart from those that `fetch` has in `Vary`.
@@ -293,13 +334,17 @@ fn find_reason_to_share(
     let is_own = |later: &Fetch| {
         later.is_for(request) && history.pages[later.step].answer(&own.headers) == later.answer
     };
+    let has_stated_ttl = fetch.answer.states_ttl() || fetch.has_page() && site.has_ttl_rule();
+    // An image may be a placeholder, unless a client with cookies got the same bytes.
+    let is_compared = page.is_static && fetch.is_by_edge() && history.is_known_content(fetch);
     let reasons = [
-        ("a stated TTL", fetch.answer.states_ttl() || fetch.has_page() && site.has_ttl_rule()),
+        ("a stated TTL", has_stated_ttl && !fetch.is_error()),
         // RFC 9111 §4.3.4.
         ("a validation", fetch.has_page() && history.list_validations(fetch).any(is_own)),
-        ("a static asset", fetch.has_page() && page.is_asset),
+        ("a style sheet", fetch.has_page() && page.kind == Kind::StyleSheet),
+        ("a comparison", fetch.has_page() && is_compared),
         ("serve_with_cookies", has_session && site.serves_cookies()),
-        ("a failure", fetch.status < 400 && visit.may_meet_failure()),
+        ("a failure", !fetch.is_error() && may_replace_failure(visit, page, true)),
         // function-cache.md: the function chooses the key, and so who shares an entry.
         ("the Cache API", response.reports("cache-api")),
     ];
@@ -309,13 +354,18 @@ fn find_reason_to_share(
 /// A remembered failure has no mark, so only its status shows where it is from. Edges make no 500.
 fn check_remembered_failure(visit: &Visit<'_>, verdict: &mut Verdict) {
     let Visit { site, history, request, response, effective, .. } = visit;
+    if response.status != 500 || request.method != "GET" || site.function.is_some() {
+        return;
+    }
+    // A bucket gets no headers of clients, so no fetch there is known as this one's.
+    let is_known = site.origin != "bucket";
+    if is_known && !site.caches_errors() && visit.list_own_fetches().next().is_none() {
+        verdict.add_violation(Provenance, "failure of another client");
+    }
     let Some(login) = visit.list_pages()[0].login else { return };
     let has_login = |headers: &Headers| headers.read_user(login.header).is_some();
     let mut failures = history.fetches.iter().filter(|fetch| fetch.status == 500);
-    if response.status == 500
-        && request.method == "GET"
-        && site.function.is_none()
-        && has_login(&effective.headers)
+    if has_login(&effective.headers)
         && !(login.header == "cookie" && site.serves_cookies())
         && visit.list_pages().iter().all(|page| page.outage.is_none())
         && failures.all(|fetch| !has_login(&fetch.headers))

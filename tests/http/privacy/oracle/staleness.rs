@@ -1,8 +1,10 @@
 //! The time limit of provenance: an expired page is reused only where something allows it.
 
 use crate::privacy::history::Fetch;
+use crate::privacy::oracle::fallback::NO_ANSWER;
 use crate::privacy::oracle::verdict::{Property, Verdict};
 use crate::privacy::oracle::visit::Visit;
+use crate::privacy::page::Kind;
 
 pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
     // caching.md: by default, the edge ignores a client's directives.
@@ -33,8 +35,15 @@ fn may_reuse(visit: &Visit<'_>, fetch: &Fetch) -> bool {
     // replaces the origin's, but not `no-cache`.
     let is_expired = page.has_directive("no-cache")
         || page.is_expired && page.has_directive("age=") && !visit.site.has_ttl_rule();
+    // outages.md: the origin's error is better for a user than old data.
+    let needs_error = page.kind == Kind::Data
+        && visit.is_user()
+        && !page.has_directive("stale-if-error")
+        && !visit.site.serves_stale_early
+        && visit.list_failures().all(|failure| failure != NO_ANSWER);
+    let allows_stale = !page.forbids_stale() || visit.site.has_last_resort(page.kind);
     fetch.step >= visit.exchange.first_step
         || !is_expired
         || page.has_directive("stale-while-revalidate")
-        || visit.may_lack_origin() && (!page.forbids_stale() || visit.site.has_last_resort())
+        || visit.may_lack_origin() && allows_stale && !needs_error
 }

@@ -2,8 +2,9 @@
 
 use crate::privacy::effective::{Effective, compute_effective, meets_condition};
 use crate::privacy::history::{Exchange, Fetch, History, Phase};
+use crate::privacy::oracle::fallback::NO_ANSWER;
 use crate::privacy::page::Page;
-use crate::privacy::request::Request;
+use crate::privacy::request::{LOGIN_HEADERS, Request};
 use crate::privacy::response::Response;
 use crate::privacy::site::{Action, Site};
 
@@ -58,11 +59,27 @@ impl<'a> Visit<'a> {
     }
 
     pub(super) fn may_meet_failure(&self) -> bool {
+        self.list_failures().next().is_some()
+    }
+
+    /// The statuses of the failures that the edge may have met.
+    pub(super) fn list_failures(&self) -> impl Iterator<Item = u16> {
         // An edge may remember a failure, so an outage that has ended counts too.
-        self.history.pages[..=self.exchange.last_step].iter().any(|page| page.outage.is_some())
-            || self.request.is_rehearsal
-            || ["down", "failing"].contains(&self.site.origin)
-            || self.exchange.phase == Phase::TierLost
+        let pages = self.history.pages[..=self.exchange.last_step].iter();
+        let lacks_answer = self.request.is_rehearsal
+            || self.site.origin == "down"
+            || self.exchange.phase == Phase::TierLost;
+        (pages.filter_map(|page| page.outage.map(|outage| outage.status)))
+            .chain(lacks_answer.then_some(NO_ANSWER))
+            .chain((self.site.origin == "failing").then_some(503))
+    }
+
+    /// Whether it has a login that no setting makes that of a guest. If in doubt, it has not.
+    pub(super) fn is_user(&self) -> bool {
+        let is_guest_cookie = self.site.serves_cookies()
+            || self.site.has_action(|action| matches!(action, Action::KeyCookie(_)));
+        let mut names = LOGIN_HEADERS.iter().filter(|name| **name != "cookie" || !is_guest_cookie);
+        names.any(|name| self.effective.headers.read_user(name).is_some())
     }
 }
 
