@@ -4,7 +4,7 @@
 //! origin receives and what the client gets must equal what the row expects, and so be equal in all
 //! cells. [`compare`] has the justified differences. `MERIDIAN_FUZZ_SEED` repeats generated rows.
 //!
-//! - [`rows`] the table; [`generated`] random rows; [`exchange`] what a row consists of
+//! - [`rows`] and [`default_rules`] the table; [`generated`] random rows; [`exchange`] what a row consists of
 //! - [`nodes`] the routes; [`origin`] the origin; [`client`] the clients
 //! - [`http1`], [`http2`] and [`http3`] write and read messages, also malformed ones
 
@@ -13,6 +13,7 @@ mod client;
 mod compare;
 mod crowds;
 mod cut_bodies;
+mod default_rules;
 mod directories;
 mod exchange;
 mod first_guest;
@@ -36,7 +37,7 @@ use tokio::time::timeout;
 use crate::matrix::client::{Client, PROTOCOLS, Received};
 use crate::matrix::compare::{Cell, Difference, compare_exchange, format_report};
 use crate::matrix::exchange::{Exchange, Failure, Row};
-use crate::matrix::nodes::{Nodes, ROUTES};
+use crate::matrix::nodes::{Nodes, ROUTES, Route};
 use crate::matrix::origin::{Origin, OriginProtocol, Scripts};
 
 /// A cell gives up after this many timeouts, so that a dead route does not cost one for each row.
@@ -47,6 +48,7 @@ async fn every_exchange_is_the_same_in_all_cells() {
     let seed = std::env::var("MERIDIAN_FUZZ_SEED");
     let seed: u64 = seed.map_or_else(|_unset| rand::rng().random(), |text| text.parse().unwrap());
     let mut rows = rows::list_rows();
+    rows.extend(default_rules::list_rows());
     rows.extend(generated::generate_rows(seed));
     let differences =
         run_matrix(&[OriginProtocol::Http1, OriginProtocol::H2c], ["", ""], rows).await;
@@ -150,6 +152,9 @@ async fn run_cell(
         // Cells share nodes, but no URLs, so that each starts with a cache miss.
         let id = format!("id-{number:02}{index:03}");
         for (step, exchange) in row.exchanges.iter().enumerate() {
+            if exchange.needs_host && cell.route == Route::Edge && !cell.client.is_http1() {
+                continue;
+            }
             let exchange = exchange.with_id(&id);
             let exchange = if cell.route.has_peer() { exchange.at_peer() } else { exchange };
             scripts.set_script(&id, &exchange);

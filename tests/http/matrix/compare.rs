@@ -8,7 +8,7 @@ use flate2::read::GzDecoder;
 
 use crate::access::compression_dictionaries::{decode_delta, make_bundle};
 use crate::matrix::client::{Protocol, Received};
-use crate::matrix::exchange::{Exchange, Message};
+use crate::matrix::exchange::{Exchange, Message, NO_ANSWER};
 use crate::matrix::nodes::Route;
 use crate::matrix::origin::OriginProtocol;
 
@@ -79,8 +79,12 @@ pub(super) fn compare_exchange(
     want.extend(describe_message("client", &exchange.client_gets));
     apply_exceptions(cell, exchange, received, &mut want);
 
-    let mut got: Vec<String> = Vec::new();
-    got.extend(requests.iter().flat_map(|request| describe_message("origin", request)));
+    let mut sent = Vec::from_iter(requests.iter().map(|one| describe_message("origin", one)));
+    // Retries depend on a budget that all cells share, and on which connections were idle.
+    if ["503", NO_ANSWER].contains(&exchange.response.start.as_str()) {
+        sent.dedup();
+    }
+    let mut got = sent.concat();
     got.extend(received.interims.iter().flat_map(describe_interim));
     got.extend(describe_response(exchange, received));
     got.extend(received.failure.iter().map(|failure| format!("failure: {failure}")));

@@ -50,13 +50,16 @@ fn list_rows() -> Vec<Row> {
     // An ambiguous path bypasses the cache, so the edge adds no headers to fill it.
     let ambiguous = || Message::new("GET /app/$ID/a%2Fb%00");
     let bypass = Exchange {
-        origin_gets: Some(ambiguous().header("host", HOST)),
+        origin_gets: vec![ambiguous().header("host", HOST)],
         ..Exchange::forward(ambiguous(), uncached("200"))
     };
     let whole = |start| Exchange::hit(Message::new(start), file("200").sized("0123456789"));
     let get_part = Message::new("GET /spa/$ID/x").header("range", "bytes=2-4");
     let exported = Exchange::forward(Message::new("GET /export/$ID/x?a=1"), page())
         .origin_gets(Message::new("GET /export/$ID/x.html?a=1"));
+    let put = || Message::new("PUT /app/$ID/x");
+    let upload = Exchange::forward(put().streamed(make_body(100_000)), uncached("200"))
+        .origin_gets(put().sized(make_body(100_000)));
     vec![
         Row::new("candidate with a suffix", [whole("GET /files/$ID/a")]),
         Row::new("fixed candidate", [whole("GET /spa/$ID/x"), whole("GET /spa/$ID/x")]),
@@ -70,7 +73,7 @@ fn list_rows() -> Vec<Row> {
         Row::new("missing page", [Exchange::forward(get(), uncached("404"))]),
         Row::new("no file name", [bypass]),
         forward("form", Message::new("POST /app/$ID/x").sized("a=1")),
-        forward("upload", Message::new("PUT /app/$ID/x").streamed(make_body(100_000))),
+        Row::new("upload", [upload]),
     ]
 }
 

@@ -10,6 +10,9 @@ pub(super) type Headers = Vec<(String, String)>;
 /// The host of all requests, and the name in all certificates.
 pub(super) const HOST: &str = "127.0.0.1";
 
+/// In place of a status: the origin closes the connection, or resets the stream.
+pub(super) const NO_ANSWER: &str = "no answer";
+
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 /// The default of `retry_buffer`.
 pub(super) const RETRY_BUFFER: usize = 64 << 10;
@@ -146,12 +149,14 @@ pub(super) struct Exchange {
     /// The interim response that the client must get. The origin sends it, unless it is a 100.
     pub(super) interim: Option<Message>,
     pub(super) response: Message,
-    pub(super) origin_gets: Option<Message>,
+    pub(super) origin_gets: Vec<Message>,
     pub(super) client_gets: Message,
     /// A node writes the response, so only its status is compared.
     pub(super) is_refused: bool,
     /// The status with which an edge refuses the request if only the owner of its URL has the response.
     pub(super) refusal_at_peer: Option<&'static str>,
+    /// The cache must see a `Host` header, which HTTP/2 and HTTP/3 get only at a further hop.
+    pub(super) needs_host: bool,
 }
 
 impl Exchange {
@@ -162,10 +167,11 @@ impl Exchange {
             timing: Timing::AfterBody,
             interim: None,
             response: response.clone(),
-            origin_gets: None,
+            origin_gets: Vec::new(),
             client_gets: response,
             is_refused: false,
             refusal_at_peer: None,
+            needs_host: false,
         };
         exchange.origin_gets(request)
     }
@@ -173,7 +179,7 @@ impl Exchange {
     /// The response comes from the cache.
     pub(super) fn hit(request: Message, response: Message) -> Self {
         let unused = Message::new("418").header("cache-control", "no-store");
-        Self { origin_gets: None, ..Self::forward(request, unused) }.client_gets(response)
+        Self { origin_gets: Vec::new(), ..Self::forward(request, unused) }.client_gets(response)
     }
 
     /// A node refuses the request.
@@ -197,7 +203,12 @@ impl Exchange {
                 request = request.header("accept-encoding", "identity");
             }
         }
-        Self { origin_gets: Some(request), ..self }
+        Self { origin_gets: vec![request], ..self }
+    }
+
+    pub(super) fn origin_also_gets(mut self, request: Message) -> Self {
+        self.origin_gets.extend(self.clone().origin_gets(request).origin_gets);
+        self
     }
 
     pub(super) fn client_gets(self, response: Message) -> Self {
@@ -213,7 +224,7 @@ impl Exchange {
         Self {
             request: self.request.with_id(id),
             response: self.response.with_id(id),
-            origin_gets: self.origin_gets.as_ref().map(|request| request.with_id(id)),
+            origin_gets: self.origin_gets.iter().map(|request| request.with_id(id)).collect(),
             client_gets: self.client_gets.with_id(id),
             ..self.clone()
         }

@@ -31,6 +31,7 @@ connect_timeout = '1m'
 between_bytes_timeout = '5m'
 queue_timeout = '1m'
 breaker = { enabled = false }
+health = { passive_failures = 0 }
 ";
 
 /// A stall must not make an edge skip the owner, where a row expects a hit.
@@ -66,6 +67,10 @@ request_remove = ['x-secret-*']
 response_remove = ['x-secret-*']
 request_set = ['x-client: $client_ip']
 response_set = ['x-client: $client_ip']
+
+[[rule]]
+when = { path = ['/client/*', '/sso/*', '/guarded/*'] }
+store_with_cookies = true
 
 [[rule]]
 when = { path = ['/small/*'] }

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::matrix::exchange::{Event, Exchange, Failure, Headers, Message, Timing};
+use crate::matrix::exchange::{Event, Exchange, Failure, Headers, Message, NO_ANSWER, Timing};
 use crate::matrix::http1::Http1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +96,10 @@ async fn serve_http1(stream: TcpStream, scripts: Scripts) -> Result<(), Failure>
         let mut request = http.read_head().await?;
         request.start = request.start.replace(" HTTP/1.1", "");
         let Exchange { timing, interim, mut response, .. } = scripts.find_exchange(&request);
+        if response.start == NO_ANSWER {
+            scripts.record_request(request);
+            return Ok(());
+        }
         let has_length = response.find_header("content-length").is_some();
         if !response.has_content() && !has_length && response.start != "204" {
             response = response.sized("");
@@ -187,6 +191,10 @@ async fn serve_stream(
         request.trailers = list_headers(&from.trailers().await?.unwrap_or_default());
     }
     scripts.record_request(request);
+    if response.start == NO_ANSWER {
+        respond.send_reset(h2::Reason::INTERNAL_ERROR);
+        return Ok(());
+    }
     let mut to = match echo {
         Some(to) => to,
         None => {

@@ -22,7 +22,6 @@ pub(super) fn list_rows() -> Vec<Row> {
         list_late_ends(),
         list_streams(),
         list_cached(),
-        list_logins(),
         list_outages(),
         list_slices(),
         list_media(),
@@ -49,7 +48,7 @@ fn cached(status: &str) -> Message {
     Message::new(status).header("cache-control", "max-age=3600").header("etag", "\"v1\"")
 }
 
-/// A page that is also cached if its request has cookies.
+/// With `store_with_cookies`, it is also cached if its request has cookies.
 fn public_page() -> Message {
     let head = Message::new("200").header("cache-control", "public, max-age=3600");
     head.header("etag", "\"v1\"").sized("page")
@@ -189,39 +188,6 @@ fn list_media() -> Vec<Row> {
         Exchange::refuse(get("", "image/webp"), "403"),
     ];
     vec![Row::new("signed path and image types", exchanges)]
-}
-
-/// Responses that do not say whether they are for all clients.
-fn list_logins() -> Vec<Row> {
-    let user = || get().header("cookie", "session=anna");
-    let file = |content_type, body: &'static str| {
-        let head = Message::new("200").header("last-modified", "Wed, 01 Jan 2020 00:00:00 GMT");
-        head.header("content-type", content_type).sized(body)
-    };
-    let page = [
-        Exchange::forward(user(), file("text/html", "anna")),
-        Exchange::forward(get(), file("text/html", "guest")),
-        Exchange::forward(user(), file("text/html", "anna")),
-        Exchange::hit(get(), file("text/html", "guest")),
-    ];
-    let image = || file("image/png", "logo");
-    let asset = [Exchange::forward(get(), image()), Exchange::hit(user(), image())];
-    let plain = |body: &'static str| cached("200").sized(body);
-    let for_browser = [
-        Exchange::forward(get().header("cookie", "user=anna"), plain("anna")),
-        Exchange::forward(get(), plain("guest")),
-    ];
-    let with_token = || Message::new("GET /$ID/x?token=1");
-    let revoked = [
-        Exchange::forward(with_token(), image()),
-        Exchange::forward(with_token(), uncached("401").sized("revoked")),
-    ];
-    vec![
-        Row::new("guessed TTL of a page", page),
-        Row::new("guessed TTL of an asset", asset),
-        Row::new("plain max-age for a cookie", for_browser),
-        Row::new("token in the URL", revoked),
-    ]
 }
 
 fn list_outages() -> Vec<Row> {
@@ -419,7 +385,7 @@ fn list_late_ends() -> Vec<Row> {
     ];
     // The edge adds no headers to a request that bypasses the cache.
     let bypass = |request: Message| Exchange {
-        origin_gets: Some(request.clone().header("host", HOST)),
+        origin_gets: vec![request.clone().header("host", HOST)],
         ..Exchange::forward(request, cached("200").sized("result"))
     };
     let with_body = [
