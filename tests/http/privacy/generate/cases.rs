@@ -12,7 +12,7 @@ use crate::privacy::generate::pages::{change_page, generate_outage, generate_pag
 use crate::privacy::generate::sites::has_site_login;
 use crate::privacy::generate::urls::{generate_path, generate_target};
 use crate::privacy::page::{Kind, Login, Page, Protection, Refusal};
-use crate::privacy::request::{Entrance, OFFICE_ADDRESS, Request, SECRET_SUFFIX};
+use crate::privacy::request::{BOT, Entrance, OFFICE_ADDRESS, Request, SECRET_SUFFIX};
 use crate::privacy::site::{NEIGHBOR, Site};
 use crate::privacy::url::PAGE_PREFIX;
 use crate::privacy::world::HeldPart;
@@ -134,12 +134,13 @@ fn generate_guessed_page(dice: &mut Dice, site: &Site, number: u64) -> Page {
     let login = Some(Login { header, protection: Protection::Undeclared });
     let page = Page { cache_control: "", login, ..PERSONAL_PAGE };
     let refuse = |status| Page { guest_error: Some(Refusal { status, cache_control: "" }), ..page };
+    let image = Page { has_date: true, kind: Kind::Image, ..page };
     let pages = [
         page,
         Page { cache_control: "public, max-age=0", has_date: true, ..page },
         Page { has_etag: false, has_date: true, ..page },
         Page { has_date: true, kind: Kind::StyleSheet, ..page },
-        Page { has_date: true, kind: Kind::Image, ..page },
+        image,
         Page { has_date: true, kind: Kind::Data, ..page },
         refuse(404),
         refuse(500),
@@ -147,6 +148,8 @@ fn generate_guessed_page(dice: &mut Dice, site: &Site, number: u64) -> Page {
     // Only the first two are stale at once, and so could cover a slow origin.
     if site.serves_stale_early {
         pages[usize::from(!number.is_multiple_of(2))]
+    } else if site.serves_cookies() && dice.chance(0.6) {
+        image // only that setting gives it to a user
     } else {
         dice.pick(&pages)
     }
@@ -213,14 +216,24 @@ fn generate_public_claim(dice: &mut Dice, site: &Site) -> Page {
     }
 }
 
-/// A guest leaves an expired copy, and returns twice while the origin fails.
+/// A guest leaves an expired copy, a bot may be refused, and the guest returns twice in an outage.
 fn generate_repeated_failure(dice: &mut Dice, site: &Site, name: &str) -> Vec<Step> {
-    let client = generate_guest(dice, site, name);
-    let page =
-        Page { cache_control: "max-age=3600", is_expired: true, login: None, ..PERSONAL_PAGE };
+    let guest = generate_guest(dice, site, name);
+    let mut bot = guest.clone();
+    bot.headers.set("user-agent", dice.maybe(0.6, &[BOT]));
+    let page = Page {
+        cache_control: "max-age=3600",
+        is_expired: true,
+        login: None,
+        bot_filter: Some(Refusal { status: 403, cache_control: "" }),
+        ..PERSONAL_PAGE
+    };
     let outage = Some(Refusal { status: dice.pick(&[500, 503]), cache_control: "" });
-    let to_step = |page| Step { page, requests: vec![client.clone()], held_part: None };
-    [page, Page { outage, ..page }, Page { outage, ..page }].map(to_step).into()
+    let failing = Page { outage, ..page };
+    let turns = [(page, &guest), (page, &bot), (failing, &guest), (failing, &guest)];
+    turns
+        .map(|(page, client)| Step { page, requests: vec![client.clone()], held_part: None })
+        .into()
 }
 
 /// Clients with a signature that reach a signed path by a rewrite or the function, which is rare by chance.
@@ -286,6 +299,9 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
     }));
     let crowd_dice = &mut Dice::new(seed, 3, number);
     let has_logins = site.origin != "bucket";
+    // Behind a function or an auth service, an edge sends few guest checks.
+    let is_open = site.function.is_none() && !has_site_login(&site.rules);
+    let check_share = if is_open { 0.3 } else { 0.06 };
     if has_logins && !site.has_ttl_rule() && crowd_dice.chance(0.08) {
         steps = audience.generate_crowd(crowd_dice);
         page = steps[0].page;
@@ -313,14 +329,14 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
     {
         page = generate_guessed_page(crowd_dice, site, number);
         steps = generate_logins(crowd_dice, site, &audience.name, page);
-    } else if has_logins && !site.has_ttl_rule() && crowd_dice.chance(0.12) {
+    } else if has_logins && !site.has_ttl_rule() && crowd_dice.chance(check_share) {
         steps = generate_first_guest(crowd_dice, site, &audience.name);
         page = steps[0].page;
-    } else if has_logins && crowd_dice.chance(if site.stores_logins() { 0.25 } else { 0.06 }) {
+    } else if has_logins && crowd_dice.chance(if site.stores_logins() { 0.35 } else { 0.06 }) {
         page = generate_public_claim(crowd_dice, site);
         let client = generate_guest(crowd_dice, site, &audience.name);
         steps = generate_turns(crowd_dice, &client, page);
-    } else if site.remembers_failures && site.function.is_none() && crowd_dice.chance(0.2) {
+    } else if is_open && crowd_dice.chance(if site.remembers_failures { 0.3 } else { 0.1 }) {
         steps = generate_repeated_failure(crowd_dice, site, &audience.name);
         page = steps[0].page;
     }

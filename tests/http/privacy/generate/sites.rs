@@ -139,12 +139,14 @@ fn generate_try_files(dice: &mut Dice, rules: &mut Vec<Rule>) -> &'static [&'sta
     templates
 }
 
-/// Adds `store_with_cookies` to the site or a rule. Behind an auth service, little is cached without.
+/// Adds `store_with_cookies` to the site or a rule. Behind an auth service or a function, little is
+/// cached without it.
 fn allow_user_responses(dice: &mut Dice, site: &mut Site) {
-    if !dice.chance(if has_site_login(&site.rules) { 0.7 } else { 0.25 }) {
+    let has_key = site.function.as_ref().is_some_and(|function| function.caching == "key");
+    if !dice.chance(if has_key || has_site_login(&site.rules) { 0.7 } else { 0.3 }) {
         return;
     }
-    match dice.maybe(0.5, &["/*", "/public/*", "/staff/*"]) {
+    match dice.maybe(0.5, &["/*", "/public/*"]) {
         Some(path) => site.rules.push(Rule {
             feature: "store-with-cookies",
             path,

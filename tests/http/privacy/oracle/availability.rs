@@ -237,7 +237,12 @@ fn find_copy<'a>(visit: &Visit<'a>, other: &Visit<'a>) -> Option<&'a Fetch> {
     // An owner or a shield may compress a page, which then varies by encoding at the edge.
     let codings = [visit, other].map(|one| one.request.headers.get("accept-encoding"));
     let has_same_coding = codings[0] == codings[1] && !visit.effective.has(Action::Delta);
+    // After a response that it could not cache, a parent forwards its children's ranges uncached.
+    let may_be_passed = visit.site.shielded
+        && fetch.headers.get("range").is_some()
+        && history.fetches[..fetch.index].iter().any(|one| !one.headers.is_anonymous(None));
     let is_copy = fetch.status == 200
+        && !may_be_passed
         && (has_same_coding || !visit.site.shielded)
         && other.response.status == 200
         && other.request.headers.is_anonymous(None)
