@@ -442,8 +442,11 @@ impl Prefetcher<'_> {
 
     /// Why a response that arrived after `since` was not cached, if known.
     fn find_not_stored_reason(&self, key: &CacheKey, since: Instant) -> Option<SeedOutcome> {
-        let last = self.core.edge.not_stored.last(key);
-        let cause = last.filter(|entry| entry.at >= since)?.reason;
+        let last = self.core.edge.not_stored.last(key).filter(|entry| entry.at >= since)?;
+        if let Some(status) = last.status.filter(StatusCode::is_client_error) {
+            return Some(permanent_failure(format!("the origin answered {status}")));
+        }
+        let cause = last.reason;
         let transient = [
             NotStoredReason::NO_MEMORY,
             NotStoredReason::INCOMPLETE,
