@@ -6,6 +6,7 @@ use meridian_config::network_set::NetworkSet;
 use meridian_config::site_function::Function;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::tls::CertificateSource;
+use meridian_config::units::HumanDuration;
 
 use crate::commands::up::local_site::{list_purge_networks, use_link};
 use crate::commands::up::options::SiteSource;
@@ -16,8 +17,11 @@ impl Planner<'_> {
         if let Some(file) = &self.layout.site_file {
             return self.adapt_site(file);
         }
+        let has_lessons = matches!(self.options.site, SiteSource::Sample | SiteSource::Trace(_));
         EdgeSite {
             default: true,
+            // The lessons show that a slow origin delays no cached page.
+            serve_stale_after: has_lessons.then_some(HumanDuration::secs(1)),
             profile: self.options.profile,
             preserve_host: self.options.preserve_host || self.options.separates_hosts,
             preset: self.options.preset,
