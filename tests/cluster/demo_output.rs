@@ -17,7 +17,7 @@ pub(crate) fn find_bad_line(text: &str) -> Option<String> {
             (line.chars().count() > MAX_WIDTH, "too wide"),
             (cells.len() > MAX_COLUMNS, "too many columns"),
             (cells.len() > 1 && cells.iter().copied().any(has_two_values), "two values in a cell"),
-            (line.contains("[\"") || line.contains("{\""), "raw data"),
+            (line.contains("[\"") && !line.contains(" = [") || line.contains("{\""), "raw data"),
         ];
         rules.iter().find(|(is_broken, _)| *is_broken).map(|(_, rule)| format!("{rule}: {line}"))
     })
@@ -28,7 +28,11 @@ fn starts_with_answer(text: &str) -> bool {
     let first = text.lines().next().unwrap();
     first.contains(|c: char| c.is_ascii_digit())
         && first.ends_with('.')
-        && text.lines().take(5).any(|line| line.starts_with("Next: "))
+        && text
+            .lines()
+            .filter(|line| !line.contains("when.kind"))
+            .take(5)
+            .any(|line| line.starts_with("Next: "))
 }
 
 /// `text` may begin with the steps, as on standard error with `--json`.

@@ -6,7 +6,7 @@
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
 
-pub(crate) mod advice;
+pub mod advice;
 pub mod remedy;
 mod sum;
 #[cfg(test)]
@@ -100,7 +100,7 @@ pub struct CauseRow {
     /// TOML for the end of the site file. Several rows may have the same.
     pub advice: Option<String>,
     /// The evidence for the advice, why there is none, or what else may help. An indented line is a
-    /// setting for the top of the site file, or a header for the origin to send.
+    /// header for the origin to send.
     pub hint: Option<String>,
 }
 
@@ -162,7 +162,7 @@ fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
             None => advise_on_edges(detail, all),
         };
         let (remedy, advice, hint) = match found {
-            Advice::None => (None, None, wording::find_note(detail).map(str::to_owned)),
+            Advice::None => (None, None, wording::find_note(detail, &all.cookies)),
             Advice::Withheld(reason) => (None, None, Some(format!("No advice: {reason}."))),
             Advice::Change { remedy, toml, hint } => (Some(remedy), toml, Some(hint)),
         };

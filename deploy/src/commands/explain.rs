@@ -460,7 +460,7 @@ fn format_next(explanation: &Explanation) -> String {
     let more = [
         (next.validates && !next.refreshes, "revalidates the cached response"),
         (next.refreshes, "served stale, and refreshed in the background"),
-        (next.stale_may_stand_in, "served stale if the origin fails"),
+        (next.stale_may_stand_in, "served stale if the origin is down"),
     ];
     for (_, description) in more.iter().filter(|(applies, _)| *applies) {
         text.push_str("; ");

@@ -288,6 +288,9 @@ fn add_counts(
     }
     by_minute.retain(|_, counts| counts.requests() > 0);
     report.totals = totals.to_totals();
+    for site in sites {
+        site.traffic.findings.lock().correct_causes(&mut report.totals.causes);
+    }
     let to_minute =
         |(minute, counts): (u64, TrafficCounts)| Minute { at: minute, totals: counts.to_totals() };
     report.minutes = by_minute.into_iter().map(to_minute).collect();

@@ -12,7 +12,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
@@ -61,7 +61,6 @@ pub(super) fn list_blocks(report: &str, heading: &str) -> Vec<String> {
 
 /// Edits a site file as `text` tells its reader to.
 fn edit_file(mut file: String, text: &str) -> String {
-    file.insert_str(0, &list_blocks(text, "to the top of the site file").concat());
     if let Some(names) = find_between(text, "In the site file, add ", " to query.drop") {
         file = file.replace("drop = [", &format!("drop = [{names}, "));
     }
@@ -216,6 +215,26 @@ async fn default_ttl_is_not_advised_if_one_url_has_pages_and_json() {
         let text = Process::run(&["traffic", "misses", "--edge", edge.admin()]).await.stdout;
         assert_eq!(text.contains("default_ttl"), is_advised, "{text}");
         assert_eq!(text.contains("Vary: Accept"), !is_advised, "{text}");
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_advised_for_data_or_errors_without_a_ttl() {
+    let origin = ScriptedOrigin::start().await;
+    let json = ok("[]").header("content-type", "application/json");
+    origin.script("/cart", json.clone());
+    origin.script("/orders", json.header("etag", "\"1\""));
+    origin.script("/missing", status(404));
+    for flags in [&[][..], &["--preset", "django"]] {
+        let cluster = Cluster::start(&[&[&origin.url(), "--console", "off"], flags].concat()).await;
+        for path in ["/cart", "/orders", "/missing"].repeat(3) {
+            cluster.edge("fra").get(path).await;
+        }
+        for command in [&["traffic", "misses"][..], &["outage"]] {
+            let text = cluster.run_ok(&[command, &["--details"]].concat()).await;
+            assert!(text.contains("no TTL"), "{text}");
+            assert!(!text.contains("[[rule]]") && !text.contains("meridian seed"), "{text}");
+        }
     }
 }
 

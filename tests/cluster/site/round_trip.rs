@@ -90,7 +90,7 @@ async fn the_first_hint_of_up_gets_the_home_page_cached() {
     let load = cluster.run(&["load", "--rate", "1"]).await;
     assert!(load.stderr.contains("meridian traffic misses"), "{load:?}");
 
-    let lines = output.lines().filter(|line| line.contains(" = "));
+    let lines = output.lines().filter(|line| line.contains(" = ") || line.contains("[[rule]]"));
     let lines = Vec::from_iter(lines);
     let file = cluster.home().join("site.toml");
     save(&file, &lines.join("\n"));

@@ -8,7 +8,7 @@ use http::{HeaderValue, Request};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, ProcessOutput, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
@@ -191,6 +191,58 @@ async fn wait_for_misses(edge: &EdgeProcess, expected: &str) -> String {
         Some(ended.stdout).filter(|text| text.contains(expected))
     })
     .await
+}
+
+#[tokio::test]
+async fn a_refused_guest_check_is_no_first_request() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", |seen| match seen.header("cookie") {
+        Some(_) => {
+            ok("own").header("content-type", "image/png").header("cache-control", "max-age=60")
+        }
+        None => status(403),
+    });
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    for number in 0..5 {
+        edge.get_with(&format!("/{number}.png"), &[("cookie", "session=anna")]).await;
+    }
+    let text = wait_for_misses(&edge, "(5, not-stored)").await;
+    assert!(text.contains("had a cookie") && !text.contains("first time"), "{text}");
+}
+
+#[tokio::test]
+async fn the_report_names_the_cookie_that_keeps_visitors_from_a_page() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page"));
+    let edge =
+        EdgeProcess::start(&origin, |edge| edge.site[0].default_ttl = "1h".parse().ok()).await;
+    edge.get("/page").await;
+    for _ in 0..3 {
+        edge.get_with("/page", &[("cookie", "_ga=1; consent=secret")]).await;
+    }
+    let text = wait_for_misses(&edge, "(3, not-stored)").await;
+    assert!(text.contains("cookies: consent.") && !text.contains("secret"), "{text}");
+}
+
+#[tokio::test]
+async fn the_report_names_the_setting_that_shares_responses_to_logins() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "public, max-age=60"));
+    let rule = format!(
+        "name = 'staff'\nwhen.path = ['/staff']\nforward_auth.url = '{}/auth'",
+        origin.url()
+    );
+    for (path, login) in [("/api", ("authorization", "Bearer a")), ("/staff", ("cookie", "id=1"))] {
+        let edge = EdgeProcess::start(&origin, |edge| {
+            edge.site[0].rule.push(toml::from_str(&rule).unwrap())
+        })
+        .await;
+        for _ in 0..3 {
+            assert_eq!(edge.get_with(path, &[login]).await.status, 200);
+        }
+        let text = wait_for_misses(&edge, "(3, not-stored)").await;
+        assert!(text.contains("store_with_cookies = true"), "{text}");
+    }
 }
 
 const SAMPLE: &str = r#"{"key":"*","wgRequestId":"[differs]"#;

@@ -196,10 +196,8 @@ async function checkRequests ({ chromium, claim, link, site }) {
 
 // A cluster of its own, so that the counts are exact.
 export async function checkRealTraffic ({ chromium, claim, meridian }) {
-  // `Last-Modified` exempts the error from `failure_ttl`, which would make the counts depend on time.
-  const uncached = { 'cache-control': 'no-store', 'last-modified': new Date(0).toUTCString() }
   const origin = http.createServer(({ url }, response) =>
-    response.writeHead(...url.startsWith('/bad') ? [500, uncached] : [200, { 'cache-control': 'max-age=600' }]).end('text'))
+    response.writeHead(...url.startsWith('/bad') ? [500] : [200, { 'cache-control': 'max-age=600' }]).end('text'))
   await new Promise(resolve => origin.listen(0, '127.0.0.1', resolve))
   const stage = new Stage(meridian)
   try {

@@ -71,7 +71,7 @@ class Reader:
         for line in report.splitlines():
             if not (found := CODE.match(line)) or found[1].startswith("origin = "):
                 continue
-            if re.match(r"when\.|last_resort|stale_while|cookies\.|query\.|drop =", found[1]):
+            if re.match(r"when\.|default_ttl|last_resort|stale_while|cookies\.|query\.|drop =", found[1]):
                 blocks[-1] += "\n" + found[1]
             else:
                 blocks.append(found[1])

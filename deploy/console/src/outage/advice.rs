@@ -11,7 +11,7 @@ use meridian_control_wire::outage::{
 
 use crate::outage::steering::find_path;
 use crate::outage::{IncompletePage, Options};
-use crate::traffic::advice::{format_list, is_literal, is_valid};
+use crate::traffic::advice::{PAGES_AND_ASSETS, format_list, is_literal, is_valid};
 use crate::traffic::wording::explain_reason;
 
 /// Max paths in one rule.
@@ -140,7 +140,7 @@ pub(super) fn build_advice(
     if fix == Fix::Seed {
         return format_seed(urls, options);
     }
-    let mut rule = "[[rule]]\n".to_owned();
+    let mut rule = format!("[[rule]]\n{PAGES_AND_ASSETS}\n");
     // A rule for the whole site would replace the site's own limits.
     if needs.has_other_rules {
         let unruled = urls.iter().filter(|url| needs.lacks_rule(fix, url));

@@ -230,7 +230,7 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
     }
 }
 
-/// A response that lasts no longer, such as a 404 with its default TTL, is of no use in an outage.
+/// A response that lasts no longer, such as a 404 with a TTL of `negative`, is of no use in an outage.
 const MAX_USELESS_SECONDS: u64 = 3;
 
 /// Splits the requests for `url` into parts that are answered alike.

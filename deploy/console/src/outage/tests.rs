@@ -227,7 +227,8 @@ fn a_last_resort_rule_names_paths_only_if_the_site_has_other_limits() {
         let detail = FixDetail { min_last_resort_seconds: limit, ..FixDetail::default() };
         needs.add_url("/", &detail, options.after_seconds);
         let rule = build_advice(Fix::LastResort, &urls, &needs, &options).unwrap();
-        assert_eq!(rule, format!("[[rule]]\n{condition}last_resort = \"2d\""));
+        let kinds = r#"when.kind = ["page", "asset"]"#;
+        assert_eq!(rule, format!("[[rule]]\n{kinds}\n{condition}last_resort = \"2d\""));
     }
 }
 

@@ -38,9 +38,11 @@ const ROOT: &str = "/";
 /// What edges report as differing if one URL returns both a page and JSON.
 const MIXED_FORMATS: &str = "content-type";
 
-const DEFAULT_TTL: &str = "If guests may get pages and JSON that are 5 minutes old, add to the top of the site file:\n    default_ttl = \"5m\"";
+/// The condition of advised rules that serve old responses. A program would take old data for the
+/// current state.
+pub const PAGES_AND_ASSETS: &str = "when.kind = [\"page\", \"asset\"]";
 
-/// Without `public`, so that an edge shares a user's file only if a guest gets it too.
+/// Without `public`, which would let other caches share a user's file.
 const ASSET_TTL: &str =
     "Let the application send this header with them:\n    Cache-Control: max-age=3600";
 
@@ -156,7 +158,12 @@ impl<'t> Advisor<'t> {
             let reason = "a URL may return both pages and JSON, without Vary: Accept";
             return Advice::Withheld(reason.to_owned());
         }
-        Advice::Change { remedy: Remedy::DefaultTtl, toml: None, hint: DEFAULT_TTL.to_owned() }
+        let rule = format!("[[rule]]\n{PAGES_AND_ASSETS}\ndefault_ttl = \"5m\"");
+        advise_rule(
+            Remedy::DefaultTtl,
+            rule,
+            "Guests may then get pages that are 5 minutes old.".to_owned(),
+        )
     }
 
     fn advise_on_expiry(&self, row: &Detail) -> Advice {

@@ -176,8 +176,8 @@ fn never_advises_on_wildcards_cookies_headers_or_what_the_origin_forbids() {
     for input in inputs.split(' ') {
         assert_eq!(find_row(&[&make_edge(&[(input, 500, "/")])], input).remedy, None, "{input}");
     }
-    let reasons = "no-store private no-cache max-age-0 no-validator authorization cookie vary-cookie \
-                   credentials";
+    let reasons =
+        "no-store private no-cache max-age-0 no-validator cookie vary-cookie credentials no-ttl";
     for reason in reasons.split(' ') {
         for cause in [Cause::NotStored, Cause::Expired] {
             let mut edge = make_edge(&[]);

@@ -1,8 +1,18 @@
 //! Describes the causes of cache misses in plain sentences.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use meridian_config::tracking::is_tracking_cookie;
 use meridian_control_wire::traffic::{
     COOKIE, Cause, Detail, HEADER, OTHER_NAME, PARAMETER, SERVED_STALE, SET_COOKIE, UNCHANGED,
 };
+
+/// Max cookies that a note names.
+const MAX_COOKIES: usize = 3;
+
+const ANY_COOKIE: &str =
+    "Any cookie may be a login. If you know yours, see meridian help hit-ratio.";
 
 /// What to do about an origin that sends large text uncompressed.
 pub const COMPRESSION_REMEDY: &str =
@@ -14,6 +24,7 @@ pub fn summarize_cause(row: &Detail) -> String {
     let text = match (row.cause, detail) {
         (_, "asset-no-ttl") => "Static assets have no-cache or no TTL".to_owned(),
         (_, "no-lifetime") => "Responses have no TTL".to_owned(),
+        (Cause::NotStored, "no-ttl") => "Data, such as JSON, has no TTL".to_owned(),
         (Cause::First, _) => "The URL was requested for the first time".to_owned(),
         (Cause::Expired, "too-stale") => {
             "The cached response was unchanged, but too old to be served stale".to_owned()
@@ -99,6 +110,7 @@ pub fn explain_reason(reason: &str) -> String {
         "private" => "it has Cache-Control: private",
         "authorization" => "the request had an Authorization header",
         "cookie" => "the request had a cookie that is not in harmless_cookies",
+        "forward-auth" => "the request had a cookie, and forward auth or mTLS guards it",
         "credentials" => "it has no TTL, and the request had a cookie",
         "vary-cookie" => "it has Vary: Cookie, and the request had a cookie",
         "identity-header" => "the request had a header such as X-Api-Key, or a token in its URL",
@@ -122,18 +134,24 @@ pub fn explain_reason(reason: &str) -> String {
 }
 
 /// Whether misses that have no advice are normal, or what only the user can decide about them.
-pub(super) fn find_note(row: &Detail) -> Option<&'static str> {
-    Some(match (row.cause, row.detail.as_str()) {
+/// `cookies` are those of the site that have caused misses, and how often.
+pub(super) fn find_note(row: &Detail, cookies: &BTreeMap<String, u64>) -> Option<String> {
+    let note = match (row.cause, row.detail.as_str()) {
         (Cause::Purged, _) => "This is normal after a purge, a site change, or a POST to the URL.",
         (Cause::NotStored, "private" | "no-store" | "no-validator")
         | (Cause::Expired, "no-cache" | "max-age-0") => {
             "If such pages are the same for all guests, see meridian help hit-ratio."
         }
-        (Cause::NotStored, "cookie" | "vary-cookie" | "credentials") => {
-            "Any cookie may be a login. If you know yours, see meridian help hit-ratio."
+        (Cause::NotStored, "cookie" | "vary-cookie") => {
+            &format!("{}{ANY_COOKIE}", name_cookies(cookies))
+        }
+        (Cause::NotStored, "credentials") => ANY_COOKIE,
+        (Cause::NotStored, "authorization" | "forward-auth") => {
+            "Such responses are shared only with store_with_cookies = true. \
+             First read meridian help site.store_with_cookies."
         }
         (Cause::NotStored, "status") => "This is normal for temporary redirects and for errors.",
-        (Cause::NotStored, "authorization" | "identity-header" | "event-stream") => {
+        (Cause::NotStored, "identity-header" | "event-stream") => {
             "This is normal, and needs no change."
         }
         (Cause::Variant, inputs) if inputs.contains("header:accept-language") => {
@@ -142,5 +160,19 @@ pub(super) fn find_note(row: &Detail) -> Option<&'static str> {
         (Cause::Failed, SERVED_STALE) => "meridian status lists the origins that fail.",
         (Cause::Failed, _) => "meridian traffic top --by errors lists the URLs.",
         _ => return None,
-    })
+    };
+    Some(note.to_owned())
+}
+
+/// A sentence with the most frequent of `cookies`, if there are any. Those of analytics services
+/// have their own advice.
+fn name_cookies(cookies: &BTreeMap<String, u64>) -> String {
+    let mut ranked = Vec::from_iter(cookies.iter().filter(|(name, _)| !is_tracking_cookie(name)));
+    ranked.sort_by_key(|(_, requests)| Reverse(**requests));
+    let names = Vec::from_iter(ranked.iter().take(MAX_COOKIES).map(|(name, _)| name.as_str()));
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!("Most frequent cookies: {}. ", names.join(", "))
+    }
 }

@@ -114,7 +114,8 @@ impl<'a> TtlSources<'a> {
             Some(_) => &[
                 "the site's rules decide cache keys, TTLs and what is cacheable",
                 "a rule for responses with no-cache or max-age=0 covers all its URLs that have no other TTL",
-                "rules see only the URL; redirects, access rules and functions are not simulated",
+                "rules see only the URL, and take each response for a page",
+                "redirects, access rules and functions are not simulated",
             ],
             None => {
                 &["every response is cacheable, and the URL is its key (add rules with --site)"]

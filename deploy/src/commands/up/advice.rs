@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use meridian_config::edge::Site;
 use meridian_config::loopback::is_address;
 use meridian_config::preset::Preset;
+use meridian_console::traffic::advice::PAGES_AND_ASSETS;
 use meridian_console::traffic::wording::{COMPRESSION_REMEDY, explain_reason};
 use meridian_control_wire::traffic::LARGE_TEXT;
 use meridian_edge::SiteModel;
@@ -25,8 +26,6 @@ use crate::reachable::reachable_addr;
 
 /// Max requests to follow the redirects from `/`.
 const MAX_REQUESTS: usize = 4;
-
-const DEFAULT_TTL: &str = "default_ttl = \"5m\"";
 
 struct Application {
     name: &'static str,
@@ -94,6 +93,12 @@ impl Page {
         let text = String::from_utf8_lossy(&lines.chain([body]).collect::<Vec<_>>().concat())
             .to_lowercase();
         Self { target, status, headers, text }
+    }
+
+    fn is_html(&self) -> bool {
+        self.headers
+            .get(CONTENT_TYPE)
+            .is_none_or(|it| it.to_str().is_ok_and(|it| it.contains("html")))
     }
 
     fn location(&self) -> Option<Uri> {
@@ -323,21 +328,26 @@ impl Advisor {
                  the end of LocalSettings.php:\n    $wgUseCdn = true; $wgCdnServers = ['{}'];",
                 self.site
             )),
-            _ if reason != Some("no-lifetime") => {
+            _ if reason != Some("no-lifetime") || !page.is_html() => {
                 reason.map(|_| "If it is the same for all guests, see `meridian help hit-ratio`.".into())
             }
             _ if self.has_other_format(page).await => {
                 Some("Its URL also returns JSON, so let the application send: Vary: Accept".into())
             }
-            _ => Some(format!("If guests may get pages and JSON that are 5 minutes old, {}", self.format_setting(DEFAULT_TTL))),
+            _ => {
+                let rule = format!("[[rule]]\n    {PAGES_AND_ASSETS}\n    default_ttl = \"5m\"");
+                let setting = self.format_setting(&rule);
+                Some(format!("If guests may get pages that are 5 minutes old, {setting}"))
+            }
         };
         let lines = Vec::from_iter(cause.into_iter().chain(fix));
         (!lines.is_empty()).then(|| format!("hint: {}", lines.join("\n  ")))
     }
 
     fn format_setting(&self, line: &str) -> String {
+        let place = if line.starts_with("[[") { "end" } else { "top" };
         match &self.site_file {
-            Some(file) => format!("add this at the top of {}:\n    {line}", file.display()),
+            Some(file) => format!("add this at the {place} of {}:\n    {line}", file.display()),
             None => format!(
                 "save this as {}, and restart up with that file in place of the URL:\n    \
                  origin = \"{}\"\n    {line}",

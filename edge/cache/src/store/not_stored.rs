@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use foldhash::fast::RandomState;
 use http::StatusCode;
+use meridian_edge_semantics::content_kind::ContentKind;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -44,6 +45,8 @@ pub struct NotStoredEntry {
     pub at: Instant,
     /// The response status, if the head was the reason.
     pub status: Option<StatusCode>,
+    /// Known if `status` is.
+    pub kind: Option<ContentKind>,
     /// The request had cookies, so an anonymous client may get another response.
     pub had_cookies: bool,
     /// One of them is named like a session.
@@ -67,6 +70,7 @@ impl NotStoredLog {
             reason,
             at,
             status: None,
+            kind: None,
             had_cookies: false,
             had_session: false,
             may_strip_cookies: false,

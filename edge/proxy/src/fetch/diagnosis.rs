@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use http::{HeaderMap, Response, StatusCode, header};
 use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, UNCHANGED};
-use meridian_edge_base::message::cookies::list_cookies;
+use meridian_edge_base::message::cookies::{Cookie, list_cookies};
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_base::message::event_stream::is_event_stream;
 use meridian_edge_cache::purge::epochs::PurgeState;
@@ -23,13 +23,17 @@ use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::last_resort::is_redirect;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_site::identity::Requester;
 use meridian_edge_upstream::body::UpstreamBody;
 
+use crate::downstream::client_request::ClientRequest;
+use crate::fetch::guest_check::has_auth_check;
+use crate::site::Site;
 use crate::site::fallback_check::remove_cookies;
 use crate::site::verdict::predict_head;
 use crate::state::miss_count::{find_client_target, strip_query};
 use crate::state::request_context::RequestContext;
-use crate::traffic::findings::MissDetail;
+use crate::traffic::findings::{Findings, MissDetail};
 use crate::traffic::inputs::{RequestInputs, filter_name};
 use crate::traffic::outcome::Outcome;
 use crate::traffic::recent_paths::RecentFetch;
@@ -49,6 +53,8 @@ const CREDENTIALS: NotStoredReason = NotStoredReason("credentials");
 const ASSET_WITHOUT_TTL: &str = "asset-no-ttl";
 const EVENT_STREAM: NotStoredReason = NotStoredReason("event-stream");
 const VARY_COOKIE: NotStoredReason = NotStoredReason("vary-cookie");
+/// Cookies kept it out of the cache, and no guest check can pass the site's access control.
+const FORWARD_AUTH: NotStoredReason = NotStoredReason("forward-auth");
 const ANALYTICS_COOKIES: NotStoredReason = NotStoredReason("analytics-cookies");
 
 /// Records whether the last response for `key` was evicted or purged. Call it before
@@ -74,14 +80,45 @@ pub(super) fn record_removal(
 }
 
 /// Forgets that cookies kept a response out of the cache. A guest check caches it, so a guest would
-/// have had the same miss.
+/// have had the same miss. Returns whether that is a first request.
 pub(super) fn excuse_cookies(
     context: &RequestContext,
     key: &CacheKey,
     forward: &Forward<CacheObject>,
-) {
+) -> bool {
     *context.client.miss.lock() = None;
     record_removal(context, key, forward);
+    matches!(forward.reason, Fwd::UriMiss | Fwd::ForOthers) && context.client.miss.lock().is_none()
+}
+
+/// Corrects a miss that was counted as a first request, before the origin refused its guest check.
+pub(super) fn record_refused_check(context: &RequestContext) {
+    let RequestContext { core, site, client, .. } = context;
+    if core.counters(site).is_some() && site.retired.get().is_none() {
+        let miss = MissDetail::new(Cause::NotStored, NotStorable::Cookie.token());
+        let mut findings = site.traffic.findings.lock();
+        findings.refused_checks += 1;
+        record_miss(&mut findings, site, client, &miss);
+    }
+}
+
+/// Adds `miss` to the findings of `site`, with the names of the cookies that have caused it.
+pub(crate) fn record_miss(
+    findings: &mut Findings,
+    site: &Site,
+    client: &ClientRequest,
+    miss: &MissDetail,
+) {
+    findings.add_miss(miss, strip_query(&client.target));
+    if [NotStorable::Cookie.token(), VARY_COOKIE.0].contains(&&*miss.detail) {
+        let requester = Requester::new(site, client.plan.rules(), &client.headers);
+        add_cookies(findings, requester.list_unkeyed_cookies());
+    }
+}
+
+fn add_cookies<'c>(findings: &mut Findings, cookies: impl Iterator<Item = Cookie<'c>>) {
+    let names = cookies.filter_map(|cookie| cookie.value.and(filter_name(cookie.name)));
+    names.take(MAX_REQUEST_COOKIES).for_each(|name| findings.add_cookie(name));
 }
 
 /// The details of a miss for an expired response.
@@ -107,7 +144,9 @@ fn classify_expiry(context: &RequestContext, head: &StoredHead) -> ExpiryDetails
     }
     let has_identity = !context.identity().is_empty();
     if !head.no_cache && head.lifetime_source == LifetimeSource::Unspecified && !has_identity {
-        return always(NotStorable::NoLifetime.token());
+        return always(
+            separate_data(NotStoredReason(NotStorable::NoLifetime.token()), head.kind).0,
+        );
     }
     if is_file_without_ttl(head) {
         return ExpiryDetails { if_changed: NO_TTL, if_unchanged: ASSET_WITHOUT_TTL };
@@ -222,14 +261,21 @@ pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReaso
     // A request that is forwarded alone has no response yet.
     let is_stream = matches!(reason.0, "no-lifetime" | "no-validator")
         && client.headers.get(header::ACCEPT).is_some_and(|types| types == "text/event-stream");
-    let detail = if is_stream { EVENT_STREAM.0 } else { reason.0 };
+    let detail = match reason.0 {
+        _ if is_stream => EVENT_STREAM.0,
+        "cookie" if has_auth_check(context) => FORWARD_AUTH.0,
+        other => other,
+    };
     *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, detail));
     if detail == ANALYTICS_COOKIES.0 {
-        let cookies = list_cookies(&client.headers);
-        let names = cookies.filter_map(|cookie| cookie.value.and(filter_name(cookie.name)));
-        let mut findings = site.traffic.findings.lock();
-        names.take(MAX_REQUEST_COOKIES).for_each(|name| findings.add_cookie(name));
+        add_cookies(&mut site.traffic.findings.lock(), list_cookies(&client.headers));
     }
+}
+
+/// Keeps data out of the misses for which reports advise a `default_ttl`.
+pub(crate) fn separate_data(reason: NotStoredReason, kind: ContentKind) -> NotStoredReason {
+    let is_data = kind == ContentKind::Other && reason.0 == NotStorable::NoLifetime.token();
+    if is_data { NotStoredReason(NO_TTL) } else { reason }
 }
 
 /// Separates the responses for which a TTL or `harmless_cookies` would only give each visitor a
@@ -240,13 +286,14 @@ pub(super) fn refine_reason(
     response: &HeaderMap,
 ) -> NotStoredReason {
     let request = &context.client.headers;
-    if !matches!(reason.0, "cookie" | "no-lifetime" | "no-validator")
-        || !request.contains_key(header::COOKIE)
-        || has_only_analytics(context)
+    if matches!(reason.0, "cookie" | "no-lifetime" | "no-validator")
+        && request.contains_key(header::COOKIE)
+        && !has_only_analytics(context)
+        && varies_by(response, "cookie")
     {
-        return reason;
+        return VARY_COOKIE;
     }
-    if varies_by(response, "cookie") { VARY_COOKIE } else { reason }
+    separate_data(reason, ContentKind::from_headers(response))
 }
 
 /// Decides for all reports whether the cookies of a response may be stripped. One that the

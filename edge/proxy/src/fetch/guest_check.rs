@@ -39,7 +39,7 @@ use tracing::debug;
 
 use crate::collapse::flight::{FetchResult, Hop};
 use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
-use crate::fetch::diagnosis::{examine_asset, excuse_cookies};
+use crate::fetch::diagnosis::{examine_asset, excuse_cookies, record_refused_check};
 use crate::fetch::guest_check::expected::{
     Expected, Part, describe_response, locate_body, predict_guest_head,
 };
@@ -50,6 +50,8 @@ use crate::fetch::storing::check_size;
 use crate::fetch::{Fetch, ReceivedHead};
 use crate::site::guest_checks::{Announcement, Folder};
 use crate::state::request_context::RequestContext;
+
+pub(super) use self::expected::has_auth_check;
 
 /// Starts the check that `response` calls for, if any. It goes to the client of `visit` alone; call
 /// this before any of its body is read.
@@ -73,9 +75,7 @@ pub(crate) fn follow_uncached(
     let Some(folder) = site.guest_checks.open_folder(&client.target, expected.kind, now) else {
         return;
     };
-    if expected.has_ttl {
-        excuse_cookies(visit, key, forward);
-    }
+    let is_first_request = expected.has_ttl && excuse_cookies(visit, key, forward);
     if is_cached(visit, key, &expected) {
         return;
     }
@@ -87,6 +87,7 @@ pub(crate) fn follow_uncached(
         key: key.clone(),
         expected,
         folder,
+        is_first_request,
         _announcement: announcement,
     };
     response.body_mut().take_sample(build_sample(0..length, is_gzip, |hash| check.start(hash)));
@@ -140,6 +141,8 @@ struct Check {
     key: CacheKey,
     expected: Expected,
     folder: Folder,
+    /// The client's miss was counted as one, since the check would cache the response.
+    is_first_request: bool,
     _announcement: Option<Announcement>,
 }
 
@@ -157,7 +160,7 @@ impl Check {
     async fn run(self, fetch: &Fetch, hash: u128) {
         let Self { visit, key, expected, folder, .. } = &self;
         let core = &visit.core;
-        let Some(turn) = folder.wait_for_turn().await else { return };
+        let Some(turn) = folder.wait_for_turn().await else { return self.blame_cookies() };
         // Another check may have ended while the client was reading.
         if is_cached(visit, key, expected) {
             return fetch.leader.flight.complete(FetchResult::Cancelled);
@@ -169,10 +172,17 @@ impl Check {
             return turn.record_success();
         }
         debug!(%key, "not cached: a guest gets another response");
+        self.blame_cookies();
         core.edge.collapse.mark_uncacheable(fetch.leader.key(), core.mono());
         // A purge or a withdrawal may have kept an equal response out of the cache.
         if has_answer && (!is_equal || !core.edge.store.list_usable(key, core.now()).is_empty()) {
             turn.record_refusal(core.mono());
+        }
+    }
+
+    fn blame_cookies(&self) {
+        if self.is_first_request {
+            record_refused_check(&self.visit);
         }
     }
 

@@ -9,6 +9,7 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::not_stored::{NotStoredEntry, NotStoredReason};
 use meridian_edge_semantics::cache_control::CacheControl;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::last_resort::is_redirect;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::time::Now;
@@ -74,6 +75,7 @@ fn record_reason(
         reason,
         at: received.mono,
         status: Some(status),
+        kind: Some(ContentKind::from_headers(headers)),
         had_cookies,
         had_session: list_cookies(&fetch.context.client.headers)
             .any(|cookie| str::from_utf8(cookie.name).is_ok_and(is_session_cookie)),

@@ -23,7 +23,7 @@ use meridian_edge_semantics::verdict::Source;
 use crate::collapse::flight::Hop;
 use crate::downstream::body::Body;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
-use crate::fetch::diagnosis::record_not_stored;
+use crate::fetch::diagnosis::{record_not_stored, separate_data};
 use crate::fetch::fallback_search::{Failure, classify_server_error, has_stale_fallback};
 use crate::fetch::guest_check::follow_uncached;
 use crate::fetch::refresh::start_refresh;
@@ -118,7 +118,7 @@ impl Miss<'_> {
         } else if client.headers.contains_key(RANGE) {
             NotStoredReason(NotStorable::Partial.token())
         } else if let Some(last) = core.edge.not_stored.last(self.key) {
-            last.reason
+            last.kind.map_or(last.reason, |kind| separate_data(last.reason, kind))
         } else {
             NotStoredReason::NOT_SHARED
         };

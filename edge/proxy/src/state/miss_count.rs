@@ -9,6 +9,7 @@ use meridian_edge_cache::purge::selector::TARGET_SEPARATOR;
 use meridian_edge_semantics::decide::Fwd;
 
 use crate::downstream::client_request::ClientRequest;
+use crate::fetch::diagnosis::record_miss;
 use crate::site::Site;
 use crate::state::Core;
 use crate::traffic::findings::MissDetail;
@@ -38,7 +39,7 @@ pub(super) fn count_miss(
         core.count_stale(site); // the owner has served it, and does not count
     }
     if !miss.detail.is_empty() {
-        site.traffic.findings.lock().add_miss(&miss, strip_query(&client.target));
+        record_miss(&mut site.traffic.findings.lock(), site, client, &miss);
     }
     let weight = u64::from(core.edge.traffic.sample_miss(core.index));
     let errors = u64::from(status.is_server_error());

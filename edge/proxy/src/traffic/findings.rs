@@ -72,7 +72,9 @@ pub struct Findings {
     /// A URL for each set of `differing` that has not been checked yet.
     suspects: Vec<Suspect>,
     pub unstable: Vec<UnstablePage>,
-    /// The analytics cookies that kept responses out of the cache, and how often.
+    /// The `not-stored` misses that the counters have as `first`. Those cannot be corrected.
+    pub(crate) refused_checks: u64,
+    /// The cookies that kept responses out of the cache, and how often.
     cookies: BTreeMap<String, u64>,
     /// Whether a URL without a TTL returned a page or else JSON, by the hash of its key.
     formats: BTreeMap<u64, bool>,
@@ -84,6 +86,7 @@ impl Findings {
         self.details.clear();
         self.evidence.clear();
         self.cookies.clear();
+        self.refused_checks = 0;
     }
 
     pub(crate) fn add_miss(&mut self, miss: &MissDetail, path: &str) {
@@ -189,6 +192,17 @@ impl Findings {
         let input = input.to_owned();
         let prefix = start_prefix(path);
         self.evidence.push(Evidence { input, equal: 1, prefix });
+    }
+
+    /// Corrects the `causes` that were counted before the origin refused a guest check.
+    pub fn correct_causes(&self, causes: &mut BTreeMap<Cause, u64>) {
+        let first = causes.remove(&Cause::First).unwrap_or_default();
+        let refused = self.refused_checks.min(first);
+        for (cause, count) in [(Cause::First, first - refused), (Cause::NotStored, refused)] {
+            if count > 0 {
+                *causes.entry(cause).or_default() += count;
+            }
+        }
     }
 
     /// Adds the details to those of other sites.

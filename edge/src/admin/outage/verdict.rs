@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, Method, Uri, header};
 use meridian_config::control_loss::ControlLoss;
-use meridian_config::site_rule::SiteRule;
+use meridian_config::site_rule::{ResponseKind, SiteRule};
 use meridian_control_wire::outage::{
     Fix, FixDetail, REDIRECT, Sharing, TRACKING_PARAMETER, Verdict,
 };
@@ -25,8 +25,11 @@ use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::negotiation::NEGOTIATION_HEADERS;
 use meridian_edge_proxy::traffic::targets::is_html_page;
 use meridian_edge_proxy::traffic::tracking::has_tracking_parameter;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::{Decision, Lookup};
 use meridian_edge_semantics::fallback::{FallbackCause, FallbackClient};
+use meridian_edge_semantics::freshness::LifetimeSource;
+use meridian_edge_semantics::identity::Credentials as _;
 use meridian_edge_semantics::last_resort::{is_last_resort_status, is_redirect};
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::evaluate;
@@ -154,7 +157,7 @@ fn complete_verdict(
         verdict.is_html == Some(false) && head.is_some_and(|head| head.status.is_success());
     verdict.is_page = verdict.survives && stored.is_some() && verdict.is_html == Some(true);
     if verdict.fix.is_some() || verdict.reason == REDIRECT {
-        verdict.fix_detail = describe_fix(resolved, probe, stored.as_ref(), edge.clock.now());
+        verdict.fix_detail = describe_fix(edge, resolved, probe, stored.as_ref());
     }
     if let Some(stored) = stored.as_ref().filter(|_| verdict.survives) {
         let names = stored.head().vary.names().filter(|name| NEGOTIATION_HEADERS.contains(name));
@@ -340,6 +343,8 @@ fn judge_response(
     let is_fresh = reason == "fresh";
     // Neither a request nor a seed replaces a fresh response.
     let mut fix = suggest_fix(resolved, stored);
+    // No rule gives a user a guest's data.
+    fix.take_if(|_| head.kind == ContentKind::Other && !client.is_guest(&site.policy));
     let needs_purge = fix.take_if(|fix| is_fresh && *fix == Fix::Seed).is_some();
     if remaining.is_zero() {
         return failure_verdict(explain_expiry(stored), fix);
@@ -354,6 +359,12 @@ fn explain_expiry(stored: &CacheObject) -> &'static str {
     match stored.head() {
         head if head.status.is_client_error() => "error-status",
         head if head.has_last_resort() => "expired",
+        head if head.kind == ContentKind::Other
+            && head.lifetime_source == LifetimeSource::Unspecified
+            && head.stale_if_disconnected.get().is_zero() =>
+        {
+            "no-lifetime"
+        }
         head if head.no_cache => "no-cache",
         head if head.must_revalidate => "must-revalidate",
         _ => "expired",
@@ -368,17 +379,18 @@ fn suggest_fix(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> Option<Fix> 
     let can_be_copy = is_last_resort_status(head.status, head.has_ttl())
         && stored.body().is_complete()
         && !is_forced;
-    let fix = suggest_last_resort(resolved).filter(|_| can_be_copy)?;
+    let fix = suggest_last_resort(resolved, head.kind).filter(|_| can_be_copy)?;
     Some(if head.may_be_last_resort() { Fix::LastResort } else { fix })
 }
 
 fn describe_fix(
+    edge: &Edge,
     resolved: &ResolvedUrl<'_>,
     probe: &ProbeRequest,
     stored: Option<&CacheObject>,
-    now: Now,
 ) -> FixDetail {
     let site = resolved.site;
+    let kind = stored.map_or_else(|| find_absent_kind(edge, resolved), |it| it.head().kind);
     let read_limit = |rule: &SiteRule| Some(rule.last_resort?.get().as_secs());
     let is_own = |rule: &&SiteRule| !rule.name.as_str().starts_with("preset-");
     let rules = || site.config.rule.iter();
@@ -386,14 +398,17 @@ fn describe_fix(
     let mut detail = FixDetail {
         last_resort_seconds: rules().filter_map(read_limit).max().unwrap_or_default(),
         min_last_resort_seconds: rules().filter(is_own).filter_map(read_limit).min(),
-        rule: find_last_resort_rule(resolved).filter(is_own).map(|rule| rule.name.to_string()),
+        rule: find_last_resort_rule(resolved, kind)
+            .filter(is_own)
+            .map(|rule| rule.name.to_string()),
         path: is_rewritten.then(|| probe.target.path().to_owned()),
         ..FixDetail::default()
     };
     if let Some(stored) = stored {
         let head = stored.head();
         let lifetime = if head.no_cache { Duration::ZERO } else { head.lifetime.get() };
-        detail.expired_seconds = head.current_age(now).saturating_sub(lifetime).as_secs();
+        detail.expired_seconds =
+            head.current_age(edge.clock.now()).saturating_sub(lifetime).as_secs();
         let needs_new_fetch =
             head.no_cache && site.policy.honour_client_directives && !head.has_last_resort();
         detail.is_immediate = follows_last_resort_rules(site, stored) && !needs_new_fetch;
@@ -401,22 +416,37 @@ fn describe_fix(
     detail
 }
 
-fn find_last_resort_rule<'s>(resolved: &ResolvedUrl<'s>) -> Option<&'s SiteRule> {
+fn find_last_resort_rule<'s>(
+    resolved: &ResolvedUrl<'s>,
+    kind: ContentKind,
+) -> Option<&'s SiteRule> {
+    let kind = match kind {
+        ContentKind::Page => ResponseKind::Page,
+        _ if kind.is_static_asset() => ResponseKind::Asset,
+        _ => ResponseKind::Data,
+    };
+    let has_kind = |rule: &SiteRule| {
+        (rule.when.kind.is_empty() || rule.when.kind.contains(&kind))
+            && rule.unless.as_ref().is_none_or(|unless| !unless.kind.contains(&kind))
+    };
     let rules = &resolved.site.config.rule;
     let mut matching = resolved.matched.indices().filter_map(|index| rules.get(index));
-    matching.rfind(|rule| rule.last_resort.is_some())
+    matching.rfind(|rule| rule.last_resort.is_some() && has_kind(rule))
 }
 
 /// Suggests how to get a last-resort copy. If a `last_resort` rule already applies, only a request
 /// without cookies is missing, which a seed provides.
-/// `None`: the operator has turned copies off for this URL.
-fn suggest_last_resort(resolved: &ResolvedUrl<'_>) -> Option<Fix> {
-    let ResolvedUrl { site, matched, .. } = resolved;
-    let last = find_last_resort_rule(resolved).and_then(|rule| rule.last_resort);
-    if last.is_some_and(|limit| limit.get().is_zero()) {
-        return None;
+/// `None`: the operator has turned copies off for this URL, or has to decide whether old data will do.
+fn suggest_last_resort(resolved: &ResolvedUrl<'_>, kind: ContentKind) -> Option<Fix> {
+    match find_last_resort_rule(resolved, kind).and_then(|rule| rule.last_resort) {
+        Some(limit) => (!limit.get().is_zero()).then_some(Fix::Seed),
+        None => (kind != ContentKind::Other).then_some(Fix::LastResort),
     }
-    Some(if site.rules.has_last_resort(*matched) { Fix::Seed } else { Fix::LastResort })
+}
+
+/// The kind of the last response for a URL that is not cached. An unknown one counts as a page.
+fn find_absent_kind(edge: &Edge, resolved: &ResolvedUrl<'_>) -> ContentKind {
+    find_not_stored(edge, &resolved.key).and_then(|entry| entry.kind).unwrap_or(ContentKind::Page)
 }
 
 /// Why the URL was not stored. A copy needs an anonymous request, so its reason replaces that of a
@@ -467,6 +497,7 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         || resolved.site.traffic.findings.lock().list_kept_cookies().next().is_some();
     let may_start_session =
         not_stored.is_some_and(|entry| entry.had_session || entry.had_cookies && has_sessions());
+    let fix = suggest_last_resort(resolved, find_absent_kind(edge, resolved));
     match not_stored.map(|not_stored| not_stored.reason.0) {
         Some("status" | "no-lifetime" | "no-validator")
             if is_redirect && not_stored.is_some_and(|entry| entry.is_no_cache_redirect) =>
@@ -476,24 +507,21 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         Some("status" | "no-lifetime" | "no-validator")
             if may_start_session && (can_be_copy || is_redirect) =>
         {
-            failure_verdict("cookie", suggest_last_resort(resolved).and(Some(Fix::Seed)))
+            failure_verdict("cookie", fix.and(Some(Fix::Seed)))
         }
-        Some("status" | "no-lifetime")
-            if is_redirect && !has_ttl && suggest_last_resort(resolved).is_some() =>
-        {
+        Some("status" | "no-lifetime") if is_redirect && !has_ttl && fix.is_some() => {
             failure_verdict(REDIRECT, None)
         }
         Some("no-lifetime" | "no-validator") if !can_be_copy || is_redirect => {
             failure_verdict("status", None)
         }
         Some(reason @ ("no-lifetime" | "no-validator")) => {
-            let fix = suggest_last_resort(resolved);
             // With the rule in place, the missing TTL no longer matters.
             let reason = if fix == Some(Fix::Seed) { "not-cached" } else { reason };
             failure_verdict(removal.unwrap_or(reason), fix)
         }
         // A seed would get the same error.
-        Some("cookie" | "identity-header" | "set-cookie")
+        Some("status" | "cookie" | "identity-header" | "set-cookie")
             if status.is_some_and(|status| status.is_client_error()) =>
         {
             failure_verdict("error-status", None)

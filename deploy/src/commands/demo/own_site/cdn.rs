@@ -9,6 +9,7 @@ use meridian_config::edge::{Site, Upstream};
 use meridian_config::load::parse_unchecked;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_console::traffic::advice::PAGES_AND_ASSETS;
 use meridian_control_wire::outage::{MAX_URLS, OutageQuery, OutageVerdicts, Verdict};
 use serde::de::DeserializeOwned;
 
@@ -62,7 +63,7 @@ pub(super) struct Observation {
 }
 
 impl Cdn {
-    /// Starts the edge and its link. `last_resort` applies to all URLs, on top of the site's rules.
+    /// Starts the edge and its link. `last_resort` applies to pages and assets, on top of the site's rules.
     pub(super) fn start(
         target: &Target,
         last_resort: Option<HumanDuration>,
@@ -155,9 +156,10 @@ fn adapt_site(
     let rule_origins = site.rule.iter_mut().flat_map(|rule| &mut rule.origin);
     site.origin.iter_mut().chain(rule_origins).for_each(|origin| origin.clone_from(link));
     if let Some(time) = last_resort {
-        // Without a condition, validation would reject this rule for overriding an earlier one.
+        // Without a path, validation would reject this rule for overriding an earlier one.
         let rule = "name = \"demo-last-resort\"\nwhen.path_regex = [\"^\"]";
-        site.rule.push(parse_toml(&format!("{rule}\nlast_resort = \"{time}\""))?);
+        site.rule
+            .push(parse_toml(&format!("{rule}\n{PAGES_AND_ASSETS}\nlast_resort = \"{time}\""))?);
     }
     Ok(site)
 }

@@ -9,6 +9,7 @@ use std::iter::once;
 use std::path::Path;
 
 use meridian_config::units::HumanDuration;
+use meridian_console::traffic::advice::PAGES_AND_ASSETS;
 use meridian_control_wire::outage::Fix;
 use meridian_load::document::{Document, Section};
 use meridian_load::page::plot::Plot;
@@ -75,7 +76,7 @@ pub(super) fn format_page(report: &Report) -> String {
     let method = format!(
         "Each URL was requested through a local edge, without cookies. Then the edge's link to the site was cut, and each \
          URL was requested again: at once, and after the cache was made {} older. URLs that failed went through the same \
-         steps at a second edge with last_resort = \"{}\". Other hosts, and URLs that scripts compute, were not requested. \
+         steps at a second edge with last_resort = \"{}\" for pages and assets. Other hosts, and URLs that scripts compute, were not requested. \
          The chart and the column \"lasts\" are the edge's forecast.",
         report.after, report.last_resort
     );
@@ -149,7 +150,8 @@ fn summarize_outcome(report: &Report) -> Vec<String> {
 }
 
 fn suggest_rule(report: &Report) -> Option<String> {
-    let rule = format!("  [[rule]]\n  last_resort = \"{}\"", report.last_resort);
+    let rule =
+        format!("  [[rule]]\n  {PAGES_AND_ASSETS}\n  last_resort = \"{}\"", report.last_resort);
     report.urls.iter().any(Row::is_saved).then_some(rule)
 }
 
@@ -255,7 +257,7 @@ fn describe_fix(report: &Report, row: &Row) -> String {
         _ if ![200, 301].contains(&row.before) => {
             "none: last_resort keeps only 200, 301 and cached redirects"
         }
-        _ => "none: last_resort does not keep it",
+        _ => "none: last_resort for pages and assets does not keep it",
     };
     fix.to_owned()
 }

@@ -159,7 +159,7 @@ fn is_public<F>(head: &StoredHead<F>, headers: &HeaderMap) -> bool {
 }
 
 /// Whether an auth service or a certificate may have admitted the request.
-fn has_auth_check(visit: &RequestContext) -> bool {
+pub(in crate::fetch) fn has_auth_check(visit: &RequestContext) -> bool {
     let RequestContext { site, client, .. } = visit;
     let is_rewritten = client.plan.client_targets().is_some() || client.subrequest.is_some();
     let has_service = |index| site.auth.find_service(index).is_some();
