@@ -7,6 +7,7 @@
 mod disk;
 mod joined;
 mod logins;
+mod public_ttl;
 mod without_ttl;
 
 use std::fs;

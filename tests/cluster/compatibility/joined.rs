@@ -1,4 +1,4 @@
-//! The nodes that `init` and `join` of 0.3.0 made, with their site history and disk cache.
+//! The nodes that `init` and `join` of 0.3.0 and 0.7.0 made, with their site history and disk cache.
 
 use std::fs;
 use std::time::SystemTime;
@@ -14,11 +14,14 @@ use tempfile::TempDir;
 
 use super::{Same, lacks, released, unpack};
 
-fn read_recording(file: &str) -> Value {
-    serde_json::from_slice(&fs::read(released("../00dd6080").join(file)).unwrap()).unwrap()
+const V0_3: &str = "../00dd6080";
+const V0_7: &str = "../a0efdb4d";
+
+fn read_recording(release: &str, file: &str) -> Value {
+    serde_json::from_slice(&fs::read(released(release).join(file)).unwrap()).unwrap()
 }
 
-/// The replica and the edge that `00dd6080/record` recorded, on free ports.
+/// The replica and the edge that the `record` of a release recorded, on free ports.
 struct Joined {
     origin: ScriptedOrigin,
     edge_url: String,
@@ -28,8 +31,8 @@ struct Joined {
 }
 
 impl Joined {
-    async fn start() -> Self {
-        let home = unpack(&released("../00dd6080/joined.tar.gz")).await;
+    async fn start(release: &str) -> Self {
+        let home = unpack(&released(release).join("joined.tar.gz")).await;
         let dir = home.path().join("meridian");
         let (origin, ports) = (ScriptedOrigin::start().await, [(); 4].map(|()| reserve_port()));
         let addresses =
@@ -78,6 +81,15 @@ impl Joined {
         Client::get_with(&format!("{}{path}", self.edge_url), &[("host", "shop.example")]).await
     }
 
+    /// Compares the history with the recorded one, and returns to its first version.
+    async fn roll_back(&self, release: &str) {
+        let history = read_recording(release, "history.json");
+        assert_eq!(self.list_differences("site history shop", &history).await, [""; 0]);
+        self.wait_for_version("2").await;
+        self.run_command("site rollback shop").await;
+        self.wait_for_version("1").await;
+    }
+
     /// Waits until the edge serves this version of the site.
     async fn wait_for_version(&self, version: &str) {
         self.origin.script("/version", ok("").header("cache-control", "no-store"));
@@ -90,8 +102,8 @@ impl Joined {
 
 #[tokio::test]
 async fn a_joined_edge_returns_with_its_disk() {
-    let cluster = Joined::start().await;
-    let mut nodes = read_recording("nodes.json");
+    let cluster = Joined::start(V0_3).await;
+    let mut nodes = read_recording(V0_3, "nodes.json");
     // Replicas forget a join when the certificate that they issued expires.
     let expires = &mut nodes["nodes"][1]["expires"];
     if humantime::parse_rfc3339(expires.as_str().unwrap()).unwrap() <= SystemTime::now() {
@@ -127,14 +139,34 @@ async fn a_joined_edge_returns_with_its_disk() {
 
 #[tokio::test]
 async fn the_site_history_can_be_read_and_rolled_back() {
-    let cluster = Joined::start().await;
-    let history = read_recording("history.json");
-    assert_eq!(cluster.list_differences("site history shop", &history).await, [""; 0]);
-    cluster.wait_for_version("2").await;
-    cluster.run_command("site rollback shop").await;
-    cluster.wait_for_version("1").await;
+    let cluster = Joined::start(V0_3).await;
+    cluster.roll_back(V0_3).await;
     // The recorded rules have the empty lists that 0.3.0 wrote, and keep their meaning.
     cluster.origin.script_default(ok("menu"));
     assert_eq!(cluster.get("/staff/menu.bin").await.status, 200);
     assert_eq!(cluster.get("/staff/pay.bin").await.status, 403);
+}
+
+#[tokio::test]
+async fn the_sites_of_0_7_0_keep_their_history_settings_and_secrets() {
+    let cluster = Joined::start(V0_7).await;
+    cluster.origin.script_default(ok("page"));
+    cluster.roll_back(V0_7).await;
+    for (path, ttl) in [("/page", 420), ("/photo.jpg", 30 * 86_400)] {
+        assert!(cluster.get(path).await.header("x-content-type-options").is_some());
+        assert_eq!(cluster.origin.requests(path)[0].header("x-key"), Some("recorded-secret"));
+        let explained = cluster.run_command(&format!("explain http://shop.example{path}")).await;
+        assert_eq!(explained[0]["stored"][0]["lifetime_seconds"], ttl, "{explained:#}");
+    }
+    let url = format!("{}/staff/menu", cluster.edge_url);
+    for (login, want) in [
+        ("Basic YW5uYTpyZWNvcmRlZC1wYXNzd29yZA==", 200), // anna:recorded-password
+        ("Basic Ym9iOnJlY29yZGVkLXBhc3N3b3Jk", 200),     // bob:recorded-password
+        ("Basic YW5uYTp3cm9uZw==", 401),                 // anna:wrong
+    ] {
+        let headers = [("host", "shop.example"), ("authorization", login)];
+        assert_eq!(Client::get_with(&url, &headers).await.status, want, "{login}");
+    }
+    let explained = cluster.run_command("explain http://old.example/").await;
+    assert_eq!(explained[0]["site"], "old", "{explained:#}");
 }

@@ -70,7 +70,8 @@ async fn public_responses_outlast_the_upgrade() {
     // A clock that is behind that of the recording makes every response stale.
     let recorded_at = fs::metadata(home.path().join("meridian/disk/cached.tombstones")).unwrap();
     let is_fresh = recorded_at.modified().unwrap() < SystemTime::now();
-    let rows = [("/max-age", is_fresh), ("/public-for-user", is_fresh), ("/rule-ttl", false)];
+    // The other two may have been made for a user, so they need a guest's 304.
+    let rows = [("/max-age", is_fresh), ("/public-for-user", false), ("/rule-ttl", false)];
     for (path, must_hit) in rows {
         origin.script_fn(path, |seen| match seen.header("if-none-match") {
             Some(etag) => status(304).header("etag", etag),

@@ -28,15 +28,21 @@ async fn old_records_open_and_follow_the_new_rules() {
     wait_for_disk(&edge).await;
     origin.script_default(status(500));
     let user = [("cookie", "session=anna")];
-    assert_eq!(edge.get("/max-age").await.text(), "recorded");
     assert_eq!(edge.get_with("/me", &user).await.status, 500);
     assert_eq!(edge.get_with("/draft", &user).await.status, 500);
-    assert_eq!(edge.get("/draft").await.status, 404);
+    // With `public`, these may have been made for a user, so they need a guest's 304.
+    for path in ["/max-age", "/draft"] {
+        assert_eq!(edge.get(path).await.status, 500, "{path}");
+    }
     let may_stand_in = age.is_ok_and(|age| age.as_secs() < 360 * 86_400);
-    for path in ["/page", "/public", "/directive"] {
-        if may_stand_in {
-            assert_eq!(edge.get(path).await.text(), "recorded", "{path} in an outage");
+    origin.script_default(status(503));
+    if may_stand_in {
+        for path in ["/page", "/directive"] {
+            let reply = edge.get_with(path, &[("accept", "text/html")]).await;
+            assert_eq!(reply.text(), "recorded", "{path} in an outage");
         }
+    }
+    for path in ["/max-age", "/page", "/public", "/directive"] {
         origin.script(path, status(304).header("etag", "\"recorded\""));
         assert_eq!(edge.get(path).await.text(), "recorded", "{path}");
     }

@@ -200,6 +200,12 @@ async fn a_backup_of_0_4_0_restores_its_cluster() {
     assert!(!restored.stderr.contains("new cluster"), "{restored:?}");
 }
 
+#[tokio::test]
+async fn a_backup_of_0_7_0_restores_its_cluster() {
+    let restored = restore_released_backup("a0efdb4d", &[]).await;
+    assert!(!restored.stderr.contains("new cluster"), "{restored:?}");
+}
+
 /// Checks that the recorded site, its secret and the drain return. Returns the output of `init`.
 async fn restore_released_backup(commit: &str, flags: &[&str]) -> ProcessOutput {
     let backup =
@@ -216,10 +222,15 @@ async fn restore_released_backup(commit: &str, flags: &[&str]) -> ProcessOutput 
 
     let origin = ScriptedOrigin::start().await;
     origin.script("/", ok("page"));
-    cluster.add("edge", "fra").await;
-    cluster.run_json(&["config", "set", "site/shop", &format!("origin={}", origin.url())]).await;
+    let edge = cluster.add("edge", "fra").await;
+    // The backup may list an edge of its own, for which the purge would wait.
+    if edge != "fra-1" {
+        cluster.run_json(&["node", "remove", "fra-1"]).await;
+    }
+    let url = format!("origin={}", origin.url());
+    cluster.run_json(&["config", "set", "site/shop", &url, "origins=null"]).await;
     cluster.run_json(&["purge", "--all", "--wait", "effective", "--timeout", "30s"]).await;
-    assert_eq!(cluster.node("fra-1").get("/").await.text(), "page");
+    assert_eq!(cluster.node(&edge).get("/").await.text(), "page");
     assert_eq!(origin.requests("/")[0].header("x-key"), Some("recorded-secret"));
     assert!(cluster.run(&["region", "nrt"]).await.stdout.contains("drained"));
     restored
