@@ -20,13 +20,14 @@ fn ttl(cache_status: &str) -> i64 {
 #[tokio::test]
 async fn last_modified_gives_a_heuristic_lifetime() {
     let origin = ScriptedOrigin::start().await;
-    origin.script("/five.html", ok("five").header("last-modified", &hours_ago(5)));
-    origin.script("/old.html", ok("old").header("last-modified", &hours_ago(10_000)));
-    origin.script("/never.html", ok("never"));
+    let style = |body| ok(body).header("content-type", "text/css");
+    origin.script("/five.css", style("five").header("last-modified", &hours_ago(5)));
+    origin.script("/old.css", style("old").header("last-modified", &hours_ago(10_000)));
+    origin.script("/never.css", style("never"));
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad"]).await;
     for edge in cluster.file().edges {
         // A tenth of their age, limited to two minutes (RFC 9111 section 4.2.2).
-        for (path, body, lifetime) in [("/five.html", "five", 120), ("/old.html", "old", 120)] {
+        for (path, body, lifetime) in [("/five.css", "five", 120), ("/old.css", "old", 120)] {
             let first = Client::get(&format!("{}{path}", edge.url)).await;
             let second = Client::get(&format!("{}{path}", edge.url)).await;
             assert_eq!((first.text(), second.text()), (body, body));
@@ -35,15 +36,15 @@ async fn last_modified_gives_a_heuristic_lifetime() {
             assert!((lifetime - 30..=lifetime + 1).contains(&ttl(said)), "{path}: {said}");
         }
         for _ in 0..2 {
-            let reply = Client::get(&format!("{}/never.html", edge.url)).await;
+            let reply = Client::get(&format!("{}/never.css", edge.url)).await;
             assert!(reply.cache_status().contains("fwd="), "{reply:?}");
         }
     }
     // Once for each edge; without a basis for a lifetime, each time.
-    assert_eq!(origin.count("/five.html"), 2);
-    assert_eq!(origin.count("/old.html"), 2);
-    assert_eq!(origin.count("/never.html"), 4);
-    let seen = origin.requests("/five.html");
+    assert_eq!(origin.count("/five.css"), 2);
+    assert_eq!(origin.count("/old.css"), 2);
+    assert_eq!(origin.count("/never.css"), 4);
+    let seen = origin.requests("/five.css");
     let senders = seen.iter().filter_map(|seen| seen.header("cdn-loop")?.split(';').next());
     let mut senders: Vec<_> = senders.collect();
     senders.sort_unstable();

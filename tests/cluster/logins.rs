@@ -115,7 +115,11 @@ async fn site_put_drops_what_a_ttl_rule_no_longer_shares() {
     // The header shows which version the edge has.
     let put_site = async |version: &str, rule: &str| {
         let mark = format!("[[rule]]\nname = 'mark'\nresponse_set = ['x-version: {version}']");
-        std::fs::write(&file, format!("origin = '{}'\n{mark}\n{rule}", origin.url())).unwrap();
+        std::fs::write(
+            &file,
+            format!("origin = '{}'\nstore_with_cookies = true\n{mark}\n{rule}", origin.url()),
+        )
+        .unwrap();
         let report = cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
         eventually("the edge has the site", WAIT_TIMEOUT, async || {
             (edge.get("/version").await.header("x-version") == Some(version)).then_some(())

@@ -12,7 +12,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
-/// Longer than the default of `serve_stale_after`.
+/// Slow, but not hung.
 const SLOW_RESPONSE: Duration = Duration::from_millis(1_500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

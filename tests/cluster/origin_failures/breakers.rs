@@ -37,7 +37,8 @@ async fn outages_serve_stale_responses_and_fail_fast() {
     drop(origin);
 
     // The request was forwarded, but the origin was down.
-    let stale = edge.get("/kept").await;
+    let browser = [("accept", "text/html")];
+    let stale = edge.get_with("/kept", &browser).await;
     assert_eq!((stale.status.as_u16(), stale.text()), (200, "kept"));
     assert!(has(&stale, "fwd=stale") && has(&stale, "detail=connection_refused"), "{stale:?}");
     assert!(parameters(&stale).iter().any(|parameter| parameter.starts_with("ttl=-")), "{stale:?}");
@@ -47,7 +48,7 @@ async fn outages_serve_stale_responses_and_fail_fast() {
         assert!([502, 503].contains(&failed.status.as_u16()), "{failed:?}");
     }
     // The breaker is open: nothing was forwarded, so RFC 9211 calls it a hit, with the reason.
-    let stale = edge.get("/kept-too").await;
+    let stale = edge.get_with("/kept-too", &browser).await;
     assert_eq!((stale.status.as_u16(), stale.text()), (200, "kept"));
     assert!(has(&stale, "hit") && has(&stale, "detail=breaker-open"), "{stale:?}");
 

@@ -19,7 +19,8 @@ async fn all(url: &str, paths: impl Iterator<Item = String>) -> Vec<Reply> {
     for path in paths {
         let url = format!("{url}{path}");
         asking.spawn(async move {
-            let reply = tokio::time::timeout(scaled(DEADLINE), Client::get(&url)).await;
+            let request = Client::get_with(&url, &[("accept", "text/html")]);
+            let reply = tokio::time::timeout(scaled(DEADLINE), request).await;
             reply.expect("no client waits longer than its deadline")
         });
     }
@@ -52,7 +53,7 @@ async fn a_hanging_origin_does_not_affect_stored_paths() {
     for path in stored().chain(unstored()) {
         origin.script(&path, ok("late").header("cache-control", "max-age=0").wait_for(&gate));
     }
-    // Concurrent requests: stored paths are answered stale after `serve_stale_after`.
+    // Concurrent requests: stored paths are answered stale once they have hung.
     let (kept, lost) = tokio::join!(all(&edge.url, stored()), all(&edge.url, unstored()));
     assert!(kept.iter().all(|reply| reply.status == 200 && reply.text() == "kept"), "{kept:?}");
     assert!(lost.iter().all(|reply| [503, 504].contains(&reply.status.as_u16())), "{lost:?}");

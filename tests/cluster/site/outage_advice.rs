@@ -454,10 +454,7 @@ async fn requests_that_share_a_failure_do_not_count_as_served() {
     let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
     append_to_site(
         &cluster,
-        &format!(
-            "default = true\norigin = '{}'\nfailure_ttl = '1m'\nnegative = {{}}",
-            origin.url()
-        ),
+        &format!("default = true\norigin = '{}'\nfailure_ttl = '1m'", origin.url()),
     )
     .await;
     for accept in ["text/html", "*/*", "*/*", "*/*"] {
@@ -488,7 +485,8 @@ async fn the_advice_replaces_a_fresh_response_that_is_no_copy() {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page").header("cdn-cache-control", "max-age=600"));
     let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
-    append_to_site(&cluster, &format!("default = true\norigin = '{}'", origin.url())).await;
+    let site = format!("default = true\norigin = '{}'\nstore_with_cookies = true", origin.url());
+    append_to_site(&cluster, &site).await;
     let url = format!("{}/page", cluster.file().site);
     Client::get_with(&url, &[COOKIE]).await;
     let report = follow_advice(&cluster, &["outage", "--after", "2d"]).await;

@@ -254,7 +254,7 @@ async fn a_rule_for_a_page_drops_what_routes_and_rewrites_to_it_have_cached() {
         ("both", "rewrite = '/route/$1'".to_owned(), "none"),
         ("unrelated", format!("{server}\nrewrite = '/public/$1'"), "sid=anna"),
     ];
-    let mut site = format!("{server}\n");
+    let mut site = format!("{server}\nstore_with_cookies = true\n");
     for (name, setting, _) in &rows {
         site += &format!("[[rule]]\nwhen.path = ['/{name}/*']\n{setting}\n");
     }
@@ -348,7 +348,7 @@ async fn an_aborted_rollout_drops_only_what_its_rules_can_have_cached() {
 #[tokio::test]
 async fn raised_limits_apply_to_cached_pages_unless_personal_or_withdrawn() {
     let parse = |keys: &str| -> Vec<Site> {
-        let head = "name = 's'\ndefault = true\norigins = ['origin-1']\nnegative = {}\n\
+        let head = "name = 's'\ndefault = true\norigins = ['origin-1']\nstore_with_cookies = true\n\
                     failure_ttl = '0s'\nstale_if_disconnected = '0s'";
         vec![toml::from_str(&format!("{head}\n{keys}")).unwrap()]
     };

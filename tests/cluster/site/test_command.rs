@@ -155,6 +155,9 @@ async fn each_preset_passes_its_tests_with_a_careless_application() {
     let (origin, folder) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
     origin.script_default(ok("page").header("cache-control", "public, max-age=600"));
     let (url, file) = (origin.url(), folder.path().join("tests.toml"));
+    // The site without a preset, which is read from next to the tests, is as careless.
+    let site = format!("origin = '{url}'\nstore_with_cookies = true");
+    fs::write(folder.path().join("site.toml"), site).unwrap();
     for preset in Preset::ALL.map(Preset::name) {
         let ended = Process::run(&["site", "test", "--preset", preset, "--origin", &url]).await;
         assert!(ended.status.success(), "{preset}: {ended:?}");
