@@ -79,7 +79,9 @@ impl<'a> Visit<'a> {
         let is_guest_cookie = self.site.serves_cookies()
             || self.site.has_action(|action| matches!(action, Action::KeyCookie(_)));
         let mut names = LOGIN_HEADERS.iter().filter(|name| **name != "cookie" || !is_guest_cookie);
-        names.any(|name| self.effective.headers.read_user(name).is_some())
+        // A bucket gets no credentials of clients.
+        self.site.origin != "bucket"
+            && names.any(|name| self.effective.headers.read_user(name).is_some())
     }
 }
 
