@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use http::{HeaderMap, Response, StatusCode, header};
 use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, UNCHANGED};
-use meridian_edge_base::message::cookies::{Cookie, list_cookies};
+use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_base::message::event_stream::is_event_stream;
 use meridian_edge_cache::purge::epochs::PurgeState;
@@ -23,25 +23,19 @@ use meridian_edge_semantics::freshness::LifetimeSource;
 use meridian_edge_semantics::last_resort::is_redirect;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_site::identity::Requester;
 use meridian_edge_upstream::body::UpstreamBody;
 
-use crate::downstream::client_request::ClientRequest;
-use crate::fetch::guest_check::has_auth_check;
-use crate::site::Site;
 use crate::site::fallback_check::remove_cookies;
 use crate::site::verdict::predict_head;
-use crate::state::miss_count::{find_client_target, strip_query};
+use crate::state::miss_count::{add_cookies, find_client_target, record_miss, strip_query};
 use crate::state::request_context::RequestContext;
-use crate::traffic::findings::{Findings, MissDetail};
-use crate::traffic::inputs::{RequestInputs, filter_name};
+use crate::traffic::findings::MissDetail;
+use crate::traffic::inputs::RequestInputs;
 use crate::traffic::outcome::Outcome;
 use crate::traffic::recent_paths::RecentFetch;
 use crate::traffic::set_cookies::{list_needed_cookies, list_set_cookies};
 use crate::traffic::tracking::{has_tracking_parameter, is_anonymous_visitor};
 
-/// Max cookie names recorded for one request.
-const MAX_REQUEST_COOKIES: usize = 16;
 /// Max names of needed cookies recorded for one site.
 const MAX_KEPT_COOKIES: usize = 32;
 
@@ -100,25 +94,6 @@ pub(super) fn record_refused_check(context: &RequestContext) {
         findings.refused_checks += 1;
         record_miss(&mut findings, site, client, &miss);
     }
-}
-
-/// Adds `miss` to the findings of `site`, with the names of the cookies that have caused it.
-pub(crate) fn record_miss(
-    findings: &mut Findings,
-    site: &Site,
-    client: &ClientRequest,
-    miss: &MissDetail,
-) {
-    findings.add_miss(miss, strip_query(&client.target));
-    if [NotStorable::Cookie.token(), VARY_COOKIE.0].contains(&&*miss.detail) {
-        let requester = Requester::new(site, client.plan.rules(), &client.headers);
-        add_cookies(findings, requester.list_unkeyed_cookies());
-    }
-}
-
-fn add_cookies<'c>(findings: &mut Findings, cookies: impl Iterator<Item = Cookie<'c>>) {
-    let names = cookies.filter_map(|cookie| cookie.value.and(filter_name(cookie.name)));
-    names.take(MAX_REQUEST_COOKIES).for_each(|name| findings.add_cookie(name));
 }
 
 /// The details of a miss for an expired response.
@@ -270,6 +245,15 @@ pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReaso
     if detail == ANALYTICS_COOKIES.0 {
         add_cookies(&mut site.traffic.findings.lock(), list_cookies(&client.headers));
     }
+}
+
+/// Whether an auth service or a certificate may have admitted the request.
+pub(super) fn has_auth_check(visit: &RequestContext) -> bool {
+    let RequestContext { site, client, .. } = visit;
+    let is_rewritten = client.plan.client_targets().is_some() || client.subrequest.is_some();
+    let has_service = |index| site.auth.find_service(index).is_some();
+    site.client_roots.is_some()
+        || !site.auth.is_empty() && (is_rewritten || client.plan.rules().indices().any(has_service))
 }
 
 /// Keeps data out of the misses for which reports advise a `default_ttl`.

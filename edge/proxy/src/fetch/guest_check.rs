@@ -51,8 +51,6 @@ use crate::fetch::{Fetch, ReceivedHead};
 use crate::site::guest_checks::{Announcement, Folder};
 use crate::state::request_context::RequestContext;
 
-pub(super) use self::expected::has_auth_check;
-
 /// Starts the check that `response` calls for, if any. It goes to the client of `visit` alone; call
 /// this before any of its body is read.
 pub(crate) fn follow_uncached(

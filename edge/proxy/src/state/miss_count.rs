@@ -4,15 +4,20 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use meridian_control_wire::traffic::{Cause, SERVED_STALE, SERVER_ERROR, TopList};
+use meridian_edge_base::message::cookies::Cookie;
 use meridian_edge_base::message::host::without_port;
 use meridian_edge_cache::purge::selector::TARGET_SEPARATOR;
 use meridian_edge_semantics::decide::Fwd;
+use meridian_edge_site::identity::Requester;
 
 use crate::downstream::client_request::ClientRequest;
-use crate::fetch::diagnosis::record_miss;
 use crate::site::Site;
 use crate::state::Core;
-use crate::traffic::findings::MissDetail;
+use crate::traffic::findings::{Findings, MissDetail};
+use crate::traffic::inputs::filter_name;
+
+/// Max cookie names recorded for one request.
+const MAX_REQUEST_COOKIES: usize = 16;
 
 /// Counts a miss and returns its cause. `None`: the request is excluded from statistics.
 pub(super) fn count_miss(
@@ -56,6 +61,25 @@ pub(super) fn count_miss(
     ];
     core.edge.traffic.top_lists.add(&site.name, name, &amounts);
     Some(miss.cause)
+}
+
+/// Adds `miss` to the findings of `site`, with the names of the cookies that have caused it.
+pub(crate) fn record_miss(
+    findings: &mut Findings,
+    site: &Site,
+    client: &ClientRequest,
+    miss: &MissDetail,
+) {
+    findings.add_miss(miss, strip_query(&client.target));
+    if matches!(&*miss.detail, "cookie" | "vary-cookie") {
+        let requester = Requester::new(site, client.plan.rules(), &client.headers);
+        add_cookies(findings, requester.list_unkeyed_cookies());
+    }
+}
+
+pub(crate) fn add_cookies<'c>(findings: &mut Findings, cookies: impl Iterator<Item = Cookie<'c>>) {
+    let names = cookies.filter_map(|cookie| cookie.value.and(filter_name(cookie.name)));
+    names.take(MAX_REQUEST_COOKIES).for_each(|name| findings.add_cookie(name));
 }
 
 /// The target that the client sent, before any rewrite.

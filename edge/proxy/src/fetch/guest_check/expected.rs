@@ -19,6 +19,7 @@ use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::{Draft, Source};
 use meridian_edge_upstream::body::UpstreamBody;
 
+use crate::fetch::diagnosis::has_auth_check;
 use crate::site::protection::find_function;
 use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;
@@ -156,15 +157,6 @@ fn may_be_public(visit: &RequestContext, headers: &HeaderMap) -> bool {
 
 fn is_public<F>(head: &StoredHead<F>, headers: &HeaderMap) -> bool {
     has_public_ttl(head, &CacheControl::from_headers(headers))
-}
-
-/// Whether an auth service or a certificate may have admitted the request.
-pub(in crate::fetch) fn has_auth_check(visit: &RequestContext) -> bool {
-    let RequestContext { site, client, .. } = visit;
-    let is_rewritten = client.plan.client_targets().is_some() || client.subrequest.is_some();
-    let has_service = |index| site.auth.find_service(index).is_some();
-    site.client_roots.is_some()
-        || !site.auth.is_empty() && (is_rewritten || client.plan.rules().indices().any(has_service))
 }
 
 fn has_function(visit: &RequestContext) -> bool {
