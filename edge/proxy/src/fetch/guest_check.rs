@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{HeaderMap, HeaderValue, SET_COOKIE};
+use http::header::{COOKIE, HeaderMap, HeaderValue, SET_COOKIE};
 use http::{Response, StatusCode};
 use http_body_util::BodyExt as _;
 use meridian_edge_base::message::body_sample::BodySample;
@@ -172,8 +172,8 @@ impl Check {
         debug!(%key, "not cached: a guest gets another response");
         self.blame_cookies();
         core.edge.collapse.mark_uncacheable(fetch.leader.key(), core.mono());
-        // A purge or a withdrawal may have kept an equal response out of the cache.
-        if has_answer && (!is_equal || !core.edge.store.list_usable(key, core.now()).is_empty()) {
+        // An equal response may have expired or been purged meanwhile, which is no refusal.
+        if has_answer && !is_equal {
             turn.record_refusal(core.mono());
         }
     }
@@ -237,6 +237,10 @@ async fn fetch_and_compare(
         apply_to_older_copy(fetch, &received);
         return None;
     };
+    // Such a copy would be of no use to the client.
+    if head.vary.names().any(|name| name == COOKIE) {
+        return None;
+    }
     let mut compared = 0..u64::MAX;
     if let Some(part) = &expected.part {
         if file_length != Some(part.file_length)

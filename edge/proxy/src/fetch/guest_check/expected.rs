@@ -10,10 +10,11 @@ use meridian_edge_semantics::audience::has_public_ttl;
 use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::lookup::has_header;
 use meridian_edge_semantics::partial::{ContentRange, if_range};
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_semantics::targeted::CACHING_HEADERS;
+use meridian_edge_semantics::targeted::{CACHING_HEADERS, CDN_CACHE_CONTROL, SURROGATE_CONTROL};
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::{Draft, Source};
@@ -64,7 +65,8 @@ pub(super) fn describe_response(
     let head = predict_guest_head(visit, headers)?;
     let covers_outages = head.has_last_resort() || !head.stale_if_disconnected.get().is_zero();
     // An image without a TTL may be a pixel that counts its requests.
-    if !head.has_ttl() && !(covers_outages && head.kind.is_site_code()) {
+    let is_useful = head.has_ttl() || covers_outages && head.kind.is_site_code();
+    if !is_useful {
         return None;
     }
     let (bytes, file_length) = locate_body(response)?;
@@ -148,11 +150,16 @@ pub(super) fn predict_guest_head(visit: &RequestContext, headers: &HeaderMap) ->
 /// A quick test that spares most pages of logged-in users the verdicts.
 fn may_be_public(visit: &RequestContext, headers: &HeaderMap) -> bool {
     let client = &visit.client;
+    let has_public_directive = || {
+        let directives = CacheControl::from_headers(headers);
+        directives.public || directives.s_maxage.is_some()
+    };
     ContentKind::from_headers(headers).is_static_asset()
-        || CACHING_HEADERS.iter().any(|name| headers.contains_key(name))
-            && !CacheControl::from_headers(headers).private.is_unqualified()
         || !client.plan.rules().is_empty()
         || client.subrequest.is_some()
+        || has_header(headers, &CDN_CACHE_CONTROL)
+        || has_header(headers, &SURROGATE_CONTROL)
+        || has_public_directive()
 }
 
 fn is_public<F>(head: &StoredHead<F>, headers: &HeaderMap) -> bool {
