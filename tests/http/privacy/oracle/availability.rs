@@ -4,10 +4,10 @@
 //! Each is demanded only where it holds at any speed: for plain requests that do not overlap.
 
 use crate::privacy::history::{Fetch, Phase};
-use crate::privacy::oracle::fallback::{NO_ANSWER, replaces_failure};
+use crate::privacy::oracle::fallback::replaces_failure;
 use crate::privacy::oracle::verdict::Property::Availability;
 use crate::privacy::oracle::verdict::Verdict;
-use crate::privacy::oracle::visit::Visit;
+use crate::privacy::oracle::visit::{NO_ANSWER, Visit};
 use crate::privacy::page::{Kind, Page};
 use crate::privacy::request::{BOT, Headers, REVOKED_USER};
 use crate::privacy::site::Action;

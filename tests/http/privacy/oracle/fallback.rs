@@ -1,11 +1,8 @@
 //! Which failures a guest's copy replaces for a client that could not get it as a hit (outages.md).
 //! Provenance allows no more, and availability demands no less.
 
-use crate::privacy::oracle::visit::Visit;
+use crate::privacy::oracle::visit::{NO_ANSWER, Visit};
 use crate::privacy::page::{Kind, Page};
-
-/// In place of a status.
-pub(super) const NO_ANSWER: u16 = 0;
 
 /// Whether a copy of `page` replaces `failure`. No circuit breaker is enabled.
 pub(super) fn replaces_failure(

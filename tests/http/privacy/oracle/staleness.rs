@@ -1,9 +1,8 @@
 //! The time limit of provenance: an expired page is reused only where something allows it.
 
 use crate::privacy::history::Fetch;
-use crate::privacy::oracle::fallback::NO_ANSWER;
 use crate::privacy::oracle::verdict::{Property, Verdict};
-use crate::privacy::oracle::visit::Visit;
+use crate::privacy::oracle::visit::{NO_ANSWER, Visit};
 use crate::privacy::page::Kind;
 
 pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {

@@ -2,11 +2,13 @@
 
 use crate::privacy::effective::{Effective, compute_effective, meets_condition};
 use crate::privacy::history::{Exchange, Fetch, History, Phase};
-use crate::privacy::oracle::fallback::NO_ANSWER;
 use crate::privacy::page::Page;
 use crate::privacy::request::{LOGIN_HEADERS, Request};
 use crate::privacy::response::Response;
 use crate::privacy::site::{Action, Site};
+
+/// In place of a status.
+pub(super) const NO_ANSWER: u16 = 0;
 
 pub(super) struct Visit<'a> {
     pub(super) site: &'a Site,
