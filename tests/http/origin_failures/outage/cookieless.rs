@@ -72,7 +72,7 @@ async fn a_withdrawal_under_either_key_ends_the_copy() {
         origin.script(path, status(410));
         get_with(node, path, client).await;
         origin.script(path, status(503));
-        assert_eq!(get_with(&edge, path, USER).await.status, 500, "{path}");
+        assert_eq!(get_with(&edge, path, USER).await.status, 503, "{path}");
     }
 }
 
