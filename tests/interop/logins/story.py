@@ -91,7 +91,8 @@ class Story:
 
     def measure_asset(self, target):
         self.crawler.send(target, is_asset=True)
-        self.users[0].send(target, is_asset=True)  # lets a cache compare what a user gets
+        for user in self.users:  # the first lets a cache compare what a user gets, and the next waits for that
+            user.send(target, is_asset=True)
         began = time.monotonic()
         guest = self.crawler.send(target, is_asset=True)
         users = [client.send(target, is_asset=True) for client in self.users]
