@@ -131,7 +131,7 @@ impl RequestContext {
         if !fill.is_some_and(|fill| fill.is_for_anyone) {
             return request.judge(source, response, times);
         }
-        // It is the parent's public copy, whoever has requested it.
+        // The parent's public copy was not made for this client's credentials.
         let source = if matches!(source, Source::Get) { Source::Proven } else { source };
         let identity = &request.identity.to_guest();
         SiteRequest { identity, ..request }.judge(source, response, times)
