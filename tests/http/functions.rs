@@ -227,6 +227,53 @@ async fn a_function_gets_assets_under_the_rules_of_its_site() {
 }
 
 #[tokio::test]
+async fn a_request_stays_its_own_client_after_awaiting_the_promise_of_another() {
+    let waits = [
+        "await config",
+        "await Promise.all([config, null])",
+        "await config.then(() => 1).finally(() => {})",
+        "await new Promise((resolve) => config.then(resolve)); await null",
+        "for await (const _ of [config]);",
+    ];
+    for wait in waits {
+        let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
+        origin.script("/config", ok("{}").wait_for(&gate));
+        origin.script("/staff", cached("staff"));
+        origin.script("/waiting", ok(""));
+        let file = file(&format!(
+            "let config; export default {{ async fetch(request) {{
+                config ??= fetch(new URL('/config', request.url));
+                fetch(new URL('/waiting', request.url), {{ method: 'POST' }});
+                {wait};
+                return new Response(`${{(await fetch(new URL('/staff', request.url))).status}}`);
+            }} }};"
+        ));
+        let edge = EdgeProcess::start(&origin, |edge| {
+            with(&file, "")(edge);
+            edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
+            rules(
+                "[[rule]]\nname = 's'\nwhen.path = ['/staff']\nnetworks.allow = ['192.0.2.0/24']",
+            )(edge);
+        })
+        .await;
+        let mut replies = Vec::new();
+        for address in ["192.0.2.1", "198.51.100.1", "192.0.2.2"] {
+            let url = edge.url().to_owned();
+            replies.push(tokio::spawn(async move {
+                Client::get_with(&url, &[("x-forwarded-for", address)]).await
+            }));
+            let is_waiting = async || (origin.count("/waiting") == replies.len()).then_some(());
+            eventually("the request waits", WAIT_TIMEOUT, is_waiting).await;
+        }
+        gate.open();
+        for (reply, want) in replies.into_iter().zip(["200", "403", "200"]) {
+            assert_eq!(reply.await.unwrap().text(), want, "{wait}");
+        }
+        assert_eq!(origin.count("/config"), 1);
+    }
+}
+
+#[tokio::test]
 async fn a_request_that_was_sent_is_not_sent_again() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/order", ok("done"));

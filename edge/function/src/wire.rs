@@ -53,6 +53,8 @@ pub(crate) enum Task {
     Begin { ticket: Ticket, request: WireRequest },
     /// The result of an operation that a script waits for.
     Settle { ticket: Ticket, op_id: OpId, result: Result<OpOutput, String> },
+    /// Runs the callbacks that were held back for this request.
+    Resume { ticket: Ticket },
 }
 
 /// The code, environment and limits of the function to load.
@@ -149,6 +151,8 @@ pub(crate) enum Event {
     StartOp { ticket: Ticket, op_id: OpId, operation: Operation },
     /// A script has cancelled an operation.
     CancelOp { ticket: Ticket, op_id: OpId },
+    /// Another request has settled a promise that this one awaits. The answer is a [`Task::Resume`].
+    Resume { ticket: Ticket },
     /// A script has cloned a body that the edge holds.
     ShareBody { ticket: Ticket, number: u32 },
     /// A script needs no more chunks from this reader.
@@ -291,13 +295,15 @@ impl WireResponse {
 
 impl Task {
     pub(crate) const fn ticket(&self) -> Ticket {
-        let (Self::Begin { ticket, .. } | Self::Settle { ticket, .. }) = self;
+        let (Self::Begin { ticket, .. } | Self::Settle { ticket, .. } | Self::Resume { ticket }) =
+            self;
         *ticket
     }
 
     pub(crate) fn estimate_size(&self) -> usize {
         let size = match self {
             Self::Begin { request, .. } => request.size(),
+            Self::Resume { .. } => 0,
             Self::Settle { result, .. } => match result {
                 Ok(OpOutput::Reply(response)) => response.size(),
                 Ok(OpOutput::Text(data) | OpOutput::Bytes { data, .. }) => data.0.len(),
@@ -328,6 +334,7 @@ impl Event {
             Self::Task { ticket, .. }
             | Self::StartOp { ticket, .. }
             | Self::CancelOp { ticket, .. }
+            | Self::Resume { ticket }
             | Self::ShareBody { ticket, .. }
             | Self::CloseReader { ticket, .. }
             | Self::Respond { ticket, .. }

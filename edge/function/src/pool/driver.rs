@@ -278,6 +278,7 @@ impl Driver<'_> {
         for task in &tasks {
             match *task {
                 Task::Settle { ticket, op_id, .. } => self.sessions.end_wait(ticket, op_id),
+                Task::Resume { .. } => {}
                 Task::Begin { ticket, .. } => {
                     let Some(job) = self.queue.pop_front() else { continue };
                     self.sessions.begin(ticket, *job, now);

@@ -37,6 +37,29 @@ async fn each_request_runs_once_and_gets_its_own_response() {
 }
 
 #[tokio::test]
+async fn work_after_a_response_is_resumed_by_another_request() {
+    let source = "const { promise, resolve } = Promise.withResolvers(); let chain = promise;
+        export default { async fetch(request, env, ctx) {
+            if (request.url.endsWith('/ended')) chain = chain.then(() => {});
+            else if (request.url.endsWith('/held')) ctx.waitUntil(chain = chain.then(() => fetch('http://a/late')));
+            else { resolve(); await chain; }
+            return new Response('done');
+        } };";
+    let (functions, code) = (functions(generous()), code("shop", source));
+    let mut worlds = Vec::new();
+    for path in ["ended", "ended", "held", "last"] {
+        let world = World::echo();
+        assert_eq!(
+            world.answer(&functions, &code, &format!("GET http://a/{path}")).await.2,
+            "done"
+        );
+        worlds.push(world);
+    }
+    let fetches: Vec<_> = worlds.iter().map(|world| world.asked().len()).collect();
+    assert_eq!(fetches, [0, 0, 1, 0]);
+}
+
+#[tokio::test]
 async fn a_fetch_skips_the_script_only_if_nothing_else_waits_for_it() {
     let rows = [
         ("() => get()", true),
@@ -45,7 +68,7 @@ async fn a_fetch_skips_the_script_only_if_nothing_else_waits_for_it() {
         ("() => get().then(mark)", false),
         ("() => { get().then(mark); return last; }", false),
         ("async () => { get().then(mark); return last; }", false),
-        ("() => { (async () => mark(await get()))(); return last; }", false),
+        ("() => { (async () => { await get(); })(); return last; }", false),
         ("async () => mark(await (async () => get())())", false),
         ("async () => ({ then(resolve) { get().then(mark).then(resolve); } })", false),
         ("async () => ({ async then(resolve) { resolve(mark(await get())); } })", false),

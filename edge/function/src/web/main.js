@@ -1,6 +1,7 @@
 // Where the requests of a function begin, and the globals for HTTP and timers.
 
 import host from "./host.js";
+import "./continuations.js";
 import "./globals.js";
 import "./regexp.js";
 import { takeBody } from "./body.js";
@@ -15,8 +16,9 @@ import { HTMLRewriter } from "./html.js";
 import { getResponseState, receiveRequest, reportUnsupported, Request, Response, toHeaderText } from "./message.js";
 import { prepareMessage } from "./output.js";
 import { watchEnv } from "./unsupported.js";
-import { clearTimeout, setInterval, setTimeout } from "./wait.js";
+import { clearTimeout, MAX_DELAY, setInterval, setTimeout } from "./wait.js";
 
+export { resume } from "./continuations.js";
 export { trackAdoption } from "./forward.js";
 export { findHint } from "./unsupported.js";
 export { settle } from "./wait.js";
@@ -70,8 +72,12 @@ export function runDeferred() {
   for (const [promise, reason] of unhandled) reportRejection(promise, reason);
 }
 
-/** @param {unknown} promise */
-function waitUntil(promise) { Promise.resolve(promise).catch((error) => host.log(3, shown(error))); }
+/** Keeps the request running, also while the promise only waits for other requests. @param {Call} call @param {unknown} promise */
+function waitUntil(call, promise) {
+  if (call.pending++ === 0) call.timer = host.sleep(call.ticket, MAX_DELAY, false);
+  const release = () => { if (--call.pending === 0) host.withdraw(call.ticket, call.timer); };
+  Promise.resolve(promise).catch((error) => host.log(3, shown(error))).then(release, release);
+}
 
 /**
  * Begins a request. Its response goes to the host, now or later.
@@ -79,8 +85,8 @@ function waitUntil(promise) { Promise.resolve(promise).catch((error) => host.log
  */
 export function serve(ticket, method, url, headers, body, cf) {
   // Closures that refer to each other would leave a cycle for the garbage collector.
-  const call = { ticket, passesThrough: false, request: [method, url, headers, body, cf] };
-  const context = { waitUntil, passThroughOnException: () => allowPassing(call), props: {} };
+  const call = { ticket, passesThrough: false, pending: 0, timer: 0, request: [method, url, headers, body, cf] };
+  const context = { waitUntil: waitUntil.bind(null, call), passThroughOnException: () => allowPassing(call), props: {} };
   try {
     const result = handler.fetch(receiveRequest(ticket, method, url, headers, body, cf), env, context);
     if (result instanceof Response) deliver(call, result);
@@ -88,7 +94,7 @@ export function serve(ticket, method, url, headers, body, cf) {
   } catch (error) { fail(call, error); }
 }
 
-/** @typedef {{ ticket: number, passesThrough: boolean, request: any[] }} Call */
+/** @typedef {{ ticket: number, passesThrough: boolean, pending: number, timer: number, request: any[] }} Call */
 
 /** @param {Call} call */
 function allowPassing(call) {

@@ -6,7 +6,7 @@ import { ignore } from "./webidl.js";
 
 /** @import { Callback } from "./webidl.js" */
 
-const MAX_DELAY = 2 ** 31 - 1; // milliseconds
+export const MAX_DELAY = 2 ** 31 - 1; // milliseconds
 
 /** @type {Map<number, { resolve: Callback, reject: Callback }>} */
 export const waits = new Map();

@@ -174,6 +174,7 @@ fn define_tasks<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
     define!(host, bridge, "withdraw", move |ticket, op_id| {
         bridge.link.push_event(Event::CancelOp { ticket, op_id });
     });
+    define!(host, bridge, "resume", move |ticket| bridge.link.push_event(Event::Resume { ticket }));
     define!(host, bridge, "answer", move |ticket, status, headers, body: Value<'js>| {
         let response = WireResponse { status, headers, body: bridge.parse_body(&body)? };
         bridge.push_checked(body.ctx(), Event::Respond { ticket, response })

@@ -33,6 +33,7 @@ pub(super) struct Isolate {
     /// Exports of `web/main.js`.
     serve: Entry,
     settle: Entry,
+    resume: Entry,
     run_deferred: Entry,
     /// Never dropped: the engine aborts if it is freed in the middle of an operation, and the
     /// process exits anyway.
@@ -80,6 +81,7 @@ impl Isolate {
         let mut isolate = Self {
             serve: find_entry("serve")?,
             settle: find_entry("settle")?,
+            resume: find_entry("resume")?,
             run_deferred: find_entry("runDeferred")?,
             context,
             bridge,
@@ -118,6 +120,7 @@ impl Isolate {
                 let serve = self.serve.clone().restore(ctx)?;
                 return serve.call((ticket, method, url, headers, body, cf));
             }
+            Task::Resume { ticket } => return self.resume.clone().restore(ctx)?.call((ticket,)),
             Task::Settle { op_id, result, .. } => (op_id, result),
         };
         let settle = self.settle.clone().restore(ctx)?;

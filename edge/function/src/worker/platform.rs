@@ -23,6 +23,7 @@ const MODULES: &[(&str, &str)] = &[
     ("web/clone.js", include_str!("../web/clone.js")),
     ("web/compression.js", include_str!("../web/compression.js")),
     ("web/console.js", include_str!("../web/console.js")),
+    ("web/continuations.js", include_str!("../web/continuations.js")),
     ("web/crypto.js", include_str!("../web/crypto.js")),
     ("web/der.js", include_str!("../web/der.js")),
     ("web/events.js", include_str!("../web/events.js")),

@@ -136,7 +136,7 @@ impl Sessions {
 
     /// Requeues the results that the process has not handled.
     pub(super) fn return_results(&mut self, tasks: impl DoubleEndedIterator<Item = Task>) {
-        for task in tasks.rev().filter(|task| matches!(task, Task::Settle { .. })) {
+        for task in tasks.rev().filter(|task| !matches!(task, Task::Begin { .. })) {
             self.results.push_front(task);
         }
     }
@@ -234,6 +234,7 @@ impl Sessions {
                 self.start_work(ticket, op_id, operation, now)
             }
             Event::CancelOp { op_id, .. } => self.end_wait(ticket, op_id),
+            Event::Resume { .. } => self.resume(ticket),
             Event::Respond { response, .. } => self.respond(ticket, response),
             Event::Fail { fault: Fault::Memory, .. } => {
                 let why = "it exceeded the memory limit (functions.memory)";
@@ -252,6 +253,15 @@ impl Sessions {
             }
         }
         ticket
+    }
+
+    /// An ended request is resumed too, since others may wait for its promises. Without any running
+    /// request the process ends instead: two ended ones could resume each other for ever.
+    fn resume(&mut self, ticket: Ticket) {
+        if self.is_empty() {
+            return self.retire();
+        }
+        self.results.push_back(Task::Resume { ticket });
     }
 
     fn with_session(&mut self, ticket: Ticket, change: impl FnOnce(&mut Session)) {
@@ -378,7 +388,7 @@ impl Sessions {
         for (op_id, wait) in &session.waits {
             self.cancel_wait(ticket, *op_id, wait);
         }
-        self.results.retain(|task| task.ticket() != ticket);
+        self.results.retain(|task| task.ticket() != ticket || matches!(task, Task::Resume { .. }));
         session.waits
     }
 
