@@ -10,7 +10,9 @@ use meridian_control_node::sys::wall;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::edge_admin::{SignatureRequest, SignatureView};
 use meridian_edge_access::signature::in_path::{add_signature, check_directory};
-use meridian_edge_access::signature::{Grant, extract_from_query, sign as signature};
+use meridian_edge_access::signature::{
+    Grant, extract_from_query, remove_parameter, sign as signature,
+};
 use serde::Serialize;
 
 use crate::cli::access::SignArgs;
@@ -42,7 +44,7 @@ struct SignResult {
 pub(crate) fn sign(args: &SignArgs) -> Result<(), CommandError> {
     let (url, request) = build_request(args, (wall() + args.expires.get()).as_secs())?;
     let signature = match &args.key {
-        Some(file) => sign_with_key(&read_key(file)?, url.path(), &request),
+        Some(file) => sign_with_key(&read_key(file)?, args, &url, &request),
         None => sign_at_edge(&args.target, &request)?,
     };
     if let Some(directory) = request.in_path.as_ref().filter(|_| !args.target.json) {
@@ -65,6 +67,10 @@ fn build_request(args: &SignArgs, expires: u64) -> Result<(Uri, SignatureRequest
         url = text.parse().map_err(invalid)?;
     }
     let url_directory = url.path().trim_end_matches(|last| last != '/');
+    if args.in_path == Some(None) && url_directory == "/" {
+        let text = "the link would open every signed path: move the files into a directory, or write --in-path=/";
+        return Err(CommandError::Usage(text.to_owned()));
+    }
     let in_path =
         args.in_path.as_ref().map(|named| named.as_deref().unwrap_or(url_directory).to_owned());
     if let Some(directory) = &in_path {
@@ -84,17 +90,22 @@ fn read_key(file: &Path) -> Result<String, CommandError> {
     Ok(key)
 }
 
-fn sign_with_key(key: &str, path: &str, request: &SignatureRequest) -> SignatureView {
+fn sign_with_key(
+    key: &str,
+    args: &SignArgs,
+    url: &Uri,
+    request: &SignatureRequest,
+) -> SignatureView {
     let SignatureRequest { expires, address, prefix, in_path, .. } = request;
+    let parameter = args.name.as_deref().unwrap_or("signature").to_owned();
     let is_prefix = *prefix || in_path.is_some();
-    let expires = *expires;
-    let address = address.as_deref();
-    let signature = signature(
-        key,
-        &Grant { path: in_path.as_deref().unwrap_or(path), is_prefix, expires, address },
-    );
-    let path = in_path.is_some().then(|| add_signature(&signature, path));
-    SignatureView { signature, parameter: "signature".to_owned(), cookie: None, path }
+    let target = url.path_and_query().map_or("/", |target| target.as_str());
+    let target = remove_parameter(target, &parameter);
+    let path = if is_prefix { in_path.as_deref().unwrap_or(url.path()) } else { &target };
+    let grant = Grant { path, is_prefix, expires: *expires, address: address.as_deref() };
+    let signature = signature(key, &grant);
+    let path = in_path.is_some().then(|| add_signature(&signature, url.path()));
+    SignatureView { signature, parameter, cookie: None, path }
 }
 
 /// Requests the signature from an edge, so that the key of the site's rule never leaves the edge.
@@ -172,23 +183,24 @@ mod tests {
             panic!("{line}")
         };
         let (url, order) = build_request(&args, 1_893_456_000).unwrap();
-        build_result(&args, &sign_with_key(KEY, url.path(), &order), &url, order.expires)
+        build_result(&args, &sign_with_key(KEY, &args, &url, &order), &url, order.expires)
     }
 
     #[test]
     fn urls_keep_what_they_have() {
-        let mac = "expires=1893456000~mac=118aa9add21b576f0a4d7452ee71b176ba97976b12ee8190a774ff37796d7427";
         let rows = [
-            ("/film/1.mp4", "/film/1.mp4?signature="),
+            ("/film/1.mp4", "/film/1.mp4", "/film/1.mp4?signature="),
             (
                 "https://a.example:8443/film/1.mp4?b=1&a",
+                "/film/1.mp4?b=1&a",
                 "https://a.example:8443/film/1.mp4?b=1&a&signature=",
             ),
-            ("/film/1.mp4?signature=old&a", "/film/1.mp4?a&signature="),
-            ("/film/1.mp4? --name s", "/film/1.mp4?s="),
+            ("/film/1.mp4?signature=old&a", "/film/1.mp4?a", "/film/1.mp4?a&signature="),
+            ("/film/1.mp4? --name s", "/film/1.mp4", "/film/1.mp4?s="),
         ];
-        for (line, want) in rows {
-            assert_eq!(made(line).url, Some(format!("{want}{mac}")), "{line}");
+        for (line, path, want) in rows {
+            let grant = Grant { path, is_prefix: false, expires: 1_893_456_000, address: None };
+            assert_eq!(made(line).url, Some(format!("{want}{}", signature(KEY, &grant))), "{line}");
         }
     }
 

@@ -1,16 +1,14 @@
 //! Creates and verifies signed URLs and cookies.
 //!
 //! A signature is `expires=SECONDS[~address=NETWORK][~prefix=PREFIX]~mac=MAC`. The last part is the
-//! HMAC-SHA-256, in hex, of the text before `~mac=`. Without a prefix, `~path=PATH` with the URL's
-//! path is appended to that text, so the signature is valid for one path.
+//! HMAC-SHA-256, in hex, of the text before `~mac=`. Without a prefix, `~path=TARGET` with the
+//! URL's path and query is appended to that text, so the signature is valid for one URL.
 //! `deploy/manual/guides/authentication.md` documents this for signers.
 //!
 //! # Invariants
 //! - Claims are checked only after the MAC, so a forger learns only that the signature is invalid.
 //! - A prefix must match every interpretation of the path ([`Interpretations`]).
 //! - No `Debug` output here contains a secret.
-//!
-//! The query is not signed: origins add to it, and a signer would have to know its exact spelling.
 
 pub mod in_path;
 
@@ -26,6 +24,7 @@ use meridian_config::site_rule::signed::Signed as Config;
 use percent_encoding::{percent_decode, percent_decode_str};
 
 use crate::interpretations::{Interpretations, decode_lowercase};
+use crate::target::join_query;
 
 /// Separates the claims from the MAC.
 const MAC_PREFIX: &str = "~mac=";
@@ -37,7 +36,7 @@ const MAX_SIGNATURES: usize = 8;
 pub enum SignatureError {
     /// The request has no signature.
     Unsigned,
-    /// The signature was made with an unknown key, or for another path.
+    /// The signature was made with an unknown key, or for another URL.
     Invalid,
     /// The path is outside the signed prefix.
     OtherPath,
@@ -82,8 +81,8 @@ impl fmt::Display for SignatureError {
 pub struct SignedRequest<'a> {
     /// Whether the request method is safe (RFC 9110 §9.2.1).
     pub is_safe: bool,
-    /// The path as the client sent it.
-    pub path: &'a str,
+    /// The spellings of the path and query that a signer may have used.
+    pub targets: &'a [String],
     /// The path normalised as in cache keys.
     pub normalized: &'a str,
     /// The client's address.
@@ -193,10 +192,7 @@ impl SigningKeys {
         if signature.prefix.is_some() {
             return find_key(signature.claims);
         }
-        let find_for_path = |path: &str| find_key(&with_path(signature.claims, path));
-        find_for_path(request.path).or_else(|| {
-            (request.normalized != request.path).then(|| find_for_path(request.normalized))?
-        })
+        request.targets.iter().find_map(|target| find_key(&with_path(signature.claims, target)))
     }
 }
 
@@ -264,7 +260,7 @@ fn with_path(claims: &str, path: &str) -> String {
 /// The access that a signature grants.
 #[derive(Debug, Clone)]
 pub struct Grant<'g> {
-    /// The path or path prefix.
+    /// The path and query, or a path prefix.
     pub path: &'g str,
     /// Whether `path` is a prefix.
     pub is_prefix: bool,
@@ -303,6 +299,13 @@ pub fn extract_from_query<'q>(query: &'q str, name: &str) -> Option<(&'q str, Op
     let signature = query.split('&').find_map(value)?;
     let others: Vec<&str> = query.split('&').filter(|pair| value(pair).is_none()).collect();
     Some((signature, (!others.is_empty()).then(|| others.join("&"))))
+}
+
+/// The path and query without the parameter `name`, as they are signed.
+pub fn remove_parameter(target: &str, name: &str) -> String {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let rest = extract_from_query(query, name).map_or(Some(query.to_owned()), |(_, rest)| rest);
+    join_query(path, rest.as_deref().filter(|rest| !rest.is_empty()))
 }
 
 /// Returns the signatures in a `Cookie` line, and the rest of the line. `None` if it has none.

@@ -5,12 +5,15 @@ use http::{HeaderMap, Response, StatusCode};
 use meridian_config::network::Network;
 use meridian_config::shared::Scope;
 use meridian_control_wire::edge_admin::{SignatureRequest, SignatureView};
-use meridian_edge_access::signature::Grant;
 use meridian_edge_access::signature::in_path::{add_signature, check_directory};
+use meridian_edge_access::signature::{Grant, remove_parameter};
+use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
+use meridian_edge_cache::store::key::strip_unkeyed;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_site::plan::match_rules_by_url;
 use meridian_edge_site::signatures::find_signature_policy;
 
 use crate::admin::handlers::{Admin, AsyncCall, auth_error_response, json_response, parse_target};
@@ -62,20 +65,32 @@ fn sign_url(edge: &Edge, request: &SignatureRequest) -> Result<SignatureView, Si
         }
         check_directory(directory, target.path()).map_err(SignError::BadRequest)?;
     }
+    let not_required =
+        || SignError::NotRequired(format!("no site rule with `signed` matches {url}"));
     let sites = edge.sites.load();
     let no_headers = HeaderMap::new();
     let site = sites.route(|| host::host(&target, &no_headers));
-    let rule = site.and_then(|site| find_signature_policy(site, &target));
-    let path = in_path.as_deref().unwrap_or(target.path());
+    let Some((site, rule)) =
+        site.and_then(|site| Some((site, find_signature_policy(site, &target)?)))
+    else {
+        return Err(not_required());
+    };
     let is_prefix = *prefix || in_path.is_some();
-    let address = address.as_deref();
-    let grant = Grant { path, is_prefix, expires: *expires, address };
-    rule.and_then(|rule| {
-        let signature = rule.keys.sign(&grant)?;
-        let parameter = rule.parameter.clone();
-        let cookie = rule.cookie.clone();
-        let path = in_path.is_some().then(|| add_signature(&signature, target.path()));
-        Some(SignatureView { signature, parameter, cookie, path })
+    let path = if is_prefix {
+        in_path.as_deref().unwrap_or(target.path()).to_owned()
+    } else {
+        let destination = Destination::resolve(&target);
+        let whole = remove_parameter(&destination.format_target(), &rule.parameter);
+        strip_unkeyed(&whole, site.query_policy(match_rules_by_url(site, &destination)))
+            .unwrap_or(whole)
+    };
+    let grant = Grant { path: &path, is_prefix, expires: *expires, address: address.as_deref() };
+    let signature = rule.keys.sign(&grant).ok_or_else(not_required)?;
+    let path = in_path.is_some().then(|| add_signature(&signature, target.path()));
+    Ok(SignatureView {
+        signature,
+        parameter: rule.parameter.clone(),
+        cookie: rule.cookie.clone(),
+        path,
     })
-    .ok_or_else(|| SignError::NotRequired(format!("no site rule with `signed` matches {url}")))
 }

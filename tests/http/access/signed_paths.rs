@@ -22,7 +22,7 @@ const EXPIRED: &str = "/_signed/ZXhwaXJlcz0xfnByZWZpeD0vZmlsbS8xL35tYWM9ZDkwMTc1
 
 /// `/_signed/TOKEN` for a directory.
 async fn sign_directory(directory: &str, flags: &[&str]) -> String {
-    let link = sign(&[&[directory, "--in-path"], flags].concat()).await;
+    let link = sign(&[&[directory, &format!("--in-path={directory}")], flags].concat()).await;
     assert!(link.contains(TOKEN), "{link}");
     link.strip_suffix(directory).unwrap().to_owned()
 }

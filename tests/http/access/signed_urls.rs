@@ -70,6 +70,47 @@ async fn signatures_are_not_part_of_what_is_stored() {
 }
 
 #[tokio::test]
+async fn a_link_opens_only_its_own_query() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("file").header("cache-control", "max-age=60"));
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.site[0].query.drop = vec!["utm_*".to_owned()];
+        rules(RULE)(edge);
+    })
+    .await;
+    let body = r#"{"url": "/film/download?id=1&utm_source=mail", "expires": 4000000000}"#;
+    let api = format!("{}/v1/signatures", edge.admin());
+    let by_edge = Client::request(http::Method::POST, &api, &[], body.into()).await.json();
+    let by_edge =
+        format!("/film/download?id=1&signature={}", by_edge["signature"].as_str().unwrap());
+    for link in [sign(&["/film/download?id=1"]).await, by_edge] {
+        for same in [link.clone(), format!("{link}&utm_medium=x"), link.replace('?', "?utm_id=2&")]
+        {
+            assert_eq!(edge.get(&same).await.text(), "file", "{same}");
+        }
+        let others = [
+            link.replace("id=1", "id=2"),
+            link.replace("id=1&", ""),
+            format!("{link}&id=2"),
+            format!("{link}&utm_a=1;id=2"),
+        ];
+        for other in others {
+            assert_eq!(refused(&edge.get(&other).await), "signature_invalid", "{other}");
+        }
+    }
+    let without_query = sign(&["/film/download"]).await;
+    assert_eq!(refused(&edge.get(&format!("{without_query}&id=2")).await), "signature_invalid");
+    assert_eq!(origin.all_requests().len(), 1);
+}
+
+#[tokio::test]
+async fn a_link_opens_the_whole_site_only_on_request() {
+    let ended = Process::run(&["sign", "/master.m3u8", "--in-path", "--key", "unread"]).await;
+    assert!(!ended.status.success() && ended.stderr.contains("--in-path=/"), "{ended:?}");
+    assert!(sign(&["/master.m3u8", "--in-path=/"]).await.starts_with("/_signed/"));
+}
+
+#[tokio::test]
 async fn no_header_leads_from_a_signed_path_to_another() {
     let (origin, edge) = site().await;
     origin.script("/film/live", ok("live").header("cache-control", "no-store"));

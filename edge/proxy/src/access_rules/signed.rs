@@ -6,12 +6,15 @@ use std::time::UNIX_EPOCH;
 
 use http::header::COOKIE;
 use http::{HeaderValue, Method, Request, StatusCode, Uri};
+use meridian_config::query::Query;
 use meridian_config::site_rule::SiteRule;
 use meridian_edge_access::signature::{
     SignatureError, SignaturePolicy, SignedRequest, extract_from_cookies, extract_from_query,
+    remove_parameter,
 };
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::unkeyed_input::{OverriddenParts, remove_path_overrides};
+use meridian_edge_cache::store::key::strip_unkeyed;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_site::signatures::replace_target;
 
@@ -37,9 +40,11 @@ pub(super) fn check_signature(
     // A signature is valid only for its own path. Path override headers are removed rather than
     // rejected, because some load balancers always add one.
     remove_path_overrides(request.headers_mut());
-    progress.plan.remove_signature(|url| remove_parameter(url, &rule.parameter));
-    let check =
-        |target: &Uri| check_target(core, rule, &credentials.signatures, target, request, state);
+    progress.plan.remove_signature(|url| Some(remove_parameter(url, &rule.parameter)));
+    let query = site.query_policy(progress.plan.rules());
+    let check = |target: &Uri| {
+        check_target(core, rule, &credentials.signatures, target, query, request, state)
+    };
     let mut rejection = check(request.uri()).err()?;
     if let Some(from) = &credentials.rewritten_from {
         let other = check(from).err()?;
@@ -66,7 +71,7 @@ pub(super) fn check_path_signature(
     let in_path = credentials.signatures.get(..1).unwrap_or_default();
     let mut rejection = SignatureError::Invalid;
     for rule in site.access_rules.iter().filter_map(|layers| layers.signed.as_ref()?.as_ref()) {
-        match check_target(core, rule, in_path, request.uri(), request, state) {
+        match check_target(core, rule, in_path, request.uri(), &site.query, request, state) {
             Ok(()) => return None,
             Err(SignatureError::Invalid) => {} // another rule may have the key
             Err(error) => rejection = error,
@@ -80,14 +85,26 @@ fn check_target(
     rule: &SignaturePolicy,
     signatures: &[String],
     target: &Uri,
+    query: &Query,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
 ) -> Result<(), SignatureError> {
     let destination = Destination::resolve(target);
+    let mut targets = Vec::new();
+    let as_sent = target.path_and_query().map_or("/", |target| target.as_str());
+    for spelling in [as_sent, &destination.format_target()] {
+        let whole = remove_parameter(spelling, &rule.parameter);
+        // Mail and social networks append parameters to links.
+        for signed in strip_unkeyed(&whole, query).into_iter().chain([whole]) {
+            if !targets.contains(&signed) {
+                targets.push(signed);
+            }
+        }
+    }
     let input = SignedRequest {
         is_safe: request.method().is_safe()
             && !OverriddenParts::from_headers(request.headers()).method,
-        path: target.path(),
+        targets: &targets,
         normalized: destination.path(),
         address: client_address(core, request.headers(), state),
         now: core.now().wall.duration_since(UNIX_EPOCH).unwrap_or_default(),
@@ -146,13 +163,6 @@ fn collect_signatures(
             signatures.push(signature.to_owned());
         }
     }
-}
-
-/// Removes the parameter `name` from a path and query. `None` if it is absent.
-fn remove_parameter(url: &str, name: &str) -> Option<String> {
-    let (path, query) = url.split_once('?')?;
-    let (_signature, rest) = extract_from_query(query, name)?;
-    Some(rest.map_or_else(|| path.to_owned(), |rest| format!("{path}?{rest}")))
 }
 
 /// Removes all signatures from a request's query and cookies, and returns them.
