@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::environment::expand_variables;
+use crate::own_paths;
 use crate::parse_limits::check_parse_limits;
 use crate::text::read_text_file;
 use crate::units::ByteSize;
@@ -14,6 +15,7 @@ pub(crate) const MAX_SIZE: ByteSize = ByteSize::mib(32);
 
 /// Reads the text of a file.
 pub fn read_text(path: &Path) -> Result<String, Violations> {
+    own_paths::record(path);
     let file = path.display().to_string();
     let invalid = |rule: String| Violations::from(KeyPath::root(&file).error(rule));
     let text = read_text_file(path, MAX_SIZE.get()).map_err(|error| invalid(error.to_string()))?;

@@ -11,6 +11,7 @@
 //! - [`site_rule`]: exceptions for some requests of a site; [`site_function`]: code that handles them;
 //!   [`control_loss`]: behaviour without the control plane
 //! - [`site_secrets`]: which texts of a site are secret, and stay hidden; [`signed_path`]: which part of a path is
+//! - [`own_paths`]: the files of a node, which it never serves
 //! - [`identity`]: the certificate of a node
 //! - [`loopback`]: which requests a loopback listener refuses, to protect it from web pages
 //! - [`tls`]: HTTPS for clients, at edges and front doors
@@ -41,6 +42,7 @@ pub mod file;
 pub mod include;
 pub mod load;
 pub mod old_names;
+pub mod own_paths;
 pub mod parse_limits;
 pub mod reload;
 pub mod renamed;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::own_paths;
 use crate::violation::{KeyPath, Violation, Violations};
 
 /// A role of a node: one kind of configuration file.
@@ -45,7 +46,8 @@ pub trait Role: DeserializeOwned + Serialize {
     }
 }
 
-/// Resolves a relative `path` against `dir`.
+/// Resolves a relative `path` against `dir`, and records it as one that is never served.
 pub(crate) fn resolve(path: &mut PathBuf, dir: &Path) {
     *path = dir.join(&*path); // joining an absolute path replaces the directory
+    own_paths::record(path);
 }

@@ -91,6 +91,9 @@ fn parse_with_help() -> Result<Cli, CommandError> {
 }
 
 fn dispatch(command: Command) -> Result<(), CommandError> {
+    if matches!(command, Command::Up(_) | Command::Edge(_) | Command::Origin(_)) {
+        meridian_config::own_paths::start_recording();
+    }
     match command {
         Command::Up(args) => up::run_up(&args),
         Command::Edge(args) => {

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! - After following all symbolic links, a served file is inside the directory, and no component of
-//!   its path is hidden. Private keys and PHP code are not served. Users with write access to the
-//!   directory are trusted not to race this check.
+//!   its path is hidden. Private keys, PHP code and the node's [own files](own_paths) are not served.
+//!   Users with write access to the directory are trusted not to race this check.
 //! - An `ETag` names one version of a file: a response is cut off if its file is rewritten.
 //!   A file that grows is served up to its length at the request.
 //! - No request waits until a large file has been read.
@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
+use meridian_config::own_paths;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_semantics::validate::Validators;
 use tokio::task::spawn_blocking;
@@ -149,7 +150,9 @@ impl Directory {
         let path = path.to_owned();
         let located = spawn_blocking(move || {
             let is_local = File::open(root.join(".")).is_ok_and(|root| platform::is_local(&root));
-            (locate(&root, &path), is_local)
+            // The quick lookup does not check the root.
+            let is_own = root.canonicalize().is_ok_and(|root| own_paths::contains(&root));
+            (locate(&root, &path), is_local && !is_own)
         });
         let (found, is_local) = located.await?;
         self.is_local.store(is_local, Ordering::Relaxed);

@@ -134,6 +134,7 @@ pub fn is_hidden(name: &[u8]) -> bool {
         name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
     };
     name.starts_with(b".") && HIDDEN_PREFIXES.iter().any(has_prefix)
+        || name.eq_ignore_ascii_case(b"acme-state") // of an edge that runs in this directory
 }
 
 /// `path` with each run of slashes reduced to one; `None` if it has no such run.

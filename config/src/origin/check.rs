@@ -54,8 +54,8 @@ impl Role for Origin {
         self.telemetry.resolve(dir);
         let content = &mut self.content;
         let storage = [&mut self.orders.file, &mut self.releases.folder];
-        let paths = [&mut content.folder, &mut content.trace].into_iter().chain(storage);
-        for path in paths.flatten() {
+        content.folder = content.folder.take().map(|folder| dir.join(folder));
+        for path in storage.into_iter().chain([&mut content.trace]).flatten() {
             resolve(path, dir);
         }
         if let Some(identity) = &mut self.identity {

@@ -102,6 +102,7 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
     let started = Instant::now();
     let mut options = Options::from_args(args)?;
     let dir = ClusterDir::open(&options.dir, options.start, &options.to_saved())?;
+    meridian_config::own_paths::record(&options.dir);
     if let Some(last) = dir.last_options() {
         options.keep_directory(last);
         options.keep_site_address(last);

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use meridian_config::own_paths;
 use rustix::io::Errno;
 
 use crate::open_file::OpenFile;
@@ -22,8 +23,11 @@ pub(super) enum PathTarget {
 }
 
 /// Like [`locate`] on a local file system, without blocking. `None` if that takes the disk, or a
-/// link has to be checked.
+/// link or a name has to be checked.
 pub(super) fn locate_cached(root: &Path, relative: &Path) -> Option<PathTarget> {
+    if relative.iter().any(|name| !own_paths::find_by_name(name).is_empty()) {
+        return None;
+    }
     let file = match open_cached(root, relative) {
         Ok(file) => file,
         Err(error) => return is_not_found(&error).then_some(PathTarget::Missing),
@@ -85,6 +89,9 @@ fn check_link_target(root: &Path, real: &Path) -> Option<&'static str> {
     let Ok(relative) = real.strip_prefix(root) else {
         return Some("a symbolic link leads out of the directory");
     };
+    if real.ancestors().take_while(|path| path.starts_with(root)).any(own_paths::contains) {
+        return Some("belongs to the configuration or the state of this node");
+    }
     let has_hidden_name = relative.iter().any(|name| is_hidden(name.as_bytes()));
     has_hidden_name.then_some("a symbolic link leads to a hidden name")
 }

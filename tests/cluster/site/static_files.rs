@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::edge::EdgeProcess;
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -44,6 +44,36 @@ async fn start_edge(directory: &Path, app: &ScriptedOrigin, extra: &str) -> Edge
          origin = {directory:?}\nfallback_origin = 'origin-1'\n{extra}"
     );
     EdgeProcess::start(app, |edge| edge.site = vec![toml::from_str(&site).unwrap()]).await
+}
+
+#[tokio::test]
+async fn an_edge_in_its_web_root_serves_none_of_its_own_files() {
+    let home = create_files(&["www/a.txt", "www/docs/purger", "www/acme-state/encryption-key"]);
+    let ports = [(); 3].map(|()| reserve_port());
+    let [listen, admin, tls] = ports.each_ref().map(bound_address);
+    let edge = format!(
+        "name = 'e'\nregion = 'fra'\nlisten = '{listen}'\nadmin = '{admin}'\ntls.listen = '{tls}'\n\
+         access_log.to = 'www/requests.log'\nacme = {{ contact = 'a@b.example', state = 'www/certs' }}\n\
+         token = [{{ name = 't', scopes = ['purge'], file = 'www/purger' }}]\n\
+         site = [{{ name = 's', default = true, origin = './www' }}]"
+    );
+    let (file, root) = (home.path().join("edge.toml"), home.path().join("www"));
+    fs::write(&file, edge).unwrap();
+    fs::write(root.join("purger"), "a-token-of-scope-purge").unwrap();
+    symlink("certs", root.join("link")).unwrap();
+    let mut edge = Process::start(home.path(), &["edge", "--config", file.to_str().unwrap()]);
+    let fetch = async |path: &str| Client::try_get(&format!("http://{listen}/{path}")).await;
+    eventually("the edge serves", WAIT_TIMEOUT, async || {
+        assert!(edge.is_running(), "{}", edge.stderr());
+        fetch("a.txt").await.ok()
+    })
+    .await;
+    let keys = ["acme-state/encryption-key", "certs/encryption-key", "link/encryption-key"];
+    for path in ["purger", "requests.log"].into_iter().chain(keys) {
+        assert!(root.join(path).is_file(), "{path}");
+        assert_eq!(fetch(path).await.unwrap().status, 404, "{path}");
+    }
+    assert_eq!(fetch("docs/purger").await.unwrap().text(), "www/docs/purger");
 }
 
 #[tokio::test]

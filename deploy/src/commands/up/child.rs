@@ -12,6 +12,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use meridian_config::own_paths;
 use meridian_control_node::sys::platform;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc;
@@ -172,6 +173,7 @@ impl ChildProcess {
             .arg(spec.kind.subcommand())
             .args(&spec.arguments)
             .arg("--supervised")
+            .env(own_paths::VARIABLE, own_paths::join_all())
             .stdin(Stdio::piped()) // closes when `up` ends
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
