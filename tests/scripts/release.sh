@@ -175,7 +175,7 @@ run_release_part() { # PART
             step 'Compose with swapped addresses' tests/packaging/deployments/run --install swaps
             ;;
         kubernetes)
-            step 'Kubernetes' tests/packaging/kubernetes/run --install install sites image image-without-dns-cache \
+            step 'Kubernetes' tests/packaging/kubernetes/run --install install sites deployment image image-without-dns-cache \
                 origin-down empty-region lost-replica replica-down backup slow-downloads
             ;;
         kubernetes-upgrades) step 'Kubernetes from 0.4.0' upgrade_chart ;;

@@ -307,6 +307,17 @@ impl Edge {
             || site.has_host(&folded)
     }
 
+    /// `authority` without its port, unless clients are known to reach this edge at that port.
+    pub(crate) fn strip_unknown_port<'a>(&self, authority: &'a str) -> &'a str {
+        let host = without_port(authority).unwrap_or(authority);
+        let port = authority.get(host.len()..).unwrap_or_default();
+        let is_known =
+            self.authorities.iter().chain(&self.site_host).any(|own| own.ends_with(port))
+                || port.trim_start_matches(':').parse() == Ok(self.https_port)
+                    && self.https_port != 443;
+        if is_known { authority } else { host }
+    }
+
     /// The address of `site` that `authority` stands for, if that is one of this edge.
     pub fn find_site_alias(&self, site: &Site, authority: &str) -> Option<&Authority> {
         let (_, alias) = self.site_aliases.iter().find(|(own, _)| own == authority)?;

@@ -1,7 +1,8 @@
 //! Gets a connection to an origin: an open HTTP/2 connection, or a new one.
 
 use std::io;
-use std::time::Duration;
+use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use meridian_control_node::stream::{BufferedSocket, Stream};
 use meridian_control_node::sys;
@@ -11,6 +12,7 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::sys::net;
 use meridian_edge_http::http1::edge_name::check_edge_name;
+use meridian_edge_http::http1::pool::RENEWAL_PAUSE;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
@@ -61,17 +63,34 @@ pub(crate) enum AcquiredConnection {
     Http1(Box<Http1Connection>),
 }
 
-/// Finds an HTTP/2 connection with a free stream, or opens one. Concurrent requests wait for the
-/// new connection and share it.
+/// Waits until another request returns a connection that was opened `since` then, or until the
+/// pool allows a new one.
+pub(crate) async fn wait_for_renewal(
+    upstream: &Upstream,
+    core: usize,
+    since: Option<Instant>,
+) -> Option<Box<Http1Connection>> {
+    loop {
+        sleep(RENEWAL_PAUSE / 4).await;
+        if let Poll::Ready(idle) = upstream.pools.take_since(core, since, upstream.clock.mono()) {
+            return idle;
+        }
+    }
+}
+
+/// Finds an HTTP/2 connection with a free stream that was opened `since` then, or opens one.
+/// Concurrent requests wait for the new connection and share it.
 pub(crate) async fn acquire_connection(
     upstream: &Upstream,
     pool: &Http2Pool,
     core: usize,
     may_repeat: bool,
+    since: Option<Instant>,
     deadline: Deadline,
 ) -> Result<AcquiredConnection, FetchError> {
     let Some(core) = pool.for_core(core) else { return Err(FetchError::ProxyInternalError) };
-    let find_open = || pool.find(core, may_repeat, upstream.always_reuse, upstream.clock.mono());
+    let find_open =
+        || pool.find(core, may_repeat, upstream.always_reuse, since, upstream.clock.mono());
     if let Some(slot) = find_open() {
         return Ok(AcquiredConnection::Http2(slot, true));
     }
@@ -92,9 +111,12 @@ pub(crate) async fn acquire_connection(
             break;
         }
     }
+    if let Some(pause) = core.find_renewal_pause(since, upstream.clock.mono()) {
+        sleep(pause).await;
+    }
     let acquired = open_unshared(upstream, pool, deadline).await?;
     if let AcquiredConnection::Http2(slot, _) = &acquired {
-        pool.insert(core, slot.connection().clone());
+        pool.insert(core, slot.connection().clone(), since);
     }
     drop(permit); // waiting requests now find the connection
     Ok(acquired)
@@ -135,7 +157,7 @@ pub(crate) async fn connect(
                 now,
             )));
         }
-        handshake_http2(upstream, stream).await.map(NewConnection::Http2)
+        handshake_http2(upstream, stream, now).await.map(NewConnection::Http2)
     };
     let opened = deadline.timeout(now, upstream.limits.connect, opening).await;
     let connected = opened.unwrap_or_else(|limit| Err(connect_timeout_error(upstream, limit)))?;
@@ -148,6 +170,7 @@ pub(crate) async fn connect(
 async fn handshake_http2(
     upstream: &Upstream,
     stream: Stream,
+    opened_at: Instant,
 ) -> Result<Http2Connection, FetchError> {
     let name = || upstream.name.clone();
     let terminated = |source| FetchError::ConnectionTerminated {
@@ -163,7 +186,8 @@ async fn handshake_http2(
     // Twice the limit, so that a slightly oversized head gets a specific error.
     let max_head = upstream.limits.head.bytes.saturating_mul(2);
     let max_streams = upstream.http2.as_ref().map(Http2Pool::max_streams).unwrap_or_default();
-    let connection = Http2Connection::start(stream, max_head, &upstream.clock, max_streams);
+    let connection =
+        Http2Connection::start(stream, opened_at, max_head, &upstream.clock, max_streams);
     if connection.wait_for_settings().await {
         return Ok(connection);
     }

@@ -25,6 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::connect::{
     AcquiredConnection, AlpnOffer, acquire_connection, choose_offer, connect_http1, open_unshared,
+    wait_for_renewal,
 };
 use crate::directory::{FileBody, request_file};
 use crate::http1::{ExchangeError, Http1Connection};
@@ -290,10 +291,16 @@ pub async fn send_request(
     let needs_safe = !may_repeat && !upstream.always_reuse;
     let mut is_from_pool = false;
     if is_pooled && reusable.is_none() {
+        let since = request.purged_at;
         let idle = if needs_safe {
-            upstream.pools.take_safe(core, upstream.clock.mono()) // a batch can take long
+            let idle = upstream.pools.take_safe(core, upstream.clock.mono()); // a batch can take long
+            idle.filter(|conn| since <= Some(conn.opened_at()))
+        } else if let Poll::Ready(idle) = upstream.pools.take_since(core, since, now) {
+            idle
         } else {
-            upstream.pools.take(core, now)
+            let idle = Box::pin(wait_for_renewal(upstream, core, since)).await;
+            now = upstream.clock.mono();
+            idle
         };
         is_from_pool = idle.is_some();
         reusable = idle.map(|conn| (conn, true));
@@ -451,7 +458,7 @@ async fn send_over_http2(
             return Ok(Http2Attempt::NeedsHttp1(None));
         }
         let acquired = if may_share {
-            acquire_connection(upstream, pool, core, may_repeat, deadline).await
+            acquire_connection(upstream, pool, core, may_repeat, request.purged_at, deadline).await
         } else {
             open_unshared(upstream, pool, deadline).await
         };

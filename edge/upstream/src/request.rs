@@ -1,6 +1,7 @@
 //! A request on its way to an origin.
 
 use std::borrow::Cow;
+use std::time::Instant;
 
 use http::Method;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
@@ -29,6 +30,9 @@ pub struct OriginRequest<'a> {
     pub has_alternative: bool,
     /// Whether an `Idempotency-Key` makes the request repeatable.
     pub trusts_idempotency_key: bool,
+    /// The time of the last purge, if the response may be cached. A connection from before it is not
+    /// used: it may lead to the process that a deployment has just replaced.
+    pub purged_at: Option<Instant>,
 }
 
 impl<'a> OriginRequest<'a> {
@@ -47,6 +51,7 @@ impl<'a> OriginRequest<'a> {
             body_memory: None,
             has_alternative: false,
             trusts_idempotency_key: false,
+            purged_at: None,
         }
     }
 

@@ -177,7 +177,8 @@ impl Bucket {
         })?;
         let signed = signer.sign(&method, &target, &mut headers, now);
         signed.ok_or(FetchError::HttpRequestError { reason: "its x-amz headers are not ASCII" })?;
-        Ok(OriginRequest::new(method, target.into(), headers, RequestBody::Empty))
+        let signed = OriginRequest::new(method, target.into(), headers, RequestBody::Empty);
+        Ok(OriginRequest { purged_at: request.purged_at, ..signed })
     }
 }
 

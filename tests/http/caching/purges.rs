@@ -1,5 +1,6 @@
 //! Purges: which responses they remove, and that no fetch restores them.
 
+mod deployments;
 mod single_edge;
 
 use std::path::Path;

@@ -410,6 +410,28 @@ async fn hosts_outside_the_key_cannot_poison_the_cache() {
 }
 
 #[tokio::test]
+async fn ports_outside_the_key_cannot_poison_the_cache() {
+    keep_clients_on_http();
+    let origin = ScriptedOrigin::start().await;
+    for path in ["/forged", "/own"] {
+        origin.script_fn(path, |seen| {
+            ok(seen.header("x-forwarded-host").unwrap().to_owned())
+                .header("cache-control", "max-age=60")
+        });
+    }
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.site[0].hosts = vec!["shop.example".parse().unwrap()]
+    })
+    .await;
+    for host in ["shop.example:666", "shop.example"] {
+        assert_eq!(edge.get_with("/forged", &[("host", host)]).await.text(), "shop.example");
+    }
+    assert_eq!(origin.count("/forged"), 1);
+    let own = edge.address().replace("127.0.0.1", "shop.example");
+    assert_eq!(edge.get_with("/own", &[("host", &own)]).await.text(), own);
+}
+
+#[tokio::test]
 async fn refuses_unsupported_methods() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;

@@ -4,6 +4,7 @@ import sys
 import time
 import traceback
 
+import deployment
 import migrations
 import operations
 import options
@@ -17,6 +18,7 @@ from origin import start_origin
 STEPS = {
     "install": operations.check_install,
     "sites": operations.check_sites,
+    "deployment": deployment.check_deployment,
     "image": lambda: operations.check_image_upgrade(has_dns_cache=True),
     "image-without-dns-cache": lambda: operations.check_image_upgrade(has_dns_cache=False),
     "origin-down": operations.check_outage,

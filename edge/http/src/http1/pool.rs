@@ -6,10 +6,13 @@
 //!   an earlier end: a request must not reach a closing connection.
 //! - A connection gets no request after [`MAX_CONNECTION_AGE`], and ends between two of them.
 //! - A request that cannot be repeated gets only a connection within its [`SafeIdleTime`].
+//! - A core replaces one connection per [`RENEWAL_PAUSE`] because of purges, apart from those that
+//!   are older than [`FREE_RENEWAL_AGE`]. So a flood of purges is no flood of handshakes.
 //! - Each core has at most one spare: a connection that was opened in advance. Servers have another
 //!   timeout for the first request, and may answer it with a 408. So the spare has its own estimate,
 //!   which applies to all requests.
 
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderName};
@@ -33,6 +36,10 @@ const MIN_SAFE_TIME_FOR_SPARE: Duration = Duration::from_secs(2);
 /// A spare that is safe for this long is then replaced. Until that is known, it stays open, to show
 /// how long the server waits.
 const SPARE_LIFETIME: Duration = Duration::from_secs(8);
+/// The min time between two connections that replace young ones after a purge.
+pub const RENEWAL_PAUSE: Duration = Duration::from_millis(10);
+/// Older connections are replaced at once, so that the misses after a single purge do not wait.
+const FREE_RENEWAL_AGE: Duration = Duration::from_secs(1);
 
 /// The pools of all cores.
 #[derive(Debug)]
@@ -52,6 +59,7 @@ struct Pool<B> {
     wants_spares_until: Option<Instant>,
     /// Connections that were opened before this time are not kept.
     retired_at: Option<Instant>,
+    next_renewal_at: Option<Instant>,
 }
 
 /// Connections to which the same timeout of the server applies, oldest first.
@@ -81,6 +89,7 @@ impl<B> Pools<B> {
                 next_spare_at: None,
                 wants_spares_until: None,
                 retired_at: None,
+                next_renewal_at: None,
             })
         };
         Self { cores: (0..cores).map(pool).collect(), max_idle: max_idle as usize, idle_timeout }
@@ -92,13 +101,32 @@ impl<B> Pools<B> {
 
     /// Takes an idle connection, which the server may be closing.
     pub fn take(&self, core: usize, now: Instant) -> Option<Box<ClientConnection<B>>> {
-        let mut pool = self.lock_pool(core)?;
-        while let Some(mut idle) = pool.used.connections.pop() {
+        let Poll::Ready(idle) = self.take_since(core, None, now) else { return None };
+        idle
+    }
+
+    /// Like [`Self::take`], for one that was opened `since` then. If all are older, one is closed to
+    /// make way for a new one. `Pending`: it is too early for that.
+    pub fn take_since(
+        &self,
+        core: usize,
+        since: Option<Instant>,
+        now: Instant,
+    ) -> Poll<Option<Box<ClientConnection<B>>>> {
+        let Some(mut pool) = self.lock_pool(core) else { return Poll::Ready(None) };
+        let is_new = |idle: &Idle<B>| since <= Some(idle.connection.opened_at());
+        while let Some(index) = pool.used.connections.iter().rposition(is_new) {
+            let mut idle = pool.used.connections.remove(index);
             if idle.check_open(&mut pool.used.safe_time, now) && now < idle.expires_at {
-                return Some(idle.connection);
+                return Poll::Ready(Some(idle.connection));
             }
         }
-        pool.take_spare(now)
+        if pool.spare.connections.iter().all(is_new)
+            && let Some(spare) = pool.take_spare(now)
+        {
+            return Poll::Ready(Some(spare));
+        }
+        pool.close_oldest(now).map(|()| None)
     }
 
     /// Takes an idle connection for a request that cannot be repeated.
@@ -237,6 +265,19 @@ impl<B> Pool<B> {
         self.used.find_safe(at).or_else(|| self.spare.find_safe(at)).is_some()
     }
 
+    fn close_oldest(&mut self, now: Instant) -> Poll<()> {
+        let times = self.used.connections.iter().map(|idle| idle.connection.opened_at());
+        let Some((opened_at, index)) = times.zip(0..).min() else { return Poll::Ready(()) };
+        if now < opened_at + FREE_RENEWAL_AGE {
+            if Some(now) < self.next_renewal_at {
+                return Poll::Pending;
+            }
+            self.next_renewal_at = Some(now + RENEWAL_PAUSE);
+        }
+        self.used.connections.remove(index);
+        Poll::Ready(())
+    }
+
     fn take_spare(&mut self, now: Instant) -> Option<Box<ClientConnection<B>>> {
         self.spare.take_safe(now).inspect(|_| self.next_spare_at = None)
     }
@@ -324,6 +365,42 @@ mod tests {
 
     use super::*;
     use crate::http1::limits::HeadLimits;
+
+    #[tokio::test]
+    async fn a_flood_of_purges_opens_one_connection_per_pause() {
+        let mut fixture = Fixture::new();
+        let (mut waiting, mut opened) = (Vec::new(), 0);
+        // Each millisecond has a purge, and a miss that it causes.
+        for millis in 0..1_000 {
+            let now = fixture.at(millis);
+            waiting.push(now);
+            waiting.retain(|purged_at| {
+                let Poll::Ready(idle) = fixture.pools.take_since(0, Some(*purged_at), now) else {
+                    return true;
+                };
+                opened += usize::from(idle.is_none());
+                let connection = idle.unwrap_or_else(|| fixture.connect(millis));
+                assert!(connection.opened_at() >= *purged_at);
+                fixture.pools.put(0, connection, Duration::MAX, now);
+                false
+            });
+            assert!(waiting.len() < 10, "a miss waits for one pause at most");
+        }
+        assert_eq!(opened, 101);
+    }
+
+    #[tokio::test]
+    async fn a_single_purge_replaces_all_connections_at_once() {
+        let mut fixture = Fixture::new();
+        for connection in [fixture.connect(0), fixture.connect(0)] {
+            fixture.pools.put(0, connection, Duration::MAX, fixture.at(0));
+        }
+        let now = fixture.at(2_000);
+        for left in [1, 0] {
+            assert!(matches!(fixture.pools.take_since(0, Some(now), now), Poll::Ready(None)));
+            assert_eq!(fixture.pools.idle_count(), left);
+        }
+    }
 
     #[tokio::test]
     async fn a_connection_in_constant_use_ends_between_two_requests() {

@@ -49,9 +49,9 @@ pub(crate) struct ProxyIdentity<'a> {
     pub(crate) preserve_host: bool,
     /// The `Host` of shared requests. If it is set, unshared requests use the client's host.
     pub(crate) default_host: Option<&'a str>,
-    /// Whether the origin may see the client's host. If the response is shared and the key does not
-    /// contain the host, only configured hosts are allowed.
-    pub(crate) forwards_host: bool,
+    /// The client's host, as far as the origin may see it. If the response is shared and the key does
+    /// not contain the host, only configured hosts and ports are allowed.
+    pub(crate) forwarded_host: Option<&'a str>,
 }
 
 /// The purpose of the request.
@@ -273,7 +273,7 @@ fn add_forwarding_headers(
     if let Some(address) = client.real_ip() {
         headers.push(&X_REAL_IP, address);
     }
-    if let Some(host) = client.effective_host().filter(|_| proxy.forwards_host) {
+    if let Some(host) = proxy.forwarded_host {
         headers.push_with("x-forwarded-host", |into| into.extend(host.as_bytes()));
     }
     headers.push_with("x-forwarded-proto", |into| into.extend(scheme.as_bytes()));

@@ -147,8 +147,9 @@ async fn invalidate(
 /// outside the cache key, and no host that the configuration does not name.
 fn has_only_keyed_input(core: &Core, site: &Site, client: &ClientRequest) -> bool {
     let host = client.effective_host();
-    let is_known = host.is_none_or(|host| core.edge.is_configured_host(site, host))
-        || (site.preserve_host && host == client.authority.as_deref());
+    let is_known = host.is_none_or(|host| {
+        core.edge.is_configured_host(site, host) && core.edge.strip_unknown_port(host) == host
+    }) || (site.preserve_host && host == client.authority.as_deref());
     is_known
         && client.login.is_none()
         && !client.public_url.has_default_port

@@ -15,11 +15,14 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use http::{HeaderMap, Uri};
 use meridian_config::loopback::is_address;
 use meridian_config::signed_path::strip_token;
+use meridian_control_node::sys;
+use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::SnapItem;
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::purge::PurgeSpec;
@@ -74,6 +77,8 @@ pub struct Purger {
     turn: Mutex<()>,
     recent: Mutex<RecentOperations>,
     max_operations: usize,
+    /// When the last purge was applied, and the last cursor of a child that this edge lacked.
+    last_purge: Mutex<(Option<Instant>, Option<Cursor>)>,
     pub counters: PurgeCounters,
     pub hosts: PurgedHosts,
     /// Held during a sweep: concurrent sweeps would count the same responses.
@@ -186,6 +191,7 @@ impl Purger {
             turn: Mutex::default(),
             recent,
             max_operations,
+            last_purge: Mutex::default(),
             counters,
             hosts: PurgedHosts::default(),
             sweeping: Arc::default(),
@@ -304,19 +310,38 @@ impl Purger {
         let folded: Vec<KeySelector> =
             translated.iter().filter_map(KeySelector::fold_encoding).collect();
         let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
-        let epoch = self.epochs.apply(
+        self.raise_epochs(
             translated.iter().chain(&folded).flat_map(KeySelector::list_selectors),
             strength,
-        );
+        )
+    }
+
+    fn raise_epochs<'s>(
+        &self,
+        selectors: impl IntoIterator<Item = Selector<'s>>,
+        strength: PurgeStrength,
+    ) -> u64 {
+        // First, so that a fetch whose stamp covers the purge also sees its time.
+        self.last_purge.lock().0 = Some(sys::now());
+        let epoch = self.epochs.apply(selectors, strength);
         self.changed.notify_one();
         epoch
+    }
+
+    /// The time of the last purge, for a fetch that has taken its stamp. `missing` is the cursor of
+    /// a child with purges that this edge lacks. They count from when it first sees that cursor.
+    pub(crate) fn find_purge_time(&self, missing: Option<&Cursor>) -> Option<Instant> {
+        let mut last = self.last_purge.lock();
+        if missing.is_some() && missing != last.1.as_ref() {
+            *last = (Some(sys::now()), missing.cloned());
+        }
+        last.0
     }
 
     /// Purges everything: no stored response can be trusted.
     pub fn purge_all(&self) {
         self.counters.dropped_all.fetch_add(1, Ordering::Relaxed);
-        self.epochs.apply([Selector::All], PurgeStrength::Hard);
-        self.changed.notify_one();
+        self.raise_epochs([Selector::All], PurgeStrength::Hard);
     }
 
     /// Purges the paths of `site` that a change has outdated, or all with [`ALL_PATHS`].
@@ -327,13 +352,12 @@ impl Purger {
         folded.retain(|prefix| !prefixes.contains(&prefix.as_ref()));
         self.cursors.announce_site_purge(self.epochs.current());
         if prefixes == [ALL_PATHS] {
-            self.epochs.apply([Selector::Site(site)], PurgeStrength::Hard);
+            self.raise_epochs([Selector::Site(site)], PurgeStrength::Hard);
         } else {
             let paths = prefixes.iter().copied().chain(folded.iter().map(AsRef::as_ref));
             let selectors = paths.map(|path| Selector::Prefix { site: Some(site), path });
-            self.epochs.apply(selectors, PurgeStrength::Hard);
+            self.raise_epochs(selectors, PurgeStrength::Hard);
         }
-        self.changed.notify_one();
     }
 
     /// Operations applied since the start.

@@ -39,6 +39,7 @@ impl Http2Connection {
     /// the origin's last announced stream limit, or 0; the connection keeps it up to date.
     pub(crate) fn start(
         stream: Stream,
+        opened_at: Instant,
         max_head: usize,
         clock: &SharedClock,
         last_limit: Arc<AtomicUsize>,
@@ -50,13 +51,12 @@ impl Http2Connection {
             limit_sender.send_replace(limit);
         });
         let (client, task) = Client::new(stream, max_head, on_limit);
-        let now = clock.mono();
         let connection = Self(Arc::new(Shared {
             client,
             streams: AtomicUsize::new(0),
             max_streams,
-            opened_at: now,
-            idle_since: Mutex::new(now),
+            opened_at,
+            idle_since: Mutex::new(clock.mono()),
             is_draining: AtomicBool::new(false),
             clock: Arc::clone(clock),
             stop: stop.clone(),
@@ -98,8 +98,9 @@ impl Http2Connection {
         self.0.streams.load(Ordering::Relaxed) == 0
     }
 
-    pub(crate) fn age(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.0.opened_at)
+    /// When the connect began.
+    pub(crate) fn opened_at(&self) -> Instant {
+        self.0.opened_at
     }
 
     /// How long the connection has been idle; zero while a request is in flight.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use meridian_edge_http::http1::pool::MAX_CONNECTION_AGE;
+use meridian_edge_http::http1::pool::{MAX_CONNECTION_AGE, RENEWAL_PAUSE};
 use meridian_edge_http::http1::safe_idle::SafeIdleTime;
 use meridian_edge_http::http2::client::MAX_STREAMS;
 use parking_lot::{Mutex, MutexGuard};
@@ -80,14 +80,15 @@ impl Http2Pool {
         u32::try_from(permits).unwrap_or(1)
     }
 
-    /// Reserves a stream on a connection of `core`. A congested connection is only for repeatable
-    /// requests. Without `always_reuse`, so is one that has been idle for a while: the origin may
-    /// be closing it.
+    /// Reserves a stream on a connection of `core` that was opened `since` then. A congested connection
+    /// is only for repeatable requests. Without `always_reuse`, so is one that has been idle for a
+    /// while: the origin may be closing it.
     pub(crate) fn find(
         &self,
         core: &CorePool,
         may_repeat: bool,
         always_reuse: bool,
+        since: Option<Instant>,
         now: Instant,
     ) -> Option<StreamSlot> {
         let mut open = core.lock_open();
@@ -97,15 +98,22 @@ impl Http2Pool {
         let max_idle = max_idle.min(self.idle_timeout);
         let is_usable = |conn: &&Http2Connection| {
             conn.has_free_stream()
+                && since <= Some(conn.opened_at())
                 && conn.idle_time(now) < max_idle
                 && (may_repeat || !conn.client().is_congested())
         };
         open.connections.iter().find(is_usable).map(Http2Connection::reserve_stream)
     }
 
-    /// Adds a new connection to the pool, unless that is full.
-    pub(crate) fn insert(&self, core: &CorePool, connection: Http2Connection) {
+    /// Adds a new connection to the pool, unless that is full. It replaces those from before `since`.
+    pub(crate) fn insert(
+        &self,
+        core: &CorePool,
+        connection: Http2Connection,
+        since: Option<Instant>,
+    ) {
         let mut open = core.lock_open();
+        open.connections.retain(|conn| since <= Some(conn.opened_at()));
         if open.connections.len() < self.max_connections {
             open.connections.push(connection);
         }
@@ -114,14 +122,15 @@ impl Http2Pool {
     /// Closes connections that were idle for too long, and drains old ones and those from before
     /// `moved_at`.
     pub(crate) fn close_idle(&self, now: Instant, moved_at: Option<Instant>) {
-        let max_age = moved_at.map_or(Duration::MAX, |at| now.saturating_duration_since(at));
         for core in &self.cores {
             let open = &mut *core.lock_open();
             open.remove_closed(now);
             open.connections.retain(|conn| {
                 let idle = conn.idle_time(now);
                 open.safe_time.record_open(idle, now);
-                idle < self.idle_timeout && conn.age(now) < max_age.min(MAX_CONNECTION_AGE)
+                idle < self.idle_timeout
+                    && moved_at < Some(conn.opened_at())
+                    && now < conn.opened_at() + MAX_CONNECTION_AGE
             });
         }
     }
@@ -141,6 +150,16 @@ impl Http2Pool {
 }
 
 impl CorePool {
+    /// How long to wait before a new connection replaces those from before `since`.
+    pub(crate) fn find_renewal_pause(
+        &self,
+        since: Option<Instant>,
+        now: Instant,
+    ) -> Option<Duration> {
+        let newest = self.lock_open().connections.last()?.opened_at();
+        (newest + RENEWAL_PAUSE).checked_duration_since(now).filter(|_| Some(newest) < since)
+    }
+
     fn lock_open(&self) -> MutexGuard<'_, OpenConnections> {
         self.open.lock()
     }

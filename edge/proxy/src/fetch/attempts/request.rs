@@ -37,7 +37,7 @@ impl<'a> Attempts<'a> {
             cdn_loop: &edge.cdn_loop,
             preserve_host: site.preserve_host,
             default_host: site.default_host.as_deref(),
-            forwards_host: self.may_forward_host(),
+            forwarded_host: self.find_forwarded_host(),
         };
         let mut target = self.find_target(upstream);
         if let Some(path) = OriginPath::for_origin(site, client, upstream) {
@@ -75,6 +75,11 @@ impl<'a> Attempts<'a> {
             || client.headers.get_all(header::AUTHORIZATION).iter().map(HeaderValue::as_bytes);
         request.pin =
             pin_key(site, client, self.purpose).filter(|_| request.credentials().eq(own()));
+        if self.purpose.is_shared() && !upstream.is_shield {
+            let ahead = client.child.as_ref().filter(|child| child.is_behind);
+            let missing = ahead.and_then(|child| child.hop.required_cursor.as_ref());
+            request.purged_at = edge.purger.find_purge_time(missing);
+        }
         request.body_memory = Some(&edge.body_memory);
         request.trusts_idempotency_key = self.honours_idempotency_keys();
         request.has_alternative =
@@ -82,15 +87,21 @@ impl<'a> Attempts<'a> {
         Ok(request)
     }
 
-    /// See [`ProxyIdentity::forwards_host`].
-    fn may_forward_host(&self) -> bool {
+    /// See [`ProxyIdentity::forwarded_host`].
+    fn find_forwarded_host(&self) -> Option<&'a str> {
         let Self { core, site, client, purpose, .. } = *self;
         if client.child.is_some() && !client.headers.contains_key("x-forwarded-host") {
-            return false; // the child has decided against it
+            return None; // the child has decided against it
         }
-        !purpose.is_shared()
-            || (site.preserve_host && client.effective_host() == client.authority.as_deref())
-            || client.effective_host().is_some_and(|host| core.edge.is_configured_host(site, host))
+        let host = client.effective_host()?;
+        if !purpose.is_shared() || site.preserve_host && Some(host) == client.authority.as_deref() {
+            return Some(host);
+        }
+        if !core.edge.is_configured_host(site, host) {
+            return None;
+        }
+        // Only the child knows its ports.
+        Some(if client.child.is_some() { host } else { core.edge.strip_unknown_port(host) })
     }
 
     /// The client's target, without unkeyed query parameters if the response is shared: it must not
