@@ -280,6 +280,30 @@ async fn the_console_cuts_regions_and_runs_load_tests() {
 }
 
 #[tokio::test]
+async fn the_console_reads_a_selector_like_the_command() {
+    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+    let (console, control) = (Console::of(&cluster), Control::for_cluster(&cluster));
+    console.read_until("/v1/purges", |_| true).await; // from now on it knows the nodes
+    for (kind, text, want) in [
+        ("url", "localhost:8079/app.js", json!([{"url": "localhost:8079/app.js"}])),
+        ("url", "shop.example", json!([{"url": "shop.example"}])),
+        ("url", "/*.js", json!([{"prefix": "/"}])),
+        ("prefix", " ", Value::Null),
+    ] {
+        let before = control.history().await.len();
+        let typed = json!({"kind": kind, "text": text});
+        let reply = console.ask(Method::POST, "/v1/purges", &typed).await;
+        let ended = cluster.run(&["purge", &format!("--{kind}"), text, "--timeout", "30s"]).await;
+        assert_eq!(reply.status, if want.is_null() { 400 } else { 200 }, "{text}: {reply:?}");
+        let note = reply.json()["note"].as_str().unwrap_or_default().to_owned();
+        assert!(ended.stderr.contains(&note) && note.is_empty() != text.contains('*'), "{note}");
+        let history = control.history().await;
+        let purged: Vec<_> = history[before..].iter().map(|purge| &purge["selectors"]).collect();
+        assert_eq!(purged, if want.is_null() { vec![] } else { vec![&want; 2] }, "{text}");
+    }
+}
+
+#[tokio::test]
 async fn what_an_experiment_broke_is_healed_by_a_button_and_after_a_kill() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "3"]).await;
     let console = Console::of(&cluster);

@@ -3,6 +3,7 @@
 mod ap_replicas;
 mod delivery;
 mod parent_cursors;
+mod selectors;
 
 use std::time::{Duration, Instant};
 

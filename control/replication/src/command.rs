@@ -91,11 +91,37 @@ impl Command {
 
 /// A purge.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "StoredPurge", into = "StoredPurge")]
 pub struct PurgeRequest {
     pub order: PurgeSpec,
     /// Name of the token that requested the purge.
     pub by: String,
     pub key: Option<IdempotencyKey>,
+}
+
+/// A [`PurgeRequest`] in a log. `order` is read like the request of a client, who can limit only tags
+/// to a site, so the site of any other purge is stored beside it. A replica that ignores it purges more.
+#[derive(Serialize, Deserialize)]
+struct StoredPurge {
+    order: PurgeSpec,
+    by: String,
+    key: Option<IdempotencyKey>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
+}
+
+impl From<PurgeRequest> for StoredPurge {
+    fn from(PurgeRequest { mut order, by, key }: PurgeRequest) -> Self {
+        let site = if order.check().is_ok() { None } else { order.site.take() };
+        Self { order, by, key, site }
+    }
+}
+
+impl From<StoredPurge> for PurgeRequest {
+    fn from(StoredPurge { mut order, by, key, site }: StoredPurge) -> Self {
+        order.site = order.site.or(site);
+        Self { order, by, key }
+    }
 }
 
 /// An `Idempotency-Key`, and the request that it was first used with.
@@ -354,5 +380,17 @@ mod tests {
             Outcome::Refused(CommandRejection::UnknownRegion),
         ];
         comes_back(&outcomes);
+    }
+
+    #[test]
+    fn the_site_of_a_purge_is_stored_where_every_release_accepts_it() {
+        for (selector, pointer) in [("tag", "/order/site"), ("host", "/site")] {
+            let order: PurgeSpec = serde_json::from_value(json!({selector: "a"})).unwrap();
+            let order = PurgeSpec { site: Some("shop".to_owned()), ..order };
+            let request = PurgeRequest { order, by: "ci".to_owned(), key: None };
+            let stored = json!(request);
+            assert_eq!(stored.pointer(pointer), Some(&json!("shop")), "{stored}");
+            assert_eq!(serde_json::from_value::<PurgeRequest>(stored).unwrap(), request);
+        }
     }
 }

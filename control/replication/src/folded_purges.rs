@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct PurgeTarget {
     pub(crate) selector: Selector,
     pub(crate) soft: bool,
-    /// The site that a tag is limited to.
+    /// The site that it is limited to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) site: Option<String>,
 }
@@ -89,7 +89,7 @@ impl FoldedPurges {
                     edits.push(FoldEdit::Remove(target, seq));
                 }
             }
-            let site = operation.site.clone().filter(|_| matches!(selector, Selector::Tag(_)));
+            let site = operation.site.clone();
             let target = PurgeTarget { selector: selector.clone(), soft: operation.soft, site };
             if !target.soft {
                 // A hard purge includes a soft one.

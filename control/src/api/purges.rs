@@ -1,5 +1,7 @@
 //! `/v1/purges`: purges and their progress on each edge.
 
+mod names;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -31,6 +33,7 @@ use crate::api::auth::site_tokens::confine_purge;
 use crate::api::conditions::idempotency_key;
 use crate::api::consistency::{Level, store_error, wait_durable};
 use crate::api::input::{check_params, query_param, read_json};
+use crate::api::purges::names::check_names;
 use crate::api::route::Call;
 use crate::context::Context;
 
@@ -138,9 +141,21 @@ pub(super) async fn create_purge(call: Call<'_>) -> Result<ApiResponse, ApiError
         fingerprint: hash_purge(&params),
     });
     // A site's token may purge only that site. The fingerprint above is of the request as sent.
-    let params = confine_purge(context, &grant, params).await?;
+    let mut orders = confine_purge(context, &grant, params).await?;
+    for order in &orders {
+        check_names(context, order).await?;
+    }
+    let last =
+        orders.pop().ok_or_else(|| ApiError::new(ErrorCode::Internal, "no site to purge"))?;
+    // Edges apply the log in order, so the wait for the last purge covers the others.
+    for order in orders {
+        let site = order.site.as_deref().unwrap_or_default();
+        let key = key.map(|key| IdempotencyKey { key: derive_key(key.key, site), ..key });
+        let purge = PurgeRequest { order, by: grant.name.clone(), key };
+        submit_purge(context, purge, PurgeOptions { wait: PurgeWait::None, ..options }).await?;
+    }
     let receipt =
-        submit_purge(context, PurgeRequest { order: params, by: grant.name, key }, options).await?;
+        submit_purge(context, PurgeRequest { order: last, by: grant.name, key }, options).await?;
     let mut response = json(StatusCode::ACCEPTED, &receipt);
     if receipt.replayed {
         response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
@@ -218,9 +233,13 @@ async fn fetch_members(context: &Context, seq: u64) -> bool {
 /// `deploy-1`.
 fn scope_key(grant: &Grant, key: [u8; 32]) -> [u8; 32] {
     match grant.sites {
-        Some(_) => Sha256::new_with_prefix(key).chain_update(&grant.name).finalize().into(),
+        Some(_) => derive_key(key, &grant.name),
         None => key,
     }
+}
+
+fn derive_key(key: [u8; 32], name: &str) -> [u8; 32] {
+    Sha256::new_with_prefix(key).chain_update(name).finalize().into()
 }
 
 /// A hash of the normalized request.

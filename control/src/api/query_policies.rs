@@ -28,7 +28,7 @@ use crate::policy_cache::ReportedPolicies;
 
 /// Why an edge gave no policies.
 #[derive(Debug, thiserror::Error)]
-enum FetchError {
+pub(super) enum FetchError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error("status {0}")]
@@ -85,7 +85,7 @@ pub(crate) async fn refresh_policies(context: Arc<Context>, stop: CancellationTo
 }
 
 /// `None`: the policies have not changed.
-async fn fetch_policies(
+pub(super) async fn fetch_policies(
     context: &Context,
     pool: &Pool,
     edge: &EdgeView,

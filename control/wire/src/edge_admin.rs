@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::cursor::Cursor;
 use crate::seed::Digest;
-use crate::selector::Selector;
 
 /// `PUT /v1/origins/{name}/breaker`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -60,17 +59,6 @@ pub struct EdgePurgeReceipt {
     pub edge: String,
     /// The number of the purge at this edge.
     pub epoch: u64,
-}
-
-/// The response to `POST /v1/purges` of an edge without a control plane.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct EdgePurgeResult {
-    /// The purge.
-    #[serde(flatten)]
-    pub receipt: EdgePurgeReceipt,
-    /// Selectors that purged nothing, because they belong to no site of this edge.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unmatched: Vec<Selector>,
 }
 
 /// The response to `POST /v1/sweeps`.

@@ -4,7 +4,7 @@
 //! - [`selector`], [`operation`], [`purge`]: purges as requested, logged and delivered; [`wait`]:
 //!   which edges a purge waits for; [`tag`]: the syntax of tags
 //! - [`plugin_purge`]: purges as plugins send them; [`pattern`]: their URL patterns;
-//!   [`site_purge`]: their sites
+//!   [`site_purge`]: their sites; [`typed_selector`]: selectors as users type them
 //! - [`frame`]: the stream to an edge. [`cursor`]: an edge's position in it; [`lineage`]:
 //!   positions across elections
 //! - [`observation`]: the state of an edge as seen by single replicas
@@ -79,6 +79,7 @@ pub mod steering;
 pub mod tag;
 pub mod traffic;
 pub mod trial;
+pub mod typed_selector;
 pub mod uncounted;
 pub mod upgrade;
 pub mod wait;

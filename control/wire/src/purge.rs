@@ -23,7 +23,7 @@ pub struct PurgeSpec {
     pub selectors: Vec<Selector>,
     /// Only marks the responses as stale, so that they are revalidated.
     pub soft: bool,
-    /// The name of the site that its tags are limited to.
+    /// The name of the site that it is limited to. A client can set it only for tags.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
 }
@@ -152,6 +152,13 @@ pub struct Delivery {
     pub partial: bool,
 }
 
+impl Delivery {
+    /// Whether there are edges, and none of them still serves the purged content.
+    pub fn is_effective(&self) -> bool {
+        self.total > 0 && self.pending.is_empty() && !self.partial
+    }
+}
+
 /// `GET /v1/purges/{id}`: one purge, and its state at each edge.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PurgeView {
@@ -203,7 +210,7 @@ pub struct PurgeEntry {
     pub selectors: Vec<Selector>,
     /// Whether it only marked responses as stale.
     pub soft: bool,
-    /// The name of the site that its tags are limited to.
+    /// The name of the site that it is limited to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
     /// When it was accepted: RFC 3339, UTC. For display.

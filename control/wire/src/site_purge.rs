@@ -3,13 +3,17 @@
 //! # Invariants
 //! - A restricted purge covers everything that the original one would purge in these sites, or it
 //!   is rejected.
+//! - It names its site, because an edge may route its hosts to another one.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use http::Uri;
+use http::uri::InvalidUri;
 use meridian_config::host_pattern::HostPattern;
 use serde_json::Value;
 
 use crate::purge::PurgeSpec;
-use crate::selector::Selector;
+use crate::selector::{Selector, check_batch};
 
 /// A reserved name that no site has, so it routes to the default site.
 pub const DEFAULT_HOST: &str = "default.invalid";
@@ -51,59 +55,137 @@ pub fn find_host(selector: &Selector) -> Option<String> {
         Selector::All | Selector::Tag(_) | Selector::Prefix { host: None, .. } => None,
         Selector::Host(host) | Selector::Prefix { host: Some(host), .. } => Some(normalize(host)),
         Selector::Url(url) => {
-            let is_uri = url.starts_with('/') || url.contains("://");
-            let uri = if is_uri { url.parse() } else { format!("http://{url}").parse::<Uri>() };
-            let host = uri.ok().and_then(|uri| Some(normalize(uri.authority()?.as_str())));
+            let host =
+                parse_url(url).ok().and_then(|uri| Some(normalize(uri.authority()?.as_str())));
             Some(host.unwrap_or_default())
         }
     }
 }
 
-/// Restricts `purge` to the sites in `allowed`. `is_allowed` returns whether a result of
-/// [`find_host`] routes to one of them.
+/// Parses the text of a URL selector.
+///
+/// # Errors
+/// If no request can have that URL.
+pub fn parse_url(url: &str) -> Result<Uri, InvalidUri> {
+    let is_uri = url.starts_with('/') || url.contains("://");
+    if is_uri { url.parse() } else { format!("http://{url}").parse() }
+}
+
+/// The names in a purge for which no site has been found yet. A mistyped one would purge nothing,
+/// which must not look like a success.
+#[derive(Debug)]
+pub struct UnknownNames {
+    site: Option<String>,
+    hosts: BTreeSet<String>,
+}
+
+impl UnknownNames {
+    /// All names in `purge`.
+    ///
+    /// # Errors
+    /// If it has an invalid URL.
+    pub fn new(purge: &PurgeSpec) -> Result<Self, String> {
+        let all: BTreeSet<&Selector> = purge.selectors.iter().collect();
+        let mut hosts = BTreeSet::new();
+        for selector in &purge.selectors {
+            let as_path = match selector {
+                Selector::Url(url) => {
+                    parse_url(url).map_err(|error| format!("{url} is not a URL: {error}"))?;
+                    Some(Selector::Url(format!("/{url}")))
+                }
+                Selector::Prefix { host: Some(host), path } => {
+                    Some(Selector::Prefix { host: None, path: format!("/{host}{path}") })
+                }
+                _ => None,
+            };
+            // A typed `web/a` comes with `/web/a`, and need not mean a host.
+            if !as_path.is_some_and(|path| all.contains(&path)) {
+                hosts.extend(find_host(selector).filter(|host| !host.is_empty()));
+            }
+        }
+        Ok(Self { site: purge.site.clone(), hosts })
+    }
+
+    /// Removes the names that one list of sites has.
+    pub fn remove_known(
+        &mut self,
+        has_site: impl Fn(&str) -> bool,
+        has_host: impl Fn(&str) -> bool,
+    ) {
+        self.site.take_if(|name| has_site(name));
+        self.hosts.retain(|host| !has_host(host));
+    }
+
+    /// Whether every name has a site.
+    pub fn is_empty(&self) -> bool {
+        self.site.is_none() && self.hosts.is_empty()
+    }
+
+    /// Checks that every name has a site.
+    ///
+    /// # Errors
+    /// The first name that has none.
+    pub fn check(&self) -> Result<(), String> {
+        if let Some(site) = &self.site {
+            return Err(format!("the purge is refused: there is no site {site}"));
+        }
+        match self.hosts.first() {
+            Some(host) => Err(format!("the purge is refused: no site has the host {host}")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Splits `purge` into one for each site in `allowed` that it applies to; at least one. `find_owner`
+/// returns the name of the site that a result of [`find_host`] routes to.
 ///
 /// # Errors
 /// If the purge reaches beyond these sites.
-pub fn restrict_purge(
+pub fn restrict_purge<'s>(
     purge: PurgeSpec,
-    allowed: &[AllowedSite<'_>],
-    is_allowed: impl Fn(&str) -> bool,
-) -> Result<PurgeSpec, String> {
+    allowed: &[AllowedSite<'s>],
+    find_owner: impl Fn(&str) -> Option<&'s str>,
+) -> Result<Vec<PurgeSpec>, String> {
     if allowed.is_empty() {
         return Err("this node has no such site".to_owned());
     }
-    let is_tag = |selector: &Selector| matches!(selector, Selector::Tag(_));
-    if purge.selectors.iter().all(is_tag) {
-        return match (&purge.site, allowed) {
-            (Some(site), _) if allowed.iter().any(|allowed| allowed.name == site) => Ok(purge),
-            (Some(site), _) => Err(format!("it cannot purge tags of {site}")),
-            (None, [only]) => Ok(PurgeSpec { site: Some(only.name.to_owned()), ..purge }),
-            (None, _) => Err("name the site of the tags (--site)".to_owned()),
-        };
+    let is_allowed = |name: &str| allowed.iter().any(|site| site.name == name);
+    if let Some(site) = &purge.site {
+        if !is_allowed(site) {
+            return Err(format!("it cannot purge tags of {site}"));
+        }
+        return Ok(vec![purge]);
     }
-    let mut selectors = Vec::new();
+    let mut by_site: BTreeMap<&str, Vec<Selector>> = BTreeMap::new();
     for selector in purge.selectors {
-        let hosts = allowed.iter().map(|site| pick_host(site.hosts));
-        match selector {
-            Selector::Tag(_) => return Err("purge tags in a request of their own".to_owned()),
-            Selector::All => selectors.extend(hosts.map(Selector::Host)),
-            Selector::Prefix { host: None, path } => {
-                selectors.extend(
-                    hosts.map(|host| Selector::Prefix { host: Some(host), path: path.clone() }),
-                );
+        let Some(host) = find_host(&selector) else {
+            for site in allowed {
+                by_site.entry(site.name).or_default().push(add_host(&selector, site));
             }
-            Selector::Host(_) | Selector::Url(_) | Selector::Prefix { .. } => {
-                selectors.push(selector)
+            continue;
+        };
+        match find_owner(&host).filter(|name| is_allowed(name)) {
+            Some(name) => by_site.entry(name).or_default().push(selector),
+            None if host.is_empty() => {
+                return Err("a path means the default site: add the host".to_owned());
             }
+            None => return Err(format!("{host} is not one of their hosts")),
         }
     }
-    let restricted = PurgeSpec::new(selectors, purge.soft);
-    restricted.check()?;
-    match restricted.selectors.iter().filter_map(find_host).find(|host| !is_allowed(host)) {
-        Some(host) if host.is_empty() => {
-            Err("a path means the default site: add the host".to_owned())
+    let build_purge = |(site, selectors): (&str, Vec<Selector>)| {
+        check_batch(&selectors)?;
+        Ok(PurgeSpec { selectors, soft: purge.soft, site: Some(site.to_owned()) })
+    };
+    by_site.into_iter().map(build_purge).collect()
+}
+
+/// The part of a selector for all sites that is in `site`.
+fn add_host(selector: &Selector, site: &AllowedSite<'_>) -> Selector {
+    match selector {
+        Selector::All => Selector::Host(pick_host(site.hosts)),
+        Selector::Prefix { host: None, path } => {
+            Selector::Prefix { host: Some(pick_host(site.hosts)), path: path.clone() }
         }
-        Some(host) => Err(format!("{host} is not one of their hosts")),
-        None => Ok(restricted),
+        other => other.clone(),
     }
 }

@@ -8,7 +8,7 @@
 //! - `event_feed` the event stream · `subscriptions` API paths that streams watch · `test_request`
 //!   a request as a client · `nodes` proxies requests to nodes · `edges` views of all edges ·
 //!   `partitions` the links between regions · [`load_tests`] load tests · `lab` experiments ·
-//!   `node_client` connections to nodes
+//!   `purges` the purge form · `node_client` connections to nodes
 //! - `edge_traffic` fetches the traffic reports and the tails of all edges, through `edge_admin` ·
 //!   [`outage`] what survives an origin outage · [`sites`] the site editor
 //! - [`problems`] what `status --check` finds · `series` the data of charts · `events` their marks ·
@@ -46,6 +46,7 @@ mod node_client;
 mod nodes;
 mod partitions;
 mod poller;
+mod purges;
 mod routes;
 mod series;
 mod service;

@@ -13,6 +13,7 @@ use crate::load_tests::{LoadList, LoadRequest, LoadView};
 use crate::outage;
 use crate::partitions::{ChangedLinks, CutRequest};
 use crate::problems::ProblemList;
+use crate::purges::{TypedPurge, TypedPurgeResult};
 use crate::series::SeriesView;
 use crate::sites::edge_queries::Trial;
 use crate::sites::stored::SiteList;
@@ -48,6 +49,7 @@ pub(crate) enum Operation {
     ShowSeries,
     ListEvents,
     ListPurges,
+    Purge,
     ShowTraffic,
     PollTail,
     ShowOutage,
@@ -213,6 +215,12 @@ pub(crate) static ROUTES: &[Route] = &[
         endpoint: get("/v1/purges", "Lists the last purges with their sites")
             .returns::<PurgesWithSites>(),
         operation: Operation::ListPurges,
+    },
+    Route {
+        endpoint: change("POST", "/v1/purges", "Purges a selector as `meridian purge` reads it")
+            .takes::<TypedPurge>()
+            .returns::<TypedPurgeResult>(),
+        operation: Operation::Purge,
     },
     Route {
         endpoint: get(

@@ -34,7 +34,7 @@ use crate::sites::stored::list_sites;
 use crate::state::Console;
 use crate::subscriptions::PolledResponse;
 use crate::test_request::send_test_request;
-use crate::{edge_traffic, edges, partitions, sites};
+use crate::{edge_traffic, edges, partitions, purges, sites};
 
 /// The Content Security Policy: the page may only load its own files and call the console.
 const CSP: HeaderValue = HeaderValue::from_static(
@@ -156,6 +156,9 @@ impl Console {
             }
             Operation::ListPurges => {
                 json(ok, &self.events.fetch_purges(&self.nodes, caller).await?)
+            }
+            Operation::Purge => {
+                json(ok, &purges::send_purge(&self.nodes, parse_json(&body)?).await?)
             }
             // These check the key again, because `watch=` polls bypass the access check in
             // `route_request`.

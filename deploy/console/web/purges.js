@@ -4,12 +4,12 @@
 import { DASH, choice, clock, h, keep, many, ms, s } from "./draw.js";
 import { edgesOf } from "./figures.js";
 import { at, send, watch } from "./live.js";
-import { action, quoted, terminal, typed } from "./parts.js";
+import { action, quoted, terminal } from "./parts.js";
 
 const NAMED = 14; // edges with a line of their own; more of them are marks on one line
 
-const KINDS = [["url", "URL"], ["prefix", "Prefix"], ["tag", "Tag"], ["all", "All"]];
-const EXAMPLES = { url: "/", prefix: "/img/", tag: "news", all: "" };
+const KINDS = [["url", "URL"], ["prefix", "Prefix"], ["tag", "Tag"], ["host", "Host"], ["all", "All"]];
+const EXAMPLES = { url: "/", prefix: "/img/", tag: "news", host: "shop.example", all: "" };
 
 export const word = (selector) => (selector.all ? "everything" : Object.entries(selector).map(([kind, value]) =>
   (kind === "url" ? value : `${kind} ${typeof value === "object" ? `${value.host ?? ""}${value.path ?? ""}` : value}`)).join(" "));
@@ -17,27 +17,28 @@ const selected = ({ selectors, soft }) => `${selectors.slice(0, 3).map(word).joi
 /// Without the key, the console cannot tell which site has the host of a URL.
 const nameSites = ({ sites }) => (!sites ? DASH : sites.join(", ") || "All sites");
 
-/// The form: what to purge, and the same as a command.
-function order(ordered, url) {
-  let kind = "url";
-  const text = h("input", { name: "what", value: url || "/", required: true, autocomplete: "off", autocapitalize: "none", spellcheck: "false", "aria-label": "What to purge" });
+/// The form: what to purge, and the same as a command. The console reads the text, as the command does.
+/// `path` comes from a list whose rows stand for all its queries, which only a prefix covers.
+function order(ordered, path) {
+  let kind = path ? "prefix" : "url";
+  const text = h("input", { name: "what", value: path || "/", required: true, autocomplete: "off", autocapitalize: "none", spellcheck: "false", "aria-label": "What to purge" });
   const soft = h("input", { type: "checkbox", name: "soft" }), told = h("p", { class: "told", role: "status" });
-  const command = () => `meridian purge ${kind === "all" ? "--all" : `--${kind} ${quoted(text.value.trim())}`}${soft.checked ? " --soft" : ""} --wait effective`;
+  const covered = h("p", { class: "quiet", hidden: kind !== "prefix" }, "A prefix covers every query, and every longer path.");
+  const command = () => `meridian purge ${kind === "all" ? "--all" : `--${kind} ${quoted(text.value)}`}${soft.checked ? " --soft" : ""} --wait effective`;
   const turn = (to) => {
     if (text.value === EXAMPLES[kind]) text.value = EXAMPLES[to];
     kind = to;
+    covered.hidden = to !== "prefix";
     text.disabled = to === "all";
     text.required = to !== "all";
   };
   const click = async () => {
-    const value = text.value.trim(), is = kind === "url" && value.endsWith("*") ? "prefix" : kind; // as the command reads it
-    const what = is === "all" ? { all: true } : { [is]: is === "tag" ? value : typed(is === "prefix" ? value.replace(/\*+$/, "") : value) };
-    const { id, edges } = await send("POST", `${at("control", "v1/purges")}?ack=effective`, { ...what, soft: soft.checked });
-    told.textContent = `Applied by ${edges.acked} of ${edges.partial ? "at least " : ""}${many(edges.total, "edge")}.`;
+    const { id, edges, note } = await send("POST", "/v1/purges", { kind, text: text.value.toWellFormed(), soft: soft.checked });
+    told.textContent = `Applied by ${edges.acked} of ${edges.partial ? "at least " : ""}${many(edges.total, "edge")}.${note ? ` ${note}.` : ""}`;
     ordered(id);
   };
   const form = h("form", { submit: (event) => event.preventDefault() }, choice("Purge by", "kind", KINDS, kind, turn),
-    h("div", { class: "line" }, text, action("Purge", { type: "submit", class: "next", click, command, told })),
+    h("div", { class: "line" }, text, action("Purge", { type: "submit", class: "next", click, command, told })), covered,
     h("label", { class: "tick" }, soft, " Soft purge: mark as stale"));
   return [form, terminal(command, form), told];
 }
@@ -64,7 +65,7 @@ function arrivals({ delivery }) {
   open.length > 0 && h("p", { class: "fail" }, `Pending: ${open.slice(0, 10).map(({ edge }) => edge).join(", ")}${open.length > 10 ? ` and ${open.length - 10} more` : ""}`));
 }
 
-export function purgesPage(page, { path: [url], signal }) {
+export function purgesPage(page, { path: [path], signal }) {
   const title = h("h2", { class: "title" }, "Latest purge"), drawn = h("div", { class: "drawn" });
   const table = h("table", { class: "purges" }, h("thead", {}, h("tr", {}, ["Target", "Site", "Edges", "Time", "User"].map((name) => h("th", { scope: "col" }, name)))));
   let chosen = null, newest = null, shown = null, leave = () => {};
@@ -102,7 +103,7 @@ export function purgesPage(page, { path: [url], signal }) {
   page.replaceChildren(h("div", { class: "split" },
     h("div", { class: "guide" }, h("h1", {}, "Purges"),
       h("p", {}, "A purge removes cached responses at all edges. An unreachable edge applies it when it reconnects."),
-      order(look, url)),
+      order(look, path)),
     h("div", { class: "stage" }, title, drawn, h("div", { class: "wide" }, table))));
   if (edgesOf().length === 0) drawn.replaceChildren();
 }

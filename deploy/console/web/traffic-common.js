@@ -94,7 +94,7 @@ export function describeUnreachable(unreachable) {
 export const createLinkButton = (text, click) => h("button", { type: "button", class: "opens", click }, text);
 
 /**
- * A URL as a button with a menu. Edges keep no parameter values, so the actions use the URL without its query.
+ * A URL as a button with a menu. Edges keep no parameter values, so the actions get the URL without its query, and a purge takes it as a prefix.
  * @param {string} url Host and path, perhaps with the names of parameters.
  * @param {ShowRequests} showRequests
  * @returns {HTMLElement[]}

@@ -1,5 +1,7 @@
 //! Arguments of `meridian purge`.
 
+use std::path::PathBuf;
+
 use clap::{ArgGroup, Args, Subcommand};
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::wait::PurgeWait;
@@ -11,7 +13,7 @@ use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 #[command(group(
     ArgGroup::new("selectors").multiple(true).required(true)
-        .args(["paths", "urls", "prefixes", "tags", "hosts", "all"])
+        .args(["paths", "urls", "list", "prefixes", "tags", "hosts", "all"])
 ))]
 #[command(after_help = after_help())]
 pub(crate) struct PurgeArgs {
@@ -28,11 +30,11 @@ fn after_help() -> String {
 }
 
 const SELECTORS: &str = "\
-Several selectors form one purge, which each edge applies atomically.
+Up to 1000 selectors form one purge, which each edge applies atomically. More are sent in batches.
 
 A URL matches its exact query string, all variants and both schemes. A path without a host refers to
-the default site, or to every site if there is none. A prefix matches the start of the path: /img/
-on every site, shop.example/img/ on one. A host matches its whole site. Paths need no
+the default site; if there is none, to every site and query. A prefix matches the start of the path:
+/img/ on every site, shop.example/img/ on one. A host matches its whole site. Paths need no
 percent-encoding: '/über uns.html' works.
 
 Tags come from the origin's Surrogate-Key, Cache-Tag, xkey and X-Cache-Tags headers.
@@ -50,6 +52,7 @@ is applied only once.
 Examples:
   meridian purge /index.html
   meridian purge '/blog/*'
+  meridian purge --list urls.txt
   meridian purge --tag sale --tag 'new arrivals' --wait effective
   meridian purge --prefix shop.example/img/ --soft
   meridian purge /index.html --edge edge.toml
@@ -63,12 +66,15 @@ pub(crate) enum PurgeCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct PurgeRequestArgs {
-    /// The same as --url
+    /// The same as --url, but refused if it may be the name of a list
     #[arg(value_name = "URL", value_parser = parse_path)]
     pub(crate) paths: Vec<String>,
     /// Purge a URL, or a path; with `*` or `.*`, the prefix before it
     #[arg(long = "url", value_name = "URL")]
     pub(crate) urls: Vec<String>,
+    /// Purge the URLs in this file, or - for standard input: a manifest or sitemap, as for `seed`
+    #[arg(long, value_name = "FILE")]
+    pub(crate) list: Option<PathBuf>,
     /// Purge every URL whose path starts with this prefix
     #[arg(long = "prefix", value_name = "PREFIX")]
     pub(crate) prefixes: Vec<String>,
@@ -93,7 +99,7 @@ pub(crate) struct PurgeRequestArgs {
     /// Wait until these edges have applied the purge: none, quorum, region:R or effective (all)
     #[arg(long, value_name = "EDGES", default_value = "none")]
     pub(crate) wait: PurgeWait,
-    /// Timeout, including retries
+    /// Timeout of each batch, including retries
     #[arg(long, value_name = "TIME", default_value = "2s")]
     pub(crate) timeout: HumanDuration,
     /// Repeating the command with the same key does not purge again [default: random]
@@ -111,7 +117,9 @@ fn parse_path(text: &str) -> Result<String, String> {
     if text.contains(['/', '.', '*']) {
         return Ok(text.to_owned());
     }
-    Err(format!("for a path write /{text}; the only command is `history`"))
+    Err(format!(
+        "for a path write /{text}, and for a list of URLs --list {text}; the only command is `history`"
+    ))
 }
 
 /// `meridian purge history`.

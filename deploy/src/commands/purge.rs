@@ -1,16 +1,16 @@
 //! `meridian purge`: sends a purge until it is accepted, and reports its progress.
 //!
 //! # Invariants
-//! - All attempts have the same `Idempotency-Key`, so there is only one purge.
-//! - The command exits soon after its timeout, even if no node responds.
+//! - All attempts of a batch have the same `Idempotency-Key`, so they are only one purge.
+//! - Each batch ends soon after the timeout, even if no node responds.
 //! - It succeeds only if the edges in `--wait` have applied the purge, and if there is any edge to
 //!   wait for.
 
 mod at_edge;
+mod batches;
 mod count;
 pub(crate) mod format;
 mod history;
-mod unknown;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,6 @@ use meridian_control_node::backoff::Backoff;
 use meridian_control_wire::purge::{
     Delivery, DeliveryState, EdgeDelivery, PurgeReceipt, PurgeSpec, PurgeView,
 };
-use meridian_control_wire::selector::Selector;
 use meridian_control_wire::wait::PurgeWait;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,16 +30,15 @@ use crate::cli::purge::{PurgeArgs, PurgeCommand, PurgeRequestArgs};
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::commands::purge::at_edge::purge_at_edge;
+use crate::commands::purge::batches::{describe_failure, join_batches, read_batches};
 use crate::commands::purge::count::RemovalCounter;
 use crate::commands::purge::format::format_scoped;
 use crate::commands::purge::history::print_history;
-use crate::commands::purge::unknown::describe_unknown_name;
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};
-use crate::output::{Format, print_notice, write_result};
+use crate::output::{Format, write_result};
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
-use crate::url_input;
 
 /// How long the control plane may hold a request while it waits for edges. Longer waits are split,
 /// so that the command can show the progress.
@@ -71,15 +69,13 @@ pub(crate) fn purge(args: &PurgeArgs) -> Result<(), CommandError> {
 }
 
 fn run_purge(args: &PurgeRequestArgs) -> Result<(), CommandError> {
-    let arguments = parse_selectors(args)?;
     let runtime = runtime(1)?;
+    let batches = runtime.block_on(read_batches(args))?;
     if let Some(edge) =
         runtime.block_on(SingleEdge::find(args.single.edge.as_deref(), &args.target))?
     {
-        return runtime.block_on(purge_at_edge(&edge, args, &arguments));
+        return runtime.block_on(purge_at_edge(&edge, args, &batches));
     }
-    let request =
-        PurgeSpec { site: args.site.clone(), ..PurgeSpec::new(arguments.concat(), args.soft) };
     let target = Target::find(&args.target)?;
     let key = args.idempotency_key.clone().unwrap_or_else(random_key);
     // `--count` is only accurate once every edge has applied the purge.
@@ -87,20 +83,15 @@ fn run_purge(args: &PurgeRequestArgs) -> Result<(), CommandError> {
     let wait = if must_wait { PurgeWait::Effective } else { args.wait.clone() };
     let outcome = runtime.block_on(async {
         let count = if args.count { Some(RemovalCounter::begin(&target).await?) } else { None };
-        let mut outcome = send_purge(&target, &request, key, &wait, args.timeout.get()).await?;
+        let mut outcome = send_batches(&target, &batches, &key, &wait, args.timeout.get()).await?;
         if let Some(count) = count {
             outcome.removed = Some(count.end().await);
         }
         Ok::<_, CommandError>(outcome)
     })?;
     write_result(&outcome, Format::from_flag(args.target.json), |outcome| {
-        format_outcome(&request, outcome)
+        format_outcome(&join_batches(args, &batches), outcome)
     })?;
-    let unknown = describe_unknown_name(&target, args.site.as_deref(), &arguments);
-    if let Ok(Some(message)) = runtime.block_on(async { timeout(RESPONSE_TIMEOUT, unknown).await })
-    {
-        return Err(CommandError::Failed(message));
-    }
     check_outcome(&outcome, &args.timeout.to_string())
 }
 
@@ -112,6 +103,18 @@ pub(crate) async fn send_purge(
     wait: &PurgeWait,
     timeout: Duration,
 ) -> Result<PurgeOutcome, CommandError> {
+    send_batches(target, std::slice::from_ref(request), &key, wait, timeout).await
+}
+
+/// Like [`send_purge`] for each batch. Returns the outcome of the first one that edges are missing,
+/// or else of the last one.
+async fn send_batches(
+    target: &Target,
+    batches: &[PurgeSpec],
+    key: &str,
+    wait: &PurgeWait,
+    timeout: Duration,
+) -> Result<PurgeOutcome, CommandError> {
     let region = match wait {
         PurgeWait::Region(region) => {
             let edges = target.edges_in(Some(region.as_str())).await?;
@@ -119,30 +122,21 @@ pub(crate) async fn send_purge(
         }
         PurgeWait::None | PurgeWait::Quorum | PurgeWait::Effective => BTreeSet::new(),
     };
-    let goal = AckGoal { wait: wait.clone(), region };
-    let deadline = Instant::now() + timeout;
-    PendingPurge { control: &target.control, request, key, goal, deadline }.run().await
-}
-
-/// The selectors for each argument, with the same checks as in the control plane.
-fn parse_selectors(args: &PurgeRequestArgs) -> Result<Vec<Vec<Selector>>, CommandError> {
-    let all = args.all.then_some(Ok(vec![Selector::All]));
-    let urls = args.paths.iter().chain(&args.urls).map(|url| url_input::url_selectors(url));
-    let prefixes = args.prefixes.iter().map(|prefix| url_input::prefix_selectors(prefix));
-    let tags = args.tags.iter().map(|tag| Ok(vec![url_input::tag_selector(tag)?]));
-    let hosts = args.hosts.iter().cloned().map(|host| Ok(vec![Selector::host(host)?]));
-    let selectors: Result<Vec<Vec<_>>, _> =
-        all.into_iter().chain(urls).chain(prefixes).chain(tags).chain(hosts).collect();
-    let arguments = selectors.map_err(CommandError::Usage)?;
-    let selectors = arguments.concat();
-    let request = PurgeSpec { selectors, soft: args.soft, site: args.site.clone() };
-    request.check().map_err(CommandError::Usage)?;
-    let patterns = args.paths.iter().chain(&args.urls).chain(&args.prefixes);
-    let widened = patterns.filter_map(|pattern| url_input::describe_widening(pattern));
-    widened
-        .chain(request.selectors.iter().filter_map(url_input::selector_warning))
-        .for_each(|text| print_notice(&text));
-    Ok(arguments)
+    let mut goal = AckGoal { wait: wait.clone(), region };
+    let mut reported: Option<PurgeOutcome> = None;
+    for (batch, request) in batches.iter().enumerate() {
+        let deadline = Instant::now() + timeout;
+        let purge =
+            PendingPurge { control: &target.control, request, key, batch, goal: &goal, deadline };
+        let outcome = purge.run().await.map_err(|error| describe_failure(batches, batch, error))?;
+        if !outcome.missing.is_empty() {
+            goal.wait = PurgeWait::None; // the other batches would wait for the same edges
+        }
+        if reported.as_ref().is_none_or(|earlier| earlier.missing.is_empty()) {
+            reported = Some(outcome);
+        }
+    }
+    reported.ok_or_else(|| CommandError::Usage("nothing to purge".to_owned()))
 }
 
 /// A random idempotency key.
@@ -225,8 +219,11 @@ pub(crate) struct PurgeOutcome {
 struct PendingPurge<'a> {
     control: &'a Client,
     request: &'a PurgeSpec,
-    key: String,
-    goal: AckGoal,
+    /// The idempotency key of the command.
+    key: &'a str,
+    /// The index of this purge among those of the command.
+    batch: usize,
+    goal: &'a AckGoal,
     deadline: Instant,
 }
 
@@ -250,7 +247,7 @@ impl PendingPurge<'_> {
                     receipt,
                     delivery,
                     refused,
-                    idempotency_key: self.key.clone(),
+                    idempotency_key: self.key.to_owned(),
                     wait: self.goal.wait.to_string(),
                     missing,
                     removed: None,
@@ -269,6 +266,10 @@ impl PendingPurge<'_> {
         let body = serde_json::to_vec(self.request)
             .map_err(|error| CommandError::Failed(error.to_string()))?;
         let body = Bytes::from(body);
+        let key = match self.batch {
+            0 => self.key.to_owned(),
+            batch => format!("{}-batch-{batch}", self.key),
+        };
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         let mut is_uncertain = false;
         let mut no_quorum = None;
@@ -277,7 +278,7 @@ impl PendingPurge<'_> {
             let target =
                 format!("/v1/purges?ack={}&timeout={}ms", self.goal.wait, server_wait.as_millis());
             let control = self.control.clone().with_timeout(server_wait + RESPONSE_TIMEOUT);
-            let error = match control.post_once(&target, body.clone(), &self.key).await {
+            let error = match control.post_once(&target, body.clone(), &key).await {
                 Ok(receipt) => return Ok(receipt),
                 Err(error) => error,
             };
@@ -458,8 +459,9 @@ mod tests {
         let sent = PendingPurge {
             control: &Client::new(control.url(), Some("the-token".to_owned())).unwrap(),
             request: &tag(),
-            key: "the-key".to_owned(),
-            goal: goal(wait),
+            key: "the-key",
+            batch: 0,
+            goal: &goal(wait),
             deadline: Instant::now() + timeout,
         };
         sent.run().await

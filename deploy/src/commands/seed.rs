@@ -3,18 +3,16 @@
 //! # Invariants
 //! - It succeeds only if every edge has all responses with the same content.
 
-mod manifest;
+pub(crate) mod manifest;
 mod orders;
 mod push;
 pub(crate) mod retry;
 pub(crate) mod sitemap;
 
-use std::io;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_wire::seed::{
     SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds, Timestamp,
@@ -24,7 +22,7 @@ use tokio::task::LocalSet;
 
 use crate::cli::seed::SeedArgs;
 use crate::commands::run::runtime;
-use crate::commands::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
+use crate::commands::seed::manifest::read_manifest;
 use crate::commands::seed::orders::{
     cancel_orders, fetch_orders, merge_views, submit_orders, wait_for_orders,
 };
@@ -121,12 +119,7 @@ async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, Comm
     let plain = plain.into_iter().map(|url| SeedUrl::new(url_input::parse_url(url)?));
     let mut urls: Vec<SeedUrl> = plain.collect::<Result<_, _>>().map_err(CommandError::Usage)?;
     if let Some(file) = &args.manifest {
-        let invalid = |rule| CommandError::Usage(format!("{}: {rule}", file.display()));
-        let list = parse_manifest(&read_list(file)?).map_err(invalid)?;
-        list.warnings
-            .iter()
-            .for_each(|warning| print_notice(&format!("{}: {warning}", file.display())));
-        urls.extend(list.urls);
+        urls.extend(read_manifest(file)?);
     }
     if let Some(source) = &args.sitemap {
         urls.extend(sitemap::read_pages(source, args.ca.as_deref()).await?);
@@ -151,14 +144,6 @@ async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, Comm
     let pin_until =
         args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
     Ok(SeedOrder { urls, regions: args.regions.clone(), pin_until })
-}
-
-fn read_list(file: &Path) -> Result<String, CommandError> {
-    let read = match file.to_str() {
-        Some("-") => read_all_text(io::stdin(), MAX_LIST_SIZE),
-        _ => read_text_file(file, MAX_LIST_SIZE),
-    };
-    read.map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))
 }
 
 /// The paths below `prefix` that the origin of a running `up` lists, with sizes.

@@ -365,9 +365,12 @@ fn list_matching_selectors(
     let resource = &Resource { target: &targets, ..*resource };
     let always = [Selector::All, Selector::Site(resource.site)];
     let urls = resource.split_targets().map(Selector::Url);
+    let paths = resource.split_targets().map(|url| Selector::Url(Resource::for_path(url.path())));
+    let paths = paths.filter(|selector| edge.epochs.newest_for_selector(*selector).latest() > 0);
     let mut all: Vec<(Selector<'_>, NewestEpochs)> = always
         .into_iter()
         .chain(urls)
+        .chain(paths)
         .map(|selector| (selector, edge.epochs.newest_for_selector(selector)))
         .collect();
     let prefixes = edge.epochs.matching_prefixes(resource).into_iter();

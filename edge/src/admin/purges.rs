@@ -6,13 +6,12 @@ use http::{HeaderMap, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use meridian_config::shared::Scope;
 use meridian_control_node::tokens::{Denied, Grant};
-use meridian_control_wire::edge_admin::{EdgePurgeResult, SweepReceipt};
+use meridian_control_wire::edge_admin::{EdgePurgeReceipt, SweepReceipt};
 use meridian_control_wire::purge::PurgeSpec;
-use meridian_control_wire::site_purge::{AllowedSite, restrict_purge};
+use meridian_control_wire::site_purge::{AllowedSite, UnknownNames, restrict_purge};
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
-use meridian_edge_proxy::site::purger::has_site;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -36,27 +35,35 @@ impl Admin {
                 return problem(&method, StatusCode::BAD_REQUEST, "bad_request", &detail);
             }
         };
-        let spec = match self.restrict_purge(&grant, spec) {
-            Ok(spec) => spec,
+        let specs = match self.restrict_purge(&grant, spec) {
+            Ok(specs) => specs,
             Err(denial) => return auth_error_response(&method, &denial),
         };
-        let mut unmatched = spec.selectors.clone();
-        let sites = self.edge.sites.load_full();
-        if spec.site.as_ref().is_none_or(|name| sites.by_name(name).is_some()) {
-            unmatched.retain(|selector| !has_site(&sites, selector));
+        if let Err(detail) = specs.iter().try_for_each(|spec| self.check_names(spec)) {
+            return problem(&method, StatusCode::UNPROCESSABLE_ENTITY, "invalid_value", &detail);
         }
-        match self.edge.purge_locally(&spec) {
-            Ok(receipt) => {
-                self.edge.journal.sync_local_purge().await;
-                tracing::info!(
-                    by = grant.name,
-                    epoch = receipt.epoch,
-                    "purge applied at this edge only"
-                );
-                json_response(&EdgePurgeResult { receipt, unmatched })
-            }
-            Err(detail) => problem(&method, StatusCode::CONFLICT, "has_control_plane", detail),
+        let mut receipt = EdgePurgeReceipt { edge: self.edge.name.clone(), epoch: 0 };
+        for spec in &specs {
+            receipt = match self.edge.purge_locally(spec) {
+                Ok(receipt) => receipt,
+                Err(detail) => {
+                    return problem(&method, StatusCode::CONFLICT, "has_control_plane", detail);
+                }
+            };
         }
+        self.edge.journal.sync_local_purge().await;
+        tracing::info!(by = grant.name, epoch = receipt.epoch, "purge applied at this edge only");
+        json_response(&receipt)
+    }
+
+    fn check_names(&self, spec: &PurgeSpec) -> Result<(), String> {
+        let sites = self.edge.sites.load();
+        let mut names = UnknownNames::new(spec)?;
+        names.remove_known(
+            |name| sites.by_name(name).is_some(),
+            |host| sites.route(|| Some(host)).is_some(),
+        );
+        names.check()
     }
 
     fn authorize_purge(&self, headers: &HeaderMap) -> Result<Grant, Denied> {
@@ -68,19 +75,15 @@ impl Admin {
         }
     }
 
-    fn restrict_purge(&self, grant: &Grant, spec: PurgeSpec) -> Result<PurgeSpec, Denied> {
-        let Some(names) = &grant.sites else { return Ok(spec) };
+    fn restrict_purge(&self, grant: &Grant, spec: PurgeSpec) -> Result<Vec<PurgeSpec>, Denied> {
+        let Some(names) = &grant.sites else { return Ok(vec![spec]) };
         let sites = self.edge.sites.load();
         let allowed = names.iter().filter_map(|name| sites.by_name(name.as_str()));
         let allowed: Vec<_> = allowed
             .map(|site| AllowedSite { name: &site.name, hosts: &site.config.hosts })
             .collect();
-        let is_allowed = |host: &str| {
-            sites
-                .route(|| Some(host))
-                .is_some_and(|site| allowed.iter().any(|allowed| allowed.name == site.name))
-        };
-        restrict_purge(spec, &allowed, is_allowed).map_err(|reason| grant.deny(&reason))
+        let find_owner = |host: &str| sites.route(|| Some(host)).map(|site| site.name.as_str());
+        restrict_purge(spec, &allowed, find_owner).map_err(|reason| grant.deny(&reason))
     }
 
     /// `POST /v1/sweeps`.

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use http::Response;
 use meridian_config::shared::Scope;
 use meridian_control_wire::edge_admin::{
-    BreakerRequest, BreakerView, EdgePurgeResult, SignatureRequest, SignatureView, StoreView,
+    BreakerRequest, BreakerView, EdgePurgeReceipt, SignatureRequest, SignatureView, StoreView,
     StoredReceipt, SweepReceipt,
 };
 use meridian_control_wire::edge_status::EdgeStatus;
@@ -243,7 +243,7 @@ pub(super) const ROUTES: &[Route] = &[
             "Purges cached responses of this edge, if it has no control plane",
         )
         .takes::<PurgeSpec>()
-        .returns::<EdgePurgeResult>(),
+        .returns::<EdgePurgeReceipt>(),
         handler: Handler::Async(|admin, change| Box::pin(admin.purge(change))),
     },
     Route {

@@ -82,6 +82,16 @@ impl KeyTargets {
         format_at_site(find_site, &target)
     }
 
+    /// Whether a site has this name.
+    pub fn has_site(&self, name: &str) -> bool {
+        self.sites.iter().any(|site| site.name == name)
+    }
+
+    /// Whether a site serves `host`, which is in lower case and has no port.
+    pub fn has_host(&self, host: &str) -> bool {
+        self.find_site(|| Some(host.to_owned())).is_some()
+    }
+
     fn find_site(&self, host: impl FnOnce() -> Option<String>) -> Option<&Site> {
         let host = if self.by_host.is_empty() { None } else { host() };
         let listed = host.and_then(|host| {

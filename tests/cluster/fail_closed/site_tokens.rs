@@ -109,7 +109,7 @@ async fn assert_purges_are_confined(node: &str, line: &str, edge: &str) {
         (json!({"prefix": "blog.shop.example/"}), false),
         (json!({"host": "unknown.example"}), false),
         (json!({"tag": "t", "site": "blog"}), false),
-        (json!({"selectors": [{"host": "shop.example"}, {"tag": "t"}]}), false),
+        (json!({"selectors": [{"host": "shop.example"}, {"tag": "t"}]}), true),
     ] {
         let reply = send(node, SHOP, line, &order).await;
         assert_eq!(reply.status != 403, is_accepted, "{order}: {reply:?}");
@@ -266,6 +266,45 @@ async fn a_site_token_cannot_move_a_bucket() {
         let reply = send(control.url(), token, "PUT /v1/config/site/shop", &site).await;
         assert_eq!(reply.status, status, "{reply:?}");
     }
+}
+
+#[tokio::test]
+async fn a_purge_stays_in_its_sites_at_an_edge_that_has_rejected_one() {
+    let origin = start_origin().await;
+    let mut cluster = Cluster::start(&[&origin.url(), "--regions", "fra", "--replicas", "1"]).await;
+    let file = cluster.home().join("team");
+    fs::write(&file, SHOP).unwrap();
+    let sites = Some(vec!["shop".parse().unwrap(), "wiki".parse().unwrap()]);
+    let token = Token { name: "team".to_owned(), scopes: vec![Scope::Purge], sites, file };
+    let token = toml::Value::try_from(token).unwrap();
+    reconfigure(&mut cluster, |node| node["token"].as_array_mut().unwrap().push(token.clone()))
+        .await;
+    let control = Control::for_cluster(&cluster);
+    // Only the edge can tell that it has no such origin.
+    for (name, origin) in [("shop", "origin-1"), ("wiki", "missing")] {
+        let site = json!({"value": {"hosts": [format!("{name}.example")], "origins": [origin]}});
+        let reply = control
+            .call(Method::PUT, &format!("/v1/config/site/{name}"), &[], site.to_string())
+            .await;
+        assert!(reply.status.is_success(), "{reply:?}");
+    }
+    control.purge_everywhere(&json!({"tag": "none"})).await;
+
+    let (edge, team) = (cluster.edge("fra").url, Control::for_url(control.url(), SHOP));
+    read_hits(&edge).await; // the default site serves the host of the blog
+    for (order, is_shop_purged) in [
+        (json!({"all": true}), true),
+        (json!({"prefix": "/"}), true),
+        (json!({"tag": "t"}), true),
+        (json!({"host": "wiki.example"}), false),
+        (json!({"url": "wiki.example/a"}), false),
+    ] {
+        team.purge_everywhere(&order).await;
+        assert_eq!(read_hits(&edge).await, [!is_shop_purged, true], "{order}");
+    }
+    let history = control.history().await;
+    let sites: Vec<_> = history.iter().filter_map(|purge| purge["site"].as_str()).collect();
+    assert_eq!(sites.join(" "), "shop wiki shop wiki shop wiki wiki wiki");
 }
 
 #[tokio::test]

@@ -116,7 +116,7 @@ async fn a_purge_that_leaves_the_page_fails() {
     is_page_cached(&edge).await;
     let purge = ["purge", "--timeout", "30s", "--edge", edge.admin()];
     for urls in [&["shpo.example/a"][..], &["shpo.example/a", "shop.example/b"]] {
-        assert_fails(&[&purge, urls].concat(), 1, "not purged: url:shpo.example/a").await;
+        assert_fails(&[&purge, urls].concat(), 1, "no site has the host shpo.example").await;
         assert!(is_page_cached(&edge).await, "{urls:?}");
     }
     for url in ["shop.example/a", "/a"] {

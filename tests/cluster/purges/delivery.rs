@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use http::Method;
 use meridian_tests::client::{Reply, metric};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
@@ -49,6 +50,38 @@ async fn isolated_edges_are_named_and_catch_up() {
         assert!(!away.get("/page").await.is_hit(), "a purged page was a hit afterwards");
         assert!(away.get("/page").await.is_hit());
     }
+}
+
+#[tokio::test]
+async fn a_plugin_gets_its_200_only_when_every_edge_has_applied_the_purge() {
+    let origin = ScriptedOrigin::start().await;
+    script(&origin, "/page", "page");
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt", "--replicas", "1"]).await;
+    let (near, far) = (cluster.edge("fra"), cluster.edge("nrt"));
+    let plugin = Control::for_url(&near.url, &cluster.token());
+    let purge = async || {
+        plugin.send(Method::from_bytes(b"PURGE").unwrap(), "/page", &[], "").await.unwrap()
+    };
+
+    warm(&far, "/page").await;
+    let reply = purge().await;
+    assert_eq!(
+        (reply.status.as_u16(), &reply.json()["edges"]["acked"]),
+        (200, &json!(2)),
+        "{reply:?}"
+    );
+    assert!(!far.get("/page").await.is_hit());
+
+    let frozen = freeze(far.pid.unwrap());
+    let reply = purge().await;
+    let receipt = reply.json();
+    assert_eq!((reply.status.as_u16(), &receipt["applied"]), (202, &json!(false)), "{reply:?}");
+    assert_eq!(receipt["edges"]["pending"], json!(["nrt-1"]));
+    drop(frozen);
+    let control = Control::for_cluster(&cluster);
+    control.wait_until_applied(receipt["id"].as_str().unwrap(), WAIT_TIMEOUT).await;
+    assert!(!far.get("/page").await.is_hit());
+    assert_eq!(control.history().await.len(), 2, "a wait is no further purge");
 }
 
 /// Purges while one of three edges is away, by API and by command, and returns the id of the last purge.

@@ -5,10 +5,12 @@ use std::path::Path;
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
+use meridian_tests::control::Control;
 use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::json;
 
 pub(super) const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
 
@@ -125,6 +127,15 @@ async fn a_purge_of_a_host_without_a_site_fails() {
     let file = cluster.home().join("shop.toml");
     save(&file, &format!("hosts = ['shop.example']\ndefault = false\norigin = '{}'", origin.url()));
     cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
+    // The replica reuses what an edge has reported about its sites for a second.
+    let control = Control::for_cluster(&cluster);
+    eventually("the API refuses the host", WAIT_TIMEOUT, async || {
+        let reply = control.try_purge(&json!({"url": "shpo.example/a"}), "", None).await.unwrap();
+        (reply.status == 422).then_some(())
+    })
+    .await;
+    let invalid = control.try_purge(&json!({"url": "http:///a"}), "", None).await.unwrap();
+    assert_eq!(invalid.status, 422, "{invalid:?}");
     for words in [
         &["purge", "shop.example/a", "http://shpo.example:8080/a"][..],
         &["purge", "--prefix", "shpo.example/blog/"],

@@ -183,16 +183,19 @@ async fn a_sender_need_not_read_the_response() {
 async fn a_relayed_purge_outlasts_a_stalled_or_unavailable_replica() {
     let respond =
         |status| send_and_close(format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n"));
+    let receipt =
+        r#"{"id":"p","position":"01","replayed":false,"edges":{"total":1,"acked":1,"pending":[]}}"#;
+    let accept = format!("HTTP/1.1 202 \r\nContent-Length: {}\r\n\r\n{receipt}", receipt.len());
     let attempts = AtomicUsize::new(0);
     let replica = RawOrigin::start(move |request| {
-        if request.target() != "/v1/purges" {
+        if !request.target().starts_with("/v1/purges") {
             return respond(503);
         }
         match attempts.fetch_add(1, Ordering::Relaxed) {
             0 => send_and_keep_open(""),
             1 => send_and_close(""),
             2 => respond(503),
-            3 => respond(202),
+            3 | 4 => send_and_close(accept.clone()), // the purge, and the wait for edges
             _ => respond(400),
         }
     })
@@ -219,8 +222,8 @@ async fn a_relayed_purge_outlasts_a_stalled_or_unavailable_replica() {
     assert_eq!(send(&edge, "PURGE /a", &[OFFICE]).await.status, 503);
     let relayed = replica.requests_for("/v1/purges");
     let keys: Vec<_> = relayed.iter().map(|sent| sent.header_values("idempotency-key")).collect();
-    assert_eq!(keys.len(), 5, "{relayed:?}");
-    assert!(keys[..4].iter().all(|key| *key == keys[0]) && keys[4] != keys[0], "{keys:?}");
+    assert_eq!(keys.len(), 6, "{relayed:?}");
+    assert!(keys[..5].iter().all(|key| *key == keys[0]) && keys[5] != keys[0], "{keys:?}");
 }
 
 #[tokio::test]

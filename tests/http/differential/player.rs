@@ -18,6 +18,7 @@ use crate::differential::message::{Exchange, Message};
 use crate::differential::nodes::{CLIENT_ADDRESS, Nodes, PROXY_ADDRESS};
 use crate::differential::origin::CLIENT_MARK;
 use crate::differential::script::{LAST_ETAG, ROUNDS, Round, Step};
+use crate::differential::site::Site;
 use crate::differential::topology::Topology;
 
 const CONCURRENT_CASES: usize = 8;
@@ -41,7 +42,11 @@ pub(super) async fn play_cases(topology: Topology, cases: &[Case], last: Round) 
     if cases.is_empty() {
         return transcripts;
     }
-    let list_sites = |round| cases.iter().map(|case| case.select_site(round).clone()).collect();
+    // Without a default site, the purge of a host that its site lacks for a round would be refused.
+    let has_default = cases.iter().any(|case| case.uses("/default"));
+    let spare = (!has_default).then(|| Site::new(usize::MAX, true));
+    let list_sites =
+        |round| cases.iter().map(|case| case.select_site(round)).chain(&spare).cloned().collect();
     let mut nodes = Nodes::start(topology, list_sites(Round::Cold)).await;
     for round in ROUNDS.into_iter().filter(|round| *round <= last) {
         for is_soft in [false, true] {

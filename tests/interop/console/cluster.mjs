@@ -52,8 +52,17 @@ async function purging (place) {
   await screen.press('Purge')
   claim('a purge arrives at each edge', await screen.becomes("document.body.innerText.includes('Applied by 3 of 3 edges') && document.querySelectorAll('.arrivals .way:not(.open)').length === 3"), await screen.text())
   const { purges } = await json(`${cluster.controls[0].url}/v1/purges`, { headers })
-  claim('as the control plane says', purges.at(-1)?.selectors[0].url === NAMED.replaceAll(' ', '%20'), JSON.stringify(purges))
+  claim('as the control plane says', purges.at(-1)?.selectors[0].url === encodeURI(NAMED), JSON.stringify(purges))
   claim('and its name stays text', await screen.see('document.images.length === 0'), await screen.text())
+  const purge = async text => {
+    await screen.see(`document.querySelector('[name=what]').value = ${JSON.stringify(text)}; 0`)
+    await screen.press('Purge')
+  }
+  await purge('/*.js')
+  claim('a pattern purges its prefix, and the page says so', await screen.becomes("document.body.innerText.includes('all that starts with / is purged')"), await screen.text())
+  await screen.press('Prefix')
+  await purge(' ')
+  claim('a blank prefix is refused', await screen.becomes("document.body.innerText.includes('must not be blank')"), await screen.text())
 }
 
 async function changing (place) {

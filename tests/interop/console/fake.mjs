@@ -290,6 +290,7 @@ export class Fake {
     }
     if (url.pathname === '/v1/series') return [200, buildSeries(url.searchParams, this)]
     if (url.pathname === '/v1/events') return [200, { events: EVENTS, error: null }]
+    if (url.pathname === '/v1/purges' && body) return this.#control(method, 'v1/purges', { [body.kind]: body.kind === 'all' || body.text, soft: body.soft })
     if (url.pathname === '/v1/purges') return [200, { purges: this.purges, next: null }]
     if (url.pathname === '/v1/stores') return [200, { stores: Object.fromEntries(edges.map(({ name }) => [name, 12_345_678])) }]
     if (url.pathname === '/v1/origins') return [200, { edges: edges.slice(0, 12).map(({ name }) => ({ edge: name, origins: this.#status(name).origins })), more: Math.max(0, edges.length - 12) }]

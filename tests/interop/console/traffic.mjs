@@ -159,9 +159,9 @@ async function checkAccess (base, claim) {
   }
 }
 
-// Sends the path as it is: `fetch` would escape the markup.
+// Sends the path as it is: `fetch` would escape the markup. Resolves to the `Cache-Status`.
 const requestPath = (site, path, headers) => new Promise((resolve, reject) => {
-  http.get(site, { path, headers }, response => response.resume().on('end', resolve)).on('error', reject)
+  http.get(site, { path, headers }, response => response.resume().on('end', () => resolve(response.headers['cache-status']))).on('error', reject)
 })
 
 async function checkRequests ({ chromium, claim, link, site }) {
@@ -184,11 +184,14 @@ async function checkRequests ({ chromium, claim, link, site }) {
   await followLink(screen, 'Explain')
   claim('a cached URL is explained', await showsText(screen, '.answers', 'from the cache'), await screen.text())
   claim('with its fate in an outage', await showsText(screen, '.answers', 'In an outage: served'), await screen.text())
+  await requestPath(site, '/good?q=shoes')
   await screen.go('traffic')
   await screen.press('/good')
   await followLink(screen, 'Purge…')
   await screen.press('Purge')
   await showsText(screen, '.guide', 'Applied by 1 of 1')
+  const cacheStatus = await requestPath(site, '/good?q=shoes')
+  claim('a purge beside a path covers its queries', cacheStatus.includes('fwd='), cacheStatus)
   await requestPath(site, '/good')
   await screen.go('traffic')
   claim('and purged, which is the cause of its next miss', await showsText(screen, '.causes', 'Purged'), await screen.text())

@@ -18,6 +18,7 @@ use meridian_control_node::tokens::{Denied, Grant};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::site_purge::{AllowedSite, DEFAULT_HOST, restrict_purge};
+use meridian_control_wire::steering::SiteQuery;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -98,13 +99,13 @@ impl Routing {
     }
 }
 
-/// Limits a purge to the sites of `grant`.
+/// Limits a purge to the sites of `grant`: one purge for each of them that it applies to.
 pub(in crate::api) async fn confine_purge(
     context: &Context,
     grant: &Grant,
     purge: PurgeSpec,
-) -> Result<PurgeSpec, ApiError> {
-    let Some(names) = &grant.sites else { return Ok(purge) };
+) -> Result<Vec<PurgeSpec>, ApiError> {
+    let Some(names) = &grant.sites else { return Ok(vec![purge]) };
     let mut sites = Vec::new();
     for name in names.iter() {
         let stored = context.store(DataClass::Config).register(&format!("{SITE}{name}")).await;
@@ -119,28 +120,42 @@ pub(in crate::api) async fn confine_purge(
     }
     let own: Vec<_> =
         sites.iter().map(|(name, site)| AllowedSite { name, hosts: site.hosts() }).collect();
-    let has_default = sites.iter().any(|(_, site)| site.default == Some(true));
+    let default = sites.iter().find(|(_, site)| site.default == Some(true)).map(|(name, _)| *name);
     // Lazy, since it reads all sites. An exact match with one of the token's hosts does not need
     // it.
     let all_hosts = LazyCell::new(|| list_all_hosts(context));
-    let is_own = |host: &str| {
+    let find_owner = |host: &str| {
         let wildcards = list_parents(host).map(|parent| format!("*{parent}"));
         // The most specific matching pattern decides which site owns the host.
         for pattern in std::iter::once(host.to_owned()).chain(wildcards) {
-            if own.iter().flat_map(|site| site.hosts).any(|own| own.as_str() == pattern) {
-                return true;
+            let has_pattern =
+                |site: &&AllowedSite<'_>| site.hosts.iter().any(|own| own.as_str() == pattern);
+            if let Some(site) = own.iter().find(has_pattern) {
+                return Some(site.name);
             } else if all_hosts.contains(&pattern) {
-                return false;
+                return None;
             }
         }
         // Any other host may belong to a site in the config file of an edge.
-        has_default && (matches!(host, "" | DEFAULT_HOST) || is_address(host))
+        default.filter(|_| matches!(host, "" | DEFAULT_HOST) || is_address(host))
     };
-    Ok(restrict_purge(purge, &own, is_own).map_err(|reason| grant.deny(&reason))?)
+    Ok(restrict_purge(purge, &own, find_owner).map_err(|reason| grant.deny(&reason))?)
 }
 
 fn list_all_hosts(context: &Context) -> BTreeSet<String> {
-    let sites = context.list_config(SITE).into_iter();
-    let hosts = sites.filter_map(|(_, site)| Routing::parse(site.value.as_ref())?.hosts);
-    hosts.flatten().map(|host| host.to_string()).collect()
+    list_stored_sites(context).into_iter().flat_map(|site| site.hosts).collect()
+}
+
+/// The sites of the control plane, with only their names and routing.
+pub(in crate::api) fn list_stored_sites(context: &Context) -> Vec<SiteQuery> {
+    let sites = context.list_config(SITE).into_iter().filter_map(|(key, site)| {
+        let routing = Routing::parse(site.value.as_ref())?;
+        Some(SiteQuery {
+            name: key.strip_prefix(SITE)?.to_owned(),
+            hosts: routing.hosts().iter().map(ToString::to_string).collect(),
+            default: routing.default == Some(true),
+            ..SiteQuery::default()
+        })
+    });
+    sites.collect()
 }

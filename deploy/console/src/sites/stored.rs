@@ -53,8 +53,8 @@ pub(super) struct StoredSite {
 }
 
 #[derive(Default)]
-pub(super) struct ControlResponse {
-    pub(super) body: Value,
+pub(crate) struct ControlResponse {
+    pub(crate) body: Value,
     etag: Option<HeaderValue>,
 }
 
@@ -185,7 +185,7 @@ async fn write_register(
 }
 
 /// Sends a request to the leader. Returns `None` if a read gets a 404.
-pub(super) async fn call_control(
+pub(crate) async fn call_control(
     nodes: &Nodes,
     head: Builder,
     body: Option<Value>,

@@ -13,10 +13,15 @@
 //! - Only lines above the first URL are headers or titles. Any other line without a URL is an
 //!   error.
 
+use std::io;
+use std::path::Path;
+
 use meridian_config::rows::{Row, detect_separator, is_comment, parse_rows};
-use meridian_config::text::list_lines;
+use meridian_config::text::{list_lines, read_all_text, read_text_file};
 use meridian_control_wire::seed::{Digest, SeedUrl};
 
+use crate::error::CommandError;
+use crate::output::print_notice;
 use crate::url_input;
 
 /// Max decompressed size of lists and sitemaps: the limit of the sitemap protocol.
@@ -44,7 +49,22 @@ pub(super) struct UrlList {
     pub(super) warnings: Vec<String>,
 }
 
-/// Reads a list. Ignores empty lines and lines that start with `#`.
+/// Reads the list in `file`, or on standard input for `-`, and prints its warnings.
+pub(crate) fn read_manifest(file: &Path) -> Result<Vec<SeedUrl>, CommandError> {
+    let invalid = |rule: String| CommandError::Usage(format!("{}: {rule}", file.display()));
+    let text = match file.to_str() {
+        Some("-") => read_all_text(io::stdin(), MAX_LIST_SIZE),
+        _ => read_text_file(file, MAX_LIST_SIZE),
+    };
+    let text = text.map_err(|error| invalid(error.to_string()))?;
+    let list = parse_manifest(&text).map_err(invalid)?;
+    for warning in &list.warnings {
+        print_notice(&format!("{}: {warning}", file.display()));
+    }
+    Ok(list.urls)
+}
+
+/// Parses a list. Ignores empty lines and lines that start with `#`.
 pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
     let lines: Vec<(usize, &str)> =
         list_lines(text).filter(|(_, line)| !is_comment(line)).take(MAX_LINES + 1).collect();

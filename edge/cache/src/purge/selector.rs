@@ -36,7 +36,7 @@ pub enum Selector<'a> {
     All,
     /// One site.
     Site(&'a str),
-    /// One URL of a site, with all variants; see [`Resource::list_covering`].
+    /// One URL of a site with all variants, or one path of all sites; see [`Resource::list_covering`].
     Url(Resource<'a>),
     /// Every path with this prefix, on one site or on all.
     Prefix {
@@ -102,14 +102,20 @@ impl<'a> Resource<'a> {
         Self { site, host: name, target: "" }
     }
 
-    /// The URLs whose purges match this one: itself, without its port, without its host, and its
-    /// whole host.
+    /// `path` on any site, with any host and query. No site has this name.
+    pub fn for_path(path: &'a str) -> Self {
+        Self { site: "", host: "", target: path }
+    }
+
+    /// The URLs whose purges match this one: itself, without its port, without its host, its whole
+    /// host, and its path on any site.
     pub(crate) fn list_covering(&self) -> impl Iterator<Item = Self> + use<'a> {
         let name = without_port(self.host);
         let any_port = name.filter(|name| *name != self.host).map(|host| Self { host, ..*self });
         let any_host = (!self.host.is_empty()).then_some(Self { host: "", ..*self });
         let whole_host = name.map(|name| Self::for_host(self.site, name));
-        [Some(*self), any_port, any_host, whole_host].into_iter().flatten()
+        let any_site = Self::for_path(self.path());
+        [Some(*self), any_port, any_host, whole_host, Some(any_site)].into_iter().flatten()
     }
 
     /// The path without the query.

@@ -281,7 +281,7 @@ impl SelectorTable {
                 (site_hash(site), Entry { newest, home: None, length })
             }
             Selector::Url(resource) => {
-                let home = Some(site_hash(resource.site));
+                let home = (!resource.site.is_empty()).then(|| site_hash(resource.site));
                 (hashes.url(&resource), Entry { newest, home, length: None })
             }
             Selector::Prefix { site, path } => {

@@ -7,6 +7,7 @@
 //!
 //! # Invariants
 //! - An accepted purge is completed even if its sender disconnects: plugins often do not wait.
+//! - Only a purge that every edge has applied gets a 200.
 
 use std::sync::Arc;
 
@@ -285,27 +286,35 @@ async fn apply_purge(
     token: Option<HeaderValue>,
 ) -> Result<Response<Body>, Rejection> {
     let unavailable = |detail| (StatusCode::SERVICE_UNAVAILABLE, "purge_failed", detail);
+    let mut status = StatusCode::OK;
     let receipt = if let Some(relay) = edge.purge_relay.get() {
-        relay(&purge, token).await.map_err(|error| match error {
+        let receipt = relay(&purge, token).await.map_err(|error| match error {
             RelayError::Denied(detail) => (StatusCode::FORBIDDEN, "forbidden", detail),
             RelayError::Unavailable(detail) => unavailable(detail),
-        })?
+        })?;
+        if !receipt.edges.is_effective() {
+            status = StatusCode::ACCEPTED;
+        }
+        json!(receipt)
     } else {
         let receipt = edge.purge_locally(&purge).map_err(|rule| unavailable(rule.to_owned()))?;
         edge.journal.sync_local_purge().await;
         json!(receipt)
     };
+    let applied = status == StatusCode::OK;
     tracing::info!(
         site = site.name,
         selectors = purge.selectors.len(),
         widened,
+        applied,
         "purge request accepted"
     );
-    let mut body = json!({"selectors": purge.selectors, "soft": purge.soft, "site": site.name, "widened": widened});
+    let mut body = json!({"selectors": purge.selectors, "soft": purge.soft, "site": site.name, "widened": widened, "applied": applied});
     body.as_object_mut()
         .into_iter()
         .for_each(|body| body.extend(receipt.as_object().cloned().unwrap_or_default()));
     let mut response = Response::new(Body::full(body.to_string().into()));
+    *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

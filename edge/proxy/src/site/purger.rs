@@ -12,7 +12,7 @@
 //!   that it is applied again, which only costs fetches.
 //! - An id alone does not make a repetition: a reused idempotency key gives the same id.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -20,6 +20,7 @@ use std::time::Instant;
 use arc_swap::ArcSwap;
 use http::{HeaderMap, Uri};
 use meridian_config::loopback::is_address;
+use meridian_config::query::Query;
 use meridian_config::signed_path::strip_token;
 use meridian_control_node::sys;
 use meridian_control_wire::cursor::Cursor;
@@ -27,7 +28,7 @@ use meridian_control_wire::frame::SnapItem;
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector as WireSelector;
-use meridian_control_wire::site_purge::find_host;
+use meridian_control_wire::site_purge::{find_host, parse_url};
 use meridian_edge_access::target::join_query;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
@@ -35,7 +36,7 @@ use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::epochs::Epochs;
 use meridian_edge_cache::purge::journal::PurgeJournal;
 use meridian_edge_cache::purge::selector::{PurgeStrength, Resource, Selector, fold_prefix};
-use meridian_edge_cache::store::key;
+use meridian_edge_cache::store::key::{self, KeyParts, write_key};
 use meridian_edge_site::evaluate;
 use meridian_edge_site::fingerprint::ALL_PATHS;
 use meridian_edge_site::plan::match_rules_by_url;
@@ -52,9 +53,6 @@ use tracing::warn;
 
 use crate::site::purged_hosts::PurgedHosts;
 use crate::site::{Site, Sites};
-
-/// Max sites for which a path is translated one by one. For more, it is a prefix.
-const MAX_SITES_FOR_PATH: usize = 100;
 
 /// A purge, by the way it has reached this edge.
 #[derive(Debug, Clone, Copy)]
@@ -127,6 +125,8 @@ enum KeySelector {
     /// One host of a site.
     Host(String, String),
     Url(Vec<String>),
+    /// One path on any site, with any query.
+    Path(String),
     /// A URL, and what has it as an index file or a candidate of `try_files`.
     Several(Vec<Self>),
     Prefix(Option<String>, String),
@@ -143,6 +143,7 @@ impl KeySelector {
             Self::Url(keys) => {
                 return keys.iter().map(|key| Selector::Url(key::resource(key))).collect();
             }
+            Self::Path(path) => Selector::Url(Resource::for_path(path)),
             Self::Several(all) => return all.iter().flat_map(Self::list_selectors).collect(),
             Self::Prefix(site, path) => Selector::Prefix { site: site.as_deref(), path },
             Self::Tag(tag) => Selector::Tag(tag),
@@ -156,8 +157,7 @@ impl KeySelector {
         let mut dependents = Vec::new();
         let Self::Prefix(name, prefix) = self else { return dependents };
         let is_purged = |site: &Site| {
-            (site.has_try_files() || evaluate::has_files(site))
-                && name.as_ref().is_none_or(|name| *name == site.name)
+            has_own_aliases(site) && name.as_ref().is_none_or(|name| *name == site.name)
         };
         for site in sites.all().iter().filter(|site| is_purged(site)) {
             let directory = find_directory(site, prefix, |index, name| index.starts_with(name));
@@ -279,8 +279,8 @@ impl Purger {
         self.recent.lock().ids.clear();
     }
 
-    /// Applies the selectors, with tags limited to `site`, and returns the epoch. The edge need not
-    /// have that site: it may be about to get it, or have its responses on disk.
+    /// Applies the selectors, limited to `site`, and returns the epoch. The edge need not have that
+    /// site: it may be about to get it, or have its responses on disk.
     fn purge(
         &self,
         sites: &Sites,
@@ -294,9 +294,11 @@ impl Purger {
                 translated.push(KeySelector::SiteTag(site.to_owned(), tag.clone()));
                 continue;
             }
-            translated.extend(self.translate_or_warn(sites, selector));
-            translated.extend(select_shadowed(sites, selector));
-            translated.extend(self.select_pending(sites, selector));
+            translated.extend(self.translate_or_warn(sites, site, selector));
+            translated.extend(select_shadowed(sites, site, selector));
+            if site.is_none() {
+                translated.extend(self.select_pending(sites, selector));
+            }
             // Sites without a `signed` rule cache a signed link under its full path: purge that too.
             if let WireSelector::Prefix { host: None, path } = selector
                 && strip_token(path) != path
@@ -380,8 +382,18 @@ impl Purger {
         names.iter().filter_map(|name| translate(name).ok().flatten()).collect()
     }
 
-    fn translate_or_warn(&self, sites: &Sites, selector: &WireSelector) -> Option<KeySelector> {
-        match translate_selector(sites, selector) {
+    fn translate_or_warn(
+        &self,
+        sites: &Sites,
+        site: Option<&str>,
+        selector: &WireSelector,
+    ) -> Option<KeySelector> {
+        let translated = match site {
+            // Not by its host, which leads to another site at an edge that has rejected this one.
+            Some(name) => translate_with(sites, selector, |_| sites.by_name(name)),
+            None => translate_selector(sites, selector),
+        };
+        match translated {
             Ok(translated) => translated,
             Err(error) => {
                 self.counters.invalid.fetch_add(1, Ordering::Relaxed);
@@ -392,17 +404,23 @@ impl Purger {
     }
 }
 
-/// Whether `selector` can match a request for one of `sites`.
-pub fn has_site(sites: &Sites, selector: &WireSelector) -> bool {
-    matches!(translate_selector(sites, selector), Ok(Some(_)))
-}
-
 /// What other sites have cached for the host of `selector` before its site took that host. They would
 /// serve it again if the host returned. One selector for the whole host keeps the table small.
-fn select_shadowed(sites: &Sites, selector: &WireSelector) -> Vec<KeySelector> {
+fn select_shadowed(
+    sites: &Sites,
+    owner: Option<&str>,
+    selector: &WireSelector,
+) -> Vec<KeySelector> {
     let Some(name) = find_host(selector) else { return Vec::new() };
-    let shadowed = sites.list_shadowed(&name).into_iter().filter(|site| site.preserve_host);
-    shadowed.map(|site| KeySelector::Host(site.name.clone(), name.clone())).collect()
+    let mut shadowed = sites.list_shadowed(&name);
+    // A wildcard or default site serves the host until this edge runs its owner.
+    if let Some(owner) = owner
+        && sites.by_host(&name).is_none()
+    {
+        shadowed.extend(sites.route(|| Some(&name)).filter(|site| site.name != owner));
+    }
+    shadowed.retain(|site| site.preserve_host);
+    shadowed.iter().map(|site| KeySelector::Host(site.name.clone(), name.clone())).collect()
 }
 
 /// Translates `selector`; `None`: no site has its host.
@@ -419,13 +437,28 @@ fn translate_selector(
     translate_with(sites, selector, |host| sites.route(|| host.and_then(host::without_port)))
 }
 
-/// Without a default site, a path could be meant for any site.
-fn translate_for_all_sites(sites: &Sites, path: &Uri) -> Option<KeySelector> {
-    if sites.all().len() > MAX_SITES_FOR_PATH {
-        return Some(KeySelector::Prefix(None, key::normalize_prefix(path.path())));
+/// Without a default site, a path could be meant for any site. Each site has its own rules for the
+/// query in a key, so this covers every query.
+fn translate_for_all_sites(sites: &Sites, url: &Uri) -> Option<KeySelector> {
+    let (first, others) = sites.all().split_first()?;
+    let target = Destination::resolve(url);
+    let unsigned = strip_token(target.path());
+    let mut paths = BTreeSet::from([target.path(), unsigned]);
+    let mut all = Vec::new();
+    for site in others.iter().filter(|site| has_own_aliases(site)).chain([first]) {
+        let aliases = find_aliases(site, unsigned);
+        paths.extend(aliases.paths);
+        all.extend(aliases.tags);
     }
-    let all: Vec<_> = sites.all().iter().map(|site| translate_url(site, None, path)).collect();
-    (!all.is_empty()).then_some(KeySelector::Several(all))
+    for path in paths {
+        let mut key = String::new();
+        let parts = KeyParts { site: "", scheme: "http", host: None, path, query: None };
+        write_key(&mut key, &parts, &Query::default());
+        let path = key::resource(&key).target;
+        all.extend([path, &fold_prefix(path)].map(|path| KeySelector::Path(path.to_owned())));
+    }
+    all.dedup();
+    Some(KeySelector::Several(all))
 }
 
 fn translate_with<'s>(
@@ -451,9 +484,7 @@ fn translate_with<'s>(
             KeySelector::Prefix(Some(site.name.clone()), read_prefix(path, site.rules.has_signed()))
         }),
         WireSelector::Url(url) => {
-            let is_absolute = url.starts_with('/') || url.contains("://");
-            let uri: Uri =
-                if is_absolute { url.parse()? } else { format!("http://{url}").parse()? };
+            let uri = parse_url(url)?;
             let authority = uri.authority().map(http::uri::Authority::as_str);
             find_site(authority).map(|site| {
                 // An IP address is only one of several that reach a site, so the purge covers the
@@ -477,24 +508,44 @@ fn translate_url(site: &Site, host: Option<&str>, url: &Uri) -> KeySelector {
         KeySelector::Url(keys)
     };
     let target = Destination::resolve(url);
-    let directory = find_directory(site, target.path(), |index, name| index == name);
-    // nginx's `try_files` and many static hosts serve `/a/index.html` and `/a.html` at `/a`, too.
-    let stem = directory.map_or(target.path().strip_suffix(".html"), |it| it.strip_suffix('/'));
-    let stem = stem.filter(|stem| !stem.is_empty() && !stem.ends_with('/'));
-    if !site.has_try_files() && directory.is_none() && stem.is_none() {
+    let Aliases { paths, tags } = find_aliases(site, target.path());
+    if paths.is_empty() && tags.is_empty() {
         return select(url);
     }
-    let files = || directory.into_iter().chain([target.path()]);
     let mut all = vec![select(url)];
-    let others = files().flat_map(|file| list_purged_paths(&site.config, file));
-    for path in others.chain(directory).chain(stem) {
+    for path in paths {
         all.extend(target.replace_target(&join_query(path, target.query())).as_ref().map(select));
     }
+    all.extend(tags);
+    KeySelector::Several(all)
+}
+
+/// Where else a site may serve the file of a path.
+struct Aliases<'p> {
+    paths: Vec<&'p str>,
+    /// For the responses that have it as a fixed candidate of `try_files`.
+    tags: Vec<KeySelector>,
+}
+
+/// Whether `site` may have more aliases than those that all sites have.
+fn has_own_aliases(site: &Site) -> bool {
+    site.has_try_files() || evaluate::has_files(site)
+}
+
+fn find_aliases<'p>(site: &Site, path: &'p str) -> Aliases<'p> {
+    let directory = find_directory(site, path, |index, name| index == name);
+    // nginx's `try_files` and many static hosts serve `/a/index.html` and `/a.html` at `/a`, too.
+    let stem = directory.map_or(path.strip_suffix(".html"), |it| it.strip_suffix('/'));
+    let stem = stem.filter(|stem| !stem.is_empty() && !stem.ends_with('/'));
+    let files = || directory.into_iter().chain([path]);
+    let others = files().flat_map(|file| list_purged_paths(&site.config, file));
     let tags = try_files::list_purged_tags(&site.config, |path| {
         files().any(|file| fold_path(path) == fold_path(file))
     });
-    all.extend(tags.into_iter().map(|tag| KeySelector::SiteTag(site.name.clone(), tag)));
-    KeySelector::Several(all)
+    Aliases {
+        paths: others.chain(directory).chain(stem).collect(),
+        tags: tags.into_iter().map(|tag| KeySelector::SiteTag(site.name.clone(), tag)).collect(),
+    }
 }
 
 /// The directory of `path`, if the name of its index file `matches` the last segment of `path`.
@@ -532,10 +583,8 @@ fn list_query_rewrites(site: &Site, url: &Uri) -> Vec<Uri> {
 #[cfg(test)]
 mod tests {
     use meridian_config::edge::Site as SiteConfig;
-    use meridian_config::query::Query;
     use meridian_edge_cache::purge::epochs::EpochLimits;
     use meridian_edge_cache::purge::selector_table::NewestEpochs;
-    use meridian_edge_cache::store::key::{KeyParts, write_key};
     use meridian_edge_site::compiled::CompiledSite;
 
     use super::*;
@@ -715,7 +764,7 @@ mod tests {
 
     #[test]
     fn a_path_means_every_site_if_none_is_the_default() {
-        for count in [1, 2, MAX_SITES_FOR_PATH + 1] {
+        for count in [1, 2, 101] {
             let build_site = |n| {
                 site(&format!(
                     "name = 's{n}'\nhosts = ['h{n}']\npreserve_host = true\norigins = []"
@@ -726,9 +775,32 @@ mod tests {
                 let (name, host) = (format!("s{n}"), format!("h{n}:8443"));
                 assert!(is_purged(&sites, r#"{"url":"/a"}"#, &name, &host), "{n} of {count}");
                 assert!(!is_purged(&sites, r#"{"url":"/b"}"#, &name, &host), "{n} of {count}");
+                assert!(!is_purged(&sites, r#"{"url":"/"}"#, &name, &host), "{n} of {count}");
+                let index = r#"{"url":"/x/../%61/index.html?b"}"#;
+                assert!(is_purged(&sites, index, &name, &host), "{n} of {count}");
             }
+            let selector = WireSelector::Url("/a".to_owned());
+            let translated = translate_selector(&sites, &selector).unwrap().unwrap();
+            assert_eq!(translated.list_selectors().len(), 1, "{count} sites");
         }
         assert!(!is_purged(&sites(), r#"{"url":"/a"}"#, "many", "many.example"));
+    }
+
+    #[test]
+    fn a_purge_that_names_its_site_spares_the_site_that_has_its_host_here() {
+        let sites = Sites::new(vec![site(
+            "name = 'default'\ndefault = true\npreserve_host = true\norigins = []",
+        )]);
+        for selector in [r#"{"host":"shop.example"}"#, r#"{"prefix":"shop.example/"}"#] {
+            let purges = purges(10);
+            let site = Some("shop".to_owned());
+            purges.apply(&sites, &Operation { site, ..operation("x", selector) });
+            let purged = ["shop.example", "blog.example"].map(|host| {
+                let page = Resource { site: "default", host, target: "/a" };
+                purges.epochs.newest(&page, &Vec::new().into()).hard
+            });
+            assert_eq!(purged, [1, 0], "{selector}");
+        }
     }
 
     #[test]

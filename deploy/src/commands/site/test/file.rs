@@ -9,6 +9,7 @@ use meridian_config::units::HumanDuration;
 use meridian_config::violation::redact_error;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
+use meridian_control_wire::typed_selector::{SelectorKind, read_typed_selector};
 use meridian_edge::TestBench;
 use serde::Deserialize;
 use toml::Spanned;
@@ -192,7 +193,9 @@ impl TryFrom<RawStep> for Step {
 /// Expands the URL selectors of `request` as `meridian purge` does.
 fn read_patterns(mut request: PurgeSpec) -> Result<PurgeSpec, String> {
     let read = |selector| match selector {
-        Selector::Url(url) => url_input::url_selectors(&url),
+        Selector::Url(url) => {
+            read_typed_selector(SelectorKind::Url, &url).map(|typed| typed.selectors)
+        }
         other => Ok(vec![other]),
     };
     request.selectors =
