@@ -63,13 +63,17 @@ impl LocalAuthorityError {
     }
 }
 
+/// The XDG data directory of this account.
+pub(crate) fn find_data_dir() -> Option<PathBuf> {
+    let data = env::var_os("XDG_DATA_HOME").map(PathBuf::from);
+    let data = data.filter(|data| data.is_absolute()); // XDG: a relative path is ignored
+    data.or_else(|| Some(env::home_dir()?.join(".local/share")).filter(|data| data.is_absolute()))
+}
+
 impl CaDir {
     /// The CA directory of this account, which may not exist yet.
     pub(crate) fn for_user() -> Result<Self, LocalAuthorityError> {
-        let data = env::var_os("XDG_DATA_HOME").map(PathBuf::from);
-        let data = data.filter(|data| data.is_absolute()); // XDG: a relative path is ignored
-        let home = || Some(env::home_dir()?.join(".local/share")).filter(|data| data.is_absolute());
-        let data = data.or_else(home).ok_or(LocalAuthorityError::NoHome)?;
+        let data = find_data_dir().ok_or(LocalAuthorityError::NoHome)?;
         Ok(Self(data.join("meridian/ca")))
     }
 

@@ -109,6 +109,27 @@ async fn trust_changes_stores_only_when_told_and_untrust_takes_it_back() {
     );
 }
 
+#[tokio::test]
+async fn trust_uses_the_database_of_chrome_and_creates_none_that_hides_it() {
+    for data in [".local/share", "elsewhere"] {
+        let home = machine();
+        let at = |path: &str| home.path().join(path);
+        let database = at(data).join("pki/nssdb");
+        fs::create_dir_all(&database).unwrap();
+        fs::write(database.join("cert9.db"), "").unwrap();
+        let root = at("root");
+        let moved = at("elsewhere");
+        let variable = (data == "elsewhere").then(|| ("XDG_DATA_HOME", moved.to_str().unwrap()));
+        for (command, files) in [("trust", 2), ("untrust", 1)] {
+            let words = [command, "--yes", "--root", root.to_str().unwrap()];
+            let ended = Process::start_with(variable.as_slice(), home.path(), &words).wait().await;
+            assert!(ended.status.success(), "{ended:?}");
+            assert!(!at(".pki").exists(), "{command} has hidden {data}/pki");
+            assert_eq!(fs::read_dir(&database).unwrap().count(), files, "{command} {data}");
+        }
+    }
+}
+
 /// The answer of `host` at `url`, to a client that accepts only certificates of the cluster's account.
 async fn over_tls(cluster: &Cluster, url: &str, host: &str) -> Reply {
     let authority = cluster.home().join(".local/share/meridian/ca/ca.pem");

@@ -20,7 +20,7 @@ use rustix::process::geteuid;
 use crate::cli::trust::StoreArgs;
 use crate::commands::trust::stores::{CERTUTIL, Change, SearchRoots, TrustStore};
 use crate::error::CommandError;
-use crate::local_authority::{CaDir, LocalAuthority, LocalAuthorityError};
+use crate::local_authority::{CaDir, LocalAuthority, LocalAuthorityError, find_data_dir};
 use crate::output::{print_notice, write_text};
 
 /// Adds the local CA to all trust stores.
@@ -92,7 +92,8 @@ fn check_certutil(roots: &SearchRoots) -> Result<bool, CommandError> {
 fn search_roots(args: &StoreArgs) -> Result<SearchRoots, CommandError> {
     let home = env::home_dir().filter(|home| home.is_absolute());
     let home = home.ok_or_else(|| ca_error(LocalAuthorityError::NoHome))?;
-    Ok(SearchRoots { root: args.root.clone(), home })
+    let data = find_data_dir().ok_or_else(|| ca_error(LocalAuthorityError::NoHome))?;
+    Ok(SearchRoots { root: args.root.clone(), home, data })
 }
 
 fn ca_error(error: LocalAuthorityError) -> CommandError {

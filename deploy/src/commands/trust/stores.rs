@@ -33,9 +33,16 @@ const SYSTEM_STORES: [(&str, &str, &[&str]); 3] = [
     ("etc/ca-certificates/trust-source/anchors", "crt", &["trust", "extract-compat"]), // Arch
 ];
 
-/// NSS databases of Chromium and Chrome, relative to the home directory. The first is created if it
-/// is missing.
-const CHROMIUM_DIRS: [&str; 2] = [".pki/nssdb", "snap/chromium/current/.pki/nssdb"];
+/// The NSS database of Chromium and Chrome, relative to the home directory. Every version uses it
+/// if the directory exists.
+const CHROMIUM_DIR: &str = ".pki/nssdb";
+
+/// Their database otherwise, since version 146, relative to the XDG data directory.
+const CHROMIUM_DATA_DIR: &str = "pki/nssdb";
+
+/// The same two for the Snap package, relative to the home directory.
+const SNAP_DIRS: [&str; 2] =
+    ["snap/chromium/current/.pki/nssdb", "snap/chromium/current/.local/share/pki/nssdb"];
 
 /// Directories with Firefox profiles.
 const FIREFOX_DIRS: [&str; 5] = [
@@ -61,6 +68,8 @@ pub(super) struct SearchRoots {
     /// The system root: `/`, except in tests.
     pub(super) root: PathBuf,
     pub(super) home: PathBuf,
+    /// The XDG data directory.
+    pub(super) data: PathBuf,
 }
 
 /// The change to make in a trust store.
@@ -97,14 +106,24 @@ impl SearchRoots {
             let kind = StoreKind::Nss { certutil: certutil.clone() };
             TrustStore { dir, used_by, kind }
         };
-        let [primary, others @ ..] = CHROMIUM_DIRS.map(|dir| self.home.join(dir));
-        let others = others.into_iter().filter(|dir| dir.join(NSS_DB_FILE).exists());
-        let chromium = [primary].into_iter().chain(others).filter(|_| !has_keychain);
+        let chromium = self.list_chromium_dirs().into_iter().filter(|_| !has_keychain);
         stores.extend(chromium.map(|path| database(path, "Chromium, Chrome")));
         let profiles =
             FIREFOX_DIRS.iter().flat_map(|parent| list_profiles(&self.home.join(parent)));
         stores.extend(profiles.map(|dir| database(dir, "Firefox")));
         stores
+    }
+
+    /// The databases of Chromium and Chrome. One is created only if there is none, because
+    /// `CHROMIUM_DIR` would hide the user's certificates in `CHROMIUM_DATA_DIR`.
+    fn list_chromium_dirs(&self) -> Vec<PathBuf> {
+        let mut dirs = vec![self.home.join(CHROMIUM_DIR), self.data.join(CHROMIUM_DATA_DIR)];
+        dirs.extend(SNAP_DIRS.map(|dir| self.home.join(dir)));
+        dirs.retain(|dir| dir.is_dir());
+        if dirs.is_empty() {
+            dirs.push(self.home.join(CHROMIUM_DIR));
+        }
+        dirs
     }
 
     /// The account's keychain, on macOS.
@@ -321,7 +340,7 @@ mod tests {
         ] {
             fs::create_dir_all(at(folder)).unwrap();
         }
-        let places = SearchRoots { root: at("root"), home: home.path().to_owned() };
+        let places = SearchRoots { root: at("root"), home: at(""), data: at("data") };
         assert!(places.find_stores().is_empty(), "no program that would take it over");
         let files = ["root/usr/sbin/update-ca-certificates", "root/usr/bin/certutil"];
         let profiles = [".mozilla/firefox/b.default", ".mozilla/firefox/a.default"];
@@ -356,7 +375,7 @@ mod tests {
         // Copied by another process: a file that this one has written may still be busy.
         run_program(Path::new("install"), &[at("mock").into(), at("sbin/security").into()])
             .unwrap();
-        let stores = SearchRoots { root: at(""), home: at("") }.find_stores();
+        let stores = SearchRoots { root: at(""), home: at(""), data: at("data") }.find_stores();
         let found = Vec::from_iter(stores.iter().map(|store| store.dir.clone()));
         assert_eq!(found, [KEYCHAIN, firefox].map(at));
         for (change, file, works, has) in [
