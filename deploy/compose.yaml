@@ -96,7 +96,7 @@ services:
       NAME: iad-1
       REGION: iad
       URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}87
-      ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}88
+      ADMIN_URL: https://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}88
       ORIGIN_IDEMPOTENCY_KEYS: "true"
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
       ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
@@ -112,7 +112,7 @@ services:
       NAME: fra-1
       REGION: fra
       URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}89
-      ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}90
+      ADMIN_URL: https://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}90
       ORIGIN_IDEMPOTENCY_KEYS: "true"
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
       ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"
@@ -128,7 +128,7 @@ services:
       NAME: nrt-1
       REGION: nrt
       URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}91
-      ADMIN_URL: http://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}92
+      ADMIN_URL: https://${MERIDIAN_HOST:-localhost}:${MERIDIAN_PORTS:-80}92
       ORIGIN_IDEMPOTENCY_KEYS: "true"
       ORIGIN_TLS: "${MERIDIAN_ORIGIN_TLS:-false}"
       ORIGIN_NETWORK: "${MERIDIAN_ORIGIN_NETWORK:-public}"

@@ -71,7 +71,7 @@ services:
       LISTEN: ${CLIENTS:-0.0.0.0}:8080
       ADMIN: ${HOST:?}:9080
       URL: ${URL:?}
-      ADMIN_URL: http://${HOST:?}:9080
+      ADMIN_URL: https://${HOST:?}:9080
       ORIGIN: ${HOST_1:?}:8085
       ORIGIN_IDEMPOTENCY_KEYS: "true"
       ORIGIN_TLS: "${ORIGIN_TLS:-false}"

@@ -114,7 +114,7 @@ pub(crate) fn check_read_token(
     tokens: &[Token],
     errors: &mut Vec<Violation>,
 ) {
-    if is_required && !tokens.iter().any(|token| token.scopes.contains(&Scope::Read)) {
+    if is_required && !tokens.iter().any(|token| Scope::Read.is_granted_by(&token.scopes)) {
         let rule = "needs a [[token]] with the scope \"read\"";
         errors.push(at.key("require_read_token").invalid(&true, rule).with(&at.key("token")));
     }

@@ -25,8 +25,7 @@ use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
 use crate::tls::{CertificateFiles, Tls};
 use crate::units::{
-    ByteSize, Host, HumanDuration, NodeName, Region, deserialize_listen,
-    deserialize_optional_listen,
+    ByteSize, HumanDuration, NodeName, Region, deserialize_listen, deserialize_optional_listen,
 };
 
 pub mod acme;
@@ -53,20 +52,13 @@ pub struct Control {
     /// or `meridian reload` applies changes.
     #[serde(default)]
     pub watch: bool,
-    /// The listener for the API, metrics and health checks. It must be on loopback unless there is
-    /// a `[[token]]`.
+    /// The listener for the API, metrics and health checks.
     /// Example: `"127.0.0.1:8090"`
     #[serde(deserialize_with = "deserialize_listen")]
     pub listen: SocketAddr,
-    /// Additional host names for `listen`. On loopback, browsers may otherwise only use an IP
-    /// address, `localhost` or this replica's host in `[peers]`, because a web page could reach the
-    /// listener under any other name (DNS rebinding). Programs other than browsers, and listeners
-    /// beyond loopback, are not restricted.
-    #[serde(default)]
-    pub admin_hosts: Vec<Host>,
-    /// Requires a `[[token]]` with the scope `read` for all reads except `/healthz` and `/readyz`,
-    /// also on loopback. Several replicas then need `[identity]` or `raft.secret`, because they
-    /// read from each other.
+    /// Requires a `[[token]]` with the scope `read` also for metrics and the list of edges, and
+    /// generates none. Several replicas with etcd then need `[identity]`, because they read from
+    /// each other.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub require_read_token: bool,
     /// The directory for its persistent state.
@@ -373,19 +365,11 @@ pub struct Front {
     /// proxy.
     #[serde(default, skip_serializing_if = "ProxyProtocol::is_default")]
     pub proxy_protocol: ProxyProtocol,
-    /// The admin listener: metrics and health checks. It must be on loopback unless there is a
-    /// `[[token]]`.
+    /// The admin listener: metrics and health checks.
     /// Example: `"127.0.0.1:9080"`
     #[serde(deserialize_with = "deserialize_listen")]
     pub admin: SocketAddr,
-    /// Additional host names for `admin`. On loopback, browsers may otherwise only use an IP
-    /// address or `localhost`, because a web page could reach the listener under any other name
-    /// (DNS rebinding). Programs other than browsers, and listeners beyond loopback, are not
-    /// restricted.
-    #[serde(default)]
-    pub admin_hosts: Vec<Host>,
-    /// Requires a `[[token]]` with the scope `read` for all reads at `admin` except `/healthz` and
-    /// `/readyz`, also on loopback.
+    /// Requires a `[[token]]` with the scope `read` also for metrics, and generates none.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub require_read_token: bool,
     /// The socket at which `meridian hold` hands over the sockets of `listen`, `site`, `tls.listen`

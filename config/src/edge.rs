@@ -25,7 +25,7 @@ use crate::places::find_place;
 use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
 use crate::tls::{CertificateFiles, Tls};
-use crate::units::{ByteSize, Host, HumanDuration, NodeName, Ratio, Region, deserialize_listen};
+use crate::units::{ByteSize, HumanDuration, NodeName, Ratio, Region, deserialize_listen};
 
 mod accept;
 pub mod access_log;
@@ -102,8 +102,7 @@ pub struct Edge {
     /// Example: `"127.0.0.1:8081"`
     #[serde(deserialize_with = "deserialize_listen")]
     pub listen: SocketAddr,
-    /// The admin listener: metrics, health checks, `explain` and circuit breakers. It must be on
-    /// loopback unless there is a `[[token]]`.
+    /// The admin listener: metrics, health checks, `explain` and circuit breakers.
     /// Example: `"127.0.0.1:9081"`
     #[serde(deserialize_with = "deserialize_listen")]
     pub admin: SocketAddr,
@@ -124,14 +123,7 @@ pub struct Edge {
     /// Example: `"http://fra-1.internal:9081"`
     #[serde(default)]
     pub admin_url: Option<String>,
-    /// Additional host names for `admin`. On loopback, browsers may otherwise only use an IP
-    /// address, `localhost` or the host of `admin_url`, because a web page could reach the listener
-    /// under any other name (DNS rebinding). Programs other than browsers, and listeners beyond
-    /// loopback, are not restricted.
-    #[serde(default)]
-    pub admin_hosts: Vec<Host>,
-    /// Requires a `[[token]]` with the scope `read` for all reads at `admin` except `/healthz` and
-    /// `/readyz`, also on loopback.
+    /// Requires a `[[token]]` with the scope `read` also for metrics, and generates none.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub require_read_token: bool,
     /// Maximum number of open connections at `admin`. Further ones wait in the listen backlog.

@@ -1,4 +1,4 @@
-//! Protects a loopback listener by rejecting the requests that a web page can make a browser send.
+//! Protects a loopback listener of an origin, or of `meridian net`, by rejecting the requests that a web page can make a browser send.
 //!
 //! Such a listener accepts changes without a token, and browsers on the machine can reach it. A
 //! page could use DNS rebinding, which shows in `Host`, or a cross-site request, which shows in

@@ -112,7 +112,8 @@ pub struct Rule {
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Orders {
-    /// The database file for orders and keys. Without it there is no order service.
+    /// The database file for orders and keys. Without it there is no order service. With
+    /// `content.sample`, the service ends when a release is published.
     /// Example: `"orders.redb"`
     pub file: Option<PathBuf>,
     /// What happens to a request whose `Idempotency-Key` is still being processed.

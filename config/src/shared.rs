@@ -41,7 +41,7 @@ pub struct Token {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Scope {
-    /// Read status, metrics, purges and configuration where `require_read_token` is set.
+    /// Read status, cached URLs, purges and configuration; with `require_read_token`, also metrics.
     Read,
     /// Purge cached responses.
     Purge,
@@ -49,13 +49,18 @@ pub enum Scope {
     Publish,
     /// Write configuration, such as sites.
     Config,
-    /// Drain regions, set faults and circuit breakers, remove edges.
+    /// Drain regions, set faults and circuit breakers, remove edges. Includes `read`.
     Operate,
     /// Register as an edge.
     Edge,
 }
 
 impl Scope {
+    /// Whether a token with `scopes` has this one.
+    pub fn is_granted_by(self, scopes: &[Self]) -> bool {
+        scopes.contains(&self) || (self == Self::Read && scopes.contains(&Self::Operate))
+    }
+
     /// The scope's name in the configuration.
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -52,6 +52,7 @@ use std::time::Duration;
 use http::{Method, Request};
 use meridian_config::control::consistency::DataClass;
 use meridian_control_node::boxed::BoxFuture;
+use meridian_control_node::generated_token::name_token_file;
 use meridian_control_node::response::{ApiResponse, without_body};
 use meridian_control_node::sys;
 use meridian_control_replication::net::replica_client::check_recipient;
@@ -119,7 +120,11 @@ impl ApiHandler for Api {
             if error_code.is_some() || !is_console {
                 context.metrics.count_request(resource, error_code); // the console's header cannot hide errors
             }
-            let response = outcome.unwrap_or_else(ApiError::into_response);
+            let mut response = outcome.unwrap_or_else(ApiError::into_response);
+            if error_code == Some(ErrorCode::Unauthorized) {
+                let file = context.tokens.find_generated_file();
+                response.headers_mut().extend(name_token_file(file.as_deref()));
+            }
             if let Some(mut span) = span {
                 span.record_status(response.status());
             }

@@ -86,8 +86,7 @@ impl Context {
         self.limits.lock()
     }
 
-    /// Builds a GET for another replica. It carries the replica secret, in case that replica has
-    /// `require_read_token`.
+    /// Builds a GET for another replica. It carries the replica secret in place of a token.
     pub(crate) fn replica_request(&self, path: &'static str) -> Request<Bytes> {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static(path);

@@ -14,8 +14,7 @@ use arc_swap::ArcSwap;
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{DataClass, Engine};
 use meridian_config::control::etcd::CpEngine;
-use meridian_config::loopback::LoopbackGuard;
-use meridian_config::units::Address;
+use meridian_config::shared::Scope;
 use meridian_control_node::error::NodeError;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys::{self, TcpListener};
@@ -38,12 +37,9 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::secret::Secret;
-use meridian_edge_http::listener::api::{ApiHandler, serve_api};
+use meridian_edge_http::listener::api::serve_api;
 use meridian_edge_http::listener::limits::Limits;
-use meridian_edge_http::loopback::Guarded;
-use meridian_edge_http::start::{
-    join_tasks, listen, listener_limits, require_token_or_loopback, with_progress_log,
-};
+use meridian_edge_http::start::{join_tasks, listen, listener_limits, with_progress_log};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -135,7 +131,10 @@ impl LoadedConfig {
             read_secret(file).and_then(Secret::new).map_err(to_error)
         });
         let keyring = config.encryption_key_file().map(|file| Keyring::read(file).map(Arc::new));
-        let secret = secret.transpose()?;
+        // A single replica has no peers, so nobody may call it as one.
+        let unknown =
+            || Secret::new(format!("{:x}{:x}", sys::random_u64(), sys::random_u64())).ok();
+        let secret = secret.transpose()?.or_else(|| is_standalone(&config).then(unknown).flatten());
         let keyring = keyring.transpose()?;
         Ok(Self { config, identity, joins, tokens, steering, registry, secret, keyring })
     }
@@ -146,7 +145,6 @@ impl LoadedConfig {
 /// # Errors
 /// If the replica cannot start. The error names the setting to change.
 pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
-    require_token_or_loopback("listen", config.listen, config.token.is_empty())?;
     let LoadedConfig { config, identity, joins, tokens, steering, registry, secret, keyring } =
         sys::blocking(move || LoadedConfig::read(config)).await??;
     let (listener, address) = listen("listen", config.listen).await?;
@@ -156,8 +154,8 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
             "an even number of replicas tolerates no more failures than one replica less"
         );
     }
-    if config.token.is_empty() {
-        tracing::warn!("no [[token]]: edges cannot register, and regions cannot be drained");
+    if !config.token.iter().any(|token| token.scopes.contains(&Scope::Edge)) {
+        tracing::warn!("no [[token]] has the scope edge, so edges cannot register");
     }
     let metrics = Arc::new(ControlMetrics::new(&resource_labels()));
     let idle_timeout = config.limits.header_timeout.get() / 2;
@@ -360,12 +358,12 @@ impl BoundReplica {
         }
         // Replicas stay connected until this one has transferred the leadership.
         let raft_stop = CancellationToken::new();
-        if let (Some(listener), Some(address)) = (raft_listener, context.config.raft.listen) {
+        if let Some(listener) = raft_listener {
             let limits = limits.clone();
-            let api = with_guard(&context.config, address, ReplicaApi(api.clone()));
+            let api = Arc::new(ReplicaApi(api.clone()));
             tasks.spawn(serve_api(listener, limits, api, raft_stop.clone()));
         }
-        let api = with_guard(&context.config, address, api);
+        let api = Arc::new(api);
         let raft_guard = raft_stop.drop_guard();
         tasks.spawn(async move {
             let _raft_guard = raft_guard;
@@ -392,22 +390,6 @@ impl BoundReplica {
         }
         Ok(join_tasks(tasks, &stop).await?)
     }
-}
-
-/// Wraps the handler of a listener in a `LoopbackGuard`. The guard also accepts the host names of
-/// this replica in `[peers]`, which other replicas use.
-fn with_guard(
-    config: &Control,
-    address: SocketAddr,
-    handler: impl ApiHandler,
-) -> Arc<dyn ApiHandler> {
-    let peers = [&config.peers, &config.raft.peers].into_iter();
-    let own_hosts = peers.filter_map(|peers| peers.get(&config.name)).map(Address::as_str);
-    let own_hosts = own_hosts.chain([config.name.as_str()]);
-    Arc::new(Guarded::new(
-        LoopbackGuard::new(address).with_hosts(&config.admin_hosts, own_hosts),
-        handler,
-    ))
 }
 
 impl OpenedEngine {

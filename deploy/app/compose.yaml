@@ -125,7 +125,7 @@ services:
       DOMAIN: ${DOMAIN:?set it in .env to the name that visitors use}
       CERTIFICATE: ${CERTIFICATE:-acme}
       PRESERVE_HOST: ${PRESERVE_HOST:-true}
-    secrets: [token, admin-token]
+    secrets: [token, admin-token, ca.pem]
     depends_on: {front-1: *healthy, front-2: *healthy}
 
   # Also runs commands: docker compose exec console /meridian status
@@ -134,7 +134,7 @@ services:
     command: [console, "--listen=0.0.0.0:8080", --key-file=/run/secrets/console-key]
     healthcheck: {disable: true}
     environment: {MERIDIAN_DIR: /etc/meridian}
-    secrets: [token, admin-token, read-token, console-key]
+    secrets: [token, admin-token, read-token, console-key, ca.pem]
     ports: ["127.0.0.1:${CONSOLE_PORT:-8100}:8080"]
     # This makes `up` fail if the site is rejected.
     depends_on: {site: {condition: service_completed_successfully}}
@@ -148,7 +148,7 @@ services:
       - --storage.tsdb.retention.size=2GB
     healthcheck: {disable: true}
     mem_limit: 512m
-    secrets: [read-token]
+    secrets: [read-token, ca.pem]
     ports: ["127.0.0.1:${PROMETHEUS_PORT:-9090}:9090"]
     volumes: [*config, "../monitoring:/etc/monitoring:ro", "prometheus:/prometheus"]
 

@@ -22,6 +22,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use meridian_control_client::client::error_body::ErrorBody;
 use meridian_control_client::client::request::{BuilderExt, CONSISTENCY};
 use meridian_control_client::client::{ApiClient, CallError, ClusterCa};
+use meridian_control_node::generated_token::read_named_token;
 use meridian_control_node::sys;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
@@ -500,7 +501,24 @@ impl Client {
             }
             response = self.send(call.target, self.build_request(call, Some(token))?).await?;
         }
+        if let Some(token) = self.read_generated_token(&response) {
+            response = self.send(call.target, self.build_request(call, Some(&token))?).await?;
+        }
         Ok(response)
+    }
+
+    /// The token that this node has generated, if this account can read it.
+    pub(crate) async fn find_generated_token(&self) -> Option<String> {
+        let call = Call::new(Method::GET, "/v1/status");
+        let response = self.send(call.target, self.build_request(&call, None).ok()?).await.ok()?;
+        self.read_generated_token(&response)
+    }
+
+    fn read_generated_token(&self, response: &Response<Bytes>) -> Option<String> {
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return None;
+        }
+        read_named_token(self.base.address(), response.headers())
     }
 
     async fn send(

@@ -55,6 +55,9 @@ pub(crate) struct Cluster {
     pub(crate) net: Option<String>,
     /// Absolute path of the file with the token that has all scopes.
     pub(crate) token_file: PathBuf,
+    /// Absolute path of the CA that verifies nodes with `https` URLs. `up` has no such URLs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) authority: Option<PathBuf>,
     pub(crate) origins: Vec<OriginEntry>,
     pub(crate) controls: Vec<ControlEntry>,
     pub(crate) edges: Vec<EdgeEntry>,

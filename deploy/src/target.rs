@@ -87,6 +87,7 @@ impl Target {
             && let Ok(cluster) = Cluster::read(dir)
             && has_replica(&cluster, &base)
         {
+            cluster.authority.as_deref().map(trust_ca).transpose()?;
             tokens = Tokens::from_file(&cluster.token_file);
         }
         let token = tokens.select_for_replica();
@@ -99,9 +100,7 @@ impl Target {
         let directory = NodeDirectory::new(dir);
         let dir = dir.to_owned();
         let failed = |error: &dyn std::error::Error| CommandError::Failed(error.to_string());
-        let trusted =
-            ClusterCa::read(&directory.secret("ca.pem")).map_err(|error| failed(&error))?;
-        TARGET_CA.get_or_init(|| trusted);
+        trust_ca(&directory.secret("ca.pem"))?;
         let config: Control = load(&directory.config(JoinRole::Control))?;
         let Some(address) = config.peers.get(&config.name) else {
             return Err(ClusterError::NoControl { dir }.into());
@@ -123,7 +122,7 @@ impl Target {
             return Err(ClusterError::NoControl { dir }.into());
         };
         let url = first.url.clone();
-        // Reads may work without the token; a replica rejects everything else.
+        cluster.authority.as_deref().map(trust_ca).transpose()?;
         let tokens = Tokens::from_file(&cluster.token_file);
         let token = tokens.select_for_replica();
         let control = Client::new(&url, token.clone())?;
@@ -137,7 +136,7 @@ impl Target {
         self.cluster.is_some() && self.dir.join(discovery::LOCK_FILE).exists()
     }
 
-    /// The token for edges with `require_read_token`.
+    /// The token for reads at edges.
     pub(crate) fn read_token(&self) -> Option<String> {
         self.tokens.select_for_edge(Scope::Read)
     }
@@ -203,6 +202,13 @@ impl Target {
             }
         }
     }
+}
+
+/// Verifies all nodes of this command with the CA in `file`.
+pub(crate) fn trust_ca(file: &Path) -> Result<(), CommandError> {
+    let trusted = ClusterCa::read(file).map_err(|error| CommandError::Failed(error.to_string()))?;
+    TARGET_CA.get_or_init(|| trusted);
+    Ok(())
 }
 
 /// Whether `meridian init` or `meridian join` has set up a replica in `dir`.

@@ -7,10 +7,8 @@
 //! - [`query_policies`] the query parameters in cache keys, for front doors
 //!
 //! # Invariants
-//! - Changes need a token, except over loopback: the scope `operate` for breakers, `publish` for
-//!   stored responses, `purge` for purges.
-//! - With `require_read_token`, everything but health checks needs a token, also over loopback.
-//! - Requests that a web page may have caused are refused: see [`meridian_config::loopback`].
+//! - A request needs the token of its route, also over loopback. Health checks need none, and
+//!   [open reads](Endpoint::is_open_read) only with `require_read_token`.
 
 mod disk_metrics;
 mod explain;
@@ -41,13 +39,13 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use meridian_config::shared::Scope;
+use meridian_control_node::generated_token::name_token_file;
 use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
 use meridian_control_node::tokens::Denied;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::endpoint::{Endpoint, RouteMatch};
+use meridian_control_wire::endpoint::{Access, Endpoint, RouteMatch};
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::interim::Interims;
-use meridian_edge_http::loopback;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::downstream::connection::Connection;
 use meridian_edge_proxy::downstream::serve::Handler;
@@ -73,17 +71,21 @@ impl Handler for Admin {
         let accepts_tokens = self.edge.certificate.accepts_tokens(connection.node(), peer.ip());
         let method = request.method();
         let path = request.uri().path();
-        let mut response = match loopback::check_request(&self.guard, &request) {
-            Err(reason) => problem(method, StatusCode::FORBIDDEN, "foreign_request", &reason),
-            Ok(()) if !accepts_tokens && request.headers().contains_key(header::AUTHORIZATION) => {
-                problem(method, StatusCode::FORBIDDEN, "forbidden", PLAINTEXT_TOKEN_ERROR)
-            }
-            Ok(()) => match RouteMatch::find(ROUTES, method.as_str(), path) {
+        let mut response = if !accepts_tokens
+            && request.headers().contains_key(header::AUTHORIZATION)
+        {
+            problem(method, StatusCode::FORBIDDEN, "forbidden", PLAINTEXT_TOKEN_ERROR)
+        } else {
+            match RouteMatch::find(ROUTES, method.as_str(), path) {
                 RouteMatch::Route(route, _)
                     if let Err(denial) =
-                        self.authorize_read(&route.endpoint, request.headers(), connection) =>
+                        self.check_access(&route.endpoint, request.headers(), connection) =>
                 {
-                    auth_error_response(method, &denial)
+                    let mut response = auth_error_response(method, &denial);
+                    let settings = self.edge.settings();
+                    let file = name_token_file(settings.tokens.find_generated_file());
+                    response.headers_mut().extend(file);
+                    response
                 }
                 RouteMatch::Route(route, name) => match route.handler {
                     RouteHandler::Immediate(read) => {
@@ -108,7 +110,7 @@ impl Handler for Admin {
                     let detail = format!("no endpoint at {path}");
                     problem(method, StatusCode::NOT_FOUND, "not_found", &detail)
                 }
-            },
+            }
         };
         response.body_mut().hold_request(busy);
         ResponseFuture::Ready(Some(response))
@@ -116,19 +118,23 @@ impl Handler for Admin {
 }
 
 impl Admin {
-    /// Enforces `require_read_token`. Control replicas pass on explanations and query policies, and
-    /// authenticate with their certificate instead.
-    fn authorize_read(
+    /// Checks the scope of a request's token. Its handler checks the token's sites.
+    fn check_access(
         &self,
         endpoint: &Endpoint,
         headers: &HeaderMap,
         connection: &Connection,
     ) -> Result<(), Denied> {
+        if let [Access::Token(scope)] = endpoint.access {
+            return self.edge.settings().tokens.grant(headers, *scope).map(drop);
+        }
+        // Replicas pass these on, and authenticate with their certificate.
         let role =
             connection.node().and_then(|handshake| NodeRole::from_names(&handshake.peer_names));
         let is_replica = role == Some(NodeRole::Control)
             && matches!(endpoint.path, "/v1/explain" | "/v1/query-policies");
-        if !self.require_read_token || !endpoint.is_plain_read() || is_replica {
+        let is_open = endpoint.is_open_read() && !self.require_read_token;
+        if !endpoint.is_plain_read() || is_open || is_replica {
             return Ok(());
         }
         self.authorize(headers, Scope::Read).map(drop)

@@ -10,7 +10,6 @@ use std::{env, io, thread};
 use arc_swap::ArcSwap;
 use meridian_config::edge::shield::default_max_cursors;
 use meridian_config::edge::{Accept, Edge as EdgeConfig};
-use meridian_config::loopback::LoopbackGuard;
 use meridian_control_node::capacity::set_memory_limit;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::open_files::clamp_to_limit;
@@ -117,7 +116,6 @@ pub struct BoundEdge {
     /// One per core.
     core_sockets: Vec<CoreSockets>,
     admin: ReservedListener,
-    guard: Arc<LoopbackGuard>,
     addresses: Addresses,
     registrar: Option<Registrar>,
     registry: Arc<SiteRegistry>,
@@ -175,8 +173,6 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
     let admin = bind_tcp(&mut config.admin, None)?;
     let tls = config.tls.as_ref().map(|tls| tls.listen);
     let addresses = Addresses { listen: config.listen, tls, admin: config.admin };
-    let own_names = config.admin_url.as_deref().into_iter().chain([config.name.as_str()]);
-    let guard = LoopbackGuard::new(addresses.admin).with_hosts(&config.admin_hosts, own_names);
     let registrar = match &config.control {
         Some(control) => {
             let ack_interval = control.ack_pause.get();
@@ -197,7 +193,6 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
         edge,
         core_sockets,
         admin,
-        guard: Arc::new(guard),
         addresses,
         registrar,
         registry,
@@ -427,7 +422,7 @@ impl BoundEdge {
             load: Arc::default(),
             tls_acceptor: None,
             node_acceptor,
-            handler: Admin::new(&edge, self.registry, self.guard, self.reloader, signal),
+            handler: Admin::new(&edge, self.registry, self.reloader, signal),
         };
         let socket = self.admin;
         let address = self.addresses.admin;

@@ -101,6 +101,12 @@ impl Admin {
             ("/v1/faults", &(Method::GET | Method::HEAD)) => {
                 json_response(&self.site.faults.list())
             }
+            // Stored orders stay readable here after a release has replaced the sample site.
+            ("/v1/orders", &Method::GET) if let Some(orders) = &self.site.orders => {
+                self.authorize(&request)?;
+                let (head, body) = request.into_parts();
+                Ok(orders.handle(&head, body).await)
+            }
             ("/v1/faults", &Method::PUT) => self.put_faults(request).await,
             ("/v1/faults", &Method::DELETE) => self.delete_faults(&request),
             ("/v1/reload", &Method::POST) => {

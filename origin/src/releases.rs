@@ -176,6 +176,11 @@ impl Releases {
         Arc::clone(&self.snapshot.read())
     }
 
+    /// Whether a release replaces the origin's own content.
+    pub(crate) fn has_current(&self) -> bool {
+        self.snapshot().current.is_some()
+    }
+
     /// Looks up a path. `None` if there is no current release and the path is no asset of another
     /// one.
     pub(crate) async fn find(&self, target: &Target) -> Option<ReleaseLookup> {

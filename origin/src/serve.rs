@@ -205,10 +205,18 @@ impl OriginState {
         }
     }
 
+    /// Whether a published site has replaced the sample, and with it the sample's orders.
+    fn is_sample_replaced(&self) -> bool {
+        self.settings.get().is_sample()
+            && self.releases.as_ref().is_some_and(|releases| releases.has_current())
+    }
+
     async fn respond(&self, request: Request<ClientBody>, target: &Target) -> Response<Body> {
         let (head, body) = request.into_parts();
         match &self.orders {
-            Some(orders) if OrderService::is_order_path(head.uri.path()) => {
+            Some(orders)
+                if OrderService::is_order_path(head.uri.path()) && !self.is_sample_replaced() =>
+            {
                 return orders.handle(&head, body).await;
             }
             None if head.uri.path() == orders::PATH && head.method == Method::POST => {

@@ -27,6 +27,11 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Whether the content is the sample site.
+    pub(crate) fn is_sample(&self) -> bool {
+        self.source.sample
+    }
+
     /// Loads the files that `config` names. Reuses the content of `previous` if its configuration
     /// is unchanged. Blocks.
     ///

@@ -18,7 +18,7 @@ import urllib.parse
 import urllib.request
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "scripts"))
-from support import TIME_SCALE, Failed, free_port, is_listening, wait_until
+from support import TIME_SCALE, Failed, fetch_status, free_port, is_listening, wait_until
 
 PATIENCE = 30 * TIME_SCALE  # seconds for a response, or until a server has ended
 SERVER_CORE, CLIENT_CORE = "0", "1" if (os.cpu_count() or 1) > 1 else "0"
@@ -97,8 +97,7 @@ class Server:
     def disk(self):
         """What a Meridian edge says of its disk; nothing until it listens for operators."""
         try:
-            with urllib.request.urlopen(f"http://{self.admin}/v1/status", timeout=PATIENCE) as answer:
-                return json.load(answer)["disk"]
+            return fetch_status(self.admin)["disk"]
         except OSError:
             return {}
 

@@ -12,6 +12,7 @@ use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::control::Control;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal, freeze, send_signal};
+use meridian_tests::tokens::ANONYMOUS;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
@@ -131,8 +132,8 @@ async fn only_its_own_page_may_use_the_console() {
     let console = Console::of(&cluster);
     let key = ("authorization", console.bearer.as_str());
     let rows: &[(&[(&str, &str)], _, _)] = &[
-        (&[], 200, 401),
-        (&[("authorization", "Bearer 0123456789abcdef")], 200, 401),
+        (&[ANONYMOUS], 401, 401),
+        (&[("authorization", "Bearer 0123456789abcdef")], 401, 401),
         (&[key, ("host", "evil.example")], 421, 421),
         (&[key, ("sec-fetch-site", "cross-site")], 403, 403),
         (&[key], 200, 409), // these nodes have no links
@@ -156,10 +157,8 @@ async fn only_its_own_page_may_use_the_console() {
         (reply.status == 200).then_some(())
     })
     .await;
-    for (path, status) in [(registers, 401), ("/v1/nodes/control/v1/purges", 200)] {
-        let reply = Client::get(&format!("{}{path}", console.url)).await;
-        assert_eq!(reply.status, status, "without the key, as the nodes: {}", reply.text());
-    }
+    let purges = console.ask(Method::GET, "/v1/nodes/control/v1/purges", &Value::Null).await;
+    assert_eq!(purges.status, 200);
 
     let replica = Control::for_cluster(&cluster).url().to_owned();
     let purges_read = async || {
@@ -420,8 +419,6 @@ async fn series_agree_with_the_requests_of_clients() {
         (&json!("Purged http://a.test/hit"), &json!([site]))
     );
     assert_eq!(events[1]["text"], "Site shop changed (revision 1)");
-    let public = Client::get(&format!("{}/v1/events", console.url)).await.json();
-    assert_eq!((&public["events"][0]["sites"], &public["events"][1]), (&Value::Null, &Value::Null));
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Web pages in a local browser cannot use the listeners of `up`.
+//! Web pages in a local browser cannot use the listeners of `up` that need no token.
 
 use http::Method;
 use meridian_tests::client::Client;
@@ -8,13 +8,10 @@ use meridian_tests::cluster::Cluster;
 async fn loopback_listeners_refuse_foreign_pages() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     let file = cluster.file();
-    let (edge, origin, control) = (&file.edges[0], &file.origins[0], &file.controls[0]);
-    let (breaker, open) = ("/v1/origins/origin-1/breaker", r#"{"state":"open"}"#);
+    let (edge, origin) = (&file.edges[0], &file.origins[0]);
     let delay = r#"{"action":"delay","a":"fra","b":"origin","delay":"1s"}"#;
     let rows = [
-        (edge.admin(), Method::PUT, breaker, open),
         (origin.admin(), Method::PUT, "/v1/faults", r#"{"faults":[{"status":503}]}"#),
-        (&control.url, Method::PUT, "/v1/regions/fra/intent", r#"{"state":"drained"}"#),
         (file.net.as_deref().unwrap(), Method::POST, "/v1/links", delay),
     ];
     for (listener, method, path, body) in rows {

@@ -1,7 +1,9 @@
 //! Logins, tokens and proxies: what must not reach another client, and what must not fail open.
 
+mod admin_tokens;
 mod connection_auth;
 mod empty_lists;
+mod orders;
 mod proxy_protocol;
 mod read_token;
 mod refused_edge;

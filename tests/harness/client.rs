@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::tls::{self, Stream};
+use crate::tokens::add_token;
 use crate::wait::{WAIT_TIMEOUT, pause, scaled};
 
 /// Time limit of an exchange, including the body.
@@ -177,6 +178,7 @@ impl Client {
         request: Request<Bytes>,
     ) -> Result<Response<Incoming>, ClientError> {
         let mut request = request.map(Full::new);
+        add_token(&mut request, &self.authority);
         match &mut self.sender {
             Sender::Http1(sender) => {
                 if !request.headers().contains_key("host") {

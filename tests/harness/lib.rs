@@ -12,6 +12,7 @@
 //! - [`collector`] what nodes tell a collector of traces
 //! - [`capture`] keeps what passes between two nodes
 //! - [`client`] requests over HTTP/1.1 and HTTP/2; [`http3`] over HTTP/3; [`raw`] arbitrary bytes
+//! - [`tokens`] the tokens that [`client`] sends to nodes by itself
 //! - [`tls`] an authority that the clients trust, certificates of it, and streams over TLS
 //! - [`raw_origin`] an origin, [`raw_client`], [`raw_h2`] and [`raw_h3`] clients, that check every byte;
 //!   [`hpack`] heads of HTTP/2
@@ -64,5 +65,6 @@ pub mod raw_h3;
 pub mod raw_origin;
 pub mod site;
 pub mod tls;
+pub mod tokens;
 
 pub mod linear;

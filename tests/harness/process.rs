@@ -10,6 +10,7 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, kill_process, setrlimit}
 pub use rustix::process::Signal;
 
 use crate::binary::meridian_binary;
+use crate::tokens::record_process;
 use crate::wait::{WAIT_TIMEOUT, eventually, poll_blocking};
 
 /// Whether the program runs without Linux-only features: memory files, the sandbox, `/proc`.
@@ -65,6 +66,8 @@ impl Process {
         // On macOS, a node cannot tell the reservation of its port from another listener.
         let is_node = arguments.get(1).is_some_and(|option| option.as_ref() == "--config");
         let shares = is_node && arguments.len() == 3 && cfg!(not(target_os = "linux"));
+        let words = arguments.iter().filter_map(|argument| argument.as_ref().to_str());
+        record_process(logs, &Vec::from_iter(words));
         let child = Command::new(program)
             .args(arguments)
             .args(shares.then_some("--take-over"))
@@ -74,6 +77,7 @@ impl Process {
             .env_remove("SUDO_USER")
             .env("HOME", logs)
             .env_remove("XDG_DATA_HOME")
+            .env_remove("STATE_DIRECTORY")
             .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT")
             .env_remove("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
             .envs(variables.iter().copied())

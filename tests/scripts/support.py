@@ -1,5 +1,8 @@
-"""Waits and ports for the Python suites."""
+"""Waits, ports and the status of nodes for the Python suites."""
 
+import contextlib
+import http.client
+import json
 import os
 import socket
 import subprocess
@@ -43,3 +46,16 @@ def free_port():
 def is_listening(address, family=socket.AF_INET):
     with socket.socket(family) as probe:
         return probe.connect_ex(address) == 0
+
+
+def fetch_status(admin):
+    """The status of the node at `admin` (host:port), with the token that its 401 names."""
+    with contextlib.closing(http.client.HTTPConnection(admin, timeout=30 * TIME_SCALE)) as connection:
+        connection.request("GET", "/v1/status")
+        response = connection.getresponse()
+        body = response.read()
+        if file := response.headers["Meridian-Token-File"]:
+            token = Path(file).read_text().strip()
+            connection.request("GET", "/v1/status", headers={"Authorization": f"Bearer {token}"})
+            body = connection.getresponse().read()
+        return json.loads(body)

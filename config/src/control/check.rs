@@ -4,9 +4,9 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 
 use crate::checks::{
-    check_admin_port, check_listener, check_listener_auth, check_path, check_peer,
-    check_proxy_protocol, check_range, check_read_token, check_replicas, check_timeout,
-    check_tokens, check_unique, reject_site_tokens,
+    check_admin_port, check_listener, check_path, check_peer, check_proxy_protocol, check_range,
+    check_read_token, check_replicas, check_timeout, check_tokens, check_unique,
+    reject_site_tokens,
 };
 use crate::control::consistency::Engine;
 use crate::control::etcd::CpEngine;
@@ -30,16 +30,14 @@ impl Role for Control {
     }
 
     fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
-        check_listener_auth(at, "listen", self.listen, &self.token, errors);
         check_tokens(at, &self.token, errors);
         check_read_token(at, self.require_read_token, &self.token, errors);
-        let has_secret = self.raft.secret.is_some() && self.cp.engine == CpEngine::Raft;
         if self.require_read_token
             && self.replicas.len() > 1
             && self.identity.is_none()
-            && !has_secret
+            && self.cp.engine != CpEngine::Raft
         {
-            let rule = "needs [identity], or raft.secret with the Raft engine: replicas read from each other";
+            let rule = "needs [identity] with this engine: replicas read from each other";
             errors.push(at.key("require_read_token").invalid(&true, rule));
         }
         check_path(&at.key("data"), &self.data, errors);
@@ -157,17 +155,9 @@ impl Control {
             errors.push(violation.with(&at.key("limits").key("call_timeout")));
         }
         let uses_raft = self.cp.engine == CpEngine::Raft && self.replicas.len() > 1;
-        let listeners =
-            [(at.key("listen"), Some(self.listen)), (raft.key("listen"), self.raft.listen)];
-        for (key, listen) in listeners {
-            let Some(listen) = listen.filter(|_| uses_raft && self.raft.secret.is_none()) else {
-                continue;
-            };
-            if !listen.ip().to_canonical().is_loopback() {
-                let rule =
-                    "must be a loopback address if there are several replicas and no raft.secret";
-                errors.push(key.invalid(&listen, rule).with(&raft.key("secret")));
-            }
+        if uses_raft && self.raft.secret.is_none() {
+            let rule = "is required with several replicas: anyone could otherwise act as one";
+            errors.push(raft.key("secret").error(rule).with(&at.key("replicas")));
         }
     }
 
@@ -316,7 +306,6 @@ impl Role for Front {
 
     fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         check_admin_port(at, self.listen, self.admin, errors);
-        check_listener_auth(at, "admin", self.admin, &self.token, errors);
         check_tokens(at, &self.token, errors);
         reject_site_tokens(at, &self.token, errors);
         check_read_token(at, self.require_read_token, &self.token, errors);

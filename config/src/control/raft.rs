@@ -60,7 +60,7 @@ pub struct Raft {
     /// Range: 1MiB to 16GiB.
     pub log_size: ByteSize,
     /// The file with the secret that the replicas share: one line of at least 16 visible
-    /// characters. Without it, several replicas must listen on loopback.
+    /// characters. Required with several replicas.
     /// Example: `"replicas"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<PathBuf>,

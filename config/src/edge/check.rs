@@ -5,8 +5,8 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 
 use crate::checks::{
-    check_admin_port, check_listener_auth, check_path, check_peer, check_proxy_protocol,
-    check_range, check_read_token, check_replicas, check_timeout, check_tokens, check_unique,
+    check_admin_port, check_path, check_peer, check_proxy_protocol, check_range, check_read_token,
+    check_replicas, check_timeout, check_tokens, check_unique,
 };
 use crate::edge::purge::Purge;
 use crate::edge::resilience::FirstByte;
@@ -46,7 +46,6 @@ impl Role for Edge {
 
     fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         check_admin_port(at, self.listen, self.admin, errors);
-        check_listener_auth(at, "admin", self.admin, &self.token, errors);
         check_tokens(at, &self.token, errors);
         check_read_token(at, self.require_read_token, &self.token, errors);
         let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same limit as `accept.max_connections`

@@ -87,6 +87,14 @@ impl ClusterCa {
         let roots = file.map_or_else(roots::system_roots, roots::from_file)?;
         Ok(Self(Arc::new(for_origins(roots, None, false)?)))
     }
+
+    /// A connector that accepts only nodes with this role.
+    ///
+    /// # Errors
+    /// Like [`Connector::new`].
+    pub fn build_connector(&self, role: NodeRole) -> Result<Connector, TlsError> {
+        Connector::new(ClientConfig::clone(&self.0), role.name())
+    }
 }
 
 /// Why there is no usable response.

@@ -44,14 +44,6 @@ pub enum NodeError {
     /// The socket holder has exited; new listeners need a new holder.
     #[error("the socket holder has exited: restart this node with a new holder")]
     HolderExited,
-    /// A non-loopback listener has no tokens, so anybody on the network could change the state.
-    #[error("{key} = {address} is not a loopback address: add a [[token]], or listen on 127.0.0.1")]
-    Unauthenticated {
-        /// The configuration key.
-        key: &'static str,
-        /// The address.
-        address: SocketAddr,
-    },
     /// A token file cannot be used.
     #[error("token {name}: {file}: {why}")]
     Token {

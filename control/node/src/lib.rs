@@ -4,6 +4,7 @@
 //! - [`memory`] the memory limit, and the memory in use
 //! - [`stream`] a connection, in clear text or over TLS; [`server_tls`] a listener's TLS settings
 //! - [`identity`] the mTLS certificate of this node; [`tokens`] bearer tokens
+//! - [`generated_token`] the token that a node makes for its own account
 //! - [`reload`] applies a changed configuration file; [`upgrade`] starts a new process
 //! - [`query`], [`response`], [`problem`] parameters, responses and errors of APIs
 //! - [`metrics`], [`metrics_format`] `/metrics`; [`trace_context`] the trace of a request
@@ -16,6 +17,7 @@ pub mod backoff;
 pub mod boxed;
 pub mod capacity;
 pub mod error;
+pub mod generated_token;
 pub mod identity;
 pub mod memory;
 pub mod metrics;

@@ -58,11 +58,16 @@ struct State<C> {
     node: Option<ApplyFn<C>>,
     /// Applies process-wide settings that cannot fail, such as the log level.
     process: Option<fn(&C)>,
+    /// Adds what the node has besides its file.
+    complete: Option<CompleteFn<C>>,
 }
+
+/// Adds to a configuration what is not in its file.
+pub type CompleteFn<C> = Box<dyn Fn(&mut C) + Send>;
 
 impl<C: Role> State<C> {
     fn new(running: C) -> Self {
-        Self { running, node: None, process: None }
+        Self { running, node: None, process: None, complete: None }
     }
 }
 
@@ -159,6 +164,13 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
         self.state().node = Some(node);
     }
 
+    /// Applies `complete` to the active configuration, and to each reloaded one.
+    pub fn set_completion(&self, complete: CompleteFn<C>) {
+        let mut state = self.state();
+        complete(&mut state.running);
+        state.complete = Some(complete);
+    }
+
     /// Sets a function that runs after the node has applied a configuration.
     pub fn set_process_hook(&self, process: fn(&C)) {
         self.state().process = Some(process);
@@ -218,7 +230,7 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
         let mut last = self.last.lock();
         match &outcome {
             Ok(done) => *last = LastReload { failure: None, restart: done.restart.clone() },
-            // Without the values: reading the status may need no token.
+            // Without the values: a token of scope `read` must not reveal secrets.
             Err(ReloadError::Violations(found)) => {
                 let found = found.iter().take(MAX_LOGGED_KEYS).map(|one| {
                     let mut one = one.clone();
@@ -234,7 +246,10 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
 
     fn apply_file(&self, file: &Path, state: &mut State<C>) -> Result<ReloadReport, ReloadError> {
         let text = self.text.clone().map_or_else(|| read_text(file), Ok)?;
-        let wanted: C = parse(&text, file)?;
+        let mut wanted: C = parse(&text, file)?;
+        if let Some(complete) = &state.complete {
+            complete(&mut wanted);
+        }
         let changes = diff_config(&state.running, wanted);
         let changes = changes.map_err(|error| ReloadError::Unusable(error.to_string()))?;
         let Changes { effective, mut applied, mut restart } = changes;

@@ -26,6 +26,9 @@ const MAX_FILE: u64 = 4_096;
 /// Minimum length of a secret, in characters.
 const MIN_SECRET: usize = 16;
 
+/// The name of the token that a node generates.
+pub const GENERATED: &str = "(generated)";
+
 const SECRET_RULE: &str = "must contain one line, a secret of at least 16 visible characters";
 
 /// The SHA-256 of a secret. No salt is needed, as secrets have at least 64 random bits, most 256.
@@ -83,6 +86,11 @@ impl CurrentTokens {
         self.0.read().grant(headers, scope).cloned()
     }
 
+    /// Like [`Tokens::find_generated_file`].
+    pub fn find_generated_file(&self) -> Option<PathBuf> {
+        self.0.read().find_generated_file().map(Path::to_owned)
+    }
+
     /// Like [`Tokens::find_site_token`].
     pub fn find_site_token(&self, headers: &HeaderMap) -> Option<Grant> {
         self.0.read().find_site_token(headers).cloned()
@@ -125,6 +133,7 @@ struct StoredToken {
     grant: Grant,
     scopes: Vec<Scope>,
     fingerprint: Fingerprint,
+    file: PathBuf,
 }
 
 /// Why the file of a token cannot be used.
@@ -200,6 +209,7 @@ impl Tokens {
                 grant,
                 scopes: token.scopes.clone(),
                 fingerprint: Fingerprint::from_secret(&secret),
+                file: token.file.clone(),
             };
             let same = all.iter().find(|other| other.fingerprint == stored.fingerprint);
             if let Some(other) = same.filter(|other| !may_share(other) || !may_share(&stored)) {
@@ -220,6 +230,11 @@ impl Tokens {
         let grant = self.grant(headers, scope)?;
         grant.check_site(None)?;
         Ok(&grant.name)
+    }
+
+    /// The file of the token that this node has generated, if there is one.
+    pub fn find_generated_file(&self) -> Option<&Path> {
+        self.0.iter().find(|token| token.grant.name == GENERATED).map(|token| &*token.file)
     }
 
     /// The token in `headers`, if it is limited to sites.
@@ -244,7 +259,7 @@ impl Tokens {
         for token in &self.0 {
             if token.fingerprint.matches(&presented) {
                 stored = Some(token); // no early exit, so that timing does not reveal the match
-                allowed = allowed.or(token.scopes.contains(&scope).then_some(token));
+                allowed = allowed.or(scope.is_granted_by(&token.scopes).then_some(token));
             }
         }
         match (allowed, stored) {

@@ -1,5 +1,5 @@
 //! Authorizes callers by their client certificate, or its absence. Handlers check tokens and
-//! secrets, except for the read tokens that `require_read_token` demands.
+//! secrets, except for those of plain reads.
 //!
 //! # Invariants
 //! - The replica that receives a read checks it, and so does the leader if it is forwarded. The
@@ -89,15 +89,23 @@ fn allowed_roles(access: &[Access]) -> Option<&'static [NodeRole]> {
     }
 }
 
-/// Rejects a read without the token that the configuration requires.
+/// Whether a read needs no token. A strict replica has no nodes without a certificate, so only its
+/// metrics are open.
+fn is_open(context: &Context, endpoint: &Endpoint) -> bool {
+    endpoint.is_open_read()
+        && !context.config.require_read_token
+        && (endpoint.path == "/metrics" || !context.identity.is_strict())
+}
+
+/// Rejects a read without a token.
 pub(super) fn authorize_read(
     context: &Context,
     route: &Route,
     headers: &HeaderMap,
     connection: &Connection,
 ) -> Result<(), ApiError> {
-    if !context.config.require_read_token
-        || !route.endpoint.is_plain_read()
+    if !route.endpoint.is_plain_read()
+        || is_open(context, &route.endpoint)
         || is_node_read(context, route, headers, connection)
     {
         return Ok(());

@@ -266,9 +266,7 @@ pub(super) async fn get_purge(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         .find_map(|entry| Some((entry.seq, to_purge_entry(entry)?)))
         .filter(|(_, purge)| purge.id == id)
         .ok_or_else(not_found)?;
-    if let Some(grant) =
-        reader.filter(|grant| context.config.require_read_token && grant.name != purge.by)
-    {
+    if let Some(grant) = reader.filter(|grant| grant.name != purge.by) {
         return Err(grant.deny("it can read only its own purges").into());
     }
     let partial = !fetch_members(context, seq).await;

@@ -66,7 +66,8 @@ const OCTET_STREAM: &str = "application/octet-stream";
 
 /// The OpenAPI document of the control API.
 pub(crate) fn openapi_document() -> Value {
-    openapi::build_document("Meridian control API", ROUTES.iter().map(|route| &route.endpoint))
+    let endpoints = Vec::from_iter(ROUTES.iter().map(|route| route.endpoint.with_read_access()));
+    openapi::build_document("Meridian control API", &endpoints)
 }
 
 /// The metric labels of all resources.

@@ -137,14 +137,28 @@ impl Ask {
         self
     }
 
+    /// The request. A read without a token gets the operator's, unless it needs another one.
+    fn build(self) -> Request<Full<Bytes>> {
+        let mut request = self.request.body(Full::<Bytes>::from(self.body)).unwrap();
+        let path = request.uri().path();
+        let needs_other = matches!(path, "/v1/config" | "/v1/tls")
+            || ["/v1/edge/", "/v1/sites/"].iter().any(|start| path.starts_with(start));
+        if request.method().is_safe() && path.starts_with("/v1/") && !needs_other {
+            let bearer = format!("Bearer {OPERATOR}").parse().unwrap();
+            request.headers_mut().entry("authorization").or_insert(bearer);
+        }
+        request
+    }
+
     /// Sends it over a new connection; `None` if that broke.
     pub(crate) async fn try_send(self) -> Option<Answer> {
         let stream = TcpStream::connect(self.address).await.ok()?;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
         let _driver = aside(async move { drop(connection.await) });
-        let mut request = self.request.body(Full::<Bytes>::from(self.body)).unwrap();
-        let host = self.address.to_string().parse().unwrap();
+        let address = self.address;
+        let mut request = self.build();
+        let host = address.to_string().parse().unwrap();
         request.headers_mut().entry("host").or_insert(host);
         let (head, body) = sender.send_request(request).await.ok()?.into_parts();
         let body = body.collect().await.ok()?.to_bytes();
@@ -163,9 +177,10 @@ impl Ask {
                 .await
                 .unwrap();
         let _driver = aside(async move { drop(connection.await) });
-        let mut request = self.request.body(Full::<Bytes>::from(self.body)).unwrap();
+        let address = self.address;
+        let mut request = self.build();
         let host = request.headers_mut().remove("host");
-        let host = host.map_or(self.address.to_string(), |host| host.to_str().unwrap().to_owned());
+        let host = host.map_or(address.to_string(), |host| host.to_str().unwrap().to_owned());
         let target = format!("http://{host}{}", request.uri());
         *request.uri_mut() = target.parse().unwrap();
         let (head, body) = sender.send_request(request).await.unwrap().into_parts();
@@ -238,7 +253,6 @@ pub(crate) fn control_config(folder: &Path) -> Control {
         region: "iad".parse().unwrap(),
         watch: false,
         listen: any_port(),
-        admin_hosts: Vec::new(),
         require_read_token: false,
         data: folder.join("data"),
         replicas: vec!["control-1".parse().unwrap()],
@@ -459,7 +473,6 @@ impl Door {
             secret_file: None,
             trusted_proxies: Vec::new().into(),
             admin: any_port(),
-            admin_hosts: Vec::new(),
             holder: None,
             proxy_protocol: Default::default(),
             require_read_token: false,

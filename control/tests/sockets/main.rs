@@ -32,7 +32,6 @@ mod health_quorum;
 mod leases;
 mod limits;
 mod log;
-mod loopback;
 mod membership;
 mod mixed_consistency;
 mod mixed_versions;

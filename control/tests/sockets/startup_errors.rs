@@ -13,12 +13,8 @@ async fn reports_startup_errors_of_replicas() {
     let good = control_config(folder.path());
     let taken = std::net::TcpListener::bind(any_port()).unwrap();
     type Break<'b> = &'b dyn Fn(&mut meridian_config::control::Control);
-    let rows: [(&str, Break<'_>); 5] = [
+    let rows: [(&str, Break<'_>); 4] = [
         ("cannot listen on 127.0.0.1:", &|c| c.listen = taken.local_addr().unwrap()),
-        ("add a [[token]], or listen on 127.0.0.1", &|c| {
-            c.listen = "0.0.0.0:0".parse().unwrap();
-            c.token.clear();
-        }),
         ("token anna: /nowhere: cannot be read", &|c| c.token[0].file = "/nowhere".into()),
         ("prefix 10.0.0.0/40: must", &|c| c.prefix = vec![prefix("10.0.0.0/40", "fra")]),
         ("cannot create the folder data = /dev/null", &|c| c.data = "/dev/null/data".into()),
@@ -29,10 +25,7 @@ async fn reports_startup_errors_of_replicas() {
         let error = meridian_control::run(config, CancellationToken::new()).await.unwrap_err();
         assert!(error.to_string().contains(want), "{want}: {error}");
     }
-    // A listener beyond loopback is allowed with tokens.
-    let mut config = good.clone();
-    config.listen = "0.0.0.0:0".parse().unwrap();
-    let bound = replica::bind(config).await.unwrap();
+    let bound = replica::bind(good.clone()).await.unwrap();
     let error = replica::bind(good.clone()).await.unwrap_err();
     assert!(matches!(error, RunError::Store(_)), "{error}");
     assert!(error.to_string().contains("open in another process"), "{error}");
@@ -59,11 +52,8 @@ async fn reports_startup_errors_of_front_doors() {
     let config = Door::config(&[("control-1", replica.address)]);
     let taken = std::net::TcpListener::bind(any_port()).unwrap();
     type Break<'b> = &'b dyn Fn(&mut meridian_config::control::Front);
-    let rows: [(&str, Break<'_>); 4] = [
+    let rows: [(&str, Break<'_>); 3] = [
         ("(listen)", &|c| c.listen = taken.local_addr().unwrap()),
-        ("admin = 0.0.0.0:0 is not a loopback address", &|c| {
-            c.admin = "0.0.0.0:0".parse().unwrap()
-        }),
         ("replica control-9 has no address in [peers]", &|c| {
             c.replicas.push("control-9".parse().unwrap());
         }),

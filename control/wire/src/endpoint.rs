@@ -41,8 +41,6 @@ pub enum Access {
     Invitation,
     /// Callers with the console's key, which is the last part of the console's URL.
     ConsoleKey,
-    /// Everyone, if the node listens only on loopback.
-    Loopback,
 }
 
 /// A query parameter or a header.
@@ -179,11 +177,34 @@ impl Endpoint {
         (matches!(name, "key" | "path") || !value.contains('/')).then_some(value)
     }
 
-    /// Whether it is a read that needs no token unless `require_read_token` is set. Health checks never need one.
+    /// Whether it is a read for the scope `read`. Health checks need no token.
     pub fn is_plain_read(&self) -> bool {
         self.method == "GET"
             && matches!(self.access, [] | [Access::Front])
             && !matches!(self.path, "/healthz" | "/readyz" | "/v1/ca")
+    }
+
+    /// Whether it is a read that needs a token only with `require_read_token`: metrics, and the
+    /// topology, which nodes without a certificate read from each other.
+    pub fn is_open_read(&self) -> bool {
+        self.is_plain_read()
+            && matches!(
+                self.path,
+                "/metrics"
+                    | "/v1/edges"
+                    | "/v1/observations"
+                    | "/v1/query-policies"
+                    | "/v1/tls/hosts"
+            )
+    }
+
+    /// This endpoint of an edge or a replica, with the token that a read needs by default.
+    #[must_use]
+    pub fn with_read_access(self) -> Self {
+        if !self.is_plain_read() || self.is_open_read() {
+            return self;
+        }
+        self.access(&[Access::Token(Scope::Read)])
     }
 
     /// The methods that it supports.

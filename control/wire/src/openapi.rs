@@ -158,7 +158,7 @@ fn security(access: &Access) -> Value {
         Access::EncryptionKey => json!({"seal": []}),
         Access::Invitation => json!({"invitation": []}),
         Access::ConsoleKey => json!({"key": []}),
-        Access::Loopback | Access::Front => json!({}),
+        Access::Front => json!({}),
     }
 }
 

@@ -80,7 +80,7 @@ impl EdgeAdmin {
         self.call(Request::get(target), Bytes::new()).await
     }
 
-    /// Fetches `/v1/status`, which needs at most the read token.
+    /// Fetches `/v1/status`, which needs only the read token.
     pub(crate) async fn get_status(&self) -> Result<EdgeStatus, String> {
         let url = self.url.as_ref().ok_or(NO_LISTENER)?;
         let status = self
@@ -102,7 +102,8 @@ impl EdgeAdmin {
             head = head.header(AUTHORIZATION, token);
         }
         let request = head.body(body).map_err(|error| error.to_string())?;
-        let response = self.client.send(Role::Edge, url, request, MAX_RESPONSE, self.timeout).await;
+        let response =
+            self.client.send_to_api(Role::Edge, url, request, MAX_RESPONSE, self.timeout).await;
         let response = response.map_err(|error| error.to_string())?;
         if response.status() == StatusCode::UNAUTHORIZED && self.token.is_none() {
             return Err(

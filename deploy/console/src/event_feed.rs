@@ -55,9 +55,6 @@ pub(crate) const RESPONSE_EVENT: &str = "answer";
 /// The event for a state change.
 pub(crate) const CHANGE_EVENT: &str = "change";
 
-/// Identifies the `change` event of a register.
-const REGISTER_MARKER: &str = r#""what":"config""#;
-
 /// The event with the statistics of one second.
 pub(crate) const SECOND_EVENT: &str = "second";
 
@@ -104,8 +101,6 @@ pub(crate) struct Topic(pub(crate) String);
 /// The permissions and subscriptions of one stream.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
-    /// The browser has sent the console key.
-    pub(crate) has_key: bool,
     pub(crate) topics: Vec<Arc<Topic>>,
 }
 
@@ -119,16 +114,9 @@ struct EventStream {
 }
 
 impl Subscriber {
-    /// Whether this subscriber receives an event. Register changes need the key, because nodes list
-    /// registers only with a token.
     fn should_receive(&self, event: &Event) -> bool {
-        match event.name {
-            RESPONSE_EVENT => {
-                self.topics.iter().any(|topic| event.key.as_deref() == Some(&*topic.0))
-            }
-            CHANGE_EVENT => self.has_key || !event.data.contains(REGISTER_MARKER),
-            _ => true,
-        }
+        event.name != RESPONSE_EVENT
+            || self.topics.iter().any(|topic| event.key.as_deref() == Some(&*topic.0))
     }
 }
 
@@ -244,7 +232,7 @@ impl EventFeed {
         let responses: Vec<Event> = responses.collect(); // later ones are sent by `events_after`
         drop(history);
         let mut text = String::new();
-        let state = format!("{{{seconds}{}", self.format_cluster(subscriber.has_key, &cluster));
+        let state = format!("{{{seconds}{}", self.format_cluster(&cluster));
         self.write_event(&mut text, number, CLUSTER_EVENT, &state);
         for event in responses {
             self.write_event(&mut text, number, RESPONSE_EVENT, &event.data);
@@ -253,9 +241,9 @@ impl EventFeed {
     }
 
     /// The cluster state for one browser, as JSON without the opening brace.
-    fn format_cluster(&self, has_key: bool, cluster: &str) -> String {
+    fn format_cluster(&self, cluster: &str) -> String {
         let time = timestamp::format_seconds(sys::wall());
-        format!("\"at\":{},\"time\":\"{time}\",\"may_change\":{has_key},{cluster}", self.uptime())
+        format!("\"at\":{},\"time\":\"{time}\",\"may_change\":true,{cluster}", self.uptime())
     }
 
     fn write_event(&self, text: &mut String, number: u64, name: &str, data: &str) {
@@ -279,7 +267,7 @@ impl EventFeed {
             match (event.name, event.data.get(1..)) {
                 _ if !subscriber.should_receive(event) => {}
                 (CLUSTER_EVENT, Some(rest)) => {
-                    let data = format!("{{{}", self.format_cluster(subscriber.has_key, rest));
+                    let data = format!("{{{}", self.format_cluster(rest));
                     self.write_event(&mut text, number, CLUSTER_EVENT, &data);
                 }
                 (name, _) => self.write_event(&mut text, number, name, &event.data),
@@ -379,9 +367,8 @@ mod tests {
         names.collect::<Vec<_>>().join(" ") + more
     }
 
-    /// A browser with or without the key.
-    fn viewer(has_key: bool) -> Subscriber {
-        Subscriber { has_key, topics: Vec::new() }
+    fn viewer() -> Subscriber {
+        Subscriber { topics: Vec::new() }
     }
 
     fn feed() -> Arc<EventFeed> {
@@ -395,18 +382,16 @@ mod tests {
     #[test]
     fn streams_begin_with_everything_or_go_on() {
         let feed = feed();
-        let (number, text) = feed.initial_events(None, &viewer(true)).unwrap();
+        let (number, text) = feed.initial_events(None, &viewer()).unwrap();
         assert_eq!((number, events(&text).as_str()), (3, "cluster with seconds"));
         assert!(text.contains("\"may_change\":true,\"direct\":false}"), "{text}");
         assert!(text.contains("\"seconds\":[1]"), "{text}");
-        assert_eq!(feed.events_after(3, &viewer(true)), Some((3, String::new())));
+        assert_eq!(feed.events_after(3, &viewer()), Some((3, String::new())));
 
         let id = |number: u64| format!("{}-{number}", feed.boot_id);
-        let (number, text) =
-            feed.initial_events(feed.parse_event_id(&id(1)), &viewer(false)).unwrap();
+        let (number, text) = feed.initial_events(feed.parse_event_id(&id(1)), &viewer()).unwrap();
         assert_eq!((number, events(&text).as_str()), (1, "cluster"), "the browser has the seconds");
-        assert!(text.contains("\"may_change\":false"), "{text}");
-        let (number, text) = feed.events_after(1, &viewer(false)).unwrap();
+        let (number, text) = feed.events_after(1, &viewer()).unwrap();
         assert_eq!((number, events(&text).as_str()), (3, "second change"));
         for other in [id(9), "0-1".to_owned(), "1".to_owned(), String::new()] {
             assert_eq!(feed.parse_event_id(&other), None, "{other}");
@@ -419,13 +404,13 @@ mod tests {
         for sent in 0..5 {
             feed.publish("load", Some("1"), &sent);
         }
-        let (_, text) = feed.events_after(0, &viewer(false)).unwrap();
+        let (_, text) = feed.events_after(0, &viewer()).unwrap();
         assert_eq!(events(&text), "cluster second change load");
         assert!(text.ends_with("data: 4\n\n"), "{text}");
         let later = sys::now() + RETENTION + Duration::from_secs(1);
         feed.append("second", None, "5".into(), later);
-        assert_eq!(feed.events_after(3, &viewer(false)), None, "some are missing");
-        let (number, text) = feed.initial_events(Some(3), &viewer(false)).unwrap();
+        assert_eq!(feed.events_after(3, &viewer()), None, "some are missing");
+        let (number, text) = feed.initial_events(Some(3), &viewer()).unwrap();
         assert_eq!((number, events(&text).as_str()), (9, "cluster with seconds"));
     }
 
@@ -469,7 +454,7 @@ mod tests {
         };
         let edges: BTreeMap<_, _> = (0..100).map(|n| (name(n), counts)).collect();
         feed.publish(SECOND_EVENT, None, &serde_json::json!({"at": 100_000.001, "edges": edges}));
-        let (_, text) = feed.events_after(0, &viewer(false)).unwrap();
+        let (_, text) = feed.events_after(0, &viewer()).unwrap();
         assert!((20_000..100_000).contains(&text.len()), "{} bytes", text.len());
     }
 
@@ -477,12 +462,12 @@ mod tests {
     async fn limits_the_number_of_streams() {
         let feed = feed();
         let open: Vec<_> =
-            (0..MAX_STREAMS).map(|_| feed.open_stream(None, viewer(false)).unwrap()).collect();
-        let refused = feed.open_stream(None, viewer(false)).unwrap_err();
+            (0..MAX_STREAMS).map(|_| feed.open_stream(None, viewer()).unwrap()).collect();
+        let refused = feed.open_stream(None, viewer()).unwrap_err();
         assert_eq!(refused.code, Code::TooMany);
         drop(open);
         feed.stop.cancel();
         feed.join().await;
-        assert!(feed.open_stream(None, viewer(false)).is_ok());
+        assert!(feed.open_stream(None, viewer()).is_ok());
     }
 }

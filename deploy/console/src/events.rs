@@ -1,8 +1,4 @@
 //! `GET /v1/events` and `/v1/purges`: purges with their sites, site changes and rollouts.
-//!
-//! # Invariants
-//! - Callers without the key get only what replicas serve publicly: purges, but no site's hosts or
-//!   history.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -24,7 +20,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::access::Caller;
 use crate::cluster::Role;
 use crate::edge_traffic::parse_query;
 use crate::memo::Memo;
@@ -91,12 +86,8 @@ impl EventSource {
         }
     }
 
-    pub(crate) async fn fetch_purges(
-        &self,
-        nodes: &Nodes,
-        caller: Caller,
-    ) -> Result<PurgesWithSites, Problem> {
-        let purges = self.read_purges(nodes, caller, MAX_PURGES).await;
+    pub(crate) async fn fetch_purges(&self, nodes: &Nodes) -> Result<PurgesWithSites, Problem> {
+        let purges = self.read_purges(nodes, MAX_PURGES).await;
         let purges = purges.map_err(|error| Problem::new(Code::Unreachable, error.to_string()))?;
         Ok(PurgesWithSites { purges })
     }
@@ -104,7 +95,6 @@ impl EventSource {
     async fn read_purges(
         &self,
         nodes: &Nodes,
-        caller: Caller,
         max: usize,
     ) -> Result<Vec<PurgeWithSites>, NodeError> {
         // A local read, which works without a quorum.
@@ -113,7 +103,7 @@ impl EventSource {
             read_control(nodes, &target, ReadConsistency::Local).await?;
         let has_hosts =
             purges.iter().flat_map(|it| &it.purge.selectors).any(|it| find_host(it).is_some());
-        let sites = if caller == Caller::Admin && has_hosts {
+        let sites = if has_hosts {
             self.sites.get("", async { timeout(TIMEOUT, list_sites(nodes)).await.ok()?.ok() }).await
         } else {
             Arc::new(None)
@@ -129,24 +119,23 @@ impl EventSource {
         &self,
         nodes: &Nodes,
         query: &str,
-        caller: Caller,
     ) -> Result<EventList, Problem> {
         let parameters = parse_query(query, &["range", "site"])?;
         let start = parse_range(parameters.get("range"))?.find_start(sys::wall().as_secs());
         let site = parameters.get("site").map(|site| parse_name(site)).transpose()?;
         let site = site.as_ref().map(|site| site.as_str());
-        let key = format!("{caller:?} {site:?}");
-        let all = self.events.get(&key, self.read_events(nodes, site, caller)).await;
+        let key = format!("{site:?}");
+        let all = self.events.get(&key, self.read_events(nodes, site)).await;
         let events = all.events.iter().filter(|event| event.at >= start).cloned().collect();
         Ok(EventList { events, error: all.error.clone() })
     }
 
-    async fn read_events(&self, nodes: &Nodes, site: Option<&str>, caller: Caller) -> EventList {
+    async fn read_events(&self, nodes: &Nodes, site: Option<&str>) -> EventList {
         let mut events = Vec::new();
-        let purges = self.read_purges(nodes, caller, MAX_EVENTS).await;
+        let purges = self.read_purges(nodes, MAX_EVENTS).await;
         let mut result =
             purges.map(|purges| events.extend(purges.iter().rev().map(describe_purge)));
-        if caller == Caller::Admin && result.is_ok() {
+        if result.is_ok() {
             result = add_site_events(nodes, site, &mut events).await;
         }
         events.retain(|event| {

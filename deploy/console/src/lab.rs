@@ -318,7 +318,7 @@ impl Lab {
             "cap" => {
                 main.consistency == variant && main.net.is_some() && count_role(Role::Control) >= 3
             }
-            "orders" => count_role(Role::Origin) > 0 && count_role(Role::Edge) > 0,
+            "orders" => count_role(Role::Edge) > 0 && idempotency::has_orders(&self.nodes).await,
             _ => false, // on the main cluster, real clients would get stale pages and errors
         };
         if is_suitable {

@@ -5,7 +5,7 @@
 //! - A request that may have side effects is sent once, on a connection of its own.
 //! - At most one idle connection is kept for each listener.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use http::{HeaderName, Request, Response, StatusCode};
 use meridian_control_client::client::pool::{Pool, Retry};
 use meridian_control_client::client::request::{BuilderExt, CONSISTENCY};
 use meridian_control_client::client::{ApiClient, CallError, ClusterCa};
+use meridian_control_node::generated_token::read_named_token;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::format_bearer;
 use meridian_control_tls::node_role::NodeRole;
@@ -23,7 +24,7 @@ use serde::de::DeserializeOwned;
 
 use crate::cluster::{Cluster, Role};
 
-/// Max entries in `ReadTokens::challengers`.
+/// Max entries in `ReadTokens::challengers`, and in `NodeClient::generated`.
 const MAX_CHALLENGERS: usize = 1_024;
 
 /// Max size of a response with the state of a node. Enough for a registry of thousands of edges.
@@ -55,9 +56,11 @@ pub(crate) struct NodeClient {
     /// The cluster's CA, required for `https` URLs.
     ca: Option<ClusterCa>,
     read_tokens: Mutex<ReadTokens>,
+    /// The tokens that nodes on this machine have generated, by URL.
+    generated: Mutex<BTreeMap<String, HeaderValue>>,
 }
 
-/// Tokens for nodes with `require_read_token`.
+/// Tokens for reads.
 #[derive(Debug, Default)]
 struct ReadTokens {
     for_replicas: Option<HeaderValue>,
@@ -88,7 +91,12 @@ pub(crate) enum NodeError {
 
 impl NodeClient {
     pub(crate) fn new(ca: Option<ClusterCa>) -> Self {
-        Self { pool: Pool::new(Retry::SafeMethods), ca, read_tokens: Mutex::default() }
+        Self {
+            pool: Pool::new(Retry::SafeMethods),
+            ca,
+            read_tokens: Mutex::default(),
+            generated: Mutex::default(),
+        }
     }
 
     /// Uses the tokens of `cluster` from now on.
@@ -112,7 +120,7 @@ impl NodeClient {
     ) -> Result<Response<Bytes>, NodeError> {
         let mut token = self.read_tokens.lock().find(role, url);
         if token.is_none() {
-            let response = self.send(role, url, request.clone(), max_size, timeout).await?;
+            let response = self.send_to_api(role, url, request.clone(), max_size, timeout).await?;
             if response.status() == StatusCode::UNAUTHORIZED {
                 let mut tokens = self.read_tokens.lock();
                 tokens.challengers.insert(url.to_owned());
@@ -123,6 +131,33 @@ impl NodeClient {
             }
         }
         request.headers_mut().extend(token.map(|token| (AUTHORIZATION, token)));
+        self.send_to_api(role, url, request, max_size, timeout).await
+    }
+
+    /// Like [`Self::send`], for an admin API. Uses the token that the node has generated, if it
+    /// rejects the request's own and this account can read the other.
+    pub(crate) async fn send_to_api(
+        &self,
+        role: Role,
+        url: &str,
+        mut request: Request<Bytes>,
+        max_size: usize,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, NodeError> {
+        let known = self.generated.lock().get(url).cloned();
+        request.headers_mut().extend(known.map(|token| (AUTHORIZATION, token)));
+        let response = self.send(role, url, request.clone(), max_size, timeout).await?;
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return Ok(response);
+        }
+        self.generated.lock().remove(url);
+        let base: BaseUrl = url.parse().map_err(NodeError::Url)?;
+        let token = read_named_token(base.authority(), response.headers());
+        let Some(token) = token.as_deref().and_then(format_bearer) else { return Ok(response) };
+        if self.generated.lock().len() < MAX_CHALLENGERS {
+            self.generated.lock().insert(url.to_owned(), token.clone());
+        }
+        request.headers_mut().insert(AUTHORIZATION, token);
         self.send(role, url, request, max_size, timeout).await
     }
 

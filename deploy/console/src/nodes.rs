@@ -4,8 +4,6 @@
 //! - Only the methods and paths that the pages use are proxied. In the table, `*` matches one path
 //!   segment, and `**` one or more.
 //! - Request size, response size and time are limited.
-//! - Callers without the key get only what the nodes serve publicly: the token is not added for
-//!   them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +14,7 @@ use http::header::{
     AUTHORIZATION, CONTENT_TYPE, ETAG, HeaderMap, IF_MATCH, IF_NONE_MATCH, RETRY_AFTER,
 };
 use http::request::Parts;
-use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
+use http::{HeaderName, HeaderValue, Method, Request};
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::sys;
@@ -25,7 +23,6 @@ use meridian_control_wire::EdgeView;
 use meridian_control_wire::uncounted::UncountedMark;
 use parking_lot::RwLock;
 
-use crate::access::{Caller, key_required};
 use crate::cluster::{Cluster, Node, Role};
 use crate::node_client::{NodeClient, NodeError, ReadConsistency, UNCOUNTED};
 
@@ -200,21 +197,12 @@ impl Nodes {
         if let Some(token) = token.and_then(format_bearer) {
             request.headers_mut().insert(AUTHORIZATION, token);
         }
-        self.send_without_token(node, request, timeout).await
-    }
-
-    /// Like `send`, but adds no token.
-    async fn send_without_token(
-        &self,
-        node: &Node,
-        request: Request<Bytes>,
-        timeout: Duration,
-    ) -> Result<http::Response<Bytes>, Problem> {
         let Some(url) = &node.api else {
             let detail = format!("{} is not a node of the cluster: it has no API", node.name);
             return Err(Problem::new(Code::Conflict, detail));
         };
-        let response = self.client.send(node.role, url, request, MAX_RESPONSE_SIZE, timeout).await;
+        let response =
+            self.client.send_to_api(node.role, url, request, MAX_RESPONSE_SIZE, timeout).await;
         response.map_err(|error| unreachable_error(&node.name, &error))
     }
 
@@ -224,7 +212,6 @@ impl Nodes {
         rest: &str,
         head: &Parts,
         body: Bytes,
-        caller: Caller,
     ) -> Result<ApiResponse, Problem> {
         let (name, _) = rest.split_once('/').unwrap_or((rest, ""));
         let path = rest.get(name.len()..).unwrap_or_default();
@@ -245,13 +232,7 @@ impl Nodes {
         let mut request =
             request.map_err(|error| Problem::new(Code::BadRequest, error.to_string()))?;
         copy_headers(&REQUEST_HEADERS, &head.headers, request.headers_mut());
-        let upstream = match caller {
-            Caller::Admin => self.send(&node, request, PROXY_TIMEOUT).await?,
-            Caller::ReadOnly => self.send_without_token(&node, request, PROXY_TIMEOUT).await?,
-        };
-        if caller == Caller::ReadOnly && upstream.status() == StatusCode::UNAUTHORIZED {
-            return Err(key_required("reading this requires the current console key"));
-        }
+        let upstream = self.send(&node, request, PROXY_TIMEOUT).await?;
         let (upstream, body) = upstream.into_parts();
         let mut response = ApiResponse::new(Body::from(body));
         *response.status_mut() = upstream.status;
@@ -261,7 +242,7 @@ impl Nodes {
 }
 
 /// The token for a request to a node. Edges report their own addresses, so they never get a token
-/// with more rights than they need. Reads from them need none, as their status is public.
+/// with more rights than they need. Reads get the read token, after a 401.
 fn token_for<'c>(cluster: &'c Cluster, role: Role, method: &Method) -> Option<&'c str> {
     match role {
         Role::Edge if method.is_safe() => None,

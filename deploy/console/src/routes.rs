@@ -89,7 +89,7 @@ const SITE: Parameter = Parameter::query("site", "Default: all sites");
 const TRIAL_ID: &[Parameter] = &[Parameter::query("id", "The id that started the trial")];
 
 const fn get(path: &'static str, summary: &'static str) -> Endpoint {
-    Endpoint::get(path, summary)
+    Endpoint::get(path, summary).access(KEY)
 }
 
 const fn change(method: &'static str, path: &'static str, summary: &'static str) -> Endpoint {
@@ -203,12 +203,9 @@ pub(crate) static ROUTES: &[Route] = &[
         operation: Operation::ShowSeries,
     },
     Route {
-        endpoint: get(
-            "/v1/events",
-            "Lists purges, and with the key also site changes and rollouts",
-        )
-        .parameters(&[RANGE, SITE])
-        .returns::<EventList>(),
+        endpoint: get("/v1/events", "Lists purges, site changes and rollouts")
+            .parameters(&[RANGE, SITE])
+            .returns::<EventList>(),
         operation: Operation::ListEvents,
     },
     Route {
@@ -227,7 +224,6 @@ pub(crate) static ROUTES: &[Route] = &[
             "/v1/traffic",
             "Shows the causes of misses, top lists and history of all edges",
         )
-        .access(KEY)
         .parameters(&[
             Parameter::query("site", "Default: the only site with traffic, or else all sites"),
             Parameter::query("top", "The number of rows of each top list from each edge"),
@@ -238,7 +234,6 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         endpoint: get("/v1/traffic/tail", "Lists the requests at all edges since the last poll")
-            .access(KEY)
             .parameters(&[
                 Parameter::query("from", "The `next` of the last response. Default: from now on"),
                 Parameter::query("site", "Only this site"),
@@ -256,7 +251,6 @@ pub(crate) static ROUTES: &[Route] = &[
             "/v1/outage",
             "Shows what each region would answer if the origins failed now",
         )
-        .access(KEY)
         .parameters(&[
             SITE,
             Parameter::query("after", "How long the outage has lasted, such as `1h`"),
@@ -266,13 +260,11 @@ pub(crate) static ROUTES: &[Route] = &[
         operation: Operation::ShowOutage,
     },
     Route {
-        endpoint: get("/v1/sites", "Lists the sites").access(KEY).returns::<SiteList>(),
+        endpoint: get("/v1/sites", "Lists the sites").returns::<SiteList>(),
         operation: Operation::Site(SiteAction::List),
     },
     Route {
-        endpoint: get("/v1/sites/{name}", "Shows a site as a site file")
-            .access(KEY)
-            .returns::<SiteText>(),
+        endpoint: get("/v1/sites/{name}", "Shows a site as a site file").returns::<SiteText>(),
         operation: Operation::Site(SiteAction::Read),
     },
     Route {
@@ -289,7 +281,6 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         endpoint: get("/v1/sites/{name}/state", "Shows which edges use a site, and its rollout")
-            .access(KEY)
             .returns::<SiteState>(),
         operation: Operation::Site(SiteAction::ShowState),
     },
@@ -301,7 +292,6 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         endpoint: get("/v1/sites/{name}/trial", "Shows a trial")
-            .access(KEY)
             .parameters(TRIAL_ID)
             .returns::<Trial>(),
         operation: Operation::Site(SiteAction::PollTrial),

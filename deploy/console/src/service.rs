@@ -26,7 +26,6 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::access::Caller;
 use crate::event_feed::Subscriber;
 use crate::routes::{self, Operation, ROUTES, Route, SiteAction};
 use crate::sites::edge_queries::poll_trial;
@@ -92,31 +91,27 @@ impl Console {
         if !head.uri.path().starts_with("/v1/") {
             return self.serve_file(&head);
         }
-        let caller = self.access.authenticate(&head.headers)?;
+        self.access.authenticate(&head.headers)?;
         let (route, name) = find_route(&head)?;
         if route.operation == Operation::Live {
             let last = head.headers.get("last-event-id").and_then(|id| id.to_str().ok());
-            return self.feed.open_stream(last, self.build_subscriber(&head, caller)?);
-        }
-        if !route.endpoint.access.is_empty() {
-            caller.require_key()?;
+            return self.feed.open_stream(last, self.build_subscriber(&head)?);
         }
         let body = read_body(body).await?;
-        let response = self.dispatch(route.operation, name, &head, body, caller).await;
+        let response = self.dispatch(route.operation, name, &head, body).await;
         if !head.method.is_safe() {
             self.subscriptions.refresh_all();
         }
         response
     }
 
-    /// Runs an API operation for an authorized caller; `name` is the path parameter.
+    /// Runs an API operation for an authorized request; `name` is the path parameter.
     async fn dispatch(
         self: &Arc<Self>,
         operation: Operation,
         name: &str,
         head: &Parts,
         body: Bytes,
-        caller: Caller,
     ) -> Result<ApiResponse, Problem> {
         let ok = StatusCode::OK;
         let lab = &self.lab;
@@ -151,34 +146,20 @@ impl Console {
                 json(ok, &self.problems.fetch(&self.nodes, &self.series).await)
             }
             Operation::ShowSeries => json(ok, &self.series.fetch_view(&self.nodes, query).await?),
-            Operation::ListEvents => {
-                json(ok, &self.events.fetch_events(&self.nodes, query, caller).await?)
-            }
-            Operation::ListPurges => {
-                json(ok, &self.events.fetch_purges(&self.nodes, caller).await?)
-            }
+            Operation::ListEvents => json(ok, &self.events.fetch_events(&self.nodes, query).await?),
+            Operation::ListPurges => json(ok, &self.events.fetch_purges(&self.nodes).await?),
             Operation::Purge => {
                 json(ok, &purges::send_purge(&self.nodes, parse_json(&body)?).await?)
             }
-            // These check the key again, because `watch=` polls bypass the access check in
-            // `route_request`.
             Operation::ShowTraffic => {
-                caller.require_key()?;
                 json(ok, &edge_traffic::fetch_report(&self.nodes, query).await?)
             }
             Operation::ShowOutage => {
-                caller.require_key()?;
                 json(ok, &edge_traffic::fetch_outage(&self.nodes, query).await?)
             }
-            Operation::PollTail => {
-                caller.require_key()?;
-                json(ok, &edge_traffic::poll_tail(&self.nodes, query).await?)
-            }
-            Operation::Site(action) => {
-                caller.require_key()?;
-                self.dispatch_site(action, name, query, &body).await?
-            }
-            Operation::Proxy => self.nodes.proxy(name, head, body, caller).await?,
+            Operation::PollTail => json(ok, &edge_traffic::poll_tail(&self.nodes, query).await?),
+            Operation::Site(action) => self.dispatch_site(action, name, query, &body).await?,
+            Operation::Proxy => self.nodes.proxy(name, head, body).await?,
             Operation::OpenApi => json(ok, &routes::build_openapi()),
         })
     }
@@ -213,11 +194,7 @@ impl Console {
     }
 
     /// Subscribes a stream to the paths in its `watch` parameters.
-    fn build_subscriber(
-        self: &Arc<Self>,
-        head: &Parts,
-        caller: Caller,
-    ) -> Result<Subscriber, Problem> {
+    fn build_subscriber(self: &Arc<Self>, head: &Parts) -> Result<Subscriber, Problem> {
         let paths: Vec<_> = find_params(head.uri.query().unwrap_or_default(), "watch").collect();
         if paths.len() > MAX_WATCHED {
             let detail = format!("a stream watches at most {MAX_WATCHED} paths");
@@ -230,23 +207,21 @@ impl Console {
                 |error| Problem::new(Code::BadRequest, format!("watch={path}: {error}"));
             let target: Uri = path.parse().map_err(bad_request)?;
             let console = Arc::clone(self);
-            topics.push(self.subscriptions.subscribe(&path, caller, move || {
+            topics.push(self.subscriptions.subscribe(&path, move || {
                 let console = Arc::clone(&console);
                 let target = target.clone();
-                async move { console.poll_path(target, caller).await }
+                async move { console.poll_path(target).await }
             }));
         }
-        Ok(Subscriber { has_key: caller == Caller::Admin, topics })
+        Ok(Subscriber { topics })
     }
 
     /// Runs an internal `GET` for a watched path.
-    async fn poll_path(self: &Arc<Self>, target: Uri, caller: Caller) -> PolledResponse {
+    async fn poll_path(self: &Arc<Self>, target: Uri) -> PolledResponse {
         let (mut head, ()) = Request::new(()).into_parts();
         head.uri = target;
         let response = match find_route(&head) {
-            Ok((route, name)) => {
-                self.dispatch(route.operation, name, &head, Bytes::new(), caller).await
-            }
+            Ok((route, name)) => self.dispatch(route.operation, name, &head, Bytes::new()).await,
             Err(problem) => Err(problem),
         };
         let response: ApiResponse = response.unwrap_or_else(|problem| problem.to_response());

@@ -20,7 +20,6 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::access::Caller;
 use crate::event_feed::{EventFeed, RESPONSE_EVENT, Topic};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,18 +53,12 @@ struct Subscription {
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
     feed: Arc<EventFeed>,
-    /// The subscriptions, by [`topic_key`].
+    /// The subscriptions, by path.
     by_key: Mutex<BTreeMap<String, Subscription>>,
     /// Incremented when a response may have changed, or must be sent again.
     generation: watch::Sender<u64>,
     tasks: TaskTracker,
     stop: CancellationToken,
-}
-
-/// The key of a subscription. Includes the caller, because callers with the console key may get
-/// different responses.
-fn topic_key(path: &str, caller: Caller) -> String {
-    format!("{caller:?} {path}")
 }
 
 impl Subscriptions {
@@ -87,12 +80,12 @@ impl Subscriptions {
     }
 
     /// Publishes the responses for `path` until the topic is dropped. `fetch` fetches one response.
-    pub(crate) fn subscribe<A, F>(&self, path: &str, caller: Caller, fetch: A) -> Arc<Topic>
+    pub(crate) fn subscribe<A, F>(&self, path: &str, fetch: A) -> Arc<Topic>
     where
         A: Fn() -> F + Send + Sync + 'static,
         F: Future<Output = PolledResponse> + Send,
     {
-        let key = topic_key(path, caller);
+        let key = path.to_owned();
         let mut by_key = self.by_key.lock();
         by_key.retain(|_, entry| entry.topic.strong_count() > 0);
         let existing = by_key.get(&key);
@@ -180,7 +173,6 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::{PolledResponse, Subscriptions};
-    use crate::access::Caller;
     use crate::event_feed::{CLUSTER_EVENT, EventFeed, Subscriber, Topic};
 
     /// Reads a stream until it says `text`.
@@ -201,21 +193,19 @@ mod tests {
         let now = Arc::new(AtomicU64::new(1));
         let watch = || {
             let now = Arc::clone(&now);
-            answers.subscribe("/v1/a", Caller::ReadOnly, move || {
+            answers.subscribe("/v1/a", move || {
                 let answer = now.load(Ordering::Relaxed).into();
                 async move { PolledResponse { status: 200, answer } }
             })
         };
-        let open = |topics: Vec<Arc<Topic>>| {
-            feed.open_stream(None, Subscriber { has_key: false, topics }).unwrap()
-        };
+        let open = |topics: Vec<Arc<Topic>>| feed.open_stream(None, Subscriber { topics }).unwrap();
         let mut first = open(vec![watch()]);
         until(&mut first, r#"{"of":"/v1/a","status":200,"answer":1}"#).await;
         now.store(2, Ordering::Relaxed);
         answers.refresh_all();
         until(&mut first, r#""answer":2"#).await;
         until(&mut open(vec![watch()]), r#""answer":2"#).await; // although it has not changed since
-        let others = Subscriber { has_key: false, topics: Vec::new() };
+        let others = Subscriber { topics: Vec::new() };
         let (_, told) = feed.events_after(0, &others).unwrap();
         assert!(
             told.contains(CLUSTER_EVENT) && !told.contains("/v1/a"),

@@ -11,7 +11,7 @@ const KEY = "meridian-key";
 
 /// Sends `state`, `cluster`, `second`, `change`, `waits` and `load`.
 export const live = Object.assign(new EventTarget(), {
-  state: "loading", // then `live`, `lost`, or `locked`: reading needs the key, too
+  state: "loading", // then `live`, `lost`, or `locked` without the key
   heard: 0, // when it last spoke
   cluster: null,
   seconds: [],
@@ -154,7 +154,7 @@ export async function follow() {
     try {
       const answer = await fetch(`/v1/live?${repeated}`, { headers: headers(last && { "Last-Event-ID": last }), signal, cache: "no-store" });
       locked = answer.status === 401;
-      if (locked && key) { know(null); anew = true; } // the key of an earlier start: perhaps reading needs none
+      if (locked && key) { know(null); anew = true; } // the key of an earlier start
       if (answer.ok) { wait = FIRST; await read(answer.body); }
     } catch { /* it ended: so does everything that broke */ }
     clearInterval(watch);

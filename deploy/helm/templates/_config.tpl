@@ -43,6 +43,9 @@ control-3 = "control-3.control:{{ . }}"
 [identity]
 own = "/run/secrets/{{ . }}"
 authority = "/run/secrets/ca.pem"
+{{- if ne . "origin" }}
+strict = true
+{{- end }}
 {{- end }}
 
 {{- define "meridian.tls" -}}
@@ -123,7 +126,7 @@ region = "${REGION}"
 listen = "0.0.0.0:8080"
 admin = "0.0.0.0:9080"
 public_url = "${URL}"
-admin_url = "http://${POD_IP}:9080"
+admin_url = "https://${POD_IP}:9080"
 require_read_token = true
 watch = true
 include = ["site-*.toml"]
@@ -232,8 +235,8 @@ file = "/run/secrets/token"
 {{- define "meridian.console.config" -}}
 {{- $controls := list }}
 {{- range list "control-1" "control-2" "control-3" }}
-{{- $controls = append $controls (dict "name" . "region" $.Values.control.region "url" (print "http://" . ".control:8080")) }}
+{{- $controls = append $controls (dict "name" . "region" $.Values.control.region "url" (print "https://" . ".control:8080")) }}
 {{- end }}
 {{- dict "version" 1 "consistency" "cp" "front" "http://front" "token_file" "/run/secrets/token"
-    "controls" $controls "origins" list "edges" list | toPrettyJson }}
+    "authority" "/run/secrets/ca.pem" "controls" $controls "origins" list "edges" list | toPrettyJson }}
 {{ end }}

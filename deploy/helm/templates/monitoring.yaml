@@ -21,11 +21,15 @@ metadata:
 spec:
   selector: {matchLabels: {{ include "meridian.labels" (dict "role" "metrics") }}}
   endpoints:
-    {{- range list "admin" "api" }}
-    - port: {{ . }}
+    {{- /* A certificate names the node's role instead of its address, so each role needs its own entry. */}}
+    {{- range list "control" "edge" "front" "origin" }}
+    - port: {{ eq . "control" | ternary "api" "admin" }}
+      scheme: https
+      tlsConfig: {ca: {secret: {name: {{ quote $.Values.secret }}, key: ca.pem}}, serverName: {{ . }}.meridian.internal}
       interval: {{ $.Values.serviceMonitor.interval | default "15s" | quote }}
       authorization: {credentials: {name: {{ quote $.Values.secret }}, key: read-token}}
       relabelings:
+        - {sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], regex: {{ . }}, action: keep}
         - {targetLabel: job, replacement: meridian} # the dashboard and the alerts use this name
         - {sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance}
         - {sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], targetLabel: role}

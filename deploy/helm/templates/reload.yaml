@@ -27,10 +27,15 @@ spec:
       containers:
         - {{- include "meridian.containerSettings" $reload | nindent 10 }}
           resources: {{ toJson .Values.console.resources }}
-          args: [reload, /etc/meridian/edge.toml, "--control=http://control:8080"]
+          args: [reload, /etc/meridian/edge.toml, "--control=https://control:8080"]
           env:
             - {name: MERIDIAN_ADMIN_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: admin-token}}}
             - {name: MERIDIAN_READ_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: read-token}}}
-          volumeMounts: [{name: config, mountPath: /etc/meridian, readOnly: true}]
-      volumes: [{name: config, configMap: {name: meridian}}]
+            - {name: MERIDIAN_AUTHORITY, value: /run/secrets/ca.pem}
+          volumeMounts:
+            - {name: config, mountPath: /etc/meridian, readOnly: true}
+            - {name: authority, mountPath: /run/secrets, readOnly: true}
+      volumes:
+        - {name: config, configMap: {name: meridian}}
+        - {name: authority, secret: {secretName: {{ quote .Values.secret }}, items: [{key: ca.pem, path: ca.pem}]}}
 {{- end }}

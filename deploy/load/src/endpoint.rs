@@ -42,6 +42,12 @@ impl Endpoint {
         Self { credentials: credentials.map(Box::new), ..self }
     }
 
+    /// Verifies an `https` server with `connector`, as for a node of a cluster.
+    #[must_use]
+    pub fn with_connector(self, connector: Connector) -> Self {
+        Self { tls: self.tls.map(|_system| connector), ..self }
+    }
+
     /// The TLS connector, if the scheme is `https`.
     pub(crate) fn tls(&self) -> Option<&Connector> {
         self.tls.as_ref()

@@ -17,7 +17,7 @@ MERIDIAN_TOKEN to an API token and MERIDIAN_ADMIN_TOKEN to a token of the edges.
 Examples:
   meridian console --control http://10.0.0.7:8090 --listen 127.0.0.1:8100")]
 pub(crate) struct ConsoleArgs {
-    /// Listen address; port 0 selects a free port. Except on loopback, all requests require the key
+    /// Listen address; port 0 selects a free port
     /// in the printed link
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     pub(crate) listen: SocketAddr,

@@ -122,7 +122,8 @@ fn with_code(detail: &str, code: Option<&str>) -> String {
 fn auth_hint(status: StatusCode, role: NodeRole) -> &'static str {
     match (status, role) {
         (StatusCode::UNAUTHORIZED, NodeRole::Edge) => {
-            "; set MERIDIAN_ADMIN_TOKEN to a token of the edge that differs from MERIDIAN_TOKEN"
+            "; set MERIDIAN_ADMIN_TOKEN to a token of the edge that differs from MERIDIAN_TOKEN, or \
+             run this on its machine as its account"
         }
         (StatusCode::UNAUTHORIZED, _) => {
             "; put a token of this cluster into the environment variable MERIDIAN_TOKEN"

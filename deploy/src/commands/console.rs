@@ -26,7 +26,7 @@ use crate::error::CommandError;
 use crate::output::{print_notice, write_text};
 use crate::reachable::reachable_addr;
 use crate::target::tokens::Tokens;
-use crate::target::{Target, is_replica_dir};
+use crate::target::{Target, is_replica_dir, trust_ca};
 use crate::telemetry;
 
 /// Random bytes in a key: too many to be guessed, and few enough for a link.
@@ -160,7 +160,7 @@ fn find_source(
         describe_replica(&dir)?;
         return Ok(Arc::new(move || describe_replica(&dir).ok()));
     }
-    cluster::Cluster::read(&dir)?;
+    cluster::Cluster::read(&dir)?.authority.as_deref().map(trust_ca).transpose()?;
     Ok(Arc::new(move || describe_local(&dir)))
 }
 

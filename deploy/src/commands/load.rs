@@ -14,6 +14,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_control_node::open_files;
+use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::Edges;
 use meridian_load::catalogue::{list_origin, read_paths, write_trace, write_trace_objects};
 use meridian_load::compare::{compare, describe_comparison};
@@ -41,7 +42,7 @@ use crate::cli::load::{
     ExternalArgs, ExternalTarget, LoadArgs, LoadCommand, LoadObjectsArgs, LoadPlanArgs,
     LoadRunArgs, MixArgs, PaceArgs, ThresholdArgs, parse_region_shares,
 };
-use crate::client::Client;
+use crate::client::{Client, load_cluster_ca};
 use crate::commands::load::paths::{HostPaths, discover_paths, read_sitemap};
 use crate::commands::run::{Signals, on_stdin_closed, runtime};
 use crate::error::CommandError;
@@ -219,10 +220,10 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         let origins = target.cluster.iter().flat_map(|cluster| &cluster.origins);
         let origins = origins.filter_map(|origin| origin.admin.as_deref());
         let origins: Vec<Endpoint> = origins.map(parse_endpoint).collect::<Result<_, _>>()?;
-        let token = target.read_token();
         let edges = target.edges_in(None).await?;
         let admins = edges.iter().map(|edge| target.edge_reader(edge)).collect::<Result<_, _>>()?;
-        let mut regions = select_regions(edges, args.regions.as_deref(), token.as_deref())?;
+        let mut regions = select_regions(edges, args.regions.as_deref())?;
+        authorize_admins(&target, &mut regions).await?;
         mark_members(&target, &mut regions).await;
         let listing = origins.first().cloned();
         (regions, origins.into_iter().map(OriginStatsUrl::for_origin).collect(), listing, admins)
@@ -317,7 +318,6 @@ fn add_edge(regions: &mut Vec<RegionTarget>, name: Region, edge: EdgeTarget) {
 fn select_regions(
     edges: Vec<EdgeAddress>,
     wanted: Option<&str>,
-    token: Option<&str>,
 ) -> Result<Vec<RegionTarget>, CommandError> {
     let wanted: Option<Vec<&str>> = wanted
         .map(|text| text.split(',').map(|part| part.split('=').next().unwrap_or(part)).collect());
@@ -329,7 +329,7 @@ fn select_regions(
         let target = EdgeTarget {
             name: edge.name,
             url: parse_endpoint(&edge.url)?,
-            admin: Some(parse_endpoint(&edge.admin)?.with_token(token)),
+            admin: Some(parse_endpoint(&edge.admin)?),
             is_member: false,
         };
         add_edge(&mut regions, edge.region, target);
@@ -340,6 +340,25 @@ fn select_regions(
         Some(name) => Err(CommandError::Usage(format!("--regions: no edge in {name:?}"))),
         None => Ok(regions),
     }
+}
+
+/// Gives the admin listener of each edge its token, and the CA of the cluster.
+async fn authorize_admins(
+    target: &Target,
+    regions: &mut [RegionTarget],
+) -> Result<(), CommandError> {
+    let ca = load_cluster_ca().map_err(CommandError::Usage)?;
+    let connector = ca.map(|ca| ca.build_connector(NodeRole::Edge)).transpose();
+    let connector = connector.map_err(|error| CommandError::Failed(error.to_string()))?;
+    for edge in regions.iter_mut().flat_map(|region| &mut region.edges) {
+        let Some(mut admin) = edge.admin.take() else { continue };
+        let generated = Client::for_edge(&admin.to_string(), None)?.find_generated_token().await;
+        if let Some(connector) = &connector {
+            admin = admin.with_connector(connector.clone());
+        }
+        edge.admin = Some(admin.with_token(generated.or(target.read_token()).as_deref()));
+    }
+    Ok(())
 }
 
 /// Marks the edges that the control plane lists as members of a region cache.
@@ -511,13 +530,13 @@ mod tests {
     fn selects_edges_by_region() {
         let edges = || vec![edge("fra-1", "fra"), edge("iad-1", "iad"), edge("fra-2", "fra")];
         let summary = |named| {
-            let regions = select_regions(edges(), named, None).unwrap();
+            let regions = select_regions(edges(), named).unwrap();
             let summary = regions.iter().map(|r| format!("{}:{}", r.name, r.edges.len()));
             summary.collect::<Vec<_>>().join(" ")
         };
         assert_eq!(summary(None), "fra:2 iad:1");
         assert_eq!(summary(Some("fra=2")), "fra:2");
-        let error = select_regions(edges(), Some("fra,nrt"), None).unwrap_err();
+        let error = select_regions(edges(), Some("fra,nrt")).unwrap_err();
         assert!(error.to_string().contains("\"nrt\""), "{error}");
         assert_eq!(error.exit_code(), 2.into());
     }

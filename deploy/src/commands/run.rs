@@ -8,6 +8,7 @@ mod delivery;
 pub(crate) mod edge;
 pub(crate) mod edge_flags;
 pub(crate) mod joined;
+pub(crate) mod own_token;
 pub(crate) mod reload;
 mod runtime;
 mod upgrade;
@@ -40,6 +41,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::node::{HoldArgs, ProcessArgs};
+use crate::commands::run::own_token::{OwnToken, add_own_token};
 use crate::commands::run::traces::TracedRole;
 use crate::commands::run::upgrade::{Predecessor, Upgrader};
 use crate::error::CommandError;
@@ -170,7 +172,7 @@ pub(crate) fn run_node<C, F, E>(
     run: impl FnOnce(Arc<Reloader<C>>, CancellationToken) -> F,
 ) -> Result<(), CommandError>
 where
-    C: NodeConfig + TracedRole,
+    C: NodeConfig + OwnToken + TracedRole,
     F: Future<Output = Result<(), E>>,
     E: Error + Send + Sync + 'static,
 {
@@ -187,6 +189,8 @@ where
     telemetry::log_functions(args.supervised);
     telemetry::init(config.log());
     reloader.set_process_hook(|config| telemetry::set_level(config.log()));
+    let port = config.health_addr().port();
+    reloader.set_completion(Box::new(move |config| add_own_token(config, port)));
     let name = config.name().to_string();
     traces::start_tracing(&config, &name)?;
     let stop_timeout = config.handover_timeout() + config.drain_timeout() + CLEANUP_GRACE;

@@ -242,6 +242,7 @@ fn child_spec(index: usize, node: &Node, dir: &ClusterDir) -> ChildSpec {
         kind: node.kind,
         arguments: child_args(node, dir),
         log: dir.log_file(&node.name),
+        state: dir.path().to_owned(),
         health: format!("http://{}", node.health),
         drain_timeout: node.drain_timeout,
     }

@@ -38,7 +38,7 @@ impl Tokens {
     }
 
     /// The tokens of the cluster whose operator's token is in `file`. `meridian init` and
-    /// `deploy/prepare` put the others next to it. The edges of `up` are on loopback, and need none.
+    /// `deploy/prepare` put the others next to it. The edges of `up` generate their own.
     pub(crate) fn from_file(file: &Path) -> Self {
         let read_sibling = |name| read_secret(&file.with_file_name(name)).ok();
         let variables = Self::from_env();
@@ -80,7 +80,8 @@ impl Tokens {
 /// A token for `scope` among those that a node's file lists, if this user can read it. The node
 /// knows it already.
 pub(crate) fn read_accepted_token(accepted: &[Token], scope: Scope) -> Option<String> {
-    let mut tokens = Vec::from_iter(accepted.iter().filter(|token| token.scopes.contains(&scope)));
+    let mut tokens =
+        Vec::from_iter(accepted.iter().filter(|token| scope.is_granted_by(&token.scopes)));
     tokens.sort_by_key(|token| token.sites.is_some()); // most requests refuse a token for some sites
     tokens.iter().find_map(|token| read_secret(&token.file).ok())
 }

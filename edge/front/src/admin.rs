@@ -9,6 +9,7 @@ use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_node::boxed::BoxFuture;
+use meridian_control_node::generated_token::name_token_file;
 use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
 use meridian_control_node::reload::{self, ReloadError};
 use meridian_control_node::response::{ApiResponse, json, text, without_body};
@@ -28,8 +29,6 @@ use crate::state::FrontState;
 pub(crate) struct AdminHandler {
     pub(crate) front: Arc<FrontState>,
     pub(crate) proxy: Option<Proxy>,
-    /// Changes need no token on a loopback listener.
-    pub(crate) is_loopback: bool,
 }
 
 impl ApiHandler for AdminHandler {
@@ -45,7 +44,8 @@ impl ApiHandler for AdminHandler {
             let response = match path {
                 "/v1/reload" => self.reload(&request, &connection).await,
                 "/v1/upgrade" => self.upgrade(&request, &connection).await,
-                "/metrics" | "/v1/status" if self.front.config.require_read_token => self
+                "/metrics" if !self.front.config.require_read_token => handle_read(self, &request),
+                "/metrics" | "/v1/status" => self
                     .authorize(&request, &connection, Scope::Read)
                     .and_then(|_operator| handle_read(self, &request)),
                 _ => handle_read(self, &request),
@@ -82,10 +82,13 @@ impl AdminHandler {
         if !accepts_tokens && headers.contains_key(AUTHORIZATION) {
             return Err(ApiError::new(ErrorCode::Forbidden, PLAINTEXT_TOKEN_ERROR));
         }
-        if self.is_loopback && !front.config.require_read_token {
-            return Ok("loopback".to_owned());
-        }
-        Ok(front.tokens.authorize(headers, scope)?)
+        front.tokens.authorize(headers, scope).map_err(|denied| {
+            let error = ApiError::from(denied);
+            match name_token_file(front.tokens.find_generated_file().as_deref()) {
+                Some((name, file)) => error.with_header(name, file),
+                None => error,
+            }
+        })
     }
 
     async fn reload(

@@ -7,7 +7,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use http::{Request, Response};
 use meridian_config::control::Front;
-use meridian_config::loopback::LoopbackGuard;
 use meridian_config::network::ProxyProtocol;
 use meridian_control_node::error::{NodeError, NodeFuture};
 use meridian_control_node::identity::Identity;
@@ -28,8 +27,7 @@ use meridian_edge_http::listener::limits::Limits;
 use meridian_edge_http::listener::service::HttpService;
 use meridian_edge_http::listener::slots::ConnectionSlots;
 use meridian_edge_http::listener::{self, quic};
-use meridian_edge_http::loopback::Guarded;
-use meridian_edge_http::start::{join_tasks, listen, listener_limits, require_token_or_loopback};
+use meridian_edge_http::start::{join_tasks, listen, listener_limits};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -85,7 +83,6 @@ struct HttpsSockets {
 /// # Errors
 /// If the front door cannot start. The error names the setting to change.
 pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
-    require_token_or_loopback("admin", config.admin, config.token.is_empty())?;
     let replicas = config
         .replicas
         .iter()
@@ -241,11 +238,7 @@ impl BoundFront {
         tasks.spawn(run_renewal(Arc::clone(&front), stop.clone()));
         let stopped = stop.clone();
         let limits = Limits { tls: front.identity.tls(), ..limits };
-        let guard = LoopbackGuard::new(admin)
-            .with_hosts(&front.config.admin_hosts, [front.config.name.as_str()]);
-        let is_loopback = guard.is_loopback();
-        let service =
-            Guarded::new(guard, AdminHandler { front: Arc::clone(&front), proxy, is_loopback });
+        let service = AdminHandler { front: Arc::clone(&front), proxy };
         tasks.spawn(serve_api(admin_listener, limits, Arc::new(service), stopped));
         if let Some(nameserver) = nameserver {
             let front = Arc::clone(&front);

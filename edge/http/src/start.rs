@@ -95,18 +95,6 @@ pub fn listener_limits(config: &config::Limits) -> Limits {
     }
 }
 
-/// Rejects a non-loopback address if there are no tokens.
-pub fn require_token_or_loopback(
-    key: &'static str,
-    address: SocketAddr,
-    tokenless: bool,
-) -> Result<(), NodeError> {
-    if tokenless && !address.ip().to_canonical().is_loopback() {
-        return Err(NodeError::Unauthenticated { key, address });
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

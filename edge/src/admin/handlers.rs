@@ -8,7 +8,6 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, h
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use meridian_config::edge::Edge as EdgeConfig;
-use meridian_config::loopback::LoopbackGuard;
 use meridian_config::shared::Scope;
 use meridian_control_node::metrics_format;
 use meridian_control_node::query::{Plus, parse_params};
@@ -54,7 +53,6 @@ pub(crate) struct Admin {
     pub(crate) registry: Arc<Registry>,
     /// Cancelled on shutdown, which makes the readiness check fail.
     pub(crate) stop: CancellationToken,
-    pub(crate) guard: Arc<LoopbackGuard>,
     /// Applies a changed configuration file.
     pub(crate) reloader: Arc<Reloader<EdgeConfig>>,
     pub(crate) sites: Arc<SiteRegistry>,
@@ -84,13 +82,12 @@ impl Admin {
     pub(crate) fn new(
         edge: &Arc<Edge>,
         sites: Arc<SiteRegistry>,
-        guard: Arc<LoopbackGuard>,
         reloader: Arc<Reloader<EdgeConfig>>,
         stop: CancellationToken,
     ) -> Self {
         let registry = Arc::new(metrics::build_registry(Arc::clone(edge)));
         let require_read_token = reloader.running().require_read_token;
-        Self { edge: Arc::clone(edge), registry, stop, guard, reloader, sites, require_read_token }
+        Self { edge: Arc::clone(edge), registry, stop, reloader, sites, require_read_token }
     }
 
     /// Stores an uploaded response: see `meridian_edge_proxy::seeding::upload`.
@@ -197,17 +194,9 @@ impl Admin {
         }
     }
 
-    /// Returns the name of the token that authorizes a change. Loopback needs no token, unless
-    /// `require_read_token` is set. A site-scoped token stays restricted over loopback too.
+    /// Returns the name of the token that authorizes a request.
     pub(super) fn authorize(&self, headers: &HeaderMap, scope: Scope) -> Result<String, Denied> {
-        let tokens = &self.edge.settings().tokens;
-        if self.guard.is_loopback()
-            && !self.require_read_token
-            && tokens.find_site_token(headers).is_none()
-        {
-            return Ok("loopback".to_owned());
-        }
-        tokens.authorize(headers, scope).map(ToOwned::to_owned)
+        self.edge.settings().tokens.authorize(headers, scope).map(ToOwned::to_owned)
     }
 
     pub(super) fn get_readiness(&self, call: &SyncCall<'_>) -> Response<Body> {

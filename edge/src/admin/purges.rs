@@ -67,12 +67,7 @@ impl Admin {
     }
 
     fn authorize_purge(&self, headers: &HeaderMap) -> Result<Grant, Denied> {
-        match self.authorize(headers, Scope::Purge) {
-            Err(Denied::OtherSite { .. }) => {
-                self.edge.settings().tokens.grant(headers, Scope::Purge).cloned()
-            }
-            other => other.map(|name| Grant { name, sites: None }),
-        }
+        self.edge.settings().tokens.grant(headers, Scope::Purge).cloned()
     }
 
     fn restrict_purge(&self, grant: &Grant, spec: PurgeSpec) -> Result<Vec<PurgeSpec>, Denied> {

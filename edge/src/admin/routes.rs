@@ -53,12 +53,13 @@ impl AsRef<Endpoint> for Route {
 
 /// The OpenAPI document of the edge's admin API.
 pub(crate) fn build_openapi() -> Value {
-    openapi::build_document("Meridian edge admin API", ROUTES.iter().map(|route| &route.endpoint))
+    let endpoints = Vec::from_iter(ROUTES.iter().map(|route| route.endpoint.with_read_access()));
+    openapi::build_document("Meridian edge admin API", &endpoints)
 }
 
-const OPERATE: &[Access] = &[Access::Token(Scope::Operate), Access::Loopback];
-const PURGE: &[Access] = &[Access::Token(Scope::Purge), Access::Loopback];
-const PUBLISH: &[Access] = &[Access::Token(Scope::Publish), Access::Loopback];
+const OPERATE: &[Access] = &[Access::Token(Scope::Operate)];
+const PURGE: &[Access] = &[Access::Token(Scope::Purge)];
+const PUBLISH: &[Access] = &[Access::Token(Scope::Publish)];
 
 /// All endpoints. Endpoints with the same path are adjacent, `GET` first.
 pub(super) const ROUTES: &[Route] = &[

@@ -5,6 +5,7 @@ use std::fs;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::process::Process;
+use meridian_tests::tokens::ANONYMOUS;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -57,7 +58,10 @@ async fn assert_reads_need_a_token(node: &str) {
     let reads: Vec<_> = paths.iter().filter(|(_, methods)| methods.get("get").is_some()).collect();
     assert!(reads.len() > 10, "{document}");
     for (path, _) in reads {
-        let status = Client::get(&format!("{node}{}", path.replace(['{', '}'], ""))).await.status;
+        let status =
+            Client::get_with(&format!("{node}{}", path.replace(['{', '}'], "")), &[ANONYMOUS])
+                .await
+                .status;
         match path.as_str() {
             "/healthz" | "/readyz" | "/v1/ca" => assert_ne!(status, 401, "{path}"),
             "/v1/tls" => assert_ne!(status, 200, "{path}"), // not offered without ACME
@@ -119,7 +123,12 @@ async fn reads_need_a_token_and_commands_and_the_console_send_one() {
         })
         .await;
     }
-    assert_eq!(Client::get(&format!("{console}/v1/nodes/control/v1/edges")).await.status, 401);
+    assert_eq!(
+        Client::get_with(&format!("{console}/v1/nodes/control/v1/edges"), &[ANONYMOUS])
+            .await
+            .status,
+        401
+    );
 }
 
 #[tokio::test]
@@ -128,7 +137,7 @@ async fn nodes_without_certificates_read_with_their_secrets() {
     let bearer = format!("Bearer {READER}");
     for replica in cluster.file().controls {
         let url = format!("{}/v1/edges", replica.url);
-        assert_eq!(Client::get(&url).await.status, 401);
+        assert_eq!(Client::get_with(&url, &[ANONYMOUS]).await.status, 401);
         for level in ["linearizable", "local"] {
             eventually("the replica has the observations of all", WAIT_TIMEOUT, async || {
                 let headers = [("authorization", bearer.as_str()), ("consistency", level)];

@@ -68,9 +68,6 @@ async fn list_open_routes(role: &str, node: &str, token: &str, purge: &str) -> V
     let document: Value = serde_json::from_str(&Process::run(&["api", role]).await.stdout).unwrap();
     let mut open = Vec::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
-        if role == "console" && path == "/v1/live" {
-            continue; // never ends, and like all reads of a console needs no key on loopback
-        }
         let target = path.replace("{key}", "site/blog").replace("{name}", "blog");
         let target = target.replace("{id}", purge).replace(['{', '}'], "");
         for method in methods.as_object().unwrap().keys().map(|name| name.to_uppercase()) {

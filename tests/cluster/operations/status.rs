@@ -10,6 +10,7 @@ use meridian_tests::control::Control;
 use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal, freeze};
+use meridian_tests::tokens::find_token;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -17,7 +18,13 @@ use crate::fail_closed::reconfigure;
 
 /// The problems as `node code subject`. Asserts that the exit code agrees with them.
 async fn check(target: &[&str]) -> Vec<String> {
-    let ended = Process::run(&[&["status", "--check", "--json"], target].concat()).await;
+    let token = match target {
+        ["--control", url, ..] => find_token(url, &Method::GET),
+        _ => None,
+    };
+    let variable = token.as_deref().map(|token| ("MERIDIAN_TOKEN", token));
+    let words = [&["status", "--check", "--json"], target].concat();
+    let ended = Process::run_with(variable.as_slice(), &words).await;
     let status: Value = serde_json::from_str(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
     let problems = status["problems"].as_array().unwrap();
     assert_eq!(ended.status.code(), Some(i32::from(!problems.is_empty())), "{ended:?}");

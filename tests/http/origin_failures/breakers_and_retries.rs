@@ -12,6 +12,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::raw_origin::{RawOrigin, send_and_close};
+use meridian_tests::tokens::ANONYMOUS;
 use meridian_tests::variant::keep_origins_direct;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use serde_json::json;
@@ -148,7 +149,7 @@ async fn operators_can_set_the_breaker() {
 }
 
 #[tokio::test]
-async fn changes_beyond_loopback_need_a_token() {
+async fn changes_need_a_token_with_their_scope() {
     let home = tempfile::tempdir().unwrap();
     let token = |name: &str, secret: &str, scope| {
         let file = home.path().join(name);
@@ -165,7 +166,7 @@ async fn changes_beyond_loopback_need_a_token() {
     .await;
     let url = format!("{}/v1/origins/origin-1/breaker", edge.admin());
     let rows =
-        [(None, 401), (Some("wrong-wrong-wrong"), 401), (Some(purger), 403), (Some(boss), 200)];
+        [(Some(""), 401), (Some("wrong-wrong-wrong"), 401), (Some(purger), 403), (Some(boss), 200)];
     for (secret, want) in rows {
         let reply = Client::put_json(&url, "{\"state\":\"open\"}", secret).await;
         assert_eq!(reply.status, want, "{secret:?}");
@@ -176,7 +177,7 @@ async fn changes_beyond_loopback_need_a_token() {
     let purger = format!("Bearer {purger}");
     for order in ["reload", "upgrade"] {
         let url = format!("{}/v1/{order}", edge.admin());
-        for (fields, want) in [(&[][..], 401), (&[("authorization", purger.as_str())], 403)] {
+        for (fields, want) in [(&[ANONYMOUS], 401), (&[("authorization", purger.as_str())], 403)] {
             let reply = Client::request(Method::POST, &url, fields, "".into()).await;
             assert_eq!(reply.status, want, "{order}");
         }
@@ -185,7 +186,7 @@ async fn changes_beyond_loopback_need_a_token() {
     // Rules of a site may hold secrets for origins.
     let url = format!("{}/v1/sites/default", edge.admin());
     let boss = format!("Bearer {boss}");
-    assert_eq!(Client::get(&url).await.status, 401);
+    assert_eq!(Client::get_with(&url, &[ANONYMOUS]).await.status, 401);
     assert_eq!(Client::get_with(&url, &[("authorization", &boss)]).await.status, 200);
 }
 

@@ -1,5 +1,7 @@
 // The console of a real cluster: what its pages show and change is compared with what the nodes say.
 
+import fs from 'node:fs'
+
 import { becomesTrue } from '../../scripts/support.mjs'
 import { Screen } from './screen.mjs'
 import { PAGES, troubles } from './states.mjs'
@@ -7,7 +9,12 @@ import { PAGES, troubles } from './states.mjs'
 const HERE = "document.documentElement.dataset.state === 'live'"
 const NAMED = '/<img src=x onerror=alert(1)>'
 
-export const json = async (url, options) => (await fetch(url, options)).json()
+// A node that refuses the request names the file of its token.
+export async function json (url, options) {
+  const response = await fetch(url, options), file = response.headers.get('meridian-token-file')
+  if (!file) return response.json()
+  return (await fetch(url, { headers: { authorization: `Bearer ${fs.readFileSync(file, 'utf8').trim()}` } })).json()
+}
 
 // A tab that opened the link of `up`.
 export async function enter ({ chromium, link }, page = 'map') {
@@ -113,8 +120,8 @@ async function keys (place) {
   const { claim, base, chromium } = place
   for (const [what, url] of [['no', base], ['a wrong', `${base}/#0123456789abcdef0123456789abcdef`]]) {
     const screen = await Screen.open(chromium, url)
-    claim(`with ${what} key everything is visible`, await screen.becomes(`${HERE} && document.querySelectorAll('.region').length === 3`), await screen.text())
-    claim(`with ${what} key buttons are off, and the page says what to open`, (await screen.text()).includes('Open the link that meridian up printed to change things'), await screen.text())
+    claim(`with ${what} key the page is locked`, await screen.becomes("document.documentElement.dataset.state === 'locked'"), await screen.text())
+    claim(`with ${what} key it says what to open`, (await screen.text()).includes('Open the link that meridian up printed to read'), await screen.text())
     const status = await screen.see("fetch('/v1/cuts', { method: 'POST', headers: { 'content-type': 'application/json' }, body: '{\"region\":\"nrt\"}' }).then(one => one.status)")
     claim(`with ${what} key the console refuses changes itself`, status === 401, status)
   }

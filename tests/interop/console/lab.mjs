@@ -31,9 +31,11 @@ const key = async (screen, ...which) => {
 const next = screen => key(screen, 'PageDown') // a click of a presenter's remote
 const digit = (screen, number) => key(screen, String(number), `Digit${number}`, String(number))
 
+const readLab = ({ base, link }) => json(`${base}/v1/lab`, { headers: { authorization: `Bearer ${new URL(link).hash.slice(1)}` } })
+
 // The cluster that an experiment has started, as the console names its folder.
-const stage = async ({ base }) => {
-  const { dir } = await json(`${base}/v1/lab`)
+const stage = async place => {
+  const { dir } = await readLab(place)
   return JSON.parse(fs.readFileSync(path.join(dir, 'cluster.json'), 'utf8'))
 }
 
@@ -79,7 +81,7 @@ async function refuses (place) {
   // Again by digits. One of the two replicas that are left is killed meanwhile.
   await digit(screen, 1)
   claim('cut off by a digit', await twice(screen, 'all links are cut'), await screen.text())
-  const names = (await json(`${place.base}/v1/lab`)).lines.map(({ id }) => id) // the last one is cut off
+  const names = (await readLab(place)).lines.map(({ id }) => id) // the last one is cut off
   process.kill(read().controls.find(({ name }) => name === names[1]).pid, 'SIGKILL')
   await digit(screen, 2)
   claim('without a majority nothing is written, or once it is back', await screen.becomes("/write v3: no answer|write refused|write v3\\ndone in/.test(document.body.innerText)", RETURNS), await screen.text())
@@ -90,7 +92,7 @@ async function refuses (place) {
   }), await screen.text())
   await digit(screen, 5)
   claim('healed by a digit, all have the same', await twice(screen, 'healed, all have v', RETURNS), await screen.text())
-  const value = (await json(`${place.base}/v1/lab`)).rows.at(-1).say.split(' ').at(-1)
+  const value = (await readLab(place)).rows.at(-1).say.split(' ').at(-1)
   await agree(place, [value, value, value].join())
   claim('the verdict is the same: a killed replica gave nothing old', await eventually(async () => await note(screen, 'Verdict') === 'nothing old'), await screen.text())
 }
@@ -241,7 +243,7 @@ async function storm (place) {
   await screen.see("document.querySelector('.choice input[value=breaker]').focus(); document.querySelector('.choice input[value=breaker]').checked = true; 0")
   await screen.key('ArrowLeft') // before the first one is the last one
   claim('the storm is chosen', await screen.becomes("document.querySelector('.choice input:checked').value === 'storm'"), await screen.text())
-  claim('clients ask', await screen.becomes(`fetch('/v1/lab').then(one => one.json()).then(({ variant, steps }) => variant === 'storm' && steps.length > 0)`, STARTS) && await asking(screen), await screen.text())
+  claim('clients ask', await screen.becomes(`fetch('/v1/lab', { headers: { authorization: 'Bearer ' + sessionStorage.getItem('meridian-key') } }).then(one => one.json()).then(({ variant, steps }) => variant === 'storm' && steps.length > 0)`, STARTS) && await asking(screen), await screen.text())
   const { edges: [edge] } = await stage(place)
   const counts = async () => (await json(`${edge.admin}/v1/status`)).origins[0]
   await digit(screen, 1)
@@ -263,7 +265,7 @@ async function storm (place) {
 // What an experiment broke is healed if no page shows it any more.
 async function left (place) {
   const { claim, cluster, base, link } = place
-  const { id } = await json(`${base}/v1/lab`) ?? {}
+  const { id } = await readLab(place) ?? {}
   const authorization = `Bearer ${new URL(link).hash.slice(1)}`
   if (id) await fetch(`${base}/v1/lab/${id}`, { method: 'DELETE', headers: { authorization } })
   const screen = await enter(place, 'lab')

@@ -149,13 +149,7 @@ async function checkAccess (base, claim) {
     const { status } = await fetch(base + path)
     claim(`${path} needs the key`, status === 401, status)
     const stream = await fetch(`${base}/v1/live?watch=${encodeURIComponent(path)}`)
-    let text = '', watched
-    for await (const part of stream.body.pipeThrough(new TextDecoderStream())) {
-      text += part
-      watched = /"of":"[^"]+","status":(\d{3})/.exec(text)?.[1]
-      if (watched) break
-    }
-    claim('also when it is watched', watched === '401', text)
+    claim('also when it is watched', stream.status === 401, stream.status)
   }
 }
 

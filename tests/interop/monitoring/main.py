@@ -147,7 +147,7 @@ def break_origin(cluster, prometheus, alerts):
 
     eventually("the board shows errors of an origin", noticed)
     breaker = f"{cluster['edges'][0]['admin']}/v1/origins/{origin['name']}/breaker"
-    ask(breaker, {"state": "open"}, "PUT")
+    ask(breaker, {"state": "open"}, "PUT", Authorization=f"Bearer {cluster['token']}")
     [alert] = [alert for alert in alerts if alert["name"] == "MeridianOriginUnavailable"]
     eventually("an open breaker is noticed", lambda: prometheus.query(alert["query"]))
 
@@ -168,10 +168,11 @@ def check_ports():
 
 
 def check_containers_config():
-    """Checks a copy, next to the token file that it names."""
+    """Checks a copy, next to the files that it names."""
     with TemporaryDirectory() as name:
         copy = copytree(MONITORING, Path(name) / "monitoring")
-        (Path(name) / ".meridian").mkdir()
+        (Path(name) / ".meridian/identity").mkdir(parents=True)
+        (Path(name) / ".meridian/identity/ca.pem").touch()
         (Path(name) / ".meridian/read-token").write_text("0123456789abcdef")
         promtool("check", "config", str(copy / "prometheus-containers.yml"))
 

@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 from urllib.parse import quote, urlsplit
 
-from support import free_port, wait_until
+from support import fetch_status, free_port, wait_until
 
 BINARY, SIZE = sys.argv[1], int(sys.argv[2])
 KEY_ID, SECRET = "reader", "a/secret+of-the-test"
@@ -113,7 +113,7 @@ def check_edge(store, s3, large):
     def start_edge(secret):
         Path("key").write_text(f"{KEY_ID}\n{secret}\n")
         command = [BINARY, "edge", "--config", "edge.toml"]
-        return start(command, lambda: json.loads(send(admin, "/v1/status").body)["disk"]["state"] == "on")
+        return start(command, lambda: fetch_status(f"127.0.0.1:{admin}")["disk"]["state"] == "on")
 
     with start_edge("wrong"):
         assert [send(port, f"/{method}", method).status for method in ["HEAD", "GET"]] == [502, 502]

@@ -155,6 +155,8 @@ def check_optional_objects(application, extended):
     assert rule["host"] == "shop.example" and backend["port"]["name"] in ports, rule
     front = tomllib.loads(extended["ConfigMap", "meridian"]["data"]["front.toml"])
     assert (front["trusted_proxies"], front["proxy_protocol"]) == (EXTENDED["ingress"]["trustedProxies"], "off")
+    for role in ["control", "edge", "front"]:
+        assert tomllib.loads(application["ConfigMap", "meridian"]["data"][f"{role}.toml"])["identity"]["strict"], role
     alerts = yaml.safe_load(Path("deploy/monitoring/alerts.yml").read_text())
     assert extended["PrometheusRule", "meridian"]["spec"] == alerts
     for kind in ["ServiceMonitor", "PrometheusRule"]:

@@ -75,7 +75,9 @@ class Project:
     def has_quorum(self, replica):
         """Whether it answers under its own name, is in touch with all others, and can confirm a read."""
         token = ["--oauth2-bearer", Path("../.meridian/read-token").read_text(), "--max-time", "3"]
-        status, edges = (fetch(f"http://{self.addresses[replica]}:8080/v1/{it}", *token) for it in ["status", "edges"])
+        tls = ["--cacert", "../.meridian/identity/ca.pem", "--connect-to", f"::{self.addresses[replica]}:8080"]
+        api = "https://control.meridian.internal/v1"
+        status, edges = (fetch(f"{api}/{it}", *token, *tls) for it in ["status", "edges"])
         if (status.status, edges.status) != (200, 200):
             return False
         report = json.loads(status.body)

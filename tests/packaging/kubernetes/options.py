@@ -42,7 +42,9 @@ def translate_monitor(discovery):
         kept = {"__meta_kubernetes_service_name": service["metadata"]["name"],
                 "__meta_kubernetes_endpoint_port_name": endpoint["port"]}
         yield {
-            "job_name": endpoint["port"],
+            "job_name": endpoint["tlsConfig"]["serverName"],
+            "scheme": endpoint["scheme"],
+            "tls_config": {"server_name": endpoint["tlsConfig"]["serverName"]},
             "kubernetes_sd_configs": [{"role": "endpoints", "namespaces": discovery["namespaces"]}],
             "relabel_configs": [{"source_labels": [key], "regex": kept[key], "action": "keep"} for key in kept] + [
                 {key.replace("Label", "_label"): value for key, value in one.items()} for one in endpoint["relabelings"]
@@ -59,6 +61,7 @@ def check_scrapes(jobs):
     for job in jobs:
         job["kubernetes_sd_configs"][0]["kubeconfig_file"] = str(KUBECONFIG)
         job["authorization"] = {"credentials_file": f"{HOME}/deploy/.meridian/read-token"}
+        job["tls_config"]["ca_file"] = f"{HOME}/deploy/.meridian/identity/ca.pem"
     write_file("prometheus.yml", {"global": {"scrape_interval": "5s"}, "scrape_configs": jobs})
     start_server("prometheus")
     targets = wait_until("seven targets", list_targets, pause=1, tolerate=OSError)

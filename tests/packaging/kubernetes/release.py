@@ -18,7 +18,7 @@ EDGES = "--selector=app.kubernetes.io/component=edge"
 REGIONS = ["fra", "iad"]
 UPGRADE = ["helm", "upgrade", "--install", "meridian", f"--timeout={10 * TIME_SCALE}m", "--values=-"]
 CONSOLE = ["kubectl", "exec", "deploy/console", "--", "/meridian"]
-CONTROL = "--control=http://control:8080"
+CONTROL = "--control=https://control:8080"
 # The manual's values, for one small node.
 SMALL = {role: {"resources": {"requests": {"cpu": "50m"}}} for role in ["edge", "front", "control", "origin"]}
 VALUES = yaml.safe_load(re.search(r"(?s)```yaml\n(.*?)```", MANUAL)[1]) | {

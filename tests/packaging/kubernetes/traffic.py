@@ -22,6 +22,7 @@ PAGES = [f"/page/{number}" for number in range(100)]
 HOT_PAGES = PAGES[:10]
 PURGED_PAGES = [f"/news/{number}" for number in range(100)]
 CHUNK = 16 << 10
+AUTHORITY = f"{HOME}/deploy/.meridian/identity/ca.pem"
 
 
 class Client:
@@ -77,8 +78,8 @@ def purge_page(path):
     origin.versions[path] += 1
     result = attempt(
         MERIDIAN, "purge", f"https://shop.example{path}", "--wait=effective", f"--timeout={5 * TIME_SCALE}s",
-        "--control=http://control.meridian.svc.cluster.local:8080",
-        env=os.environ | {"MERIDIAN_TOKEN": read_secret("token")},
+        "--control=https://control.meridian.svc.cluster.local:8080",
+        env=os.environ | {"MERIDIAN_TOKEN": read_secret("token"), "MERIDIAN_AUTHORITY": AUTHORITY},
     )
     assert result.returncode == 0, result.stdout + result.stderr
 

@@ -125,7 +125,10 @@ contents() {
   for path in / /style.css $(cat "$MERIDIAN_DIR"/data/origin-1/releases/manifests/* | grep -o '/style\.[0-9a-f]*\.css' | sort -u); do
     printf '"%s"' "$(call "$origin$path" | sha256sum | cut -d' ' -f1)" | show "file $path"
   done
-  call "$origin/v1/orders" | show orders
+  # A published site has no orders. Older programs list them only there, newer ones at the admin listener.
+  path=$releases/v1/orders
+  call "$path" | grep '"count"' >/dev/null || path=$origin/v1/orders
+  call "$path" | show orders
   call "$edge_admin/v1/explain?url=http://shop.example/img/a" | grep -o '"site":"[^"]*"' | sed 's/.*/{&}/' | show 'site of an image'
 }
 

@@ -82,7 +82,6 @@ pub(crate) fn full_edge() -> Edge {
         public_url: Some("http://a".to_owned()),
         admin_url: Some("http://b".to_owned()),
         site_url: Some("http://s".to_owned()),
-        admin_hosts: vec!["a".parse().unwrap()],
         admin_connections: some(3),
         cores: NonZeroU16::new(2),
         tls: Some(full_tls()),

@@ -22,16 +22,14 @@ fn replicas_include_themselves_and_have_addresses() {
                 "replicas = ['control-2'] & peers.control-2 = 'a:1'",
                 "must include this replica, control-1",
             ),
-            ("replicas = ['control-1', 'control-2'] & peers.control-2 = 'a:1'", ""),
             (
-                "replicas = ['control-1', 'control-2']",
-                "replicas[1] = 'control-2': has no address in [peers]: \
-                 add control-2 = 'host:port' there",
+                "replicas = ['control-1', 'control-2'] & peers.control-2 = 'a:1'",
+                "raft.secret: is required with several replicas: anyone could otherwise act as one",
             ),
             (
-                "listen = '[::]:1' & token = [{ name = 'a', scopes = ['edge'], file = 'f' }] & \
-                 replicas = ['control-1', 'control-2'] & peers.control-2 = 'a:1'",
-                "must be a loopback address if there are several replicas and no raft.secret",
+                "replicas = ['control-1', 'control-2'] & raft.secret = 's'",
+                "replicas[1] = 'control-2': has no address in [peers]: \
+                 add control-2 = 'host:port' there",
             ),
             (
                 "listen = '[::]:1' & token = [{ name = 'a', scopes = ['edge'], file = 'f' }] & \
@@ -40,7 +38,7 @@ fn replicas_include_themselves_and_have_addresses() {
                 "",
             ),
             ("data = ''", "must be a non-empty path without NUL characters"),
-            ("listen = '[::]:1'", "must be a loopback address unless a [[token]] is configured"),
+            ("listen = '[::]:1'", ""),
             ("consistency.purges = 'ap'", ""),
             ("consistency = { purges = 'ap', health = 'ap' }", ""),
             ("consistency.config = 'ap'", ""),

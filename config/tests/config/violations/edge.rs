@@ -51,7 +51,6 @@ fn a_single_edge_refuses_dns_challenges() {
 fn checks_listeners() {
     let token = "token = [{ name = 't', scopes = ['operate'], file = 't' }]";
     let guarded = format!("admin = '0.0.0.0:9081' & {token}");
-    let alone = "must be a loopback address unless a [[token]] is configured";
     check::<Edge>(
         EDGE,
         &[
@@ -70,8 +69,8 @@ fn checks_listeners() {
             ),
             ("admin = '127.255.0.1:9081'", ""),
             ("admin = '[::ffff:127.0.0.1]:9081'", ""),
-            ("admin = '0.0.0.0:9081'", alone),
-            ("admin = '[::]:9081'", alone),
+            ("admin = '0.0.0.0:9081'", ""),
+            ("admin = '[::]:9081'", ""),
             (&guarded, ""),
         ],
     );

@@ -31,7 +31,7 @@ fn checks_replicas_of_a_front_door() {
                 "admin = '127.0.0.1:8080'",
                 "admin = '127.0.0.1:8080': must not be the port of listen = '127.0.0.1:8080'",
             ),
-            ("admin = '10.0.0.1:1'", "must be a loopback address unless a [[token]] is configured"),
+            ("admin = '10.0.0.1:1'", ""),
             ("require_read_token = true", "needs a [[token]] with the scope 'read'"),
             (
                 "proxy_protocol = 'required'",
@@ -68,11 +68,6 @@ fn checks_replicas_of_a_front_door() {
                  the control plane orders",
             ),
             ("trusted_proxies = ['10.0.0.0/8', '::1']", ""),
-            ("admin_hosts = ['door.internal']", ""),
-            (
-                "admin_hosts = ['http://a']",
-                "admin_hosts[0] = 'http://a': must be a host name without scheme, port and path",
-            ),
             ("limits.max_edges = 100001", "must be at most 100000"),
         ],
     );

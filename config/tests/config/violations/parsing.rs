@@ -119,7 +119,6 @@ profile = "cnd"
     let want = [
         "listen: is required",
         "name = \"Fra_1\": must be 1-63 of a-z, 0-9 and '-', with no '-' at either end (line 1)",
-        "admin = \"0.0.0.0:8081\": must be a loopback address unless a [[token]] is configured (line 3)",
         "lisen = 5: unknown key; did you mean `listen`? (line 4)",
         "cache.capacity = \"64KiB\": must be at least 1MiB (line 7)",
         "cache.max_body = 5: must be a size such as \"64MiB\" or \"1KiB\", not a whole number (line 8)",

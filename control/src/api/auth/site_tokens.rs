@@ -38,7 +38,7 @@ pub(in crate::api) fn check_route(
 ) -> Result<(), Denied> {
     let endpoint = &route.endpoint;
     let is_public = if endpoint.is_plain_read() {
-        !context.config.require_read_token
+        super::is_open(context, endpoint)
     } else {
         endpoint.method == "GET" && endpoint.access.is_empty()
     };

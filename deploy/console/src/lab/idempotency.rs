@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::Request;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
@@ -22,6 +23,7 @@ use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;
 use crate::lab::record::{Arrow, Cell, Outcome, Participant, ParticipantState, Record, Row, Step};
 use crate::lab::undo::UndoAction;
+use crate::nodes::Nodes;
 
 /// Timeout of one order, including the edge's retries.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -54,6 +56,20 @@ pub(crate) struct Idempotency {
     baseline: u64,
     /// Whether each key has created exactly one order.
     passed: Option<bool>,
+}
+
+/// Whether the origin of this cluster takes orders, as that of the sample site does.
+pub(crate) async fn has_orders(nodes: &Nodes) -> bool {
+    let cluster = nodes.cluster();
+    let is_managed = |node: &&Node| node.role == Role::Origin && node.api.is_some();
+    let Some(origin) = cluster.nodes.iter().find(is_managed) else { return false };
+    // A site of the user may answer any GET, but only the order service allows POST.
+    let Ok(request) = Request::options(ORDERS).body(Bytes::new()) else { return false };
+    let response = nodes.client.send(Role::Origin, &origin.url, request, 1 << 16, TIMEOUT).await;
+    response.is_ok_and(|response| {
+        let allowed = response.headers().get(http::header::ALLOW);
+        allowed.and_then(|methods| methods.to_str().ok()).is_some_and(|all| all.contains("POST"))
+    })
 }
 
 impl Idempotency {

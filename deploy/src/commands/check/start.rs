@@ -85,7 +85,6 @@ impl StartCheck<'_> {
     fn check_control(&mut self, control: &Control) {
         self.read_identity(control.identity.as_ref(), NodeRole::Control);
         self.report("token", Tokens::read_distinct(&control.token));
-        self.require_token("listen", control.listen, &control.token);
         let has_peers = control.replicas.len() > 1 || control.consistency.uses(Engine::Ap);
         if (has_peers || control.join.is_some()) && control.cp.engine == CpEngine::Raft {
             self.read("raft.secret", control.raft.secret.as_ref(), read_secret);
@@ -109,7 +108,6 @@ impl StartCheck<'_> {
     fn check_front(&mut self, front: &Front) {
         self.read_identity(front.identity.as_ref(), NodeRole::Front);
         self.report("token", Tokens::read_distinct(&front.token));
-        self.require_token("admin", front.admin, &front.token);
         self.read("secret_file", front.secret_file.as_ref(), read_node_secrets);
         self.check_steering(&front.steering);
         self.check_traces(&front.telemetry);

@@ -28,6 +28,7 @@ use crate::cluster::{Cluster, EdgeEntry};
 use crate::commands::demo::edge_stats::EdgeStats;
 use crate::commands::demo::wait::{TIMEOUT, connect, repeat_until, retry, wait_until};
 use crate::error::CommandError;
+use crate::target::trust_ca;
 
 /// Timeout for a cluster to start. Longer than the timeout of `up` itself, so that `up` can report
 /// the cause.
@@ -189,6 +190,7 @@ impl DemoCluster {
     }
 
     fn new(info: Cluster, private: Option<StopOnDrop>) -> Result<Self, CommandError> {
+        info.authority.as_deref().map(trust_ca).transpose()?;
         let token = fs::read_to_string(&info.token_file).ok();
         let token = token.map(|token| token.trim().to_owned());
         let missing = |what: &str| CommandError::Usage(format!("this cluster has no {what}"));

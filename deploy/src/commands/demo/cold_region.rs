@@ -145,7 +145,7 @@ fn start_clients(
 ) -> Result<ClientPool<Route>, CommandError> {
     let control = cluster.info.controls.first();
     let control = control.ok_or_else(|| CommandError::Failed("no control replica".to_owned()))?;
-    let control = connect(&control.url, None)?;
+    let control = connect(&control.url, cluster.token.clone())?;
     let paths = paths.to_vec();
     Ok(ClientPool::start(CLIENTS, move |number| {
         let path = paths.get(number % paths.len().max(1)).cloned().unwrap_or_default();

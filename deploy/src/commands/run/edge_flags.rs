@@ -160,12 +160,8 @@ mod tests {
             ("--admin :0", "127.0.0.1:8080"),
         ];
         for (words, want) in rows {
-            let found = with(&format!("--origin http://app:3000 {words}"));
-            match found {
-                Ok(edge) => assert_eq!(edge.listen.to_string(), want, "{words}"),
-                // An admin listener for the network needs a token, which only a file has.
-                Err(error) => assert!(error.to_string().contains("admin"), "{words}: {error}"),
-            }
+            let edge = with(&format!("--origin http://app:3000 {words}")).unwrap();
+            assert_eq!(edge.listen.to_string(), want, "{words}");
         }
     }
 

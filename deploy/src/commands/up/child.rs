@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
+use crate::commands::run::own_token::STATE_VARIABLE;
 use crate::commands::up::log::{LineLimiter, LogFile, read_lines, terminal_message};
 use crate::commands::up::plan::NodeKind;
 use crate::telemetry::{FUNCTION_TARGET, LogLine};
@@ -59,6 +60,8 @@ pub(crate) struct ChildSpec {
     /// The arguments after the subcommand.
     pub(crate) arguments: Vec<OsString>,
     pub(crate) log: PathBuf,
+    /// The directory for the token that the node generates.
+    pub(crate) state: PathBuf,
     /// The URL of the listener that serves `/readyz`.
     pub(crate) health: String,
     pub(crate) drain_timeout: Duration,
@@ -174,6 +177,7 @@ impl ChildProcess {
             .args(&spec.arguments)
             .arg("--supervised")
             .env(own_paths::VARIABLE, own_paths::join_all())
+            .env(STATE_VARIABLE, &spec.state)
             .stdin(Stdio::piped()) // closes when `up` ends
             .stdout(Stdio::null())
             .stderr(Stdio::piped())

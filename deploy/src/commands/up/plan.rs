@@ -249,7 +249,6 @@ impl Planner<'_> {
             trusted_proxies: self.options.trusted_proxies.clone().into(),
             proxy_protocol: ProxyProtocol::Optional,
             admin,
-            admin_hosts: Vec::new(),
             holder: None,
             require_read_token: false,
             token_file: None,
@@ -287,7 +286,6 @@ impl Planner<'_> {
             region: region_label(home),
             watch: false,
             listen,
-            admin_hosts: Vec::new(),
             require_read_token: false,
             data: self.dir.data_dir(&name),
             peers: self.peers(&name, dialled),
@@ -347,12 +345,12 @@ impl Planner<'_> {
             listen,
             admin,
             admin_hosts: Vec::new(),
-            content,
-            rule: self.origin_rules(),
             orders: Orders {
-                file: Some(self.dir.data_dir(&name).join("orders.redb")),
+                file: content.sample.then(|| self.dir.data_dir(&name).join("orders.redb")),
                 ..Orders::default()
             },
+            content,
+            rule: self.origin_rules(),
             releases: Releases { folder: Some(self.dir.releases_dir()), ..Releases::default() },
             identity: None, // no mTLS: browsers and other programs connect to it, too
             limits: OriginLimits { drain_timeout: OTHER_DRAIN, ..OriginLimits::default() },
@@ -403,6 +401,7 @@ impl Planner<'_> {
             console: None,
             net: None,
             token_file: self.dir.token_file(),
+            authority: None,
             origins: vec![OriginEntry {
                 name: node_name("origin-1"),
                 region: home,

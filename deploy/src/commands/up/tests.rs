@@ -34,6 +34,7 @@ fn starting() -> (Supervisor, mpsc::Sender<Event>) {
         kind: node.kind,
         arguments: Vec::new(),
         log: "x.log".into(),
+        state: ".".into(),
         health: String::new(),
         drain_timeout: node.drain_timeout,
     };
@@ -51,6 +52,7 @@ fn starting() -> (Supervisor, mpsc::Sender<Event>) {
         console: None,
         net: None,
         token_file: "token".into(),
+        authority: None,
         origins: Vec::new(),
         controls: Vec::new(),
         edges: Vec::new(),

@@ -9,6 +9,8 @@ use meridian_config::load::{check, parse_unchecked};
 use meridian_config::origin_url::Transport;
 use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_config::units::HumanDuration;
+use meridian_control_node::generated_token::ensure_token;
+use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::explain::Explanation;
 use meridian_edge::{EdgeTotals, TestBench};
 use meridian_edge_base::error::RunError;
@@ -82,6 +84,11 @@ impl TestEdge {
             serve_stale_after: Some(HumanDuration::secs(3_600)),
             ..site.clone()
         });
+        // The edge reads its token once, so the file can go when this function returns.
+        let token_dir = tempfile::tempdir().map_err(|error| failed(&error))?;
+        let token = ensure_token(token_dir.path(), 0).map_err(|error| failed(&error))?;
+        let secret = read_secret(&token.file).map_err(CommandError::Failed)?;
+        config.token.push(token);
         adjust(&mut config);
         check(&config, "the site under test")?;
         meridian_edge::set_file_server(meridian_origin::file_server::serve_directory);
@@ -100,7 +107,8 @@ impl TestEdge {
             listener: Client::new(&format!("http://{}", addresses.listen), None)?
                 .with_timeout(TIMEOUT)
                 .with_max_size(MAX_BODY),
-            admin: Client::new(&format!("http://{}", addresses.admin), None)?.with_timeout(TIMEOUT),
+            admin: Client::new(&format!("http://{}", addresses.admin), Some(secret))?
+                .with_timeout(TIMEOUT),
             base: (if site.https == ClearText::Allow { "http" } else { "https" }, host.to_owned()),
             running,
             stop: stop.drop_guard(),

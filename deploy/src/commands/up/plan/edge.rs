@@ -72,7 +72,6 @@ impl Planner<'_> {
             public_url: Some(http_url(listen)),
             site_url: Some(http_url(reachable_addr(self.layout.site))),
             admin_url: Some(http_url(admin)),
-            admin_hosts: Vec::new(),
             require_read_token: false,
             admin_connections: default_admin_connections(),
             cores: None,
