@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
-use meridian_config::site_rule::empty_lists::shorten_long_forms;
 use meridian_config::site_secrets::replace_secrets;
 use meridian_config::units::SiteName;
 use meridian_control_wire::edge_status::EdgeStatus;
@@ -72,14 +71,6 @@ fn remove_secrets(mut site: Value) -> Value {
     site
 }
 
-/// Compares two sites, allowing for the long form in which edges of earlier releases show access
-/// rules.
-fn is_same_site(actual: &Value, wanted: &Value) -> bool {
-    let mut short = actual.clone();
-    shorten_long_forms(&mut short);
-    actual == wanted || short == *wanted
-}
-
 impl<'c> Confirmation<'c> {
     /// Records the current rejections of the edges; call before the site is written. Edges that
     /// cannot be queried are skipped, with a notice.
@@ -112,7 +103,7 @@ impl<'c> Confirmation<'c> {
         for Edge { name, client, old_rejection } in self.edges {
             loop {
                 match client.get(&format!("/v1/sites/{site}")).await.map(remove_secrets) {
-                    Ok(actual) if is_same_site(&actual, &wanted) => break done.push(name),
+                    Ok(actual) if actual == wanted => break done.push(name),
                     Err(error) if !error.is_not_found() => {
                         break skip_edge(&name, &error.into());
                     }

@@ -21,18 +21,10 @@ use crate::target::Target;
 /// Timeout of one rollback request, which includes the replica's wait for edges.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Adds a hint for an older replica, which only reports that it has no such endpoint.
-pub(super) fn explain_error(error: ClientError) -> CommandError {
-    if error.is_not_found() && error.to_string().contains("no endpoint") {
-        print_notice("this replica or the leader is too old for this command: upgrade it");
-    }
-    error.into()
-}
-
 pub(super) async fn print_history(args: &SiteNameArgs) -> Result<(), CommandError> {
     let target = Target::discover(&args.target)?;
     let path = format!("/v1/sites/{}/history", args.name);
-    let history: SiteHistory = target.control.get(&path).await.map_err(explain_error)?;
+    let history: SiteHistory = target.control.get(&path).await?;
     write_result(&history, Format::from_flag(args.target.json), |history| {
         let mut table = Table::default()
             .num_col("revision")
@@ -79,7 +71,7 @@ pub(super) async fn print_diff(args: &SiteDiffArgs) -> Result<(), CommandError> 
     let query: Vec<_> =
         query.filter_map(|(key, number)| Some(format!("{key}={}", number?))).collect();
     let path = format!("/v1/sites/{name}/diff?{}", query.join("&"));
-    let diff: SiteDiff = target.control.get(&path).await.map_err(explain_error)?;
+    let diff: SiteDiff = target.control.get(&path).await?;
     write_result(&diff, Format::from_flag(args.target.json), |SiteDiff { from, to, diff }| {
         match diff.strip_suffix('\n') {
             Some(hunks) => format!("--- {name} revision {from}\n+++ {name} revision {to}\n{hunks}"),
@@ -91,8 +83,8 @@ pub(super) async fn print_diff(args: &SiteDiffArgs) -> Result<(), CommandError> 
 pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.write.target)?;
     let name = &args.name;
-    let history = target.control.get(&format!("/v1/sites/{name}/history")).await;
-    let SiteHistory { revisions, previous } = history.map_err(explain_error)?;
+    let SiteHistory { revisions, previous } =
+        target.control.get(&format!("/v1/sites/{name}/history")).await?;
     let to = args.to.or(previous).ok_or_else(|| {
         let advice = if args.keep_cached {
             format!("undo the change in its file, and run `meridian site put {name} FILE`")
@@ -112,7 +104,7 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
         if receipt.as_ref().is_err_and(ClientError::may_have_applied) {
             advise();
         }
-        receipt.map_err(explain_error)
+        receipt
     };
     let value = send().await?.value;
     let edges =

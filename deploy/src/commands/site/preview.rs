@@ -75,11 +75,7 @@ impl Preview {
                         error,
                         ClientError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. }
                     );
-                    let error = if error.is_not_found() {
-                        "it runs an earlier release, which may purge the whole site".to_owned()
-                    } else {
-                        error_chain(&error)
-                    };
+                    let error = error_chain(&error);
                     all.unknown.push(UnknownEdge { edge, error, is_rejection });
                 }
             }

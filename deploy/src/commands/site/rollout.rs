@@ -14,7 +14,6 @@ use crate::cli::site::{SiteNameArgs, SitePromoteArgs, SitePutArgs};
 use crate::client::Client;
 use crate::commands::config::site::{SITE_PREFIX, check_origins};
 use crate::commands::site::confirm::Confirmation;
-use crate::commands::site::history::explain_error;
 use crate::error::CommandError;
 use crate::output::{Format, escape_line, print_notice, write_result};
 use crate::table::Table;
@@ -44,15 +43,13 @@ pub(super) async fn start_rollout(
         min_requests,
         from: None,
     };
-    let mut status: RolloutStatus =
-        target.control.post(&format_path(name), &request).await.map_err(explain_error)?;
+    let mut status: RolloutStatus = target.control.post(&format_path(name), &request).await?;
     if !args.detach {
         status = follow_rollout(&target.control, name, status).await?;
     }
     write_result(&status, Format::from_flag(args.write.target.json), format_summary)?;
     match status.rollout.state {
         RolloutState::Running => Ok(()),
-        // Edges of older versions get the site only now.
         RolloutState::Done => Confirmation::begin(&target, name)
             .await?
             .wait(&value, args.write.timeout.get())
@@ -103,18 +100,14 @@ async fn follow_rollout(
 }
 
 pub(super) async fn print_status(args: &SiteNameArgs) -> Result<(), CommandError> {
-    let status = Target::discover(&args.target)?.control.get(&format_path(&args.name)).await;
-    write_result(
-        &status.map_err(explain_error)?,
-        Format::from_flag(args.target.json),
-        format_details,
-    )
+    let status = Target::discover(&args.target)?.control.get(&format_path(&args.name)).await?;
+    write_result(&status, Format::from_flag(args.target.json), format_details)
 }
 
 pub(super) async fn promote_rollout(args: &SitePromoteArgs) -> Result<(), CommandError> {
     let control = Target::find(&args.target)?.control;
     let path = format_path(&args.name);
-    let RolloutStatus { rollout, .. } = control.get(&path).await.map_err(explain_error)?;
+    let RolloutStatus { rollout, .. } = control.get(&path).await?;
     let request =
         PromoteRequest { id: Some(rollout.id), stage: Some(rollout.stage), all: args.all };
     write_result(
@@ -127,12 +120,8 @@ pub(super) async fn promote_rollout(args: &SitePromoteArgs) -> Result<(), Comman
 pub(super) async fn abort_rollout(args: &SiteNameArgs) -> Result<(), CommandError> {
     let control = Target::find(&args.target)?.control;
     let path = format_path(&args.name);
-    let status = control.post(&format!("{path}/abort"), &AbortRequest { id: None }).await;
-    write_result(
-        &status.map_err(explain_error)?,
-        Format::from_flag(args.target.json),
-        format_summary,
-    )
+    let status = control.post(&format!("{path}/abort"), &AbortRequest { id: None }).await?;
+    write_result(&status, Format::from_flag(args.target.json), format_summary)
 }
 
 fn format_summary(status: &RolloutStatus) -> String {
