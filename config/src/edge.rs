@@ -25,7 +25,9 @@ use crate::places::find_place;
 use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
 use crate::tls::{CertificateFiles, Tls};
-use crate::units::{ByteSize, HumanDuration, NodeName, Ratio, Region, deserialize_listen};
+use crate::units::{
+    ByteSize, HumanDuration, NodeName, Ratio, Region, SiteName, deserialize_listen,
+};
 
 mod accept;
 pub mod access_log;
@@ -363,6 +365,12 @@ pub struct ControlPlane {
     /// Maximum number of such origins in all sites. A site that would exceed it is rejected.
     #[serde(default = "default_max_origins")]
     pub max_origins: u32,
+    /// A site of this file that is only a first version, as `meridian up` writes it from its
+    /// options. The first change by a command or in the console moves it to the control plane. All
+    /// other sites of the file are changed only in the file.
+    /// Example: `"default"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initial_site: Option<SiteName>,
 }
 
 fn default_max_origins() -> u32 {

@@ -164,6 +164,11 @@ impl ClusterError {
 }
 
 impl Cluster {
+    /// The site file of its `up`, as it was given.
+    pub(crate) fn site_file(&self) -> Option<&str> {
+        self.content.as_deref()?.strip_prefix("site file ")
+    }
+
     /// Reads the description of the cluster in `dir`.
     pub(crate) fn read(dir: &Path) -> Result<Self, ClusterError> {
         let file = dir.join(FILE);

@@ -21,6 +21,7 @@ pub fn openapi() -> serde_json::Value {
 }
 
 pub use crate::admin::reload::hash_config_files;
+pub use crate::control_plane::site_updates::homes::read_stored_site;
 pub use crate::control_plane::site_updates::old_journal::is_purged_by_upgrade;
 pub use crate::run::preflight::check_files;
 #[cfg(feature = "simulation")]

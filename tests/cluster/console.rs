@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// The console of a cluster, with its key.
-struct Console {
+pub(crate) struct Console {
     url: String,
     bearer: String,
 }
@@ -35,13 +35,21 @@ struct Stream {
 }
 
 impl Console {
-    fn of(cluster: &Cluster) -> Self {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
         let key = std::fs::read_to_string(cluster.dir().join("console-key")).unwrap();
         let url = cluster.file().console.unwrap().url;
         Self { url, bearer: format!("Bearer {}", key.trim()) }
     }
 
-    async fn ask(&self, method: Method, path: &str, body: &Value) -> Reply {
+    /// Saves the site `default` with `rules` at its end, as the editor does.
+    pub(crate) async fn add_rules(&self, rules: &str) -> Reply {
+        let path = "/v1/sites/default";
+        let site = self.read_until(path, |site| site["source"] != "new").await;
+        let text = format!("{}\n{rules}", site["text"].as_str().unwrap());
+        self.ask(Method::PUT, path, &json!({"version": site["version"], "text": text})).await
+    }
+
+    pub(crate) async fn ask(&self, method: Method, path: &str, body: &Value) -> Reply {
         let fields = [("authorization", self.bearer.as_str())];
         let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
         Client::request(method, &format!("{}{path}", self.url), &fields, body).await

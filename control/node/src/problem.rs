@@ -43,6 +43,8 @@ pub enum Code {
     IdempotencyMismatch,
     /// The request conflicts with the current state.
     Conflict,
+    /// The request would lose data, and has not been confirmed.
+    Unconfirmed,
     /// The request did not arrive in time.
     RequestTimeout,
     /// The body is larger than the limit.
@@ -81,6 +83,7 @@ impl Code {
             Self::IdempotencyInFlight => ("idempotency_in_flight", StatusCode::CONFLICT),
             Self::IdempotencyMismatch => ("idempotency_mismatch", StatusCode::UNPROCESSABLE_ENTITY),
             Self::Conflict => ("conflict", StatusCode::CONFLICT),
+            Self::Unconfirmed => ("unconfirmed", StatusCode::CONFLICT),
             Self::RequestTimeout => ("request_timeout", StatusCode::REQUEST_TIMEOUT),
             Self::TooLarge => ("too_large", StatusCode::PAYLOAD_TOO_LARGE),
             Self::Misdirected => ("misdirected", StatusCode::MISDIRECTED_REQUEST),

@@ -24,7 +24,7 @@
 //! - [`base_url`], [`secret`]: validated values
 //! - [`drift`]: the clock drift that leases allow for
 //! - [`reload`]: the result of a configuration reload; [`upgrade`]: the result of a binary upgrade
-//! - [`site_change`]: what a change of a site purges
+//! - [`site_change`]: where a site may be changed, and what a change purges
 //! - [`problem`]: the body of an error. [`node_problem`]: the problems that a node reports
 //!
 //! It only checks syntax. The control plane decides who may register and whether an edge is alive.

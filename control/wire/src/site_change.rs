@@ -1,7 +1,11 @@
-//! What a change of a site does to the cache of an edge.
+//! Where a site may be changed, and what a change does to the cache of an edge.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::purge::PurgeSpec;
+use crate::selector::Selector;
 
 /// The cached responses that a change of a site purges.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -21,4 +25,80 @@ pub struct SitePreview {
     pub changed: Vec<String>,
     /// What the edge would purge. Null: nothing.
     pub dropped: Option<DroppedPaths>,
+}
+
+/// `GET /v1/sites/{name}/file`: a site as the configuration files of an edge define it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteInFile {
+    /// The edge's main file, which may include the one with the site. Null: it has only options.
+    pub path: Option<String>,
+    /// Whether it is the edge's `control.initial_site`.
+    pub is_initial: bool,
+    /// The site, with secrets as the control plane stores them.
+    pub value: Value,
+}
+
+impl SiteInFile {
+    /// Why the site `name` cannot be changed in the control plane, which does not have it yet.
+    /// `file_of_up` is the site file from which `meridian up` writes the file of `edge`.
+    pub fn find_refusal(&self, name: &str, edge: &str, file_of_up: Option<&str>) -> Option<String> {
+        if self.is_initial {
+            return None;
+        }
+        let place = match (file_of_up, &self.path) {
+            (Some(file), _) => format!("{file}: edit that file"),
+            (None, Some(path)) => {
+                format!("the edges' files ({path} at {edge}): edit and reload them")
+            }
+            (None, None) => format!("the options of {edge}: change them"),
+        };
+        Some(format!(
+            "site {name} is defined in {place}, or move the site to the control plane with \
+             `meridian site move {name}`"
+        ))
+    }
+}
+
+/// `POST /v1/loss-checks`: a step that may purge whole sites.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct LossQuery {
+    /// Limits the step to the site with this name.
+    pub site: Option<String>,
+    /// Limits the step to the sites of these hosts, unless it is empty.
+    pub hosts: Vec<String>,
+    /// The step purges these sites. Otherwise it stores `value` for them.
+    pub purge: bool,
+    /// The JSON that `site put` stores. Null removes the site from the control plane.
+    pub value: Option<Value>,
+}
+
+impl LossQuery {
+    /// For storing `value` as the site `name`, or removing it. With `purge`, a purge follows.
+    pub fn for_change(name: &str, value: Option<&Value>, purge: bool) -> Self {
+        Self { site: Some(name.to_owned()), hosts: Vec::new(), purge, value: value.cloned() }
+    }
+
+    /// `None` if no selector of `spec` covers a whole site.
+    pub fn for_purge(spec: &PurgeSpec) -> Option<Self> {
+        let mut query = Self { site: spec.site.clone(), purge: true, ..Self::default() };
+        for selector in &spec.selectors {
+            let host = match selector {
+                Selector::All => None,
+                Selector::Host(host) => Some(host),
+                Selector::Prefix { host, path } if path == "/" => host.as_ref(),
+                _ => continue,
+            };
+            let Some(host) = host else { return Some(Self { hosts: Vec::new(), ..query }) };
+            query.hosts.push(host.clone());
+        }
+        (!query.hosts.is_empty()).then_some(query)
+    }
+}
+
+/// The response to a [`LossQuery`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LossVerdict {
+    /// Which site the step would purge while its origins are down, as a sentence. Null: none.
+    pub loss: Option<String>,
 }

@@ -58,7 +58,7 @@ pub struct SiteDiff {
     pub diff: String,
 }
 
-/// `POST /v1/sites/{name}/rollback`. If the site already equals that revision, it is only purged.
+/// `POST /v1/sites/{name}/rollback`. If the site already equals that revision, no new one is written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "RollbackOrder")]
@@ -68,9 +68,13 @@ pub struct RollbackRequest {
     /// Changes the site only if this is its newest revision.
     #[serde(default)]
     pub from: Option<u64>,
-    /// Skips the purge.
-    #[serde(default)]
+    /// Edges purge only what the change requires, as for any write. `false` purges the whole site.
+    #[serde(default = "default_keep_cached")]
     pub keep_cached: bool,
+}
+
+const fn default_keep_cached() -> bool {
+    true
 }
 
 /// The result of a rollback.

@@ -15,6 +15,8 @@ pub struct Cluster {
     pub consistency: String,
     /// The address that browsers open, if it is known.
     pub site: Option<String>,
+    /// The site file of `meridian up`, if it has one.
+    pub site_file: Option<String>,
     /// The URL of the API that partitions the links between nodes; `None` if there is no such API.
     pub net: Option<String>,
     /// The token for control replicas, origins and links.

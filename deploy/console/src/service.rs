@@ -29,6 +29,7 @@ use tokio::time::timeout;
 use crate::event_feed::Subscriber;
 use crate::routes::{self, Operation, ROUTES, Route, SiteAction};
 use crate::sites::edge_queries::poll_trial;
+use crate::sites::loss::{check_proxied, is_forced};
 use crate::sites::stored::list_sites;
 use crate::state::Console;
 use crate::subscriptions::PolledResponse;
@@ -158,8 +159,11 @@ impl Console {
                 json(ok, &edge_traffic::fetch_outage(&self.nodes, query).await?)
             }
             Operation::PollTail => json(ok, &edge_traffic::poll_tail(&self.nodes, query).await?),
-            Operation::Site(action) => self.dispatch_site(action, name, query, &body).await?,
-            Operation::Proxy => self.nodes.proxy(name, head, body).await?,
+            Operation::Site(action) => self.dispatch_site(action, name, head, &body).await?,
+            Operation::Proxy => {
+                check_proxied(&self.nodes, name, head, &body).await?;
+                self.nodes.proxy(name, head, body).await?
+            }
             Operation::OpenApi => json(ok, &routes::build_openapi()),
         })
     }
@@ -168,22 +172,26 @@ impl Console {
         &self,
         action: SiteAction,
         name: &str,
-        query: &str,
+        head: &Parts,
         body: &[u8],
     ) -> Result<ApiResponse, Problem> {
         let ok = StatusCode::OK;
         let nodes = &*self.nodes;
         let name = sites::parse_name(name);
+        let query = head.uri.query().unwrap_or_default();
+        let is_forced = is_forced(head);
         Ok(match action {
             SiteAction::List => json(ok, &list_sites(nodes).await?),
             SiteAction::Read => json(ok, &sites::read_text(nodes, name?).await?),
-            SiteAction::Save => json(ok, &sites::save_edit(nodes, name?, parse_json(body)?).await?),
+            SiteAction::Save => {
+                json(ok, &sites::save_edit(nodes, name?, parse_json(body)?, is_forced).await?)
+            }
             SiteAction::Check => {
                 json(ok, &sites::check_edit(nodes, name?, parse_json(body)?).await?)
             }
             SiteAction::ShowState => json(ok, &sites::read_state(nodes, name?).await?),
             SiteAction::RollOut => {
-                json(ok, &sites::start_rollout(nodes, name?, parse_json(body)?).await?)
+                json(ok, &sites::start_rollout(nodes, name?, parse_json(body)?, is_forced).await?)
             }
             SiteAction::StartTrial => {
                 json(ok, &sites::start_trial(nodes, name?, parse_json(body)?).await?)

@@ -2,11 +2,13 @@
 //! rollouts through `nodes`.
 //!
 //! - `stored` reads and writes registers · `edge_queries` queries edges · `draft` converts between
-//!   a site and its text, with [`secrets`], `comments` and `layout`
+//!   a site and its text, with [`secrets`], `comments` and `layout` · `loss` guards purges in an
+//!   outage
 //!
 //! # Invariants
 //! - An edit names the version that it started from, and is written only if that is still the
 //!   current one.
+//! - A site that lives in a file is never written.
 //! - No response has a stored secret, and no text makes the console read a file or an environment
 //!   variable.
 
@@ -14,6 +16,7 @@ mod comments;
 mod draft;
 pub(crate) mod edge_queries;
 mod layout;
+pub(crate) mod loss;
 pub mod secrets;
 pub(crate) mod stored;
 #[cfg(test)]
@@ -45,6 +48,8 @@ pub(crate) struct SiteText {
     version: String,
     /// With markers in place of secrets.
     text: String,
+    /// Why it cannot be saved here: it lives in a file.
+    refusal: Option<String>,
 }
 
 /// An edited site file.
@@ -136,7 +141,8 @@ async fn with_original<T: Send + 'static>(
 pub(crate) async fn read_text(nodes: &Nodes, name: SiteName) -> Result<SiteText, Problem> {
     let stored = StoredSite::read(nodes, name).await?;
     let text = with_original(&stored, |original| original.text).await?;
-    Ok(SiteText { source: stored.source, version: stored.compute_version(), text })
+    let version = stored.compute_version();
+    Ok(SiteText { source: stored.source, version, text, refusal: stored.refusal })
 }
 
 pub(crate) async fn read_state(nodes: &Nodes, name: SiteName) -> Result<SiteState, Problem> {
@@ -179,12 +185,40 @@ async fn accept_edit(
     Ok((stored, draft))
 }
 
+/// Refuses a write in the wrong place, or one that loses the site in an outage. Stores the site of
+/// `up` before its first change, so that this can be rolled back. Returns whether it did.
+async fn prepare_write(
+    nodes: &Nodes,
+    stored: &mut StoredSite,
+    draft: &Draft,
+    is_forced: bool,
+) -> Result<bool, Problem> {
+    if let Some(refusal) = &stored.refusal {
+        return Err(Problem::new(Code::Conflict, refusal.clone()));
+    }
+    if !is_forced {
+        loss::check_change(nodes, stored.name.as_str(), Some(&draft.value), false).await?;
+    }
+    let Some(initial) = stored.initial.take() else { return Ok(false) };
+    stored.write_site(nodes, &initial).await?;
+    Ok(true)
+}
+
+/// The number of the newest revision; 0 without a history.
+async fn read_revision(nodes: &Nodes, name: &SiteName) -> Result<u64, Problem> {
+    let history =
+        call_control(nodes, Request::get(format!("/v1/sites/{name}/history")), None).await?;
+    Ok(history.and_then(|reply| reply.body.pointer("/revisions/0/revision")?.as_u64()).unwrap_or(0))
+}
+
 pub(crate) async fn save_edit(
     nodes: &Nodes,
     name: SiteName,
     edit: SiteEdit,
+    is_forced: bool,
 ) -> Result<SiteSaved, Problem> {
     let (mut stored, draft) = accept_edit(nodes, name, edit).await?;
+    prepare_write(nodes, &mut stored, &draft, is_forced).await?;
     stored.write_site(nodes, &draft.value).await?;
     Ok(save_comments(nodes, stored, &draft).await)
 }
@@ -193,14 +227,17 @@ pub(crate) async fn start_rollout(
     nodes: &Nodes,
     name: SiteName,
     start: RolloutStart,
+    is_forced: bool,
 ) -> Result<SiteSaved, Problem> {
     // Read before the version is checked, so that `from` covers every later change.
-    let history =
-        call_control(nodes, Request::get(format!("/v1/sites/{name}/history")), None).await?;
-    let from = history.and_then(|reply| reply.body.pointer("/revisions/0/revision")?.as_u64());
+    let mut from = read_revision(nodes, &name).await?;
     let head = Request::post(format!("/v1/sites/{name}/rollout"));
-    let (stored, draft) = accept_edit(nodes, name, start.edit).await?;
-    let body = json!({"value": draft.value, "stages": start.stages, "hold": start.hold, "from": from.unwrap_or(0)});
+    let (mut stored, draft) = accept_edit(nodes, name, start.edit).await?;
+    if prepare_write(nodes, &mut stored, &draft, is_forced).await? {
+        from += 1;
+    }
+    let body =
+        json!({"value": draft.value, "stages": start.stages, "hold": start.hold, "from": from});
     call_control(nodes, head, Some(body)).await?;
     Ok(save_comments(nodes, stored, &draft).await)
 }

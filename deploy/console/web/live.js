@@ -53,7 +53,7 @@ export class Refused extends Error {
   }
 }
 
-/// Sends a request to the console, and gives the JSON of its answer.
+/// Sends a request to the console, and gives the JSON of its answer. The user must confirm one that would take a site offline.
 export async function send(method, path, body, { signal, patience = PATIENCE, ...more } = {}) {
   const late = AbortSignal.timeout(patience);
   let answer;
@@ -70,6 +70,10 @@ export async function send(method, path, body, { signal, patience = PATIENCE, ..
   const text = await answer.text();
   let told = null;
   try { told = text ? JSON.parse(text) : null; } catch { told = answer.ok ? text : { detail: text.slice(0, 300) }; }
+  if (told?.code === "unconfirmed") {
+    if (!confirm(`Take the site offline?\n\nAt the moment ${told.detail}.`)) throw new Error(`not confirmed: ${told.detail}`);
+    return send(method, path, body, { signal, patience, ...more, "Meridian-Force": "true" });
+  }
   if (!answer.ok) throw new Refused(answer.status, told ?? {});
   return told;
 }

@@ -18,7 +18,7 @@ import { setText, startPolling } from "./traffic-common.js";
 const POLL_INTERVAL = 1500, APPLY_TIMEOUT = 10_000;
 const CHANGED = "This site has changed since you opened it.";
 /** @type {Record<string, string>} */
-const NOTES = { new: "This site is not saved yet.", file: "This site is in the files of the edges. Once you save it here, changes to those files have no effect on it." };
+const NOTES = { new: "This site is not saved yet.", file: "This site comes from the options of meridian up. A save moves it to the control plane." };
 
 /** @type {Map<string, string>} The text of the rollout that this tab has started. It stays a draft, as the rollout may fail. */
 const staged = new Map();
@@ -80,8 +80,8 @@ const createChanges = (name, getEdit) => ({
   },
   /** @param {{ to: number }} order */
   async rollBack(order) {
-    await call("POST", at("control", `v1/sites/${name}/rollback`), order);
-    return `✓ Rolled back to revision ${order.to}. ${await purgeSite(name)}`;
+    await call("POST", at("control", `v1/sites/${name}/rollback`), { ...order, keep_cached: true });
+    return `✓ Rolled back to revision ${order.to}.`;
   },
 });
 
@@ -112,18 +112,19 @@ export async function openSite(page, name, left, message) {
   const conflict = h("div", { class: "row", role: "alert", hidden: true }, h("p", { class: "fail" }, `✕ ${CHANGED}`),
     createAction("Load the current version", { command: `meridian site get ${name}`, told, click: discard }));
   const findObstacle = () => (!conflict.hidden ? CHANGED : rollout.isRunning() ? "Promote or abort the rollout first." : editor.findObstacle());
+  const refusal = stored.refusal ? `The ${stored.refusal.replaceAll("`", "")}. Here you can only try an edit.` : "";
   const site = { name, signal, getEdit, findObstacle }, rollout = createRolloutView(site);
   const outcome = h("div", { class: "status result", tabindex: -1 }, message);
   if (String(message).startsWith("✓")) area.addEventListener("input", () => { outcome.style.visibility = "hidden"; });
   page.replaceChildren(
-    h("section", {}, h("h1", {}, h("a", { href: "#sites" }, "Sites"), ` / ${name}`), use, h("p", { class: "quiet" }, NOTES[stored.source]), problems, outcome, conflict),
+    h("section", {}, h("h1", {}, h("a", { href: "#sites" }, "Sites"), ` / ${name}`), use, h("p", { class: "quiet" }, refusal || NOTES[stored.source]), problems, outcome, conflict),
     rollout.element,
     h("div", { class: "panes work" }, editor.element, h("div", { class: "side" },
       h("section", {}, h("h2", {}, "Changes"), editor.changes, h("div", { class: "row" },
-        createAction("Save to all edges", { command: `meridian site put ${name} FILE`, class: "next", told, bars: findObstacle, click: () => apply(() => changes.save(purge.checked)) }),
+        createAction("Save to all edges", { command: `meridian site put ${name} FILE`, class: "next", told, bars: () => refusal || findObstacle(), click: () => apply(() => changes.save(purge.checked)) }),
         createAction("Discard", { command: "", told, bars: () => (drafts.has(name) ? "" : "No changes."), click: discard }),
         h("label", { class: "tick" }, purge, "Purge on save")), told),
-      stored.source !== "new" && [drawTrial(site), drawRolloutForm(site, (order) => apply(() => changes.rollOut(order)))]),
+      stored.source !== "new" && [drawTrial(site), !refusal && drawRolloutForm(site, (order) => apply(() => changes.rollOut(order)))]),
     stored.source === "control" && drawHistory(name, (order) => apply(() => changes.rollBack(order)))));
   if (message !== undefined) { outcome.focus(); scrollTo(0, 0); }
   startPolling(signal, POLL_INTERVAL, async () => {

@@ -19,7 +19,7 @@ function drawRevision(name, { revision: to, at: time, by, restores, value }, all
     return [h("p", {}, title), diff ? drawDiff(diff) : h("p", { class: "quiet" }, "No settings.")];
   };
   const load = async () => body.replaceChildren(...await compare("This revision changed:", previous), ...to === from || !value ? [] : [
-    ...await compare("A rollback purges the site and changes:", from),
+    ...await compare("A rollback changes the following, and purges like a save:", from),
     createAction(`Roll back to revision ${to}`, { command: `meridian site rollback ${name} --to ${to}`, told, click: () => rollBack({ to, from }) })]);
   const notes = [time && new Date(time).toLocaleString(), by, restores && `rollback to ${restores}`, !value && "removed", to === from && "current"];
   return h("details", { toggle: () => body.firstChild ?? load().catch((error) => showError(told, error)) },

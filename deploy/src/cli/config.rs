@@ -85,6 +85,9 @@ pub(crate) struct ConfigResolveArgs {
     /// JSON, or @FILE (JSON, or TOML if it ends in .toml), or - for JSON on standard input
     #[arg(value_name = "VALUE|@FILE|-", default_value = "-", hide_default_value = true)]
     pub(crate) value: String,
+    /// Go ahead even if it purges a whole site whose origin is down
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }
@@ -107,6 +110,9 @@ pub(crate) struct ConfigSetArgs {
     /// sets a nested key
     #[arg(value_name = "NAME=VALUE", required = true)]
     pub(crate) changes: Vec<String>,
+    /// Go ahead even if it purges a whole site whose origin is down
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }
@@ -122,6 +128,9 @@ pub(crate) struct ConfigPutArgs {
     /// Write only if the value still has this ETag; with `*`, only if the key exists
     #[arg(long, value_name = "ETAG")]
     pub(crate) if_match: Option<String>,
+    /// Go ahead even if it purges a whole site whose origin is down
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }

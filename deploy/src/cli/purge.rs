@@ -105,6 +105,9 @@ pub(crate) struct PurgeRequestArgs {
     /// Repeating the command with the same key does not purge again [default: random]
     #[arg(long, value_name = "KEY")]
     pub(crate) idempotency_key: Option<String>,
+    /// Go ahead even if it purges a whole site whose origin is down
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) single: SingleEdgeArgs,
     #[command(flatten)]

@@ -30,6 +30,9 @@ pub(crate) struct ReloadArgs {
     /// How long --control waits for the files to reach the edges
     #[arg(long, value_name = "DURATION", default_value = "4m", requires = "control")]
     pub(crate) timeout: HumanDuration,
+    /// Go ahead even if it purges a whole site whose origin is down
+    #[arg(long)]
+    pub(crate) force: bool,
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,

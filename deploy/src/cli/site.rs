@@ -43,20 +43,22 @@ pub(crate) enum SiteCommand {
     Get(SiteNameArgs),
     /// Add or replace a site from a site file
     Put(SitePutArgs),
-    /// Remove a site and its cached responses
-    Remove(SiteNameArgs),
+    /// Move a site from the files of the edges to the control plane
+    Move(SiteMoveArgs),
+    /// Remove a site from the control plane; edges that have it in a file use that again
+    Remove(SiteEndArgs),
     /// List the revisions of a site, with time and author
     History(SiteNameArgs),
     /// Show what changed between two revisions of a site
     Diff(SiteDiffArgs),
-    /// Restore an earlier revision of a site, and purge the site
+    /// Restore an earlier revision of a site
     Rollback(SiteRollbackArgs),
     /// Show the running or last staged rollout of a site
     Status(SiteNameArgs),
     /// Pass the current stage of a rollout without its checks
     Promote(SitePromoteArgs),
     /// End a rollout; its regions return to the old site and purge it
-    Abort(SiteNameArgs),
+    Abort(SiteEndArgs),
     /// Test how a site file caches an application; needs no running CDN
     Test(SiteTestArgs),
     /// Predict the effect of a site file on live traffic, without applying it
@@ -79,7 +81,8 @@ pub(crate) struct SiteDiffArgs {
 /// `meridian site rollback`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each rollback without --to goes one change further back. With --to, it is safe to repeat.
+A rollback purges what `site put` of that revision would. Each one without --to goes one change
+further back. With --to, it is safe to repeat.
 
 Examples:
   meridian site rollback shop
@@ -90,9 +93,15 @@ pub(crate) struct SiteRollbackArgs {
     /// The revision to restore [default: the one before the last change]
     #[arg(long, value_name = "REVISION")]
     pub(crate) to: Option<u64>,
-    /// Do not purge: responses that the undone rules cached stay until their TTL ends
+    /// Also purge the site, if the undone rules have cached something wrongly
     #[arg(long)]
+    pub(crate) purge: bool,
+    /// Purge only what the change requires; this is the default
+    #[arg(long, conflicts_with = "purge")]
     pub(crate) keep_cached: bool,
+    /// Go ahead even if it purges a whole site whose origin is down
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) write: SiteWriteArgs,
 }
@@ -194,6 +203,9 @@ pub(crate) struct SitePutArgs {
     /// Also purge the site, so that cached responses follow the new rules
     #[arg(long)]
     pub(crate) purge: bool,
+    /// Go ahead even if it purges a whole site whose origin is down
+    #[arg(long)]
+    pub(crate) force: bool,
     /// Roll it out to these regions in order, then to the rest; roll back if errors or origin requests rise
     #[arg(long, value_name = "REGIONS", value_delimiter = ',', conflicts_with = "purge")]
     pub(crate) stages: Vec<Region>,
@@ -235,7 +247,32 @@ pub(crate) struct SiteWriteArgs {
     pub(crate) target: TargetArgs,
 }
 
-/// `meridian site get|remove|history|status|abort`.
+/// `meridian site move`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+A site is changed either in its file, or with commands and in the console. After this command, delete
+the site from the files. To move it back, write the output of `site get` to the files, reload, and
+run `site remove`.")]
+pub(crate) struct SiteMoveArgs {
+    /// The name of the site
+    pub(crate) name: SiteName,
+    #[command(flatten)]
+    pub(crate) write: SiteWriteArgs,
+}
+
+/// `meridian site remove|abort`.
+#[derive(Debug, Args)]
+pub(crate) struct SiteEndArgs {
+    /// The name of the site
+    pub(crate) name: SiteName,
+    /// Go ahead even if it purges a whole site whose origin is down
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
+}
+
+/// `meridian site get|history|status`.
 #[derive(Debug, Args)]
 pub(crate) struct SiteNameArgs {
     /// The name of the site

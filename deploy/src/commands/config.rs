@@ -14,7 +14,6 @@ use http::StatusCode;
 use meridian_config::parse_limits::check_parse_limits;
 use meridian_config::text::{read_all_text, read_text_file, typography_hint};
 use meridian_config::violation::describe_toml_error;
-use meridian_control_tls::redacted_sites::{is_redacted, restore};
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, Register};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -29,6 +28,8 @@ use crate::commands::config::example::print_example;
 use crate::commands::config::key_aliases::{apply_changes, respell_error, to_stored};
 use crate::commands::config::site::{WITH_SECRETS, check_origins, fetch_edge_site};
 use crate::commands::run::runtime;
+use crate::commands::site::home::Home;
+use crate::commands::site::loss::check_change;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
@@ -66,7 +67,7 @@ fn run_get(args: &ConfigGetArgs) -> Result<(), CommandError> {
     if read.as_ref().is_err_and(ClientError::is_not_found)
         && let Some((edge, site)) = runtime.block_on(fetch_edge_site(&target, &args.key, ""))?
     {
-        print_notice(&format!("from the configuration file of {edge}; `put` and `set` replace it"));
+        print_notice(&format!("from the configuration file of {edge}"));
         let found = json!({"key": args.key, "value": site, "edge": edge});
         return write_result(&found, format, |_| format!("{site:#}"));
     }
@@ -79,36 +80,24 @@ fn run_get(args: &ConfigGetArgs) -> Result<(), CommandError> {
 }
 
 fn run_put(args: &ConfigPutArgs) -> Result<(), CommandError> {
-    let mut value = read_value(&args.value, io::stdin())?;
+    let value = read_value(&args.value, io::stdin())?;
     let target = Target::find(&args.target)?;
     let written = runtime(1)?.block_on(async {
-        restore_file_secrets(&target, &args.key, &mut value).await?;
+        let home = Home::check(&target, &args.key).await?;
         check_origins(&target, &args.key, &value).await?;
-        let etag = match &args.if_match {
-            Some(tag) => Some(tag.clone()),
-            None => fetch_ap_etag(&target.control, &args.key).await?,
-        };
+        if !args.force {
+            check_change(&target, &args.key, Some(&value), false).await?;
+        }
+        let mut etag = args.if_match.clone();
+        if etag.is_none() {
+            home.store_initial(&value).await?;
+            etag = fetch_ap_etag(&target.control, &args.key).await?;
+        }
         write_register(&target.control, &args.key, &value, etag.as_deref()).await
     })?;
     write_result(&written, Format::from_flag(args.target.json), |written| {
         format_written(&args.key, written)
     })
-}
-
-/// Resolves the placeholders of a site that so far is only in the files of edges, because the
-/// control plane cannot.
-pub(crate) async fn restore_file_secrets(
-    target: &Target,
-    key: &str,
-    value: &mut Value,
-) -> Result<(), CommandError> {
-    if is_redacted(value)
-        && fetch_value(&target.control, key).await?.is_none()
-        && let Some((_edge, from_file)) = fetch_edge_site(target, key, WITH_SECRETS).await?
-    {
-        restore(value, &[from_file]).map_err(|error| CommandError::Usage(error.to_string()))?;
-    }
-    Ok(())
 }
 
 fn format_written(key: &str, written: &TaggedRegister) -> String {
@@ -120,9 +109,14 @@ fn format_written(key: &str, written: &TaggedRegister) -> String {
 fn run_set(args: &ConfigSetArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
     let written = runtime(1)?.block_on(async {
+        let home = Home::check(&target, &args.key).await?;
         let (mut value, etag) = fetch_effective(&target, &args.key).await?;
         apply_changes(&args.key, &mut value, &args.changes).map_err(CommandError::Usage)?;
         check_origins(&target, &args.key, &value).await?;
+        if !args.force {
+            check_change(&target, &args.key, Some(&value), false).await?;
+        }
+        let etag = home.store_initial(&value).await?.or(etag);
         write_register(&target.control, &args.key, &value, etag.as_deref()).await
     })?;
     write_result(&written, Format::from_flag(args.target.json), |written| {
@@ -238,7 +232,11 @@ fn resolve_conflict(args: &ConfigResolveArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
     let path = format!("/v1/conflicts/{}/resolve", encode_query(&args.key));
     let body = NewValue { value: to_stored(&args.key, &value)? };
-    let written = runtime(1)?.block_on(target.control.post(&path, &body));
+    let runtime = runtime(1)?;
+    if !args.force {
+        runtime.block_on(check_change(&target, &args.key, Some(&value), false))?;
+    }
+    let written = runtime.block_on(target.control.post(&path, &body));
     let written: Register = written.map_err(|error| respell_error(error, &value))?;
     write_result(&written, Format::from_flag(args.target.json), |_| {
         format!("resolved {}", args.key)

@@ -245,6 +245,7 @@ fn describe_local(dir: &Path) -> Option<Cluster> {
         node(entry.name.as_str(), Role::Edge, region, &entry.url, Some(&entry.admin))
     }));
     Some(Cluster {
+        site_file: cluster.site_file().map(str::to_owned),
         site: Some(cluster.site.unwrap_or(cluster.front)),
         consistency: cluster.consistency,
         net: cluster.net,

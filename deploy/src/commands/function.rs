@@ -19,11 +19,13 @@ mod versions;
 use crate::cli::function::{
     FunctionArgs, FunctionCommand, FunctionDeployArgs, FunctionListArgs, FunctionRollbackArgs,
 };
+use crate::commands::config::site::SITE_PREFIX;
 use crate::commands::function::module::Module;
 use crate::commands::function::rollout::{Rollout, fetch_views};
 use crate::commands::function::site_function::{Change, SiteFunction};
 use crate::commands::function::versions::{Versions, format_versions};
 use crate::commands::run::runtime;
+use crate::commands::site::home::Home;
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
 use crate::target::Target;
@@ -45,6 +47,7 @@ fn deploy_function(args: &FunctionDeployArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.rollout.target)?;
     let outcome = runtime(1)?.block_on(async {
         module.check().await?;
+        let home = Home::check(&target, &format!("{SITE_PREFIX}{}", args.site)).await?;
         let site = SiteFunction::fetch(&target, &args.site).await?;
         let is_canary = !args.region.is_empty() || args.share.is_some();
         if is_canary && site.code().is_none() {
@@ -69,7 +72,7 @@ fn deploy_function(args: &FunctionDeployArgs) -> Result<(), CommandError> {
             fetch_origins: &args.fetch_origins,
             on_error: args.on_error,
         };
-        site.apply(&change).await?;
+        site.apply(&home, &change).await?;
         versions::remove_unused(&target.control, dropped).await?;
         let rollout = Rollout { target: &target, site: &args.site, code: &code.name, args: &args.rollout };
         rollout.wait(&args.region).await
@@ -94,12 +97,13 @@ fn list_versions(args: &FunctionListArgs) -> Result<(), CommandError> {
 fn roll_back(args: &FunctionRollbackArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.rollout.target)?;
     let outcome = runtime(1)?.block_on(async {
+        let home = Home::check(&target, &format!("{SITE_PREFIX}{}", args.site)).await?;
         let site = SiteFunction::fetch(&target, &args.site).await?;
         let mut versions = Versions::read(&target.control, &args.site).await?;
         let chosen = versions.find(&args.wanted).map_err(CommandError::Usage)?.clone();
         versions.push_front(&chosen.code, &chosen.file, chosen.parts);
         versions.write(&target.control, &args.site).await?;
-        site.apply(&Change::for_all_clients(&chosen.code)).await?;
+        site.apply(&home, &Change::for_all_clients(&chosen.code)).await?;
         let rollout =
             Rollout { target: &target, site: &args.site, code: &chosen.code, args: &args.rollout };
         rollout.wait(&[]).await

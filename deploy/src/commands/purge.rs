@@ -35,6 +35,7 @@ use crate::commands::purge::count::RemovalCounter;
 use crate::commands::purge::format::format_scoped;
 use crate::commands::purge::history::print_history;
 use crate::commands::run::runtime;
+use crate::commands::site::loss::check_purge;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, write_result};
 use crate::target::Target;
@@ -82,6 +83,9 @@ fn run_purge(args: &PurgeRequestArgs) -> Result<(), CommandError> {
     let must_wait = args.count && args.wait == PurgeWait::None;
     let wait = if must_wait { PurgeWait::Effective } else { args.wait.clone() };
     let outcome = runtime.block_on(async {
+        if !args.force {
+            check_purge(&target, &join_batches(args, &batches)).await?;
+        }
         let count = if args.count { Some(RemovalCounter::begin(&target).await?) } else { None };
         let mut outcome = send_batches(&target, &batches, &key, &wait, args.timeout.get()).await?;
         if let Some(count) = count {

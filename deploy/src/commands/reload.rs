@@ -51,7 +51,8 @@ pub(crate) fn run_reload(args: &ReloadArgs) -> Result<(), CommandError> {
             let cluster =
                 TargetArgs { dir: args.dir.clone(), control: Some(url.clone()), json: false };
             let target = Target::find(&cluster)?;
-            let receipts = reload_edges(&target, Path::new(file), args.timeout.get()).await?;
+            let receipts =
+                reload_edges(&target, Path::new(file), args.timeout.get(), args.force).await?;
             return Ok(Vec::from_iter(
                 receipts.into_iter().map(|(node, receipt)| ReloadResult { node, receipt }),
             ));
@@ -60,11 +61,12 @@ pub(crate) fn run_reload(args: &ReloadArgs) -> Result<(), CommandError> {
             Some(node) => vec![resolve_node(node).await?],
             None => list_nodes(discovery::find_dir(args.dir.as_deref(), Search::Here)?).await?,
         };
+        let path = if args.force { "/v1/reload?force=true" } else { "/v1/reload" };
         let mut reloaded = Vec::new();
         for NodeTarget { name, client } in nodes {
             let receipt = client
                 .with_timeout(RELOAD_TIMEOUT)
-                .post("/v1/reload", &json!({}))
+                .post(path, &json!({}))
                 .await
                 .inspect_err(print_token_hint)?;
             reloaded.push(ReloadResult { node: name, receipt });

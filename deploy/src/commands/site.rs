@@ -2,6 +2,8 @@
 
 pub(crate) mod confirm;
 mod history;
+pub(crate) mod home;
+pub(crate) mod loss;
 pub(crate) mod preview;
 mod rollout;
 mod site_file;
@@ -16,9 +18,11 @@ use meridian_config::edge::site_json::{site_from_json, without_defaults};
 use meridian_config::load::parse_site;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{HumanDuration, SiteName};
+use meridian_console::sites::secrets::Secrets;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::selector::Selector;
+use meridian_control_wire::site_change::SiteInFile;
 use meridian_control_wire::site_purge::pick_host;
 use meridian_control_wire::wait::PurgeWait;
 use meridian_edge::fingerprint::ALL_PATHS;
@@ -26,17 +30,18 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cli::site::{
-    SiteAddArgs, SiteArgs, SiteCommand, SiteNameArgs, SitePutArgs, SiteWriteArgs,
+    SiteAddArgs, SiteArgs, SiteCommand, SiteEndArgs, SiteMoveArgs, SiteNameArgs, SitePutArgs,
+    SiteWriteArgs,
 };
 use crate::cli::target::TargetArgs;
 use crate::client::encode_query;
 use crate::commands::config::site::{SITE_PREFIX, check_origins, fetch_edge_site};
-use crate::commands::config::{
-    fetch_ap_etag, fetch_value, register_path, restore_file_secrets, write_register,
-};
+use crate::commands::config::{fetch_ap_etag, fetch_value, register_path, write_register};
 use crate::commands::purge::{check_outcome, random_key, send_purge};
 use crate::commands::run::runtime;
-use crate::commands::site::confirm::Confirmation;
+use crate::commands::site::confirm::{Confirmation, remove_secrets};
+use crate::commands::site::home::{Home, list_file_sites};
+use crate::commands::site::loss::check_change;
 use crate::commands::site::preview::Preview;
 use crate::commands::site::site_file::{LoadedSite, export_site, format_key, read_site};
 use crate::error::CommandError;
@@ -53,6 +58,7 @@ pub(crate) fn run_site(args: &SiteArgs) -> Result<(), CommandError> {
             SiteCommand::List(args) => list_sites(args).await,
             SiteCommand::Get(args) => print_site(args).await,
             SiteCommand::Put(args) => put_site(args).await,
+            SiteCommand::Move(args) => move_site(args).await,
             SiteCommand::Remove(args) => remove_site(args).await,
             SiteCommand::History(args) => history::print_history(args).await,
             SiteCommand::Diff(args) => history::print_diff(args).await,
@@ -76,34 +82,82 @@ async fn add_site(args: &SiteAddArgs) -> Result<(), CommandError> {
     let target = Target::find(&write.target)?;
     let key = format_key(name);
     if find_site(&target, &key).await?.is_some() {
+        Home::check(&target, &key).await?;
         return Err(CommandError::Failed(format!(
             "site {name} exists: `meridian site put` replaces it"
         )));
     }
-    write_site(&target, &site, without_defaults(&site), write, false).await
+    write_site(&target, None, &site, without_defaults(&site), write, false).await
+}
+
+/// Copies a site from the files of the edges to the control plane.
+async fn move_site(args: &SiteMoveArgs) -> Result<(), CommandError> {
+    let target = Target::find(&args.write.target)?;
+    let name = &args.name;
+    let key = format_key(name);
+    if fetch_value(&target.control, &key).await?.is_some() {
+        return Err(CommandError::Failed(format!(
+            "site {name} is in the control plane already. To move it to a file, write the output of \
+             `meridian site get {name}` there, reload, and run `meridian site remove {name}`"
+        )));
+    }
+    let mut copies = list_file_sites(&target, name.as_str()).await.into_iter();
+    let Some((edge, SiteInFile { value, is_initial, .. })) = copies.next() else {
+        return Err(CommandError::Failed(format!("no edge reports a site {name} in its files")));
+    };
+    let public = remove_secrets(value.clone());
+    if let Some((other, _)) = copies.find(|(_, copy)| remove_secrets(copy.value.clone()) != public)
+    {
+        return Err(CommandError::Failed(format!(
+            "site {name} differs between the files of {edge} and {other}: make them the same first"
+        )));
+    }
+    let mut masked = value.clone();
+    Secrets::extract_encrypted(&mut masked);
+    let site = site_from_json(name.as_str(), &masked)?;
+    reject_function_file(&site, &key)?;
+    write_site(&target, None, &site, value, &args.write, false).await?;
+    if !is_initial {
+        print_notice(&format!(
+            "now delete site {name} from the files and reload, or start `meridian up` with its \
+             origin in place of the file. Until then, `meridian status` reports the unused copy"
+        ));
+    }
+    Ok(())
+}
+
+fn reject_function_file(site: &Site, source: &str) -> Result<(), CommandError> {
+    if site.function.as_ref().is_none_or(|function| function.file.is_none()) {
+        return Ok(());
+    }
+    let rule =
+        "the control plane stores no files: remove the key, and use `meridian function deploy`";
+    Err(CommandError::Usage(format!("{source}: function.file: {rule}")))
 }
 
 async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
     let mut loaded = read_site(&args.name, &args.file)?;
-    if loaded.site.function.as_ref().is_some_and(|function| function.file.is_some()) {
-        let rule =
-            "edges do not have this file: remove the key, and use `meridian function deploy`";
-        return Err(CommandError::Usage(format!("{}: function.file: {rule}", args.file.display())));
-    }
+    reject_function_file(&loaded.site, &args.file.display().to_string())?;
     let target = Target::find(&args.write.target)?;
     loaded.adapt_to_target(&target).await?;
-    let LoadedSite { site, mut value, .. } = loaded;
-    restore_file_secrets(&target, &format_key(&args.name), &mut value).await?;
+    let LoadedSite { site, value, .. } = loaded;
+    let key = format_key(&args.name);
     warn_if_acme_ends(&target, &site).await;
     if args.dry_run {
         return preview::print_preview(&target, args, &value).await;
     }
+    let home = Home::check(&target, &key).await?;
+    if !args.force {
+        check_change(&target, &key, Some(&value), args.purge).await?;
+    }
     if !args.stages.is_empty() {
         let preview = Preview::fetch(&target, &args.name, &value, false).await?;
         print_notice(&preview.describe("drops"));
-        return rollout::start_rollout(target, args, value).await;
+        check_origins(&target, &key, &value).await?;
+        home.store_initial(&value).await?;
+        return rollout::start_rollout(&target, args, value).await;
     }
-    write_site(&target, &site, value, &args.write, args.purge).await
+    write_site(&target, Some(&home), &site, value, &args.write, args.purge).await
 }
 
 /// A file that omits `certificate` ends the renewals, which is easy to overlook.
@@ -122,6 +176,7 @@ async fn warn_if_acme_ends(target: &Target, site: &Site) {
 /// Writes `site` as `value`, and waits until every edge uses it.
 async fn write_site(
     target: &Target,
+    home: Option<&Home<'_>>,
     site: &Site,
     value: Value,
     args: &SiteWriteArgs,
@@ -135,6 +190,9 @@ async fn write_site(
         Confirmation::begin(target, &site.name),
         Preview::fetch_accepted(target, &site.name, &value, purge)
     )?;
+    if let Some(home) = home {
+        home.store_initial(&value).await?;
+    }
     write_register(
         &target.control,
         &key,
@@ -209,9 +267,7 @@ async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
     let (site, edge) =
         found.ok_or_else(|| CommandError::Failed(format!("there is no site {}", args.name)))?;
     if let Some(edge) = edge {
-        print_notice(&format!(
-            "from the configuration file of {edge}; `meridian site put` replaces it"
-        ));
+        print_notice(&format!("from the configuration file of {edge}"));
     }
     let site = expand_preset(&args.name, site);
     let text = export_site(&args.name, &site, &target)?;
@@ -227,7 +283,7 @@ fn expand_preset(name: &SiteName, stored: Value) -> Value {
     expanded.map_or(stored, |site| without_defaults(&site))
 }
 
-async fn remove_site(args: &SiteNameArgs) -> Result<(), CommandError> {
+async fn remove_site(args: &SiteEndArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
     let key = format_key(&args.name);
     let name = &args.name;
@@ -239,8 +295,15 @@ async fn remove_site(args: &SiteNameArgs) -> Result<(), CommandError> {
             None => format!("there is no site {name}"),
         }));
     };
+    if !args.force {
+        check_change(&target, &key, None, false).await?;
+    }
     target.control.delete_if(&register_path(&key), etag.as_deref()).await?; // edges purge a removed site themselves
+    let is_in_file = !list_file_sites(&target, name.as_str()).await.is_empty();
     write_result(&json!({"removed": name}), Format::from_flag(args.target.json), |_| {
+        if is_in_file {
+            return format!("removed site {name} from the control plane; edges use their files");
+        }
         format!("removed site {name}")
     })
 }

@@ -4,7 +4,7 @@
 //! - Planning: [`options`] validated arguments · [`web_server`] an external origin · [`dir`] the
 //!   cluster directory · [`saved_options`] the options of the last run · [`ports`] port reservation
 //!   · [`addresses`] listener addresses · [`plan`] node configurations · [`links`] links between
-//!   nodes · [`disks`] the caches of the last run
+//!   nodes · [`disks`] the caches of the last run · [`stored_site`] the site that it has stored
 //! - Running: [`child`] one child process · [`log`] its output · [`registry`] removes edges of
 //!   earlier runs · [`report`] messages for the operator · [`advice`] hints for the application ·
 //!   [`build_hint`] and for a directory · [`scrape_targets`] for Prometheus
@@ -40,6 +40,7 @@ mod report;
 mod saved_options;
 mod scrape_targets;
 mod site_file;
+mod stored_site;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -108,6 +109,7 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
         options.keep_site_address(last);
         options.region_cache.get_or_insert(last.region_cache);
     }
+    options.is_preset_ignored = stored_site::lacks_preset(&options, &dir);
     let (mut ports, front) = Ports::starting_at(options.port)?;
     if let SiteSource::Server(server) = &options.site
         && server.is_at(front)
@@ -126,6 +128,7 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
     dir.ensure_secrets()?;
     let cache_id = CacheId::from_options(&options, plan.layout.site.port());
     let edges: Vec<_> = plan.nodes.iter().filter(|node| node.kind == NodeKind::Edge).collect();
+    stored_site::check_site_options(args, &options, &dir, &edges)?;
     let disks = DiskPlan::new(&dir, cache_id, &edges)?;
     let runtime = runtime(WORKERS)?;
     runtime.block_on(disks.check_loss(&options, &dir))?;
@@ -318,10 +321,6 @@ impl Supervisor {
             signal
         } else {
             self.prune_registry(dir).await;
-            if let Some(file) = &options.site_file {
-                let site = topology.layout.plan_site(options, dir);
-                site_file::prefer_file(&file.path, &site, &self.cluster, dir).await;
-            }
             if let Some(edit) = &disks.edit {
                 site_file::show_stopped_edit(edit, options, &self.cluster, dir).await;
             }
@@ -330,7 +329,6 @@ impl Supervisor {
             dir.save_options(&options.to_saved())?;
             self.print_summary(options, dir, started.elapsed()).await?;
             warn_if_unreachable(&options.site).await;
-            function::warn_if_replaced(options.function.as_deref(), &self.cluster, dir).await;
             if let Some(file) = &options.site_file {
                 site_file::print_warnings(&file.path, &file.loaded);
             }

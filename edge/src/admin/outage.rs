@@ -10,7 +10,7 @@
 mod assets;
 mod parts;
 mod paths;
-pub(super) mod tiers;
+mod tiers;
 pub(super) mod verdict;
 
 use std::collections::HashMap;

@@ -15,6 +15,7 @@ use meridian_edge_proxy::respond::problem;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::admin::handlers::{Admin, AsyncCall, auth_error_response};
+use crate::control_plane::site_updates::outages::probe_outages;
 
 const MAX_FILE_SIZE: u64 = 64 << 20;
 
@@ -63,7 +64,13 @@ impl Admin {
                 detail,
             );
         }
-        build_reload_response::<Bytes>(self.reloader.reload_async(actor).await).map(Body::full)
+        let is_forced = find_params(query, "force").any(|param| param.value == Some("true"));
+        let sites = self.edge.sites.load_full();
+        let outages = probe_outages(&self.edge, if is_forced { &[] } else { sites.all() }).await;
+        *self.sites.probed_outages.lock() = Some(outages);
+        let outcome = self.reloader.reload_async(actor).await;
+        *self.sites.probed_outages.lock() = None; // an invalid file does not get to take them
+        build_reload_response::<Bytes>(outcome).map(Body::full)
     }
 
     pub(super) async fn upgrade(self, call: AsyncCall) -> Response<Body> {

@@ -18,7 +18,7 @@ use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::seed::SeedUrl;
 use meridian_control_wire::series::EdgeSeries;
-use meridian_control_wire::site_change::SitePreview;
+use meridian_control_wire::site_change::{LossQuery, LossVerdict, SiteInFile, SitePreview};
 use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::{EdgeTraffic, TailPage, UnstablePage};
 use meridian_control_wire::trial::{TrialReport, TrialRequest};
@@ -121,6 +121,23 @@ pub(super) const ROUTES: &[Route] = &[
         .takes::<Value>()
         .returns::<SitePreview>(),
         handler: Handler::Async(|admin, change| Box::pin(admin.preview_site(change))),
+    },
+    Route {
+        endpoint: Endpoint::get("/v1/sites/{name}/file", "Shows a site of the edge's own files")
+            .access(OPERATE)
+            .returns::<SiteInFile>(),
+        handler: Handler::Immediate(Admin::get_file_site),
+    },
+    Route {
+        endpoint: Endpoint::change(
+            "POST",
+            "/v1/loss-checks",
+            OPERATE,
+            "Reports whether a step would purge a whole site while its origins are down",
+        )
+        .takes::<LossQuery>()
+        .returns::<LossVerdict>(),
+        handler: Handler::Async(|admin, change| Box::pin(admin.check_loss(change))),
     },
     Route {
         endpoint: Endpoint::get(
@@ -264,10 +281,16 @@ pub(super) const ROUTES: &[Route] = &[
             OPERATE,
             "Applies the changed configuration file, and names the keys that need a restart",
         )
-        .parameters(&[Parameter::query(
-            "files",
-            "A hash from `meridian reload --control`: 412 while the edge has other files",
-        )])
+        .parameters(&[
+            Parameter::query(
+                "files",
+                "A hash from `meridian reload --control`: 412 while the edge has other files",
+            ),
+            Parameter::query(
+                "force",
+                "`true`: purges a whole site even while its origins are down",
+            ),
+        ])
         .returns::<ReloadReceipt>(),
         handler: Handler::Async(|admin, change| Box::pin(admin.reload(change))),
     },

@@ -32,10 +32,10 @@ use crate::admin::handlers::{
     Admin, AsyncCall, SyncCall, auth_error_response, json_response, parse_query,
 };
 use crate::admin::metrics::estimate::HitRatioEstimates;
-use crate::admin::outage::tiers::is_down;
 use crate::admin::purges::read_json;
 use crate::admin::traffic::unstable::find_unstable;
 use crate::control_plane::site_builder::build_proposed_site;
+use crate::control_plane::site_updates::outages::is_down;
 
 const DEFAULT_ROWS: usize = 20;
 /// Max sites that a series lists.

@@ -1,8 +1,7 @@
-//! The sites of this edge: those of its configuration file, overridden by those of the control
-//! plane.
+//! The sites of this edge: those of its configuration file, and those of the control plane.
 //!
-//! A site of the control plane replaces the site of the same name in the file, also after a change
-//! of the file ([`reload`]); when the control plane removes it, the site of the file applies again.
+//! A site that both have lives in the control plane, until that removes it. The copy in the file is
+//! reported, and a reload cannot change it ([`homes`]).
 //! An update that conflicts with the rest of the configuration is rejected as a whole. The last
 //! good state is kept, also on disk (`control.state`). Its secrets stay encrypted, as the control
 //! plane sends them, if the edge has the encryption key.
@@ -14,8 +13,10 @@
 //!   without a disk, and also after a restart ([`journal`]).
 
 mod draft;
+pub(crate) mod homes;
 mod journal;
 pub(crate) mod old_journal;
+pub(crate) mod outages;
 mod reload;
 mod rollouts;
 
@@ -87,6 +88,8 @@ pub(crate) struct SiteRegistry {
     /// Persists function code across restarts.
     code: Option<StoredCode>,
     decryptor: SiteDecryptor,
+    /// The sites that the next reload must not purge, if its caller has probed their origins.
+    pub(crate) probed_outages: Mutex<Option<Vec<String>>>,
 }
 
 /// The `fail_closed` state of this edge's routes, as reported in a ping.
@@ -115,6 +118,16 @@ enum SiteUpdateError {
     Network(io::Error),
     #[error("sites would have more origins than control.max_origins = {0}")]
     TooManyOrigins(u32),
+    #[error(
+        "site {0} is defined in the control plane, so this change of the file would have no effect: \
+         use `meridian site put`, or move the site to the file with `meridian site remove {0}`"
+    )]
+    WrongHome(String),
+    #[error(
+        "{0}. Wait for the origin, or use `meridian reload --force`; under `meridian up`, restart it \
+         with --fresh"
+    )]
+    Outage(String),
 }
 
 impl SiteRegistry {
@@ -145,6 +158,7 @@ impl SiteRegistry {
             is_resuming: AtomicBool::new(false),
             has_removed_site: AtomicBool::new(false),
             decryptor: SiteDecryptor::new(keyring.as_ref()),
+            probed_outages: Mutex::default(),
         };
         let Some(path) = sites_path else { return registry };
         match stored_sites::read_sites(&path, keyring.as_ref()).map(|sites| {
@@ -360,6 +374,7 @@ impl SiteRegistry {
         }) {
             Ok(_) => {
                 *managed = next;
+                self.report_ignored_sites(edge, &managed);
                 edge.counters.site_changes.fetch_add(1, Ordering::Relaxed);
                 info!(target: "event", key, "sites changed");
                 self.persist(&managed, None, edge.secrets.keyring());
@@ -511,6 +526,7 @@ impl SiteRegistry {
     pub(crate) fn end_resuming(&self, edge: &Edge) {
         let managed = self.managed.lock();
         self.is_resuming.store(false, Ordering::Relaxed);
+        self.report_ignored_sites(edge, &managed);
         if edge.journal.tracks_meta() {
             journal::purge_outdated_sites(edge, &self.merged_config(&managed));
         }

@@ -95,6 +95,22 @@ pub async fn is_reachable(upstream: &Arc<Upstream>) -> bool {
     matches!(deadline.timeout(now, timeout, sending).await, Ok(Ok(_)))
 }
 
+/// Whether the health path of `upstream`, or else `/`, gets a server error or no response in time.
+/// `host` is the `Host` that sites send, unless that is the upstream's own authority.
+pub async fn is_failing(upstream: &Arc<Upstream>, host: Option<&str>, timeout: Duration) -> bool {
+    let path = upstream.health_check.path.as_deref().unwrap_or("/");
+    let host = host.filter(|_| !upstream.has_fixed_host);
+    let host = host.and_then(|host| HeaderValue::from_str(&normalize_authority(host)).ok());
+    let host = host.unwrap_or_else(|| upstream.authority.clone());
+    let now = upstream.clock.mono();
+    let deadline = Deadline::after(now, timeout);
+    let sending = send_check(upstream, Method::GET, path, &host, deadline);
+    match deadline.timeout(now, timeout, sending).await {
+        Ok(Ok(response)) => response.status().is_server_error(),
+        Ok(Err(_)) | Err(_) => true,
+    }
+}
+
 async fn send_check(
     upstream: &Arc<Upstream>,
     method: Method,

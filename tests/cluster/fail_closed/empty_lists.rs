@@ -71,7 +71,8 @@ async fn config_put_rejects_a_list_that_lost_its_last_entry() {
         ("/5/unless/network", json!([]), "is empty"),
         ("/6/when/path", json!([]), "is empty"),
     ];
-    for source in ["the file", "the control plane"] {
+    cluster.run_ok(&["site", "move", "default"]).await;
+    for source in ["the moved site", "the site from `config put`"] {
         let shown = cluster.run_ok(&["config", "get", "site/default"]).await;
         let shown: Value = serde_json::from_str(&shown).unwrap();
         for (list, empty, want) in &edits {

@@ -86,7 +86,7 @@ async fn site_put_accepts_encrypted_secrets_from_site_get() {
 async fn site_put_accepts_placeholders_from_site_get() {
     let origin = start_origin().await;
     let mut cluster = InitCluster::start().await;
-    // The site starts in the edge's file, so only the edge can resolve the first placeholders.
+    // The site starts in the edge's file, so its secrets must move with it.
     let site = format!(
         "[[site]]\nname = 'shop'\nhosts = ['shop.example']\norigin = '{}'\n{}",
         origin.url(),
@@ -104,6 +104,7 @@ async fn site_put_accepts_placeholders_from_site_get() {
     }
     cluster.wait_for_state("fra-1", &["healthy"]).await;
     assert!(get_site(&cluster, &[]).await.contains("sealed:1:redacted:"));
+    cluster.run_json(&["site", "move", "shop"]).await;
     assert_round_trips(&cluster, &origin).await;
 }
 

@@ -38,7 +38,7 @@ const EDGE: &str = "\
     GET /v1/functions/{name}, GET /v1/functions/{name}/log, \
     GET /v1/origins/{name}/breaker, PUT /v1/origins/{name}/breaker, POST /v1/outage, POST /v1/purges, \
     POST /v1/comparisons/{name}, POST /v1/rehearsals, GET /v1/series, GET /v1/query-policies, \
-    POST /v1/sites/{name}/preview, \
+    POST /v1/sites/{name}/preview, GET /v1/sites/{name}/file, POST /v1/loss-checks, \
     POST /v1/reload, POST /v1/signatures, GET /v1/sites/{name}, GET /v1/status, GET /v1/store, GET /v1/stored, \
     PUT /v1/stored, POST /v1/sweeps, GET /v1/traffic, GET /v1/traffic/tail, GET /v1/trials/{name}, \
     PUT /v1/trials/{name}, DELETE /v1/trials/{name}, GET /v1/uncounted, POST /v1/upgrade";
@@ -239,7 +239,10 @@ async fn edges_match_their_document() {
         ("/v1/functions/{name}", "/v1/functions/default"),
         ("/v1/functions/{name}/log", "/v1/functions/default/log"),
         ("/v1/sites/{name}", "/v1/sites/default"),
+        ("/v1/sites/{name}/file", "/v1/sites/default/file"),
     ];
+    let purge = Some(json!({"purge": true}));
+    edge.check(Method::POST, "/v1/loss-checks", "/v1/loss-checks", purge).await;
     edge.check_reads(&values).await;
     edge.check(Method::DELETE, trials, trial, None).await;
 

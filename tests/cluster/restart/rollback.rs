@@ -1,4 +1,4 @@
-//! A rollback removes what the bad revision has cached, in memory and on disk; backups have the history.
+//! `site rollback --purge` removes what the bad revision has cached, in memory and on disk; backups have the history.
 
 use meridian_tests::origin::{Gate, ok};
 use meridian_tests::process::Process;
@@ -28,7 +28,7 @@ async fn cache_private_page(mode: &str) -> World {
 async fn a_rollback_purges_memory_and_disk() {
     // The last row is the broken variant.
     for (mode, flags, want) in
-        [("cp", &[][..], "Bob"), ("ap", &[], "Bob"), ("cp", &["--keep-cached"], "Ann")]
+        [("cp", &["--purge"][..], "Bob"), ("ap", &["--purge"], "Bob"), ("cp", &[], "Ann")]
     {
         let mut world = cache_private_page(mode).await;
         world.cluster.run_ok(&[&["site", "rollback", "default"], flags].concat()).await;
@@ -45,7 +45,8 @@ async fn a_fetch_that_starts_after_the_purge_does_not_cache_by_the_bad_rule() {
     let world = World::direct().await;
     let (edge, file) = (world.cluster.edge("fra"), world.cluster.home().join("site.toml"));
     // The last row is the broken variant.
-    for (path, flags, want) in [("/a", &[][..], "Bob"), ("/b", &["--keep-cached"], "Ann")] {
+    for (path, flags, want) in [("/a", &["--purge"][..], "Bob"), ("/b", &["--keep-cached"], "Ann")]
+    {
         let (gate, auth) = (Gate::closed(), format!("/auth{path}"));
         world.origin.script(&auth, ok("").wait_for(&gate));
         let rule = format!(
@@ -77,7 +78,7 @@ async fn an_edge_that_missed_a_rollback_does_not_serve_from_its_disk() {
     let mut world = cache_private_page("cp").await;
     let away = world.kill("fra-1").await;
     let dir = world.cluster.dir().to_str().unwrap();
-    let ended = Process::run(&["site", "rollback", "default", "--dir", dir]).await;
+    let ended = Process::run(&["site", "rollback", "default", "--purge", "--dir", dir]).await;
     assert!(ended.stderr.contains("not yet applied at fra-1"), "{ended:?}");
     let killed = away.killed.clone();
     drop(away);
@@ -97,5 +98,5 @@ async fn a_backup_brings_the_history_to_a_new_cluster() {
     assert!(new.run_ok(&["site", "diff", "default"]).await.contains("\n+default_ttl = \"1h\"\n"));
     new.run_ok(&["site", "rollback", "default"]).await;
     new.run_ok(&["restore", file, "--replace"]).await;
-    assert!(new.run_ok(&history).await.contains("rollback to 1"));
+    assert!(new.run_ok(&history).await.contains("rollback to 2"));
 }

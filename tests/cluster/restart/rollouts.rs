@@ -103,7 +103,7 @@ async fn a_rule_that_denies_everything_stays_in_the_first_region_and_rolls_back(
     // The broken variant.
     let flags = format!("{flags} --tolerate 100% --min-requests 20");
     let (ended, denying) = run_under_load(&edges, "/", put_site(&world, "bad", DENY, &flags)).await;
-    assert!(ended.stdout.contains("is done: the site has revision 2"), "{ended:?}");
+    assert!(ended.stdout.contains("is done: the site has revision 3"), "{ended:?}");
     assert_eq!((ended.status.code(), denying.len()), (Some(0), 3));
 }
 

@@ -210,8 +210,6 @@ async fn site_put_does_what_its_dry_run_says() {
     let write = |rules: &str| save(&file, &format!("{head}{rules}{KEYED}{LAST_RESORT}"));
     write("");
     assert!(run(&[]).await.contains("dropped all cached responses"));
-    let refused = cluster.run(&["site", "rollback", "default", "--keep-cached"]).await.stderr;
-    assert!(refused.contains("no earlier revision") && !refused.contains("purge"), "{refused}");
     let mut before = count_served(&cluster).await;
     break_origin(&origin);
     let nothing = "no cached responses";
@@ -289,6 +287,9 @@ async fn the_first_put_over_the_site_of_up_keeps_every_page() {
         save(&watched, &site);
         let argument = if is_url { &url } else { watched.to_str().unwrap() };
         let cluster = Cluster::start(&[&[argument], &SMALL[..]].concat()).await;
+        if !is_url {
+            cluster.run_ok(&["site", "move", "default"]).await;
+        }
         let put = async |text: &str, flags: &[&str]| {
             save(&file, text);
             let command = ["site", "put", "default", file.to_str().unwrap()];
@@ -314,7 +315,7 @@ async fn the_first_put_over_the_site_of_up_keeps_every_page() {
             (&site, "dropped no cached", 2),
             (&moved, "dropped all cached", 0),
         ] {
-            let done = put(text, &[]).await;
+            let done = put(text, &["--force"]).await;
             assert!(done.contains(report), "{text}: {done}");
             assert_eq!(count_served(&cluster).await, served, "{text}");
         }

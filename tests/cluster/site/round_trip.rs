@@ -6,6 +6,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{PROBE, ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::site::files::{SMALL, save, wait_for_output};
 
@@ -39,6 +40,12 @@ async fn up_serves_the_same_site_from_the_output_of_site_get() {
         // The stored site names origin-1.
         let done = first.run_ok(&["site", "put", "default", name]).await;
         assert!(done.contains("dropped no cached"), "{done}");
+        first.run_ok(&["site", "remove", "default"]).await;
+        eventually("the edge uses its file again", WAIT_TIMEOUT, async || {
+            let stored = fs::read_to_string(first.dir().join("data/fra-1/sites.json")).unwrap();
+            (!stored.contains("default")).then_some(())
+        })
+        .await;
         first.crash_and_restart(&[name]).await;
         assert_eq!(first.edge("fra").get("/b").await.text(), "own", "{source}");
     }
@@ -118,41 +125,6 @@ async fn up_names_the_cause_and_no_setting_that_would_not_help() {
         assert!(output.contains(&format!("/ is not cached: {want}")), "{output}");
         assert!(!output.contains("default_ttl"), "{output}");
     }
-}
-
-#[tokio::test]
-async fn the_file_of_up_replaces_a_stored_site_except_in_an_outage() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script_default(ok("page").header("cache-control", "max-age=600"));
-    let mut cluster = Cluster::start(&[&origin.url()]).await;
-    let [file, stored] = ["site.toml", "stored.toml"].map(|name| cluster.home().join(name));
-    let format_site = |version: &str| {
-        let rule = format!("when.path = ['/version']\nrespond.body = '{version}'");
-        format!("origin = '{}'\n[[rule]]\n{rule}", origin.url())
-    };
-    save(&stored, &format_site("stored"));
-    save(&file, &format_site("started"));
-    let last = format_site("last");
-    let put = ["site", "put", "default", stored.to_str().unwrap()];
-    cluster.run_ok(&put).await;
-    cluster.crash_and_restart(&[file.to_str().unwrap()]).await;
-    let edge = cluster.edge("fra");
-    assert_eq!(edge.get("/version").await.text(), "started");
-
-    cluster.run_ok(&put).await;
-    assert_eq!(edge.get("/version").await.text(), "stored");
-    save(&file, &format_site("saved"));
-    wait_for_output(cluster.up(), "is applied", 1).await;
-    assert_eq!(edge.get("/version").await.text(), "saved");
-    assert!(!cluster.up().stderr().contains("no effect"));
-
-    cluster.run_ok(&put).await;
-    edge.get("/page").await;
-    drop(origin);
-    save(&file, &last);
-    wait_for_output(cluster.up(), "cannot replace the stored site", 1).await;
-    assert!(edge.get("/page").await.is_hit());
-    assert_eq!(cluster.up().stderr().matches("is applied").count(), 1);
 }
 
 #[tokio::test]

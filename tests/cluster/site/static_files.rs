@@ -249,7 +249,7 @@ async fn up_serves_a_directory_that_the_control_plane_cannot_name() {
     );
     assert_eq!(visit("/b.txt").await.text(), "new");
 
-    let refused = run(&["site", "put", "default", file]).await;
+    let refused = run(&["site", "put", "files", file]).await;
     assert!(refused.stderr.contains("cannot read the files of edges"), "{refused:?}");
     let directory = home.path().join("public");
     let url = app.url();

@@ -1,5 +1,6 @@
 // The Sites page before a real cluster. MERIDIAN_PICTURES names a folder for screenshots of its states.
 
+import fs from 'node:fs'
 import http from 'node:http'
 import path from 'node:path'
 
@@ -133,7 +134,8 @@ async function checkEditing ({ screen, claim, origin, visit, command, type, edit
   await checkLayout('history')
   await screen.see(HOLD_CHECKS)
   await press('Roll back to revision 2')
-  await sees('it purges', 'Rolled back to revision 2. Purged at 3 of 3 edges')
+  await sees('it is applied', 'Rolled back to revision 2.')
+  await sees('at all edges', 'In use at 3 of 3 edges')
   claim('and restores the secret', await visit('nrt', '/b') === `200 /b ${SECRET}`)
   await press('Revision 1')
   await screen.becomes('window.isCheckHeld')
@@ -173,9 +175,9 @@ async function checkConflicts ({ screen, claim, base, open, call, command, edit,
   claim('reading needs the key', (await fetch(`${base}/v1/sites/blog`)).status === 401)
 }
 
-async function checkFileSite ({ screen, claim, visit, type, edit, sees, press }) {
+async function checkSiteOfUp ({ screen, claim, visit, type, edit, sees, press }) {
   await screen.go('sites/default')
-  await sees('a site in files says so', 'in the files of the edges')
+  await sees('the site of up says so', 'from the options of meridian up')
   await edit(text => `${text}\n[[rule]]\nredirects_file = "redirects.txt"\n`)
   await sees('it cannot name a file', 'names a file', '.findings')
   await edit(text => text.replace(/redirects_file.*/, 'respond = { status = 200, body = "${HOME}" }'))
@@ -186,9 +188,54 @@ async function checkFileSite ({ screen, claim, visit, type, edit, sees, press })
   await sees('it can be rolled out', '● fra')
   await press('Abort')
   await press('Save to all edges')
-  await sees('it moves to the control plane', 'Revision 1')
+  await sees('its first change is the second revision', 'Revision 2')
   await sees('and to the edges', 'In use at 3 of 3 edges')
   claim('which send the text as it is', await visit('iad', '/') === '200 ${HOME}')
+}
+
+// Its origin fails while `state.isDown` is set.
+const checkOutage = state => async ({ screen, claim, open, visit, command, edit, sees, press, checkLayout }) => {
+  const answer = isConfirmed => screen.see(`window.questions = []; window.confirm = text => questions.push(text) && ${isConfirmed}; 0`)
+  await open()
+  await edit(text => `${text}\n[[rule]]\nbrowser_ttl = "1m"\n`)
+  await press('Save to all edges')
+  await sees('a rule is saved', 'Revision 2')
+  await sees('and in use', 'In use at 3 of 3 edges')
+  const page = await visit('fra', '/page')
+  state.isDown = true
+  await visit('fra', '/other')
+  await answer(false)
+  await press('Revision 1')
+  await press('Roll back to revision 1')
+  await sees('its rollback needs no confirmation', 'Rolled back to revision 1')
+  await sees('reaches the edges', 'In use at 3 of 3 edges')
+  claim('and keeps the page', await visit('fra', '/page') === page)
+
+  await edit(text => `${text}\n[[rule]]\nrequest_set = ["X-Key: 1"]\n`)
+  await press('Save to all edges')
+  await sees('a save that purges the site can be declined', 'not confirmed: the origin of site down is down')
+  claim('which keeps the page', await visit('fra', '/page') === page && await screen.see('questions.length') === 1)
+  await checkLayout('declined')
+  await answer(true)
+  await press('Save to all edges')
+  await sees('or confirmed', 'Revision 4')
+  await command('site', 'remove', 'down', '--force') // later checks expect no failing origin
+}
+
+const withOutage = state => withSite('down', checkOutage(state), (request, response) => state.isDown ? response.writeHead(503).end() : echo(request, response))
+
+async function checkFileHome ({ screen, claim, cluster, folder, command, edit, sees, checkLayout }) {
+  const file = path.join(folder, 'nodes', `${cluster.edges[0].name}.toml`), before = fs.readFileSync(file, 'utf8')
+  fs.writeFileSync(file, `${before}\n[[site]]\nname = "filed"\nhosts = ["filed.example"]\norigins = ["origin-1"]\n`)
+  await command('reload')
+  await screen.go('sites/filed')
+  await sees('a site in a file names that file', file)
+  await edit(text => `${text}default_ttl = "7m"\n`)
+  await sees('an edit is checked', '+default_ttl', '.diff')
+  claim('but cannot be saved or rolled out', await screen.see("document.querySelector('.next').ariaDisabled === 'true' && !document.querySelector('[name=stages]')"))
+  await checkLayout('file')
+  fs.writeFileSync(file, before)
+  await command('reload')
 }
 
 async function checkRollouts ({ screen, claim, open, visit, type, edit, read, sees, press, checkLayout }) {
@@ -237,6 +284,8 @@ async function checkRollouts ({ screen, claim, open, visit, type, edit, read, se
 export const SITES = [
   ['sites: editing', withSite('shop', checkEditing)],
   ['sites: conflicts', withSite('blog', checkConflicts)],
-  ['sites: from a file', withSite('default', checkFileSite)],
-  ['sites: rollouts', withSite('news', checkRollouts)]
+  ['sites: of up', withSite('default', checkSiteOfUp)],
+  ['sites: in a file', withSite('filed', checkFileHome)],
+  ['sites: rollouts', withSite('news', checkRollouts)],
+  ['sites: in an outage', withOutage({ isDown: false })]
 ]

@@ -114,6 +114,7 @@ pub(crate) fn full_edge() -> Edge {
             encryption_key_file: Some("s".into()),
             origin_networks: vec!["public".parse().unwrap()],
             max_origins: 1,
+            initial_site: Some("s".parse().unwrap()),
         }),
         peers: [("c".parse().unwrap(), "c:1".parse().unwrap())].into(),
         origin: vec![full_upstream()],

@@ -1,8 +1,9 @@
 //! `/v1/sites/{name}/...`: the history of a site, diffs and rollbacks.
 //!
 //! # Invariants
-//! - A rollback purges after its write, and never softly: cached responses keep the TTL of the rule that stored them,
-//!   and a stale one could be served on errors.
+//! - A rollback is a write like any other: edges decide what it purges.
+//! - A purge on request follows the write, and is never soft: cached responses keep the TTL of the
+//!   rule that stored them, and a stale one could be served on errors.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -83,7 +84,7 @@ pub(in crate::api) const ROLLBACK: Route = Route {
         "POST",
         "/v1/sites/{name}/rollback",
         CONFIG,
-        "Restores a revision of a site, and purges the site",
+        "Restores a revision of a site",
     )
     .parameters(&[purges::ACK, purges::TIMEOUT])
     .takes::<RollbackRequest>()

@@ -249,6 +249,12 @@ const WORDINGS: &[Wording] = &[
         "Visitors get its last valid version, if it has one.",
     ),
     warning(
+        "site_ignored",
+        About::Site,
+        "Edges ignore the file of {}",
+        "Visitors get its version in the control plane, without the rules of the file.",
+    ),
+    warning(
         "config_conflict",
         About::Cluster,
         "The configuration has conflicting values",

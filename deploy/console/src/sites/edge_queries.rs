@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::Request;
+use http::{Request, StatusCode};
 use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
+use meridian_control_wire::site_change::SiteInFile;
 use meridian_control_wire::trial::TrialReport;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -55,7 +56,8 @@ pub(super) async fn list_sites(
     filter: impl Fn(&str) -> bool,
 ) -> BTreeMap<String, Value> {
     let mut sites = BTreeMap::new();
-    for (name, edge) in locate_sites(nodes).await.into_iter().filter(|(name, _)| filter(name)) {
+    for (name, (_, edge)) in locate_sites(nodes).await.into_iter().filter(|(name, _)| filter(name))
+    {
         let has_details = sites.len() < MAX_DETAILS && sites.values().all(Value::is_object);
         let site =
             if has_details { edge.get(&format!("/v1/sites/{name}")).await.ok() } else { None };
@@ -64,17 +66,33 @@ pub(super) async fn list_sites(
     sites
 }
 
-/// Fetches a site that is defined in an edge's file. Includes its secrets, which are needed to move
-/// it to the control plane.
-pub(super) async fn find_site(nodes: &Nodes, name: &SiteName) -> Result<Option<Value>, Problem> {
-    let Some(edge) = locate_sites(nodes).await.remove(name.as_str()) else { return Ok(None) };
-    edge.get(&format!("/v1/sites/{name}?secrets=stored")).await.map_err(|error| {
-        Problem::new(Code::Unreachable, format!("cannot read site {name} from an edge: {error}"))
-    })
+/// A site that only edges have.
+pub(super) struct EdgeSite {
+    pub(super) edge: String,
+    /// With its secrets, which are needed to move it to the control plane.
+    pub(super) site: Value,
+    /// `None` if the edge has yet to apply a removal or the end of a rollout.
+    pub(super) in_file: Option<SiteInFile>,
 }
 
-/// For each site, the first edge that has it.
-async fn locate_sites(nodes: &Nodes) -> BTreeMap<String, EdgeAdmin> {
+pub(super) async fn find_site(nodes: &Nodes, name: &SiteName) -> Result<Option<EdgeSite>, Problem> {
+    let Some((edge, admin)) = locate_sites(nodes).await.remove(name.as_str()) else {
+        return Ok(None);
+    };
+    let unreachable = |error: String| {
+        Problem::new(Code::Unreachable, format!("cannot read site {name} from {edge}: {error}"))
+    };
+    let site = admin.get(&format!("/v1/sites/{name}?secrets=stored")).await.map_err(unreachable)?;
+    let in_file = match admin.get(&format!("/v1/sites/{name}/file")).await {
+        Ok(in_file) => Some(in_file),
+        Err(error) if error.starts_with(StatusCode::NOT_FOUND.as_str()) => None,
+        Err(error) => return Err(unreachable(error)),
+    };
+    Ok(Some(EdgeSite { edge, site, in_file }))
+}
+
+/// For each site, the first edge that has it, with the name of that edge.
+async fn locate_sites(nodes: &Nodes) -> BTreeMap<String, (String, EdgeAdmin)> {
     let responses =
         call_edges(
             nodes,
@@ -82,8 +100,9 @@ async fn locate_sites(nodes: &Nodes) -> BTreeMap<String, EdgeAdmin> {
             |_, edge| async move { Ok((edge.get_status().await?.sites, edge)) },
         );
     let mut found = BTreeMap::new();
-    for (sites, edge) in responses.await.into_iter().rev().filter_map(|(_, result)| result.ok()) {
-        found.extend(sites.into_iter().map(|site| (site.name, edge.clone())));
+    for (name, result) in responses.await.into_iter().rev() {
+        let Ok((sites, edge)) = result else { continue };
+        found.extend(sites.into_iter().map(|site| (site.name, (name.clone(), edge.clone()))));
     }
     found
 }

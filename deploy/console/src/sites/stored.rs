@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::nodes::Nodes;
 use crate::sites::comments::{CommentHistory, Comments};
 use crate::sites::draft::Draft;
-use crate::sites::edge_queries;
+use crate::sites::edge_queries::{self, EdgeSite};
 use crate::sites::secrets::compute_id;
 
 const SITE_PREFIX: &str = "site/";
@@ -48,6 +48,10 @@ pub(super) struct StoredSite {
     /// The site's settings. May contain plaintext secrets if they come from an edge's file.
     pub(super) site: Value,
     pub(super) comments: CommentHistory,
+    /// Why it must not be written: it lives in a file.
+    pub(super) refusal: Option<String>,
+    /// The site of `up`, if the control plane does not have it yet.
+    pub(super) initial: Option<Value>,
     site_etag: Option<HeaderValue>,
     comments_etag: Option<HeaderValue>,
 }
@@ -100,6 +104,8 @@ impl StoredSite {
             call_control(nodes, Request::get(format!("/v1/config/{prefix}{name}")), None)
         };
         let (site, comments) = tokio::try_join!(read(SITE_PREFIX), read(COMMENTS_PREFIX))?;
+        let mut refusal = None;
+        let mut initial = None;
         let (source, site, site_etag) = match site {
             Some(ControlResponse { body, etag }) => {
                 let detail =
@@ -111,7 +117,14 @@ impl StoredSite {
                 )
             }
             None => match edge_queries::find_site(nodes, &name).await? {
-                Some(site) => (Source::File, site, None),
+                Some(EdgeSite { edge, site, in_file }) => {
+                    if let Some(in_file) = in_file {
+                        let file_of_up = nodes.cluster().site_file.clone();
+                        refusal = in_file.find_refusal(name.as_str(), &edge, file_of_up.as_deref());
+                        initial = in_file.is_initial.then_some(in_file.value);
+                    }
+                    (Source::File, site, None)
+                }
                 None => (Source::New, Value::Null, None),
             },
         };
@@ -126,6 +139,8 @@ impl StoredSite {
             source,
             site,
             comments: comments.unwrap_or_default(),
+            refusal,
+            initial,
             site_etag,
             comments_etag,
         })

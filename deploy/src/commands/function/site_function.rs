@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 
 use crate::cli::function::OnErrorArg;
 use crate::commands::config::{fetch_effective, write_register};
+use crate::commands::site::home::Home;
 use crate::error::CommandError;
 use crate::target::Target;
 
@@ -118,12 +119,17 @@ impl<'t> SiteFunction<'t> {
     }
 
     /// Writes the change for all edges, without overwriting concurrent changes.
-    pub(super) async fn apply(mut self, change: &Change<'_>) -> Result<(), CommandError> {
+    pub(super) async fn apply(
+        mut self,
+        home: &Home<'_>,
+        change: &Change<'_>,
+    ) -> Result<(), CommandError> {
         let function = change.apply_to(self.site.get("function"));
         if let Some(site) = self.site.as_object_mut() {
             site.insert("function".to_owned(), function);
         }
-        write_register(&self.target.control, &self.key, &self.site, self.etag.as_deref()).await?;
+        let etag = home.store_initial(&self.site).await?.or(self.etag);
+        write_register(&self.target.control, &self.key, &self.site, etag.as_deref()).await?;
         Ok(())
     }
 }

@@ -13,6 +13,7 @@ use crate::client::error::ClientError;
 use crate::commands::purge::batches::{describe_failure, join_batches};
 use crate::commands::purge::count::SWEEP_TIMEOUT;
 use crate::commands::purge::format::format_selectors;
+use crate::commands::site::loss::check_edge_purge;
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
 use crate::target::single_edge::SingleEdge;
@@ -42,6 +43,11 @@ pub(super) async fn purge_at_edge(
     }
     let client = edge.connect(Scope::Purge).await?.with_timeout(args.timeout.get());
     let before = if args.count { Some(sweep(edge).await?) } else { None };
+    if !args.force
+        && let Ok(operator) = edge.connect(Scope::Operate).await
+    {
+        check_edge_purge(operator, &join_batches(args, batches)).await?;
+    }
     let mut last = None;
     for (index, batch) in batches.iter().enumerate() {
         let sent = client.post::<EdgePurgeReceipt>("/v1/purges", batch).await;

@@ -29,6 +29,7 @@ pub(super) async fn reload_edges(
     target: &Target,
     file: &Path,
     timeout: Duration,
+    force: bool,
 ) -> Result<BTreeMap<String, ReloadReceipt>, CommandError> {
     let hash = hash_config_files(file)
         .map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))?;
@@ -43,7 +44,7 @@ pub(super) async fn reload_edges(
         {
             let token = target.tokens.select_for_edge(Scope::Operate);
             let client = Client::for_edge(&edge.admin.to_string(), token)?;
-            let path = format!("/v1/reload?files={hash}");
+            let path = format!("/v1/reload?files={hash}&force={force}");
             calls
                 .push(async move { (edge, client.post::<ReloadReceipt>(&path, &json!({})).await) });
         }

@@ -66,7 +66,7 @@ fn skip_edge(name: &str, error: &CommandError) {
 }
 
 /// Blanks the secrets for a comparison, as edges show them encrypted or as placeholders.
-fn remove_secrets(mut site: Value) -> Value {
+pub(super) fn remove_secrets(mut site: Value) -> Value {
     let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |_, _| Ok(Some(String::new())));
     site
 }

@@ -13,6 +13,10 @@ use crate::cli::site::{SiteDiffArgs, SiteNameArgs, SiteRollbackArgs};
 use crate::client::error::ClientError;
 use crate::commands::purge::{list_pending, wait_for_full_list};
 use crate::commands::site::confirm::Confirmation;
+use crate::commands::site::home::Home;
+use crate::commands::site::loss::check_change;
+use crate::commands::site::preview::Preview;
+use crate::commands::site::site_file::format_key;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
@@ -83,22 +87,34 @@ pub(super) async fn print_diff(args: &SiteDiffArgs) -> Result<(), CommandError> 
 pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.write.target)?;
     let name = &args.name;
+    let key = format_key(name);
+    Home::check(&target, &key).await?;
     let SiteHistory { revisions, previous } =
         target.control.get(&format!("/v1/sites/{name}/history")).await?;
     let to = args.to.or(previous).ok_or_else(|| {
-        let advice = if args.keep_cached {
-            format!("undo the change in its file, and run `meridian site put {name} FILE`")
-        } else {
-            format!("if it replaced a site in the files of edges, run `meridian site remove {name}` and purge it")
-        };
-        CommandError::Failed(format!("site {name} has no earlier revision; {advice}"))
+        CommandError::Failed(format!(
+            "site {name} has no earlier revision; `meridian site remove {name}` takes it out of the \
+             control plane"
+        ))
     })?;
+    let restored = revisions.iter().find(|entry| entry.revision == to);
+    let mut preview = None;
+    // Without a value, the replica explains why it cannot be restored.
+    if let Some(value) = restored.and_then(|entry| entry.value.as_ref()) {
+        if !args.force {
+            check_change(&target, &key, Some(value), args.purge).await?;
+        }
+        preview = Some(Preview::fetch(&target, name, value, args.purge).await?);
+    }
+    let preview = preview.unwrap_or_default();
     let from = revisions.first().map(|newest| newest.revision);
-    let request = RollbackRequest { to, from, keep_cached: args.keep_cached };
+    let request = RollbackRequest { to, from, keep_cached: !args.purge };
     let confirmation = Confirmation::begin(&target, name).await?;
     let control = target.control.with_timeout(REQUEST_TIMEOUT);
     let path = format!("/v1/sites/{name}/rollback?ack=effective");
-    let advise = || print_notice(&format!("to finish it: meridian site rollback {name} --to {to}"));
+    let flag = if args.purge { " --purge" } else { "" };
+    let advise =
+        || print_notice(&format!("to finish it: meridian site rollback {name} --to {to}{flag}"));
     let send = async || {
         let receipt = control.post::<RollbackReceipt>(&path, &request).await;
         if receipt.as_ref().is_err_and(ClientError::may_have_applied) {
@@ -106,20 +122,31 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
         }
         receipt
     };
-    let value = send().await?.value;
+    let RollbackReceipt { revision, value, mut purge } = send().await?;
     let edges =
         confirmation.wait(&value, args.write.timeout.get()).await.inspect_err(|_| advise())?;
-    // Purges again: where sites and purges use different engines, an edge may get the first purge before the site.
-    let RollbackReceipt { revision, mut purge, .. } = send().await?;
+    if args.purge {
+        // Again: where sites and purges use different engines, an edge may get the first purge before the site.
+        purge = send().await?.purge;
+    }
     if let Some(receipt) = &mut purge {
         wait_for_full_list(&control, receipt, args.write.timeout.get()).await;
     }
-    let result =
-        json!({"site": name, "revision": revision, "restores": to, "edges": edges, "purge": purge});
+    let result = json!({
+        "site": name,
+        "revision": revision,
+        "restores": to,
+        "edges": edges,
+        "purge": purge,
+        "dropped": preview.dropped,
+    });
     write_result(&result, Format::from_flag(args.write.target.json), |_| {
-        let cache = purge.as_ref().map_or("not purged".to_owned(), |purge| {
-            format!("purged at {} of {} edges", purge.edges.acked, purge.edges.total)
-        });
+        let cache = match &purge {
+            Some(purge) => {
+                format!("purged at {} of {} edges", purge.edges.acked, purge.edges.total)
+            }
+            None => preview.describe("dropped"),
+        };
         format!("site {name} is rolled back to revision {to}, as revision {revision}; {cache}")
     })?;
     let pending: Vec<_> = purge.iter().flat_map(|purge| list_pending(&purge.edges)).collect();

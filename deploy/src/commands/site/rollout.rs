@@ -10,10 +10,12 @@ use meridian_control_wire::rollout::{
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::cli::site::{SiteNameArgs, SitePromoteArgs, SitePutArgs};
+use crate::cli::site::{SiteEndArgs, SiteNameArgs, SitePromoteArgs, SitePutArgs};
 use crate::client::Client;
-use crate::commands::config::site::{SITE_PREFIX, check_origins};
+use crate::commands::config::fetch_value;
 use crate::commands::site::confirm::Confirmation;
+use crate::commands::site::loss::check_change;
+use crate::commands::site::site_file::format_key;
 use crate::error::CommandError;
 use crate::output::{Format, escape_line, print_notice, write_result};
 use crate::table::Table;
@@ -28,12 +30,11 @@ fn format_path(site: &SiteName) -> String {
 }
 
 pub(super) async fn start_rollout(
-    target: Target,
+    target: &Target,
     args: &SitePutArgs,
     value: Value,
 ) -> Result<(), CommandError> {
     let name = &args.name;
-    check_origins(&target, &format!("{SITE_PREFIX}{name}"), &value).await?;
     let SitePutArgs { hold, tolerate, min_requests, .. } = *args;
     let request = RolloutRequest {
         value: value.clone(),
@@ -50,7 +51,7 @@ pub(super) async fn start_rollout(
     write_result(&status, Format::from_flag(args.write.target.json), format_summary)?;
     match status.rollout.state {
         RolloutState::Running => Ok(()),
-        RolloutState::Done => Confirmation::begin(&target, name)
+        RolloutState::Done => Confirmation::begin(target, name)
             .await?
             .wait(&value, args.write.timeout.get())
             .await
@@ -117,8 +118,14 @@ pub(super) async fn promote_rollout(args: &SitePromoteArgs) -> Result<(), Comman
     )
 }
 
-pub(super) async fn abort_rollout(args: &SiteNameArgs) -> Result<(), CommandError> {
-    let control = Target::find(&args.target)?.control;
+pub(super) async fn abort_rollout(args: &SiteEndArgs) -> Result<(), CommandError> {
+    let target = Target::find(&args.target)?;
+    let control = &target.control;
+    if !args.force {
+        let key = format_key(&args.name);
+        let stored = fetch_value(control, &key).await?.map(|(site, _)| site);
+        check_change(&target, &key, stored.as_ref(), false).await?;
+    }
     let path = format_path(&args.name);
     let status = control.post(&format!("{path}/abort"), &AbortRequest { id: None }).await?;
     write_result(&status, Format::from_flag(args.target.json), format_summary)

@@ -5,7 +5,9 @@ use meridian_console::outage::advice::quote_word;
 use crate::cli::traffic::TrafficSource;
 use crate::commands::config::fetch_value;
 use crate::commands::config::site::SITE_PREFIX;
+use crate::commands::site::home::Home;
 use crate::commands::up::local_site::{find_source, find_watched_file, name_new_file};
+use crate::error::CommandError;
 use crate::target::Target;
 
 /// How to edit `site` at `target`, or at a single edge. The caller must escape the text.
@@ -15,19 +17,22 @@ pub(crate) async fn format_steps(
     source: &TrafficSource,
 ) -> String {
     let Some(target) = target else { return "Edit the site file of the edge.".to_owned() };
-    let up = target.cluster.as_ref();
+    let key = format!("{SITE_PREFIX}{site}");
+    let is_stored = !matches!(fetch_value(&target.control, &key).await, Ok(None));
+    let up = target.cluster.as_ref().filter(|_| !is_stored);
     if let Some(file) = up.and_then(|up| find_watched_file(site, up, &target.dir)) {
         return format!("The site file is {file}. meridian up applies it when you save it.");
     }
     let file = name_new_file();
-    if let Some(origin) = up.and_then(|up| find_source(site, up, &target.dir))
-        && let Ok(None) = fetch_value(&target.control, &format!("{SITE_PREFIX}{site}")).await
-    {
+    if let Some(origin) = up.and_then(|up| find_source(site, up, &target.dir)) {
         return format!(
             "To get a site file, start {file} with this line, and restart up with that file:\n    \
              origin = {}",
             toml::Value::from(origin)
         );
+    }
+    if let Err(CommandError::Failed(refusal)) = Home::check(target, &key).await {
+        return format!("The {refusal}.");
     }
     let flags = format_flags(Some(target), source);
     format!(

@@ -171,8 +171,8 @@ impl DiskPlan {
         if dropped.is_some() {
             return Err(UpError::Option(format!(
                 "the origin {site} is failing, and this start would drop {}. To keep them, use the \
-                 site file and --preset of the last run. To drop them, wait for the origin, make the \
-                 edit while `up` runs, or use --fresh",
+                 site file and --preset of the last run. To drop them, wait for the origin, or use \
+                 --fresh",
                 describe_dropped(dropped)
             )));
         }

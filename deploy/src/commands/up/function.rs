@@ -1,32 +1,6 @@
 //! `--function FILE`: every edge watches the file, and reloads it on save.
 
-use std::path::Path;
-
-use crate::cluster::Cluster;
-use crate::commands::config::fetch_value;
-use crate::commands::up::dir::ClusterDir;
 use crate::commands::up::log::WARNING_PREFIX;
-use crate::commands::up::report;
-use crate::target::Target;
-
-/// The control plane's key for the site of `up`.
-const SITE_KEY: &str = "site/default";
-
-/// Warns if the control plane has another configuration for the site, which overrides the file.
-pub(super) async fn warn_if_replaced(file: Option<&Path>, cluster: &Cluster, dir: &ClusterDir) {
-    let Some(file) = file else { return };
-    let Ok(target) = Target::from_cluster(cluster.clone(), dir.path().to_owned()) else { return };
-    if let Ok(Some((site, _))) = fetch_value(&target.control, SITE_KEY).await
-        && site.pointer("/function/file").and_then(|value| value.as_str()) != file.to_str()
-    {
-        let file = file.display();
-        let text = format!(
-            "warning: --function {file} is ignored, because an earlier run stored {SITE_KEY} in the \
-             control plane. Use --fresh, or run: meridian function deploy default {file}"
-        );
-        report::print_event("up", &text);
-    }
-}
 
 /// Suppresses repeated log messages about the function. Holds the last one that any edge has
 /// logged.

@@ -40,7 +40,7 @@ pub(crate) fn find_watched_file<'c>(
     cluster: &'c Cluster,
     dir: &Path,
 ) -> Option<&'c str> {
-    let file = cluster.content.as_deref()?.strip_prefix("site file ")?;
+    let file = cluster.site_file()?;
     read_edge_file(cluster, dir)?.site.iter().any(|site| site.name.as_str() == name).then_some(file)
 }
 

@@ -90,6 +90,8 @@ pub(crate) struct Options {
     /// The trace has several hosts, each with its own objects.
     pub(crate) separates_hosts: bool,
     pub(crate) preset: Option<Preset>,
+    /// An earlier run has stored the site without `preset`, which edges must then report.
+    pub(crate) is_preset_ignored: bool,
     /// Proxies in front of the CDN whose forwarding headers are trusted.
     pub(crate) trusted_proxies: Vec<Network>,
     /// The type of links.
@@ -200,6 +202,7 @@ impl Options {
             separates_hosts: args.preserve_host != Some(YesNo::No)
                 && args.trace.as_deref().is_some_and(has_several_hosts),
             preset: args.preset,
+            is_preset_ignored: false,
             trusted_proxies: args.trust_proxy.clone(),
             regions,
             ttl: args.lifetime,

@@ -3,7 +3,6 @@
 //! # Invariants
 //! - An invalid file changes nothing. If an edge rejects a valid one, all edges revert to the last
 //!   good one.
-//! - At the start and at each save, the file replaces a site of its name in the control plane.
 //! - Only the edges drop responses, as for any reload. What would merely hide an edit expires.
 
 use std::collections::BTreeSet;
@@ -13,7 +12,6 @@ use std::time::Duration;
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::edge::Site;
 use meridian_config::edge::site_file::SiteFile;
-use meridian_config::edge::site_json::without_defaults;
 use meridian_config::units::HumanDuration;
 use meridian_config::violation::KeyPath;
 use meridian_control_wire::reload::ReloadReceipt;
@@ -22,16 +20,13 @@ use meridian_edge::fingerprint::{ALL_PATHS, Depth, EdgeOrigins, compare_sites};
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::commands::config::site::SITE_PREFIX;
-use crate::commands::config::{fetch_value, register_path};
-use crate::commands::site::confirm::Confirmation;
 use crate::commands::site::preview::{describe_dropped, describe_prefixes};
 use crate::commands::site::purge_paths;
 use crate::commands::up::dir::ClusterDir;
 use crate::commands::up::disks::SiteEdit;
 use crate::commands::up::error::UpError;
 use crate::commands::up::options::Options;
-use crate::commands::up::outage::{Outage, confirm_outage, find_outage};
+use crate::commands::up::outage::find_outage;
 use crate::commands::up::report;
 use crate::commands::up::topology::Topology;
 use crate::commands::up::watched_site::{WatchedSite, load_absolute};
@@ -57,10 +52,6 @@ pub(super) async fn apply_saved(cluster: &Cluster, topology: &mut Topology<'_>) 
         }
     };
     let Some(file) = &topology.layout.site_file else { return };
-    let planned = topology.layout.plan_site(topology.options, topology.dir);
-    if !prefer_file(path, &planned, cluster, topology.dir).await {
-        return;
-    }
     let expire =
         async |paths: &[String]| expire_paths(cluster, topology.dir, &file.site, paths).await;
     let effects = show_edit(&old.site, &file.site, &dropped, expire).await;
@@ -179,48 +170,4 @@ pub(super) fn print_warnings(path: &Path, file: &SiteFile) {
     for warning in file.site.warnings(&KeyPath::root(&path.display().to_string())) {
         report::print_event("up", &format!("warning: {warning}"));
     }
-}
-
-/// Removes the control plane's version of `site`, which edges would prefer to the file at `path`.
-/// Returns whether the file is now in use.
-pub(super) async fn prefer_file(
-    path: &Path,
-    site: &Site,
-    cluster: &Cluster,
-    dir: &ClusterDir,
-) -> bool {
-    let file = path.display();
-    let name = &site.name;
-    let outcome = remove_stored_site(site, cluster, dir).await;
-    let text = match &outcome {
-        Ok(false) => return true,
-        Ok(true) => format!(
-            "{file} replaces the stored site {name}, which `meridian site history {name}` still lists"
-        ),
-        Err(error) => format!(
-            "warning: {file} cannot replace the stored site {name} yet: {}. Save it again later",
-            error_chain(error)
-        ),
-    };
-    report::print_event("up", &text);
-    outcome.is_ok()
-}
-
-/// Returns whether there was one, once the edges have given it up.
-async fn remove_stored_site(
-    site: &Site,
-    cluster: &Cluster,
-    dir: &ClusterDir,
-) -> Result<bool, CommandError> {
-    let target = Target::from_cluster(cluster.clone(), dir.path().to_owned())?;
-    let key = format!("{SITE_PREFIX}{}", site.name);
-    // Edges use their files also while the control plane is down.
-    let Ok(Some((_, etag))) = fetch_value(&target.control, &key).await else { return Ok(false) };
-    if let Some(Outage { origin, .. }) = confirm_outage(&target).await? {
-        return Err(CommandError::Failed(format!("that can lose pages while {origin} is failing")));
-    }
-    let confirmation = Confirmation::begin(&target, &site.name).await?;
-    target.control.delete_if(&register_path(&key), etag.as_deref()).await?;
-    confirmation.wait(&without_defaults(site), RELOAD_TIMEOUT).await?;
-    Ok(true)
 }

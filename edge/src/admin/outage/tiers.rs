@@ -12,10 +12,9 @@ use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::owner::find_owner;
 use meridian_edge_proxy::tls::unix_time;
 use meridian_edge_semantics::time::Now;
-use meridian_edge_upstream::resilience::breaker::BreakerPhase;
-use meridian_edge_upstream::server::Upstream;
 
 use crate::admin::resolve::{ResolvedUrl, list_shields, name_parent};
+use crate::control_plane::site_updates::outages::is_down;
 
 /// `stored` is the response that `verdict` is about.
 pub(super) fn add_tiers(
@@ -51,16 +50,6 @@ pub(super) fn add_tiers(
         sharing,
         ..verdict
     }
-}
-
-/// One page with a 500 is no outage, but one refused connection is.
-pub(in crate::admin) fn is_down(origin: &Upstream, now: Now) -> bool {
-    let guard = &origin.guard;
-    let phase = guard.breaker(now.mono).phase;
-    let failure = guard.counters.last_failure.read().filter(|last| last.failing_since.is_some());
-    !guard.is_up(now.mono)
-        || phase == BreakerPhase::Open
-        || failure.is_some_and(|last| last.kind != "status" || phase == BreakerPhase::HalfOpen)
 }
 
 fn to_unix_millis(at: Instant, now: Now) -> u64 {

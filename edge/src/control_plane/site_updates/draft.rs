@@ -373,6 +373,7 @@ impl Draft<'_> {
         let key =
             format!("{SITE_PREFIX}{}", if let [name] = names.as_slice() { name } else { "*" });
         info!(target: "event", key, sites = names.len(), "sites changed");
+        registry.report_ignored_sites(edge, self.managed);
         registry.persist(self.managed, Some(&names), edge.secrets.keyring());
     }
 }

@@ -1,7 +1,7 @@
 //! Applies a changed configuration file: its sites, origins, limits and tokens.
 //!
-//! Sites set by the control plane stay, and take precedence over those of the file. A file that
-//! conflicts with them is rejected.
+//! Sites of the control plane stay. A file that conflicts with them, or tries to change one, is
+//! rejected.
 
 use std::sync::Arc;
 
@@ -11,6 +11,8 @@ use meridian_control_wire::site_change::DroppedPaths;
 use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::state::Edge;
 
+use crate::control_plane::site_updates::homes::find_ignored_change;
+use crate::control_plane::site_updates::outages::{describe_loss, find_reload_loss};
 use crate::control_plane::site_updates::{
     SiteRegistry, SiteUpdateError, function_files, strip_sites,
 };
@@ -33,6 +35,26 @@ impl SiteRegistry {
         self.try_reload(edge, file).map_err(|error| error.to_string())
     }
 
+    /// Rejects a change that would have no effect, or would take a site offline.
+    fn check_site_changes(
+        &self,
+        edge: &Edge,
+        old: &EdgeConfig,
+        new: &EdgeConfig,
+    ) -> Result<(), SiteUpdateError> {
+        let probed = self.probed_outages.lock().take();
+        let managed = self.managed.lock();
+        if let Some(site) = find_ignored_change(old, new, &managed) {
+            return Err(SiteUpdateError::WrongHome(site.name.to_string()));
+        }
+        let mut used = new.clone();
+        used.site.retain(|site| !managed.contains_key(site.name.as_str()));
+        match find_reload_loss(edge, old, &used, probed.as_deref()) {
+            Some(site) => Err(SiteUpdateError::Outage(describe_loss(site))),
+            None => Ok(()),
+        }
+    }
+
     fn try_reload(
         &self,
         edge: &Edge,
@@ -41,6 +63,7 @@ impl SiteRegistry {
         // Read all files before locking `managed`: they may be slow, and control plane updates must
         // not wait for them.
         let previous = self.file.load_full();
+        self.check_site_changes(edge, &previous, file)?;
         let settings = edge.settings.load_full();
         let next = settings.reload(&previous, file, &edge.certificate, self.cores, &edge.clock)?;
         let certificates = match &edge.tls {
@@ -65,6 +88,7 @@ impl SiteRegistry {
             return dropped;
         }
         *self.stripped.lock() = strip_sites(file);
+        self.report_ignored_sites(edge, &managed);
         let capacity = next.cache.capacity.get();
         let pinned = next.pin_capacity;
         edge.settings.store(Arc::new(next));

@@ -124,7 +124,9 @@ fn sites_of_the_control_plane_outlive_a_changed_file() {
     let told = serde_json::json!({"hosts": ["told.example"], "origins": ["o"]});
     book.apply_changes(&edge, [("site/a", Some(&told))]);
     assert_eq!(hosts(), ["told.example"]);
-    book.reload(&edge, &file(&of_file("three.example"), "max_queue = 7\n")).unwrap();
+    let refused = book.reload(&edge, &file(&of_file("three.example"), "")).unwrap_err();
+    assert!(refused.contains("site a is defined in the control plane"), "{refused}");
+    book.reload(&edge, &file(&of_file("two.example"), "max_queue = 7\n")).unwrap();
     assert_eq!(hosts(), ["told.example"], "the site that was set at run time counts more");
     assert!(!Arc::ptr_eq(&before, &upstream()));
 
@@ -135,7 +137,7 @@ fn sites_of_the_control_plane_outlive_a_changed_file() {
     assert!(refused.contains("set at run time") && refused.contains("origins"), "{refused}");
     assert_eq!(edge.settings().upstreams.len(), 1);
     book.apply_changes(&edge, [("site/a", None)]);
-    assert_eq!(hosts(), ["three.example"], "the last good file");
+    assert_eq!(hosts(), ["two.example"], "the last good file");
 }
 
 #[test]

@@ -57,6 +57,8 @@ impl Planner<'_> {
         let shields = self.layout.addresses.shields_of(self.options, edge);
         let shields: Vec<NodeName> = shields.map(|shield| shield.name.clone()).collect();
         let trusted_proxies = self.options.trusted_proxies.clone().into();
+        let site = self.add_bucket_ttl(self.plan_site());
+        let is_initial = self.options.site_file.is_none() && !self.options.is_preset_ignored;
         let config = Edge {
             name: edge.name.clone(),
             region: region_label(edge.place),
@@ -93,6 +95,7 @@ impl Planner<'_> {
                 encryption_key_file: Some(self.dir.encryption_key_file()),
                 replicas: replicas.clone(),
                 origin_networks: self.options.origin_networks.clone(),
+                initial_site: is_initial.then(|| site.name.clone()),
                 ..parse_table("replicas = []\ntoken_file = \"\"")
             }),
             peers: self.peers(&edge.name, dialled.chain(&shields)),
@@ -110,7 +113,7 @@ impl Planner<'_> {
                 ..parse_table("secret_file = \"\"")
             }),
             identity: self.identity(&edge.name),
-            site: vec![self.add_bucket_ttl(self.plan_site())],
+            site: vec![site],
             token: self.tokens(),
             log: self.log(),
             telemetry: Traces::default(),

@@ -5,7 +5,7 @@ use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::reload::diff_config;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_tls::redacted_sites::restore;
-use meridian_control_wire::site_change::SitePreview;
+use meridian_control_wire::site_change::{DroppedPaths, SitePreview};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_site::fingerprint::{Depth, Outdated};
 use serde_json::Value;
@@ -31,6 +31,11 @@ impl SiteRegistry {
             restore(&mut value, stored.as_slice()).map_err(|error| error.to_string())?;
             draft.preview_site(name, &value).map_err(|error| error.to_string())
         })
+    }
+
+    /// What this edge would purge if the control plane removed the site `name`. Blocks.
+    pub(crate) fn preview_removal(&self, edge: &Edge, name: &str) -> Option<DroppedPaths> {
+        self.edit(edge, |draft| draft.find_outdated(name, None, Depth::Content).into_paths(name))
     }
 }
 
