@@ -358,6 +358,16 @@ fn mark_exceptions(rule: &mut SiteRule) {
 }
 
 impl SiteRule {
+    /// Whether it restricts clients, or cancels such a rule.
+    pub const fn is_access_rule(&self) -> bool {
+        self.networks.is_some()
+            || self.rate_limits.is_some()
+            || self.signed.is_some()
+            || self.basic_auth.is_some()
+            || self.forward_auth.is_some()
+            || self.respond.is_some()
+    }
+
     /// The conditions of `when` and `unless`.
     pub fn conditions(&self) -> impl Iterator<Item = Condition<'_>> {
         self.when.conditions().chain(self.unless.iter().flat_map(When::conditions))

@@ -58,6 +58,10 @@ impl Violation {
         self.fails_closed || self.is_foreign_syntax
     }
 
+    pub(crate) fn tolerate_if_stored(self) -> Self {
+        Self { is_foreign_syntax: true, ..self }
+    }
+
     pub(crate) fn mark_included(self) -> Self {
         Self { is_included: true, ..self }
     }

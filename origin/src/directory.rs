@@ -35,6 +35,7 @@ use crate::error::RunError;
 use crate::listing::{Listing, PageCollector};
 use crate::metrics::Metrics;
 use crate::open_file::{OpenFile, ReadError, START_SIZE};
+use crate::php::has_php_name;
 use crate::platform;
 use crate::representation::{Lookup, Representation};
 use crate::target::{RelativePath, Target};
@@ -103,6 +104,9 @@ impl Directory {
         let Ok(Some(RelativePath { mut path, is_dir })) = target.relative_path() else {
             return Lookup::Missing(None);
         };
+        if has_php_name(&target.path) {
+            return Lookup::Missing(None);
+        }
         // Not served under this spelling, which a purge of the file's URL would miss.
         let mut should_redirect = target.path.contains("//");
         if is_dir {

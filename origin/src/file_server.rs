@@ -23,8 +23,6 @@ use crate::body::Body;
 use crate::caching::CacheHeaders;
 use crate::directory::Directory;
 use crate::metrics::Metrics;
-use crate::php::has_php_name;
-use crate::representation::Lookup;
 use crate::request_limits::to_usize;
 use crate::response::ContentRequest;
 use crate::serve::lookup_response;
@@ -65,11 +63,7 @@ impl Files {
             return Problem::not_allowed(method, "GET, HEAD").to_response();
         }
         // Scripts and invalid paths are left to the application that may share these URLs.
-        let lookup = if has_php_name(&target.path) {
-            Lookup::Missing(None)
-        } else {
-            self.directory.find_file(target).await
-        };
+        let lookup = self.directory.find_file(target).await;
         let now = SystemTime::now();
         let request = ContentRequest { method, headers, max_ranges: self.max_ranges, now };
         lookup_response(&self.caching, &request, target, lookup)

@@ -9,7 +9,7 @@
 //! - `content`: the served content; `directory`, `trace`, `sample`: its three kinds; `version`:
 //!   versions of a file; [`synthetic`]: bytes of a trace's objects; `representation`: the result of
 //!   a lookup, with its type ([`media`]) and [`charset`]; `listing`: lists of paths;
-//!   [`secrets`], `php`: files that are left out; `live`: playlists of live streams; `open_file`,
+//!   [`secrets`], [`php`]: files that are left out; `live`: playlists of live streams; `open_file`,
 //!   `platform`: reading files
 //! - [`releases`]: published sites, which replace the content; [`manifest`]: the files of a release;
 //!   [`versioned_name`]: which of them are versions of each other
@@ -38,7 +38,7 @@ mod listing;
 mod settings;
 
 mod directory;
-mod php;
+pub mod php;
 mod sample;
 pub mod secrets;
 mod trace;

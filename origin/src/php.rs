@@ -5,7 +5,7 @@ const TAG: &[u8] = b"<?php";
 
 /// Whether the decoded `path` names a script, or a copy such as `config.php.bak`, `config.php_old` or
 /// `config.phpsave`. `logo.pharmacy.png` is none.
-pub(crate) fn has_php_name(path: &str) -> bool {
+pub fn has_php_name(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     let mut extensions = name.match_indices('.').filter_map(|(dot, _)| name.get(dot + 1..));
     extensions.any(|extension| {

@@ -37,6 +37,7 @@ use crate::key_locks::{KeyGuard, KeyLocks};
 use crate::listing::{Listing, PageCollector};
 use crate::manifest::{Entry, Manifest, UNVERSIONED, encode_path, file_tag};
 use crate::open_file::{MAX_HASHED, MAX_QUICK_HASH, OpenFile};
+use crate::php::has_php_name;
 use crate::releases::blob_store::BlobStore;
 use crate::releases::content_types::ContentTypes;
 use crate::releases::format::LoadError;
@@ -203,6 +204,8 @@ impl Releases {
         let index = format!("{path}{}{INDEX}", if path.ends_with('/') { "" } else { "/" });
         let file_path = if path.ends_with('/') { index.as_str() } else { path };
         let entry = manifest.files.get(file_path).or_else(|| snapshot.assets.get(file_path));
+        // `publish` skips these, but stored releases and other clients of the API may have them.
+        let entry = entry.filter(|_| !has_php_name(file_path));
         let lookup = match entry {
             Some(_) if merged.is_some() => ReleaseLookup {
                 found: Lookup::Redirect,

@@ -4,9 +4,10 @@
 //! - [`tokens`] which credential goes where · [`secrets`] sites with secrets
 //! - [`restore`] a new control plane from a backup · [`removal`] revoked nodes
 //! - [`purges`] an edge that restarts without the control plane · [`front_restarts`] a front door
-//! - [`shields`] invited shields, and the members of a region
+//! - [`shields`] invited shields, and the members of a region · [`addresses`] where a new node listens
 //! - [`metrics`] scrape targets and common series · [`idle_traffic`] traffic without clients
 
+mod addresses;
 mod commands;
 mod front_restarts;
 mod idle_traffic;

@@ -15,6 +15,8 @@
 //! - [`origin_paths`] two URLs for one path of an origin · [`deleted_files`] before a `fallback_origin`
 //! - [`try_files`] access rules, purges and withdrawals for each candidate
 //! - [`report_samples`] what traffic reports request again, and show
+//! - [`private_responses`] no cache in front of the edge shares a protected page
+//! - [`untrusted_proxies`] what a peer that is no trusted proxy cannot claim
 //! - [`rule_changes`] rules that change while edges run; front doors, seeds
 
 mod basic_auth;
@@ -36,6 +38,7 @@ mod path_aliases;
 mod personal_data;
 mod plugin_purges;
 mod presets;
+mod private_responses;
 mod report_samples;
 mod rewrites;
 mod rule_changes;
@@ -45,3 +48,4 @@ mod signed_urls;
 mod signing_examples;
 mod subrequests;
 mod try_files;
+mod untrusted_proxies;

@@ -136,6 +136,7 @@ impl Site {
         self.check_tag_headers(&at.key("tag_headers"), errors);
         self.client_certificates.iter().for_each(|table| table.check(at, errors));
         check_rules(&self.rule, &at.key("rule"), MAX_TTL, errors);
+        self.check_access_conditions(at, errors);
         self.check_redirect_loops("redirects", at, errors);
         if let Some(function) = &self.function {
             function.check(&at.key("function"), errors);

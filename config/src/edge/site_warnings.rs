@@ -17,7 +17,9 @@ mod settings;
 
 use crate::edge::Site;
 use crate::edge::site_warnings::actions::add_action_warnings;
-use crate::edge::site_warnings::conditions::{add_condition_warnings, add_when_warnings};
+use crate::edge::site_warnings::conditions::{
+    add_condition_warnings, add_void_entries, add_when_warnings, list_void_conditions,
+};
 use crate::edge::site_warnings::overrides::add_override_warnings;
 use crate::edge::site_warnings::settings::{add_rule_limit_warnings, add_setting_warnings};
 use crate::site_rule::SiteRule;
@@ -42,7 +44,9 @@ impl Site {
         self.add_header_warnings(at, &mut warnings);
         add_setting_warnings(self, at, &mut warnings);
         if let Some(function) = &self.function {
-            add_when_warnings(self, &function.when, &at.key("function").key("when"), &mut warnings);
+            let at = at.key("function").key("when");
+            add_void_entries(self, &function.when, &at, &mut warnings);
+            add_when_warnings(&function.when, &at, &mut warnings);
         }
         for (index, rule) in self.rule.iter().enumerate() {
             let at = at.key("rule").index(index);
@@ -62,6 +66,15 @@ impl Site {
             }
         }
         warnings
+    }
+
+    /// Rejects access rules that cannot protect what they name. Earlier releases only warned.
+    pub(super) fn check_access_conditions(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        for (index, rule) in self.rule.iter().enumerate().filter(|(_, rule)| rule.is_access_rule())
+        {
+            let found = list_void_conditions(self, rule, &at.key("rule").index(index));
+            errors.extend(found.into_iter().map(Violation::tolerate_if_stored));
+        }
     }
 
     /// Finds a rule that restricts access to `path`. Considers only path patterns, not other

@@ -207,7 +207,7 @@ impl When {
 
     /// The keys that were written without entries, and so are no condition. Returns none for the
     /// serialized form, which has all of the oldest keys.
-    pub(crate) fn list_empty_keys(&self) -> &[&'static str] {
+    fn list_empty_keys(&self) -> &[&'static str] {
         let empty = &self.form.empty_lists;
         let is_written = |key: &&str| {
             empty.contains(key) || self.conditions().any(|condition| condition.name() == *key)
@@ -257,9 +257,12 @@ pub(crate) fn check_when(when: &When, at: &KeyPath<'_>, errors: &mut Vec<Violati
         }
         check_condition(condition, &here, errors);
     }
-    for key in when.form.empty_lists.iter().filter(|_| when.form.is_exception) {
+    if when.form.is_exception {
         let rule = "is empty, which would exempt more requests from an access rule: add an entry, or remove the key";
-        errors.push(at.key(key).error(rule));
+        errors.extend(when.form.empty_lists.iter().map(|key| at.key(key).error(rule)));
+    } else {
+        let rule = "is empty, so it matches every request: add an entry, or remove the key";
+        errors.extend(when.list_empty_keys().iter().map(|key| at.key(key).misread(rule)));
     }
     if !when.path.is_empty() && !when.path_regex.is_empty() {
         let rule = "cannot be combined with path: use one of them, or two rules";

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use meridian_config::edge::site_json::{site_from_json, without_defaults};
+use meridian_config::edge::site_json::{site_from_json, stored_site_from_json, without_defaults};
 use meridian_config::load::parse_site_with_warnings;
 use meridian_config::preset::Preset;
 use meridian_config::violation::KeyPath;
@@ -64,7 +64,6 @@ fn warns_of_site_keys_without_effect() {
         ("query = { keep = 'utm_id', drop = 'utm_*' }", "takes precedence"),
         ("query = { keep = 'id', drop = 'utm_*' }", "keep already excludes it"),
         ("query = { keep = 'f*', drop = 'fbclid' }", ""),
-        ("[function]; file = 'a.js'; when.path = []", "function.when.path = []: is empty"),
     ]);
     let canary = format!("[[function.canary]]; code = '{}'", "0".repeat(64));
     let function = format!("[function]; file = 'a.js'; {canary}; regions = 'fra'; {canary}");
@@ -76,9 +75,35 @@ fn warns_of_site_keys_without_effect() {
 }
 
 #[test]
+fn a_void_condition_is_an_error_unless_the_site_is_stored() {
+    let deny = "respond = { status = 403 }";
+    let rows = [
+        (deny, "when.host = ['a.example:8080']", "without a port"),
+        (deny, "when.host = ['b.example']", "not among the hosts"),
+        (deny, "when.path = ['/a#b']", "no fragment"),
+        (deny, r"when.path_regex = ['^/a\?b']", "has no query"),
+        (deny, "when.path = ['/a/b']\nunless.path = ['/a/*']", "never applies"),
+        ("bypass = true", "when.path = []", "matches every request"),
+        ("bypass = true", "when.path = ['/a']\nwhen.cookie = []", "matches every request"),
+    ];
+    for (action, condition, want) in rows {
+        let text = format!(
+            "hosts = ['a.example']\norigin = 'http://app'\n[[rule]]\nname = 'r'\n{action}\n{condition}"
+        );
+        let error = parse_site_with_warnings(&text, Path::new("f")).map(drop).unwrap_err();
+        assert!(error.to_string().contains(want), "{condition}: {error}");
+        let json: serde_json::Value = toml::from_str(&text).unwrap();
+        assert!(site_from_json("s", &json).is_err(), "{condition}");
+        let warnings = stored_site_from_json("s", &json).unwrap().warnings(&KeyPath::root("f"));
+        let matching = warnings.iter().filter(|warning| warning.rule.contains(want));
+        assert_eq!(matching.count(), 1, "{condition}: {warnings:?}");
+    }
+}
+
+#[test]
 fn warns_of_keys_that_their_own_rule_undoes() {
     check(&[
-        ("| bypass = true; when.path = []", "matches every request"),
+        (r"| respond.status = 403; when.path_regex = '^/a(\?|$)'", "has no query"),
         ("| bypass = true; when.path = '/a#b'", "no fragment"),
         ("| bypass = true; when.query = { name = 'utm_*' }", "no wildcard"),
         (

@@ -118,7 +118,8 @@ pub(crate) struct JoinArgs {
     /// the route to the replica]
     #[arg(long)]
     pub(crate) address: Option<String>,
-    /// Listen address for HTTP clients of an edge or front door [default: :80]
+    /// Listen address for HTTP clients of an edge or front door; :PORT includes IPv6 if --address is
+    /// an IPv6 address [default: :80]
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) listen: Option<String>,
     /// Listen address for HTTPS [default: :443]

@@ -72,7 +72,6 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
     if node.is_restart()? {
         return node.run();
     }
-    let listeners = Listeners::parse(args, token.role)?;
     let runtime = runtime(1)?;
     let authority = runtime.block_on(fetch_authority(&base, &token.fingerprint))?;
     let address = match &args.address {
@@ -82,6 +81,7 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
             node.build_address(&local.map_err(to_failure)?.ip().to_string())?
         }
     };
+    let listeners = Listeners::parse(args, token.role, &address)?;
     if token.is_shield && !listeners.is_reachable(&address) {
         let reason = "other edges cannot reach a shield on loopback: change --listen";
         return Err(CommandError::Usage(reason.to_owned()));

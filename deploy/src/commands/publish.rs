@@ -30,20 +30,11 @@ use crate::commands::publish::site_dir::SiteDir;
 use crate::commands::publish::upload::Upload;
 use crate::commands::run::runtime;
 use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
-
-/// Max skipped files listed by name; the rest are only counted.
-const MAX_LISTED: usize = 10;
+use crate::output::{Format, write_result};
 
 /// Publishes a directory.
 pub(crate) fn publish(args: &PublishArgs) -> Result<(), CommandError> {
     let (dir, release) = build_release(args)?;
-    for skipped in dir.skipped.iter().take(MAX_LISTED) {
-        print_notice(&format!("not published: {skipped}"));
-    }
-    if let Some(more @ 1..) = dir.skipped.len().checked_sub(MAX_LISTED) {
-        print_notice(&format!("and {more} more files"));
-    }
     let upload = Arc::new(Upload::new(&release, &dir));
     let format = Format::from_flag(args.rollout.target.json);
     if args.dry_run {

@@ -27,6 +27,8 @@ pub enum Denial {
     NotListed,
     /// Only some countries are allowed, and the client's country is unknown.
     Unknown,
+    /// Only some clients are allowed, and a load balancer hides who this one is.
+    BehindBalancer,
 }
 
 impl Networks {
@@ -43,10 +45,16 @@ impl Networks {
         })
     }
 
+    /// Whether it admits only the clients that it names.
+    pub fn has_allow_list(&self) -> bool {
+        self.is_blank || !self.allow.is_empty() || !self.allow_countries.is_empty()
+    }
+
     /// Why the client is denied, if it is. `country` is called only if the rule names countries.
     pub fn find_denial(
         &self,
         address: IpAddr,
+        is_behind_balancer: bool,
         country: impl FnOnce() -> Option<Country>,
     ) -> Option<Denial> {
         let has_countries = !self.allow_countries.is_empty() || !self.deny_countries.is_empty();
@@ -55,8 +63,13 @@ impl Networks {
         if self.deny.contains(address) || is_in(&self.deny_countries) {
             return Some(Denial::Listed);
         }
-        let is_open = !self.is_blank && self.allow.is_empty() && self.allow_countries.is_empty();
-        if is_open || self.allow.contains(address) || is_in(&self.allow_countries) {
+        if !self.has_allow_list() {
+            return None;
+        }
+        if is_behind_balancer {
+            return Some(Denial::BehindBalancer);
+        }
+        if self.allow.contains(address) || is_in(&self.allow_countries) {
             return None;
         }
         let is_unknown = !self.allow_countries.is_empty() && country.is_none();
@@ -94,7 +107,7 @@ mod tests {
         for (text, address, country, want) in rows {
             let rule = Networks::new(&toml::from_str(text).unwrap()).unwrap();
             let country = country.and_then(Country::from_code);
-            let found = rule.find_denial(address.parse().unwrap(), || country);
+            let found = rule.find_denial(address.parse().unwrap(), false, || country);
             assert_eq!(found, want, "{text} for {address} of {country:?}");
         }
         assert!(Networks::new(&Config::default()).is_none());

@@ -2,9 +2,18 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use http::header::{HeaderMap, HeaderName};
+use http::header::{FORWARDED, HeaderMap, HeaderName};
 
 pub const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// Marks a request that reached a front door from a proxy that is not trusted. The front door
+/// removes the headers by which the edge would see that.
+pub const UNTRUSTED_PROXY: HeaderName = HeaderName::from_static("meridian-untrusted-proxy");
+
+/// Whether the sender says that it forwards the request for another client.
+pub fn is_forwarded(headers: &HeaderMap) -> bool {
+    headers.contains_key(X_FORWARDED_FOR) || headers.contains_key(FORWARDED)
+}
 
 /// The last `X-Forwarded-For` address that is not a trusted proxy. Earlier ones come from that
 /// client and may be forged.

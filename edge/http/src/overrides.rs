@@ -23,11 +23,17 @@ pub fn overrides_method(name: &str) -> bool {
 
 #[inline]
 pub fn contains_name(names: &[&str], name: &str) -> bool {
-    names.iter().any(|other| {
-        other.len() == name.len() && other.bytes().eq(name.bytes().map(underscore_to_hyphen))
-    })
+    names.iter().any(|other| other.len() == name.len() && has_prefix(name, other))
 }
 
-pub const fn underscore_to_hyphen(byte: u8) -> u8 {
-    if byte == b'_' { b'-' } else { byte }
+/// Whether a gateway may read the start of `name` as `prefix`.
+#[inline]
+pub fn has_prefix(name: &str, prefix: &str) -> bool {
+    prefix.bytes().eq(name.bytes().take(prefix.len()).map(fold_separator))
+}
+
+/// Gateways such as CGI and PHP read `X_Real.IP` as `X-Real-IP`.
+#[inline]
+pub const fn fold_separator(byte: u8) -> u8 {
+    if byte.is_ascii_alphanumeric() { byte } else { b'-' }
 }

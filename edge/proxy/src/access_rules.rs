@@ -13,8 +13,10 @@
 //! - Access rules apply to every URL of a request: the client's, the rewritten one, and each that a
 //!   function fetches. All are checked against the client's [`credentials`].
 //! - They also apply to the other URLs that read the same at the origin ([`Resolved`]).
+//! - A response that not everybody may read reaches its client as `private`.
 //! - After a layer has waited, the check resumes at the next layer, never at an earlier one.
 
+mod audience;
 mod cors;
 mod credentials;
 pub mod decision;
@@ -240,7 +242,7 @@ fn check_url(
     record_partitions(site, request, state, progress);
     let matched = progress.plan.rules();
     let stage = progress.stage;
-    let AccessContext { passed, guards, auth_aliases, .. } = &mut progress.access;
+    let AccessContext { passed, guards, auth_aliases, is_restricted, .. } = &mut progress.access;
     let required = *progress.required.get_or_insert_with(|| {
         let (all, aliases) = AccessRules::select_with_aliases(
             site,
@@ -252,6 +254,10 @@ fn check_url(
         );
         *auth_aliases = aliases;
         add_guards(guards, site, &all, state);
+        if !*is_restricted && audience::is_restricted(site, &all, request) {
+            *is_restricted = true;
+            progress.is_private = true;
+        }
         // A signature is for one path, so it is checked again.
         AccessRules { signed: all.signed, ..all.without(*passed) }
     });

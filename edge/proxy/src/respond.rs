@@ -8,6 +8,7 @@ mod error_page;
 pub mod from_store;
 pub(crate) mod gzip;
 pub(crate) mod negotiate;
+pub(crate) mod private;
 mod problem_body;
 pub(crate) mod shield_headers;
 

@@ -270,6 +270,23 @@ pub(crate) fn parse_scope(names: &[u8]) -> DirectiveScope {
     }
 }
 
+/// The `Cache-Control` that keeps a response with these `lines` out of shared caches, and leaves
+/// browsers its other directives.
+pub fn format_private<'l>(lines: impl Iterator<Item = &'l [u8]>) -> Vec<u8> {
+    let mut members: Vec<&[u8]> =
+        lines.flat_map(list::split_members).map(|member| member.text).collect();
+    members.retain(|member| {
+        let name = member.split(|byte| *byte == b'=').next().unwrap_or_default().trim_ascii();
+        !["", "public", "private", "s-maxage"]
+            .iter()
+            .any(|one| name.eq_ignore_ascii_case(one.as_bytes()))
+    });
+    if !members.contains(&b"no-store".as_slice()) {
+        members.insert(0, b"private");
+    }
+    members.join(b", ".as_slice())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,7 @@
 //!
 //! # Invariants
 //! - A request has an identity header only if an auth service or the site's function has set it.
+//! - Other claims about the client come from a trusted proxy, unless the site's rules read them.
 //! - Identity headers are in the cache key on every path, as a rewrite may lead away from their rule.
 
 use std::sync::Arc;
@@ -9,6 +10,8 @@ use std::sync::Arc;
 use http::header::{CONNECTION, HeaderMap, HeaderName, HeaderValue};
 use meridian_config::edge::Site as SiteConfig;
 use meridian_config::site_rule::forward_auth::{ForwardAuth, UrlHeader};
+use meridian_config::site_rule::rate_limits::LimitKey;
+use meridian_edge_base::message::unkeyed_input::{is_client_claim, is_same_name};
 use meridian_edge_upstream::server::Upstream;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
@@ -28,13 +31,16 @@ pub struct SiteAuth {
     /// The service of each rule; empty if no rule has one.
     services: Box<[Option<Arc<AuthService>>]>,
     identity_headers: Box<[HeaderName]>,
+    /// The claims about the client that the configuration of the site reads.
+    read_claims: Box<[HeaderName]>,
 }
 
 impl SiteAuth {
     /// `origins` are those of [`SiteConfig::ordered_origins`].
     pub fn new(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Self {
+        let read_claims = list_read_claims(site);
         if site.rule.iter().all(|rule| rule.forward_auth.is_none()) {
-            return Self::default();
+            return Self { read_claims, ..Self::default() };
         }
         let names = site.ordered_origins();
         let build = |config: &ForwardAuth| {
@@ -59,7 +65,7 @@ impl SiteAuth {
             services.iter().flatten().flat_map(|service| service.copy_headers.clone()).collect();
         identity_headers.sort_by(|left, right| left.as_str().cmp(right.as_str()));
         identity_headers.dedup();
-        Self { services, identity_headers: identity_headers.into() }
+        Self { services, identity_headers: identity_headers.into(), read_claims }
     }
 
     #[inline]
@@ -79,11 +85,7 @@ impl SiteAuth {
     /// Whether `name` is an identity header, or a variant that some gateway maps to one, such as
     /// `Remote.User`.
     fn is_identity_alias(&self, name: &[u8]) -> bool {
-        let fold =
-            |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'-' };
-        self.identity_headers
-            .iter()
-            .any(|header| header.as_str().as_bytes().iter().map(fold).eq(name.iter().map(fold)))
+        self.identity_headers.iter().any(|header| is_same_name(header.as_ref(), name))
     }
 
     /// Removes identity headers that the client has sent.
@@ -111,6 +113,16 @@ impl SiteAuth {
         }
     }
 
+    /// Removes what a peer that is no trusted proxy says about the client.
+    #[cold]
+    pub fn remove_claims(&self, headers: &mut HeaderMap) {
+        let is_forged =
+            |name: &&HeaderName| is_client_claim(name.as_str()) && !self.read_claims.contains(name);
+        for name in headers.keys().filter(is_forged).cloned().collect::<Vec<_>>() {
+            headers.remove(name);
+        }
+    }
+
     /// Whether an auth service names the user in this header.
     #[inline]
     pub fn is_identity_header(&self, name: &HeaderName) -> bool {
@@ -126,6 +138,24 @@ impl SiteAuth {
             }
         }
     }
+}
+
+fn list_read_claims(site: &SiteConfig) -> Box<[HeaderName]> {
+    let mut names = Vec::new();
+    let mut conditions = Vec::from_iter(site.function.iter().map(|function| &function.when));
+    for rule in &site.rule {
+        conditions.push(&rule.when);
+        conditions.extend(&rule.unless);
+        names.extend(&rule.key_headers);
+        for limit in rule.rate_limits.iter().flatten() {
+            if let LimitKey::Header(name) = &limit.by {
+                names.push(name);
+            }
+        }
+    }
+    names.extend(conditions.into_iter().flat_map(|when| &when.header).map(|test| &test.name));
+    let names = names.into_iter().filter_map(|name| name.parse::<HeaderName>().ok());
+    names.filter(|name| is_client_claim(name.as_str())).collect()
 }
 
 /// The header that an endpoint of Authelia reads. By default, it refuses a head above 4 KiB.

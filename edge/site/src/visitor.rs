@@ -12,12 +12,16 @@ pub struct Visitor {
     /// `None` for the edge's own requests, such as seeds.
     pub address: Option<IpAddr>,
     pub country: Option<Country>,
+    /// The address and country may be a load balancer's, so they exempt from no access rule. Shields
+    /// check no access rules, and do not get this.
+    pub is_behind_balancer: bool,
     /// `$request_id`
     pub request_id: [u8; 16],
 }
 
 impl Visitor {
-    pub const UNKNOWN: Self = Self { address: None, country: None, request_id: [0; 16] };
+    pub const UNKNOWN: Self =
+        Self { address: None, country: None, is_behind_balancer: false, request_id: [0; 16] };
 
     /// Formats the visitor as a header value for a shield. `None`: the address is unknown.
     pub fn format(&self) -> Option<String> {
@@ -31,6 +35,7 @@ impl Visitor {
         Some(Self {
             address: Some(words.next()?.parse().ok()?),
             country: Country::from_code(words.next()?),
+            is_behind_balancer: false,
             request_id: u128::from_str_radix(words.next()?, 16).ok()?.to_be_bytes(),
         })
     }

@@ -152,7 +152,7 @@ fn find_visitor(edge: &Edge, headers: &HeaderMap) -> Visitor {
     let country =
         address.and_then(|address| edge.settings().geoip.find_country(headers, true, address));
     // No `..`, so that a new attribute of visitors has to be handled here, too.
-    Visitor { address, country, request_id: Visitor::UNKNOWN.request_id }
+    Visitor { address, country, is_behind_balancer: false, request_id: Visitor::UNKNOWN.request_id }
 }
 
 fn apply_rules(edge: &Edge, site: &Site, probe: &ProbeRequest, plan: &mut Plan) {

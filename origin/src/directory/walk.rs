@@ -12,6 +12,7 @@ use percent_encoding::percent_encode;
 
 use crate::directory::refusals::RefusalLog;
 use crate::listing::PageCollector;
+use crate::php::has_php_name;
 use crate::secrets::find_secret_in;
 use crate::target::{SEGMENT_ESCAPES, is_hidden};
 
@@ -44,6 +45,7 @@ pub(crate) fn walk(
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 dirs.push((entry.path(), path + "/"));
             } else if collector.accepts(&path)
+                && !has_php_name(&name.to_string_lossy())
                 && let Ok(Some(real)) = resolve(&entry.path())
                 && let Ok(file) = fs::metadata(&real)
                 && file.is_file()

@@ -110,6 +110,38 @@ async fn the_application_gets_all_that_is_no_public_file() {
 }
 
 #[tokio::test]
+async fn no_server_sends_a_script_or_a_file_from_outside() {
+    let home =
+        create_files(&["secret", "public/a.txt", "public/page.php", "public/config.php.bak"]);
+    let [public, farm] = ["public", "farm"].map(|name| home.path().join(name));
+    fs::create_dir(&farm).unwrap();
+    for directory in [&public, &farm] {
+        symlink("../secret", directory.join("link.txt")).unwrap();
+    }
+    let check = async |server: &str, url: &str| {
+        assert_eq!(Client::get(&format!("{url}/a.txt")).await.status, 200, "{server}");
+        for path in ["/page.php", "/config.php.bak", "/link.txt"] {
+            assert_eq!(Client::get(&format!("{url}{path}")).await.status, 404, "{server}: {path}");
+        }
+    };
+    let app = ScriptedOrigin::start().await;
+    app.script_default(status(404));
+    check("edge", start_edge(&public, &app, "").await.url()).await;
+    let public = public.to_str().unwrap();
+    let cluster = Cluster::start(&[public, "--regions", "fra", "--replicas", "1"]).await;
+    let origin = cluster.file().origins.first().unwrap().url.clone();
+    check("origin server", &origin).await;
+    let published = cluster.run(&["publish", public]).await;
+    assert!(published.status.success(), "{published:?}");
+    for notice in ["/page.php: is PHP", "/config.php.bak: is PHP", "/link.txt: is a link out"] {
+        assert!(published.stderr.contains(notice), "{published:?}");
+    }
+    check("release", &origin).await;
+    let refused = cluster.run(&["publish", farm.to_str().unwrap()]).await;
+    assert!(!refused.status.success() && refused.stderr.contains("cp -RL"), "{refused:?}");
+}
+
+#[tokio::test]
 async fn a_growing_file_is_served_up_to_its_length_and_not_cached() {
     let home = create_files(&[]);
     let app = start_app().await;

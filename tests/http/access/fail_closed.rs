@@ -39,6 +39,21 @@ async fn only_an_empty_table_cancels_a_rule() {
 }
 
 #[tokio::test]
+async fn check_refuses_a_rule_that_matches_nothing_or_everything() {
+    let folder = tempfile::tempdir().unwrap();
+    for (rule, want) in [
+        (format!("when.host = ['a.example:8080']\n{PASSWORDS}"), "never matches"),
+        (
+            "when.path = []\nttl = '1h'\noverride_no_store = true".to_owned(),
+            "matches every request",
+        ),
+    ] {
+        let ended = check_edge(folder.path(), &format!("{SITE}[[site.rule]]\n{rule}"), &[]).await;
+        assert!(!ended.status.success() && ended.stdout.contains(want), "{ended:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_stored_rule_that_protects_nothing_refuses_all() {
     let (origin, replica, state) =
         (ScriptedOrigin::start().await, reserve_port(), tempfile::tempdir().unwrap());

@@ -208,3 +208,29 @@ async fn a_cookie_keeps_a_client_at_its_origin_until_that_fails() {
     assert_eq!(moved.text(), other);
     assert!(!moved.header("set-cookie").unwrap().starts_with(cookie[0].1));
 }
+
+#[tokio::test]
+async fn a_reload_with_a_new_address_expires_the_pages_of_an_origin() {
+    let (old, new) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
+    old.script_default(cacheable("old"));
+    new.script("/a", cacheable("new"));
+    new.script("/down", status(503));
+    let edge = EdgeProcess::start(&old, site("stale_if_error = '1h'")).await;
+    let file = edge.home().join("edge.toml");
+    let reload = async |from: &str, to: &str| {
+        let text = std::fs::read_to_string(&file).unwrap();
+        assert!(text.contains(from), "{text}");
+        std::fs::write(&file, text.replace(from, to)).unwrap();
+        let url = format!("{}/v1/reload", edge.admin());
+        assert_eq!(Client::request(Method::POST, &url, &[], "".into()).await.status, 200);
+    };
+    for path in ["/a", "/down"] {
+        assert_eq!(get(&edge, path, &[]).await.text(), "old");
+    }
+    reload("stale_if_error = \"1h\"", "stale_if_error = \"2h\"").await;
+    assert!(get(&edge, "/a", &[]).await.is_hit());
+    let [from, to] = [&old, &new].map(|origin| origin.url().replace("http://", ""));
+    reload(&from, &to).await;
+    assert_eq!(get(&edge, "/a", &[]).await.text(), "new");
+    assert_eq!(get(&edge, "/down", &[]).await.text(), "old");
+}

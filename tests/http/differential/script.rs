@@ -50,12 +50,13 @@ const SIGNATURE: &str = "sig=expires=9000000000~prefix=/\
                          ~mac=cd1e8f5044f0976f79e9769b0de223c5aaf2b98405801517cf7e12efb148fc9d";
 
 /// Request headers, the words of a site that make them likely, and their values.
-const HEADERS: [(&str, &[&str], &[&str]); 7] = [
+const HEADERS: [(&str, &[&str], &[&str]); 8] = [
     ("accept", &["webp"], &["image/webp,*/*", "text/html"]),
     ("accept-encoding", &["compression", "delta"], &["gzip"]),
     ("accept-language", &["language"], &["de", "en", "de-AT, en;q=0.5"]),
     ("authorization", &["authorization"], &[PASSWORD, "Bearer token"]),
     ("origin", &["cors"], &["https://app.test", "https://other.test"]),
+    ("remote-email", &[], &["root@forged.test"]),
     ("x-device", &["x-device"], &["phone", "tablet"]),
     ("x-forwarded-host", &[], &["forged.test"]),
 ];

@@ -176,15 +176,20 @@ fn list_rule_actions() -> Vec<Row> {
 const SIGNED: &str = "/_signed/ZXhwaXJlcz00MzkwNDU1ODQ3fnByZWZpeD0vZmlsbS9-bWFjPWIxY2RmOWQ1N\
     jY3YTZjMzU0NzQ0MmE3OGU4MWIwYTE4NmVmNWJmNmVlZmM1YjE1OGM3M2FjMmU4ZWQ2NGRiZGQ";
 
+/// What a client gets in place of `public` behind an access rule.
+const PRIVATE: &str = "private, max-age=3600";
+
 fn list_media() -> Vec<Row> {
     let get = |start: &str, accept| {
         Message::new(&format!("GET {start}/film/$ID/x")).header("accept", accept)
     };
     let image = || cached("200").header("vary", "accept").sized("image");
+    let private = || image().without("cache-control").header("cache-control", PRIVATE);
     let exchanges = [
         Exchange::forward(get(SIGNED, "image/avif,image/webp"), image())
+            .client_gets(private())
             .origin_gets(get("", "image/webp,*/*;q=0.8")),
-        Exchange::hit(get(SIGNED, "image/webp,image/png"), image()),
+        Exchange::hit(get(SIGNED, "image/webp,image/png"), private()),
         Exchange::refuse(get("", "image/webp"), "403"),
     ];
     vec![Row::new("signed path and image types", exchanges)]
@@ -220,9 +225,11 @@ fn list_applications() -> Vec<Row> {
     let visit = |path: &str, user: &str| {
         Message::new(&format!("GET /{path}/$ID/x")).header("cookie", &format!("sso={user}"))
     };
+    let private = || page().without("cache-control").header("cache-control", PRIVATE);
     let fetch = |user| {
         let forged = visit("sso", user).header("remote-user", "root").header("remote_user", "root");
-        Exchange::forward(forged, page())
+        Exchange::forward(forged.header("remote-email", "root"), page())
+            .client_gets(private())
             .origin_gets(visit("sso", user).header("remote-user", user))
     };
     let anonymous = |path: &str| Message::new(&format!("GET /{path}/$ID/x"));
@@ -230,9 +237,10 @@ fn list_applications() -> Vec<Row> {
         Message::new("POST /sso/$ID/x").header("cookie", "sso=anna").sized(make_body(100_000));
     let by_login = [
         fetch("anna"),
-        Exchange::hit(visit("sso", "anna"), page()),
+        Exchange::hit(visit("sso", "anna"), private()),
         fetch("ben"),
-        Exchange::forward(anonymous("sso").header("x-badge", "valid"), page()),
+        Exchange::forward(anonymous("sso").header("x-badge", "valid"), page())
+            .client_gets(private()),
         Exchange::refuse(anonymous("sso"), "401"),
         Exchange::forward(upload.clone(), ok()).origin_gets(upload.header("remote-user", "anna")),
     ];

@@ -24,6 +24,8 @@ pub(super) struct Response {
     pub(super) fallback_for: Option<String>,
     pub(super) is_rehearsal: bool,
     pub(super) is_compressed: bool,
+    /// `Cache-Control` keeps it out of shared caches.
+    pub(super) is_private: bool,
     pub(super) etag: Option<String>,
     pub(super) cache_status: String,
     pub(super) delta_status: String,
@@ -65,6 +67,9 @@ impl Response {
             },
             "cache-status" if self.cache_status.is_empty() => self.cache_status += value,
             "cache-status" => self.cache_status += &format!(", {value}"),
+            "cache-control" => {
+                self.is_private |= value.contains("private") || value.contains("no-store")
+            }
             "content-encoding" => self.is_compressed = true,
             "delta-status" => self.delta_status += value,
             "etag" => self.etag = Some(value.to_owned()),

@@ -48,11 +48,10 @@ SEVERAL_RANGES = "several ranges on a miss"
 # Words of the manual, targets or ranges, servers, and their status.
 EXCEPTIONS = [
     ("sensitive names, private keys, PHP code", "/.env /.git/config /env.txt /key.txt /code.txt", ALL, 404),
-    ("a link out of the directory", "/out/a.txt", ALL, 404),
-    ("a link out of the directory", "/out.txt", ALL - RELEASES, 404),
+    ("a link out of the directory", "/out/a.txt /out.txt", ALL, 404),
     ("links that form a cycle", "/docs/self /docs/self/a.txt", RELEASES, 404),
     ("names that are not UTF-8", "/latin%E9.txt", RELEASES, 404),
-    ("`*.php`", "/page.php", {"edge"}, 404),
+    ("`*.php`", "/page.php", ALL, 404),
     ("an invalid path", "/docs%2Fa.txt /a%5Cb.txt /a%09b.txt /a.txt%00 /% /%zz", ALL, 404),
     ("`.` or `..`", "/./a.txt /docs/../a.txt /docs/%2e%2e/a.txt /docs/.", ORIGINS, 404),
     ("`.` or `..`", "/../outside/a.txt", ALL, 404),

@@ -1,7 +1,7 @@
 //! The configuration files of new nodes. Their paths are relative, so a directory can be moved.
 
 use std::fmt::Display;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use meridian_config::control::{Control, Front};
@@ -34,7 +34,12 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn parse(args: &JoinArgs, role: JoinRole) -> Result<Self, CommandError> {
+    /// `address` is the one that the node announces.
+    pub(crate) fn parse(
+        args: &JoinArgs,
+        role: JoinRole,
+        address: &Address,
+    ) -> Result<Self, CommandError> {
         if role == JoinRole::Control && (args.listen.is_some() || args.https.is_some()) {
             return Err(CommandError::Usage(
                 "a replica has no --listen or --https: use --port".to_owned(),
@@ -43,13 +48,18 @@ impl Listeners {
         if role != JoinRole::Edge && args.public_url.is_some() {
             return Err(CommandError::Usage("--public-url is only for edges".to_owned()));
         }
+        let is_ipv6 = address.as_str().starts_with('[');
+        let read = |option: &str, text: &str| -> Result<SocketAddr, CommandError> {
+            let mut listener: SocketAddr =
+                read_listener(option, text)?.parse().map_err(to_failure)?;
+            if is_ipv6 && text.starts_with(':') {
+                listener.set_ip(Ipv6Addr::UNSPECIFIED.into());
+            }
+            Ok(listener)
+        };
         Ok(Self {
-            http: read_listener("--listen", args.listen.as_deref().unwrap_or(":80"))?
-                .parse()
-                .map_err(to_failure)?,
-            https: read_listener("--https", args.https.as_deref().unwrap_or(":443"))?
-                .parse()
-                .map_err(to_failure)?,
+            http: read("--listen", args.listen.as_deref().unwrap_or(":80"))?,
+            https: read("--https", args.https.as_deref().unwrap_or(":443"))?,
             public_url: args.public_url.as_ref().map(ToString::to_string),
         })
     }

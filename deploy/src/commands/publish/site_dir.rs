@@ -4,14 +4,15 @@
 //! - Text files that may contain references are kept in memory, up to [`MAX_TEXT_SIZE`] each. Only
 //!   the hash of other files is kept.
 //! - Text in an encoding other than UTF-8 is published unchanged.
-//! - Files with secrets are skipped: by name, and private keys and PHP code by content. A cluster's
-//!   directory is rejected, because its token allows purging and publishing.
+//! - Files with secrets are skipped, by name or by content, and so are links out of the directory. A
+//!   cluster's directory is rejected, because its token allows purging and publishing.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use meridian_origin::php::has_php_name;
 use meridian_origin::secrets::find_secret;
 use meridian_origin::target::is_hidden;
 use meridian_origin_release::may_have_references;
@@ -19,6 +20,7 @@ use meridian_origin_release::site::{Content, Digest, Site};
 use sha2::{Digest as _, Sha256};
 
 use crate::error::CommandError;
+use crate::output::print_notice;
 
 /// Max size of a text file whose references are rewritten. Larger ones are published unchanged.
 const MAX_TEXT_SIZE: u64 = 32 << 20;
@@ -33,6 +35,9 @@ const CHUNK_SIZE: usize = 256 << 10;
 /// Max symbolic links to directories in one path. Each can multiply the number of files.
 const MAX_NESTED_LINKS: usize = 2;
 
+/// Max skipped files listed by name; the rest are only counted.
+const MAX_LISTED: usize = 10;
+
 /// The files of a directory.
 #[derive(Debug, Default)]
 pub(crate) struct SiteDir {
@@ -40,11 +45,11 @@ pub(crate) struct SiteDir {
     /// Location and size of each file.
     pub(crate) files: BTreeMap<String, (PathBuf, u64)>,
     /// Skipped files, with the reason.
-    pub(crate) skipped: Vec<String>,
+    skipped: Vec<String>,
 }
 
 impl SiteDir {
-    /// Reads everything below `root`. See [`check_link`] for symbolic links.
+    /// Reads everything below `root`, and lists what it skips. See [`check_link`] for symbolic links.
     pub(crate) fn read(root: &Path) -> Result<Self, CommandError> {
         let unreadable = |path: &Path, error: &io::Error| {
             CommandError::Usage(format!("cannot read {}: {error}", path.display()))
@@ -75,6 +80,8 @@ impl SiteDir {
                     result.skipped.push(format!("{prefix}{name}: {reason}"));
                 } else if path.is_dir() {
                     dirs.push((path, format!("{prefix}{name}/"), links + usize::from(is_link)));
+                } else if has_php_name(name) {
+                    result.skipped.push(format!("{prefix}{name}: is PHP source code"));
                 } else if fs::metadata(&path).is_ok_and(|file| file.is_file()) {
                     let loaded =
                         read_content(&path, name).map_err(|error| unreadable(&path, &error))?;
@@ -92,26 +99,33 @@ impl SiteDir {
                 }
             }
         }
+        for skipped in result.skipped.iter().take(MAX_LISTED) {
+            print_notice(&format!("not published: {skipped}"));
+        }
+        if let Some(more @ 1..) = result.skipped.len().checked_sub(MAX_LISTED) {
+            print_notice(&format!("and {more} more files"));
+        }
         if result.site.is_empty() {
-            return Err(CommandError::Usage(format!("{} contains no files", root.display())));
+            let reason = format!("{} contains no files that can be published", root.display());
+            return Err(CommandError::Usage(reason));
         }
         Ok(result)
     }
 }
 
-/// The reason to skip `link`, if any. It is behind `depth` other links. A link to a file may leave
-/// the canonical `root`, as in the output of Nix and Bazel.
+/// The reason to skip `link`, if any. It is behind `depth` other links. `root` is canonical.
 fn check_link(root: &Path, link: &Path, depth: usize) -> Option<&'static str> {
     let target = link.canonicalize().ok()?;
-    let common = root.iter().zip(&target).take_while(|(ours, theirs)| ours == theirs).count();
-    if target.iter().skip(common).any(|name| is_hidden(name.as_encoded_bytes())) {
+    let Ok(inside) = target.strip_prefix(root) else {
+        return Some(
+            "is a link out of the directory; to include it, publish a copy made by cp -RL",
+        );
+    };
+    if inside.iter().any(|name| is_hidden(name.as_encoded_bytes())) {
         return Some("may contain secrets");
     }
     if !target.is_dir() {
         return None;
-    }
-    if !target.starts_with(root) {
-        return Some("is a link to a directory outside the site");
     }
     if link.ancestors().skip(1).any(|parent| parent.canonicalize().is_ok_and(|it| it == target)) {
         return Some("is a link to its own parent");

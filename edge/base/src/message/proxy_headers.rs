@@ -74,10 +74,15 @@ pub fn find_real_ip(headers: &HeaderMap) -> Option<&HeaderValue> {
 /// trusted. Front doors do not know the name of the latter, and older ones forward both.
 pub fn remove_untrusted_claims(headers: &mut HeaderMap, country: Option<&HeaderName>) {
     for name in [&X_REAL_IP].into_iter().chain(country) {
-        if headers.contains_key(name) && !headers.contains_key(TRUSTED_PROXY) {
+        if headers.contains_key(name) && !is_from_trusted_proxy(headers) {
             headers.remove(name);
         }
     }
+}
+
+/// Whether a front door has received this request from a trusted proxy.
+pub fn is_from_trusted_proxy(headers: &HeaderMap) -> bool {
+    headers.contains_key(TRUSTED_PROXY)
 }
 
 fn find_single<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h HeaderValue> {

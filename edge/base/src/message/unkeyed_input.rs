@@ -4,14 +4,15 @@
 //! Headers that override the target, host or method are removed if the response may be shared, in
 //! every spelling that a gateway maps to the same variable. Headers in which proxies describe the
 //! client are always removed, as the edge sets them itself, from the connection or from a trusted
-//! proxy. A response that allows one web origin is shared only with requests of that origin.
+//! proxy. Those that only a proxy can know, such as the user's name, pass only from a trusted one.
+//! A response that allows one web origin is shared only with requests of that origin.
 //! Responses for ambiguous paths are not stored.
 //!
 //! Not covered: headers that many applications need, and that only `Vary` can declare (`Cookie`,
 //! `Accept-Language`, `User-Agent`, custom headers).
 
 use http::header::{self, HeaderMap, HeaderValue};
-use meridian_edge_http::overrides::{OVERRIDES, contains_name, underscore_to_hyphen};
+use meridian_edge_http::overrides::{OVERRIDES, contains_name, fold_separator, has_prefix};
 
 /// Headers that are omitted when a request is echoed (RFC 9110 §9.3.8).
 pub const SENSITIVE: [header::HeaderName; 3] =
@@ -43,7 +44,64 @@ const FORWARDING_HEADERS: [&str; 21] = [
     "x-url-scheme",
 ];
 
-/// Whether a header describes the client or its connection. `_` matches `-`, as in CGI variables.
+/// Prefixes of the headers in which auth proxies and other CDNs say who the client is. Unlike
+/// [`FORWARDING_HEADERS`], the edge has no values of its own for them.
+const CLAIM_PREFIXES: [&str; 28] = [
+    "cf-access-authenticated-",
+    "cf-connecting-",
+    "cf-ipcountry",
+    "cf-pseudo-ipv4",
+    "client-cert",
+    "cloudfront-viewer-",
+    "fastly-client-ip",
+    "fly-client-ip",
+    "remote-",
+    "ssl-client-",
+    "tailscale-user-",
+    "x-amzn-mtls-",
+    "x-amzn-oidc-",
+    "x-appengine-user-",
+    "x-arr-clientcert",
+    "x-auth-request-",
+    "x-authentik-",
+    "x-azure-clientip",
+    "x-azure-socketip",
+    "x-client-cert",
+    "x-envoy-external-address",
+    "x-forwarded-",
+    "x-goog-authenticated-",
+    "x-ms-client-principal",
+    "x-original-forwarded-",
+    "x-remote-",
+    "x-ssl-",
+    "x-webauth-",
+];
+
+/// Whether only a trusted proxy may send this header. Every request checks each of its headers, so
+/// those of browsers are ruled out by their first bytes.
+#[inline]
+pub fn is_client_claim(name: &str) -> bool {
+    let may_match = matches!(
+        name.as_bytes(),
+        [b'x' | b'f' | b't', ..]
+            | [b'c', b'f' | b'l', ..]
+            | [b's', b's', ..]
+            | [b'r', b'e', b'm', ..]
+    );
+    may_match && has_claim_prefix(name)
+}
+
+#[inline]
+pub fn has_client_claim(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| is_client_claim(name.as_str()))
+}
+
+#[inline(never)]
+fn has_claim_prefix(name: &str) -> bool {
+    !is_forwarding_header(name) && CLAIM_PREFIXES.iter().any(|prefix| has_prefix(name, prefix))
+}
+
+/// Whether a header describes the client or its connection, in any spelling.
 pub fn is_forwarding_header(name: &str) -> bool {
     let may_match = matches!(name.as_bytes().first(), Some(b'x' | b'c' | b'f' | b'p' | b't'));
     may_match && contains_name(&FORWARDING_HEADERS, name)
@@ -112,10 +170,14 @@ pub fn list_method_overrides(headers: &HeaderMap) -> impl Iterator<Item = &Heade
 #[inline]
 /// Whether `name` is another spelling of `other` with `_`, which CGI, PHP, WSGI and Rack read as the same header.
 pub fn is_underscore_alias(name: &str, other: &str) -> bool {
-    name.len() == other.len()
-        && name != other
-        && name.contains('_')
-        && name.bytes().map(underscore_to_hyphen).eq(other.bytes().map(underscore_to_hyphen))
+    name != other && name.contains('_') && is_same_name(name.as_bytes(), other.as_bytes())
+}
+
+/// Whether a gateway may read two header names as one.
+#[inline]
+pub fn is_same_name(one: &[u8], other: &[u8]) -> bool {
+    let fold = |byte: &u8| fold_separator(byte.to_ascii_lowercase());
+    one.len() == other.len() && one.iter().map(fold).eq(other.iter().map(fold))
 }
 
 /// Adds `Vary: Origin` to a response that allows a single web origin. Otherwise an origin that
@@ -195,6 +257,19 @@ mod tests {
         }
         for name in ["x", "x-forwarded-fo", "x-forwarded-for2", "accept", "cookie", "xhost"] {
             assert!(!is_forwarding_header(name) && !is_override(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn recognises_claims_in_every_spelling() {
+        for prefix in CLAIM_PREFIXES {
+            for separator in ["-", "_", "."] {
+                assert!(is_client_claim(&format!("{prefix}a").replace('-', separator)), "{prefix}");
+            }
+        }
+        for name in ["x-forwarded-for", "referer", "remote", "cf-access-client-id", "x-auth-token"]
+        {
+            assert!(!is_client_claim(name), "{name}");
         }
     }
 

@@ -11,7 +11,7 @@ use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::outage;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::expects_continue;
-use meridian_edge_http::forwarded::X_FORWARDED_FOR;
+use meridian_edge_http::forwarded::{UNTRUSTED_PROXY, X_FORWARDED_FOR, is_forwarded};
 use meridian_edge_http::http1::writer::parse_names;
 use meridian_edge_http::trailers::{TE_PACKED, accepts_trailers};
 
@@ -73,6 +73,7 @@ impl Forwarder {
         let protocol = upgrades.then(|| head.headers.get(header::UPGRADE).cloned()).flatten();
         let wants_trailers = accepts_trailers(&head.headers);
         let headers = &mut head.headers;
+        let is_proxy = is_forwarded(headers);
         strip_hop_by_hop(headers);
         headers.reserve(6); // for the headers added below
         if expects_continue(headers) {
@@ -81,6 +82,8 @@ impl Forwarder {
         strip_untrusted(headers, client.is_trusted);
         if client.is_trusted {
             headers.insert(TRUSTED_PROXY, HeaderValue::from_static("yes"));
+        } else if is_proxy {
+            headers.insert(UNTRUSTED_PROXY, HeaderValue::from_static("yes"));
         }
         let forwarded = [
             (header::HOST, client.host.as_ref()),
@@ -227,10 +230,9 @@ mod tests {
             "x-forwarded-host: shop.example",
             "x-forwarded-proto: http",
         ];
-        assert_eq!(
-            introduced(&said, "10.0.0.0/8", false),
-            [&common[..], &own, &untrusted].concat()
-        );
+        let mut want = [&common[..], &own, &untrusted, &["meridian-untrusted-proxy: yes"]].concat();
+        want.sort_unstable();
+        assert_eq!(introduced(&said, "10.0.0.0/8", false), want);
         let trusted = [
             "via: 1.1 front-1",
             "x-forwarded-for: 198.51.100.1, 192.0.2.7",

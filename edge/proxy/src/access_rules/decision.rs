@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::pin::Pin;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
+use meridian_config::edge::origin_networks::OriginNetwork;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_edits::AccessEffects;
 use meridian_edge_http::forwarded::find_client_address;
@@ -71,6 +72,13 @@ pub(crate) fn client_address(core: &Core, headers: &HeaderMap, state: &RequestSt
     forwarded.unwrap_or(state.peer.address.ip()).to_canonical()
 }
 
+/// Whether the address may be that of a load balancer, which lets anybody into its network. A proxy
+/// with a public address, such as that of an office, stands for its clients.
+pub(super) fn is_behind_balancer(headers: &HeaderMap, state: &RequestState<'_>) -> bool {
+    !OriginNetwork::Public.contains(state.peer.address.ip())
+        && state.peer.is_untrusted_proxy(headers)
+}
+
 /// The client's address, country and request ID, for use in rules.
 pub(crate) fn find_visitor(core: &Core, headers: &HeaderMap, state: &RequestState<'_>) -> Visitor {
     if let Some(child) = &state.child {
@@ -78,7 +86,8 @@ pub(crate) fn find_visitor(core: &Core, headers: &HeaderMap, state: &RequestStat
     }
     let address = client_address(core, headers, state);
     let country = core.edge.settings().geoip.find_country(headers, state.peer.trusted, address);
-    Visitor { address: Some(address), country, request_id: rand::random() }
+    let is_behind_balancer = is_behind_balancer(headers, state);
+    Visitor { address: Some(address), country, is_behind_balancer, request_id: rand::random() }
 }
 
 /// The function that has to handle a request. `None`: none matches, or it has already run.

@@ -24,6 +24,7 @@ use meridian_edge_base::message::unkeyed_input::{
 };
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::overrides::has_prefix;
 use meridian_edge_semantics::dictionary::is_dictionary_header;
 use meridian_edge_semantics::hop_by_hop::is_hop_by_hop;
 use meridian_edge_site::access_rules::AuthAliases;
@@ -291,12 +292,10 @@ impl AuthCheck {
 
 /// Whether the service gets this header of the client as it is.
 fn is_sent(name: &HeaderName) -> bool {
-    // Gateways such as PHP read `X_Real.IP` as `X-Real-IP`.
-    let folded = name.as_str().replace(|char: char| !char.is_ascii_alphanumeric(), "-");
     let describes_request =
-        ["x-forwarded-", "x-original-"].iter().any(|one| folded.starts_with(one))
-            || is_forwarding_header(&folded)
-            || is_override(&folded)
+        ["x-forwarded-", "x-original-"].iter().any(|one| has_prefix(name.as_str(), one))
+            || is_forwarding_header(name.as_str())
+            || is_override(name.as_str())
             || is_internal(name)
             || matches!(*name, header::HOST | header::FORWARDED);
     // These would apply to the check itself: its 304 would confirm the client's copy of the page.

@@ -7,7 +7,7 @@ use meridian_edge_access::networks::{Denial, Networks};
 use meridian_edge_http::client_body::ClientBody;
 
 use crate::access_rules::credentials::Credentials;
-use crate::access_rules::decision::{AccessDecision, client_address};
+use crate::access_rules::decision::{AccessDecision, client_address, is_behind_balancer};
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
@@ -25,7 +25,11 @@ pub(super) fn check_network(
     let headers = request.headers();
     let address = client_address(core, headers, state);
     let country = || credentials.find_country(core, headers, state.peer.trusted, address);
-    let detail = match rule.find_denial(address, country)? {
+    let detail = match rule.find_denial(address, is_behind_balancer(headers, state), country)? {
+        Denial::BehindBalancer => {
+            "your address is unknown: the request comes through a proxy that is not in \
+             accept.trusted_proxies, or in trusted_proxies of the front door"
+        }
         Denial::Listed => "access from your network or country is denied",
         Denial::NotListed => "access is allowed only from other networks or countries",
         Denial::Unknown => "access is allowed only from some countries, and yours is unknown",

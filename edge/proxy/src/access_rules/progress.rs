@@ -45,6 +45,9 @@ pub(crate) struct AccessContext {
     /// The access rules that have restricted which clients reach this point. Only tracked for sites
     /// with a function.
     pub(crate) guards: RuleSet,
+    /// The response to the client will be `private`. Those to subrequests then need not be, so the
+    /// function can still cache them.
+    pub(super) is_restricted: bool,
     /// The rule whose auth service decides on a miss.
     pub(crate) miss_auth: Option<u16>,
     /// Those of the URL that was checked last.
@@ -72,6 +75,8 @@ pub(crate) struct AccessProgress {
     pub(crate) access: AccessContext,
     /// The layers' changes to the response.
     pub(crate) effects: AccessEffects,
+    /// Whether the response has to be `private`.
+    pub(crate) is_private: bool,
     /// The rules that matched the URL before the rewrite. Empty without a rewrite.
     pub(super) rewritten_by: RuleSet,
 }

@@ -147,6 +147,10 @@ impl Body {
         self.head.as_deref().unwrap_or_default()
     }
 
+    pub(crate) const fn head_mut(&mut self) -> Option<&mut Vec<u8>> {
+        self.head.as_mut()
+    }
+
     /// Takes the already serialized head, to append the headers of this response.
     pub fn take_head(&mut self) -> Option<Vec<u8>> {
         self.head.take()

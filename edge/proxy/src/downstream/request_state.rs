@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, Uri};
 use meridian_edge_base::message::host;
-use meridian_edge_base::message::proxy_headers::PublicUrl;
+use meridian_edge_base::message::proxy_headers::{PublicUrl, is_from_trusted_proxy};
+use meridian_edge_http::forwarded::{UNTRUSTED_PROXY, is_forwarded};
 use meridian_edge_http::interim::Interims;
 use meridian_edge_site::plan::Plan;
 use meridian_edge_site::rules::{RuleSet, VariableValues};
@@ -42,6 +43,19 @@ impl Peer<'_> {
     #[inline]
     pub(crate) fn check_trust(&mut self, settings: &EdgeSettings) {
         self.trusted = self.trusted || settings.is_trusted_proxy(self.address.ip());
+    }
+
+    /// Whether a trusted proxy has sent the request, to this edge or to its front door.
+    pub(crate) fn is_trusted_proxy(&self, headers: &HeaderMap) -> bool {
+        self.trusted && (!self.is_front || is_from_trusted_proxy(headers))
+    }
+
+    /// Whether `address` is that of a proxy that is not trusted, and so not the client's.
+    pub(crate) fn is_untrusted_proxy(&self, headers: &HeaderMap) -> bool {
+        if self.is_front {
+            return headers.contains_key(UNTRUSTED_PROXY);
+        }
+        !self.trusted && is_forwarded(headers)
     }
 
     pub(super) fn open_interims(&self) -> Arc<Interims> {

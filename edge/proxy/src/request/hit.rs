@@ -30,6 +30,7 @@ use crate::request::https;
 use crate::request::session::{CacheLookup, Hit};
 use crate::respond::from_store::{self, CacheHit, hit_outcome};
 use crate::respond::negotiate::{self, Representation};
+use crate::respond::private::make_head_private;
 use crate::site::Site;
 use crate::slices::disk_resume;
 use crate::state::Core;
@@ -51,6 +52,9 @@ pub(super) fn write_http1(core: &Core, lookup: &CacheLookup<'_>) -> Option<Hit> 
         || outcome.cache_status_values(),
         |name| extent.has_header(lines, name),
     );
+    if lookup.is_private {
+        make_head_private(&mut buffer);
+    }
     if lookup.has_alt_svc
         && let Some(value) = https::alt_svc(&core.edge)
     {

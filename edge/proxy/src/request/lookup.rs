@@ -155,8 +155,18 @@ fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> CacheLookup<'
     state.cache_sources().inspect(|sources| sources.add_key(key));
     let header_edits = edits.headers(site);
     let has_alt_svc = edits.has_alt_svc;
-    let mut lookup =
-        CacheLookup { site, request, state, header_edits, has_alt_svc, key, decision, disk, now };
+    let mut lookup = CacheLookup {
+        site,
+        request,
+        state,
+        header_edits,
+        is_private: edits.is_private,
+        has_alt_svc,
+        key,
+        decision,
+        disk,
+        now,
+    };
     delta::select_delta(core, &mut lookup);
     lookup
 }

@@ -3,6 +3,7 @@
 use http::{HeaderName, Request, Response};
 use meridian_control_wire::outage::REHEARSAL_PATH;
 use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::unkeyed_input::has_client_claim;
 use meridian_edge_base::message::withheld_headers::remove_connection_options;
 use meridian_edge_site::plan::PlanInput;
 
@@ -42,6 +43,9 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
 
     if state.child.is_none() {
         site.auth.remove_identity(request.headers_mut());
+        if has_client_claim(request.headers()) && !state.peer.is_trusted_proxy(request.headers()) {
+            site.auth.remove_claims(request.headers_mut());
+        }
     }
     if !state.is_plain {
         let is_country = |name: &HeaderName| edge.settings().geoip.is_header(name);

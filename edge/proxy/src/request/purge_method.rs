@@ -157,9 +157,7 @@ fn authorize(
     let address = client_address(core, headers, state);
     // The address of an untrusted proxy, such as one on the same machine, does not identify the
     // sender.
-    let is_proxied = !state.peer.trusted
-        && ["x-forwarded-for", "forwarded"].iter().any(|name| headers.contains_key(*name));
-    if is_proxied {
+    if state.peer.is_untrusted_proxy(headers) {
         forbid(format!("{address} is a proxy that is not in accept.trusted_proxies"))
     } else if state.subrequest.is_some() {
         forbid("a function needs a token to purge".to_owned())

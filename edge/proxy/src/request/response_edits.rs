@@ -21,6 +21,7 @@ use crate::downstream::body::Body;
 use crate::request::https;
 use crate::request::response_future::ResponseFuture;
 use crate::respond;
+use crate::respond::private::make_private;
 use crate::site::Site;
 use crate::state::{Core, owner};
 use crate::traffic::outcome::Outcome;
@@ -40,6 +41,8 @@ pub(super) struct ResponseEdits {
     security_rules: Option<RuleSet>,
     /// Headers and permits of the access rules.
     pub(super) access: AccessEffects,
+    /// Not everybody may read the response.
+    pub(super) is_private: bool,
     /// Puts the signature of the client's path back into a redirect.
     pub(super) signed_link: Option<Box<SignedLink>>,
     /// Replaces the origin's `Alt-Svc`, which would let clients bypass this edge.
@@ -73,6 +76,7 @@ impl ResponseEdits {
         self.error_pages = ErrorPages::for_request(core, site, progress, method, visitor);
         self.security_rules = Some(progress.client_matched);
         self.access = mem::take(&mut progress.effects);
+        self.is_private = progress.is_private;
     }
 
     /// The header edits of the site and its access rules.
@@ -133,6 +137,9 @@ impl ResponseEdits {
         }
         edit_headers(response, self.headers(site));
         hold_permits(response, self.access.take_permits());
+        if self.is_private {
+            make_private(response);
+        }
         if let Some(link) = &self.signed_link {
             link.map_redirect(site, response);
         }
@@ -166,12 +173,13 @@ impl ResponseEdits {
             has_hsts,
             security_rules,
             access,
+            is_private,
             signed_link,
             has_alt_svc,
             child,
             hides_dictionary_id,
         } = self;
-        !(*is_from_disk || *has_hsts || *has_alt_svc || *hides_dictionary_id)
+        !(*is_from_disk || *has_hsts || *is_private || *has_alt_svc || *hides_dictionary_id)
             && forwarding.is_none()
             && access.is_empty()
             && links.is_none()

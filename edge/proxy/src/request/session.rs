@@ -194,6 +194,7 @@ pub(super) struct CacheLookup<'a> {
     pub(super) state: &'a RequestState<'a>,
     /// The header edits for this client.
     pub(super) header_edits: HeaderEdits<'a>,
+    pub(super) is_private: bool,
     pub(super) has_alt_svc: bool,
     pub(super) key: &'a str,
     pub(super) decision: Decision<CacheObject>,

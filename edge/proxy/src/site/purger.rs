@@ -362,6 +362,12 @@ impl Purger {
         }
     }
 
+    /// Makes the responses of `site` stale.
+    pub fn expire_site(&self, site: &str) {
+        self.epochs.apply([Selector::Site(site)], PurgeStrength::Soft);
+        self.changed.notify_one();
+    }
+
     /// Operations applied since the start.
     pub fn applied_count(&self) -> u64 {
         self.counters.applied.load(Ordering::Relaxed)

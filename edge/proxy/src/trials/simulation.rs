@@ -355,8 +355,9 @@ fn apply_access_rules(
 ) -> Option<SimulatedOutcome> {
     let ShadowRequest { target, headers, scheme, visitor, .. } = request;
     let networks = find_layer(site, matched, |layers| &layers.networks).zip(visitor.address);
-    let is_denied = networks
-        .is_some_and(|(rule, address)| rule.find_denial(address, || visitor.country).is_some());
+    let is_denied = networks.is_some_and(|(rule, address)| {
+        rule.find_denial(address, visitor.is_behind_balancer, || visitor.country).is_some()
+    });
     let needs_more = current.is_some_and(|current| {
         let before = list_required_credentials(
             current,

@@ -42,6 +42,11 @@ impl SiteRules {
         !self.access_rules.is_empty()
     }
 
+    /// Whether an access rule has a condition on the client.
+    pub fn has_access_by_client(&self) -> bool {
+        self.access_rules.without(self.by_client) != self.access_rules
+    }
+
     /// `matched` are the rules that match the literal request.
     pub(crate) fn match_access_rules(
         &self,
@@ -65,13 +70,14 @@ impl SiteRules {
             return AccessMatches { others, ..AccessMatches::default() }; // each of these rules has to allow the request
         }
         let all = self.enumerate(self.find_access_candidates(&interpretations)).filter(is_possible);
-        let may_be_exempt = |(_, rule): &(usize, &CompiledRule)| {
-            rule.unless.as_ref().is_some_and(|unless| {
-                !unless.needs_response() && unless.may_match(input, overridden)
-            })
+        let may_not_apply = |(_, rule): &(usize, &CompiledRule)| {
+            input.visitor.is_behind_balancer && rule.when.depends_on_address()
+                || rule.unless.as_ref().is_some_and(|unless| {
+                    !unless.needs_response() && unless.may_match(input, overridden)
+                })
         };
         let uncertain: RuleSet =
-            all.clone().filter(may_be_exempt).map(|(index, _)| index).collect();
+            all.clone().filter(may_not_apply).map(|(index, _)| index).collect();
         let mut per_path = interpretations.iter().map(|path| -> RuleSet {
             let matching = all.clone().filter(|(_, rule)| rule.when.matches_decoded(path));
             matching
@@ -88,8 +94,7 @@ impl SiteRules {
         };
         let mut result = AccessMatches { cancelling, first, others, ..AccessMatches::default() };
         if !uncertain.is_empty() {
-            // A rule whose `unless` may match might not apply, and then an earlier rule is the last
-            // that does.
+            // If such a rule does not apply, an earlier rule is the last that does.
             let without = result
                 .interpretations()
                 .map(|set| set.without(uncertain))

@@ -159,12 +159,7 @@ impl CompiledRule {
         let mut rule = Self {
             name: config.name.as_str().into(),
             label: config.name.as_str().into(),
-            is_access_rule: config.networks.is_some()
-                || config.rate_limits.is_some()
-                || config.signed.is_some()
-                || config.basic_auth.is_some()
-                || config.forward_auth.is_some()
-                || config.respond.is_some(),
+            is_access_rule: config.is_access_rule(),
             bypass: config.bypass,
             origin: origin.and_then(|name| origins.iter().position(|candidate| *candidate == name)),
             try_files: config.try_files.clone(),

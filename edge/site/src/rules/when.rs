@@ -200,6 +200,12 @@ impl When {
         self.request.iter().any(RequestMatcher::depends_on_client)
     }
 
+    pub(super) fn depends_on_address(&self) -> bool {
+        self.request
+            .iter()
+            .any(|one| matches!(one, RequestMatcher::Network(_) | RequestMatcher::Country(_)))
+    }
+
     /// Like [`Self::matches_request`], for any client.
     pub(super) fn matches_url(&self, input: &RuleInput<'_>) -> bool {
         self.matches_path(input.path)
@@ -226,11 +232,12 @@ impl When {
                 !overridden.method
                     && (*input.method != Method::HEAD || methods.contains(&Method::GET))
             }
-            RequestMatcher::Header(_)
-            | RequestMatcher::Query(_)
-            | RequestMatcher::Cookie(_)
-            | RequestMatcher::Network(_)
-            | RequestMatcher::Country(_) => true,
+            RequestMatcher::Network(_) | RequestMatcher::Country(_) => {
+                !input.visitor.is_behind_balancer
+            }
+            RequestMatcher::Header(_) | RequestMatcher::Query(_) | RequestMatcher::Cookie(_) => {
+                true
+            }
         };
         // `/a.php/b.css` runs the script `/a.php`, so that path must match too.
         let is_path = |path| {

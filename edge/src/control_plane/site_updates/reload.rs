@@ -9,7 +9,10 @@ use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_wire::site_change::DroppedPaths;
 use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::site::Sites;
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_upstream::server::Upstream;
+use tracing::info;
 
 use crate::control_plane::site_updates::homes::find_ignored_change;
 use crate::control_plane::site_updates::outages::{describe_loss, find_reload_loss};
@@ -79,6 +82,7 @@ impl SiteRegistry {
         self.code_store.set_files(function_files(file));
         self.file.store(Arc::new(file.clone()));
         let after = self.merged_config(&managed);
+        let live = edge.sites.load_full();
         let dropped =
             self.replace_sites(edge, &before, &after, &managed, &next.upstreams, MERGED_SOURCE);
         if dropped.is_err() {
@@ -87,6 +91,7 @@ impl SiteRegistry {
             edge.access_log.apply(&previous.log, previous.access_log.as_ref())?;
             return dropped;
         }
+        expire_moved_origins(edge, &live, &settings.upstreams, &next.upstreams);
         *self.stripped.lock() = strip_sites(file);
         self.report_ignored_sites(edge, &managed);
         let capacity = next.cache.capacity.get();
@@ -102,5 +107,24 @@ impl SiteRegistry {
         edge.disk.iter().for_each(|disk| disk.resize(disk_capacity));
         edge.hit_estimator.resize(capacity, disk_capacity);
         dropped
+    }
+}
+
+/// Softly purges the `replaced` sites that have used an `[[origin]]` whose address has changed.
+/// Fingerprints omit that address, and the old server's pages are still of use in an outage.
+fn expire_moved_origins(
+    edge: &Edge,
+    replaced: &Sites,
+    old: &[Arc<Upstream>],
+    new: &[Arc<Upstream>],
+) {
+    let has_moved = |origin: &Arc<Upstream>| {
+        old.iter().any(|one| Arc::ptr_eq(one, origin))
+            && new.iter().any(|one| one.name == origin.name && one.address != origin.address)
+    };
+    for site in replaced.all().iter().filter(|site| site.origins.iter().any(has_moved)) {
+        edge.retire_site(site);
+        edge.purger.expire_site(&site.name);
+        info!(site = site.name, "purged a site softly, because its origin has a new address");
     }
 }

@@ -1,0 +1,44 @@
+//! The listeners that `join` writes.
+
+use std::fs;
+
+use meridian_tests::init_cluster::InitCluster;
+use meridian_tests::process::Process;
+use toml::Table;
+
+#[tokio::test]
+async fn a_node_listens_on_the_family_of_its_address() {
+    let cluster = InitCluster::start().await;
+    let rows: [(&[&str], [&str; 2]); 3] = [
+        (&["--address", "::1"], ["[::]:80", "[::]:443"]),
+        (
+            &["--address", "::1", "--listen", ":81", "--https", "0.0.0.0:82"],
+            ["[::]:81", "0.0.0.0:82"],
+        ),
+        (&["--address", "127.0.0.1"], ["0.0.0.0:80", "0.0.0.0:443"]),
+    ];
+    for (index, (options, want)) in rows.into_iter().enumerate() {
+        let invited = cluster.run_json(&["invite", "edge", "--region", "iad"]).await;
+        let token = cluster.home().join("token");
+        fs::write(&token, invited["token"].as_str().unwrap()).unwrap();
+        let dir = cluster.home().join(format!("new-{index}"));
+        let url = invited["url"].as_str().unwrap();
+        // The node is never started, so nothing uses its ports.
+        let port = (index + 1).to_string();
+        let join = [
+            "join",
+            url,
+            "--token-file",
+            token.to_str().unwrap(),
+            "--dir",
+            dir.to_str().unwrap(),
+            "--port",
+            &port,
+        ];
+        let ended = Process::run(&[&join, options].concat()).await;
+        assert!(ended.status.success(), "{ended:?}");
+        let config: Table = fs::read_to_string(dir.join("edge.toml")).unwrap().parse().unwrap();
+        let listeners = [&config["listen"], &config["tls"]["listen"]];
+        assert_eq!(listeners.map(|one| one.as_str().unwrap()), want, "{options:?}");
+    }
+}
