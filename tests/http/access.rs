@@ -3,6 +3,7 @@
 //! - [`bypass_attempts`] ways to a protected page: none gets around its rule
 //! - [`basic_auth`] Basic authentication · [`signed_urls`] signed URLs and cookies · [`signed_paths`] links for players
 //! - [`signing_examples`] the signers of `deploy/manual/guides/authentication.md`, in the languages that this machine has
+//! - [`recipes`] examples of the manual, pasted into a site
 //! - [`fixtures`] how tests write sites
 //! - [`rewrites`], [`subrequests`], [`path_aliases`] access rules on each URL that a request takes
 //! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_ttl` · [`image_types`]
@@ -39,6 +40,7 @@ mod personal_data;
 mod plugin_purges;
 mod presets;
 mod private_responses;
+mod recipes;
 mod report_samples;
 mod rewrites;
 mod rule_changes;

@@ -171,20 +171,6 @@ async fn a_cached_object_outlives_errors_of_the_bucket_but_not_its_own() {
 }
 
 #[tokio::test]
-async fn a_rule_caches_objects_that_the_store_marks_as_private() {
-    let s3 = MockS3::start().await;
-    let rule = "[[rule]]\nttl = '1h'\noverride_no_store = true\n\
-                when.response_header = [{ name = 'cache-control', equals = 'private, max-age=0' }]";
-    for (site, want) in [("", 2), (rule, 3)] {
-        let edge = start_edge(&s3, site, |_| {}).await;
-        for _ in 0..2 {
-            assert_eq!(edge.get("/a.private").await.status, 200);
-        }
-        assert_eq!(s3.server.count("/media/public/a.private"), want);
-    }
-}
-
-#[tokio::test]
 async fn a_wrong_key_serves_stale_until_its_file_is_replaced() {
     let (s3, file) = (MockS3::start().await, tempfile::NamedTempFile::new().unwrap());
     fs::write(&file, KEYS[0]).unwrap();

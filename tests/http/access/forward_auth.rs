@@ -8,6 +8,7 @@ use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use crate::access::fixtures::{
     OFFICE, cacheable, check_edge, echo_header, function, get, rule, site,
 };
+use crate::access::recipes::find_example;
 
 const ANNA: (&str, &str) = ("cookie", "sso=anna");
 const BEN: (&str, &str) = ("cookie", "sso=ben");
@@ -127,11 +128,9 @@ async fn sends_the_url_once_if_the_header_is_known() {
 /// Anubis applies its policy at the check and again at the challenge.
 #[tokio::test]
 async fn the_anubis_recipe_reports_one_client_to_the_service() {
-    let page = include_str!("../../../deploy/manual/guides/authentication.md");
-    let recipe = page.split("```").find(|block| block.contains("anubis/api/check")).unwrap();
     let (origin, anubis) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
     anubis.script_default(status(401).header("content-encoding", "gzip").body("compressed"));
-    let text = (recipe.strip_prefix("toml").unwrap())
+    let text = find_example("authentication", "anubis/api/check")
         .replace("http://127.0.0.1:8923", &anubis.url())
         .replace("on_error", "timeout = '1m'\non_error");
     let edge = EdgeProcess::start(&origin, site(&text)).await;

@@ -15,7 +15,10 @@ default_ttl = "1h"
 [[rule]]
 [rule.forward_auth]
 url = "{proxy}/oauth2/auth"
-copy_headers = ["X-Auth-Request-User"]
+copy_headers = [
+    "X-Auth-Request-User", "X-Auth-Request-Groups", "X-Auth-Request-Email", "X-Auth-Request-Preferred-Username",
+    "X-Auth-Request-Access-Token",
+]
 on_401 = "/oauth2/sign_in?rd=$url"
 
 [[rule]]

@@ -59,7 +59,9 @@ CASES = {
     ],
     "Set and hide headers": [get("/a", OFFICE, x_real_ip="forged"), get("/a")],
     "Answer a health check": [get("/health"), get("/health?a"), get("/healthy")],
-    "Hide dotfiles": [get(path) for path in ["/.env", "/a/.git/config", "/%2Eenv", "/.well-known/a", "/a.b"]],
+    "Hide dotfiles": [
+        get(path) for path in ["/.env", "/a/.git/config", "/%2Eenv", "/.well-known/a", "/.well-known/.env", "/a.b"]
+    ],
     "Block user agents": [get("/a", user_agent=name) for name in ["curl", "A BadBot/2", "scraper", "curl"]],
     "Allow the office, or a password": [
         get("/staff/a"),

@@ -50,8 +50,8 @@ def main(program, wanted):
             "127.0.0.1:9000": servers.start_backend("api"),
             "127.0.0.1:8001": f"127.0.0.1:{free_port()}",  # closed
             "/run/app.sock": servers.start_backend("socket", pathlib.Path(home) / "app.sock"),
-            "10.0.0.0/8": f"{OFFICE}/32",
-            '"10.0.0.0"/8': f'"{OFFICE}"',
+            "203.0.113.0/24": f"{OFFICE}/32",
+            '"203.0.113.0"/24': f'"{OFFICE}"',
         }
 
         def observe(prepare, snippet, requests):
