@@ -179,7 +179,7 @@ fn a_moved_section_is_found_at_its_old_page() {
         ("origins#circuit-breaker", "guides/origin-failures"),
         ("origins#websocket", "guides/origin-protocols"),
         ("origins#shields", "guides/shields"),
-        ("upgrade#upgrade-to-040", "operate/release-notes"),
+        ("upgrade#upgrade-to-080", "operate/release-notes"),
     ];
     for (typed, want) in rows {
         assert_eq!(to_json(MANUAL, typed)["topic"], want, "{typed}");
