@@ -357,7 +357,7 @@ pub struct Front {
     /// Networks or addresses of load balancers and TLS proxies in front of `site`. Their
     /// `X-Forwarded-*` headers are kept and extended, `X-Real-IP` is forwarded, and
     /// they may name the client in a PROXY protocol header.
-    /// Example: `["10.0.0.0/8"]`
+    /// Example: `["10.0.0.5/32"]`
     #[serde(default)]
     pub trusted_proxies: NetworkSet,
     /// Whether trusted proxies send a PROXY protocol header. Use `"required"` behind a TCP load

@@ -85,7 +85,7 @@ pub struct Accept {
     /// Their scheme, port and prefix become part of the cache key. They may start a
     /// connection with a PROXY protocol header (version 1 or 2). The headers are dropped from
     /// such a connection, and from requests of other clients.
-    /// Example: `["10.0.0.0/8"]`
+    /// Example: `["10.0.0.5/32"]`
     pub trusted_proxies: NetworkSet,
     /// Whether trusted proxies send a PROXY protocol header. Use `"required"` behind a TCP load
     /// balancer: if it sends no header, a client could send its own. Use `"off"` behind an HTTP

@@ -38,7 +38,7 @@ pub struct BasicAuth {
     pub realm: String,
     /// Users and their password hashes: bcrypt, Argon2, SHA-crypt, or Apache's weak `$apr1$`.
     /// `meridian password` creates a hash.
-    /// Example: `{ anna = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu" }`
+    /// Example: `{ anna = "$2y$05$ReplaceWithYourOwnHasuNoPasswordMatchesThisExample00." }`
     pub users: BTreeMap<String, String>,
     /// Further users: the content of an `.htpasswd` file, as a multi-line string.
     pub htpasswd: String,

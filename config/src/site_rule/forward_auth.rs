@@ -31,7 +31,7 @@ pub struct ForwardAuth {
     /// Identity headers, which are copied from the service's response to the request. Those of
     /// clients are removed on all paths. Their values are part of the cache key, and such responses
     /// stay off the disk. Without any, all users who may pass share one cached response.
-    /// Example: `["Remote-User"]`
+    /// Example: `["Remote-User", "Remote-Groups", "Remote-Email", "Remote-Name"]`
     pub copy_headers: Vec<String>,
     /// Which requests the service checks.
     pub on: AuthScope,

@@ -13,10 +13,10 @@ use crate::violation::{KeyPath, Violation};
 #[serde(from = "RawNetworks", into = "RawNetworks")]
 pub struct Networks {
     /// Networks or addresses that are allowed.
-    /// Example: `["10.0.0.0/8"]`
+    /// Example: `["203.0.113.0/24"]`
     pub allow: NetworkSet,
     /// Networks or addresses that are blocked, even if they are also allowed.
-    /// Example: `["10.1.0.0/16"]`
+    /// Example: `["203.0.113.128/25"]`
     pub deny: NetworkSet,
     /// Countries that are allowed, as two-letter codes.
     /// Example: `["DE"]`

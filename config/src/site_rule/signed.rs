@@ -23,7 +23,7 @@ const MAX_LEEWAY: HumanDuration = HumanDuration::secs(3_600);
 pub struct Signed {
     /// Up to four keys, each of 32 to 256 visible ASCII characters. A signature by any of them is
     /// valid. `meridian sign` uses the first.
-    /// Example: `["f3c9a1e5d7b24680f3c9a1e5d7b24680"]`
+    /// Example: `["replace-with-the-output-of-openssl-rand-hex-32"]`
     pub keys: Vec<String>,
     /// The query parameter with the signature.
     pub parameter: String,

@@ -42,7 +42,7 @@ pub struct When {
     /// Example: `["session*", "lang=de"]`
     pub cookie: Vec<String>,
     /// Networks or addresses of the client.
-    /// Example: `["10.0.0.0/8"]`
+    /// Example: `["203.0.113.0/24"]`
     pub network: NetworkSet,
     /// Countries of the client, as two-letter codes. They need `[geoip]`.
     /// Example: `["DE"]`
