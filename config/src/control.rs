@@ -113,7 +113,7 @@ pub struct Control {
     /// `acme.encryption_key_file`. All replicas and edges need the same one. With `[acme]`, omit it
     /// or name the same file. Without either, these secrets are stored in cleartext.
     /// Example: `"encryption-key"`
-    #[serde(default, skip_serializing_if = "Option::is_none", alias = "seal_file")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_key_file: Option<PathBuf>,
     /// See [`Acme`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -163,7 +163,6 @@ pub struct Health {
     /// An edge is unhealthy after this time without a heartbeat. It must be above
     /// `control.heartbeat_interval` of the edges.
     /// Range: 10ms to 1h.
-    #[serde(alias = "edge_lapse")]
     pub heartbeat_timeout: HumanDuration,
     /// An edge is healthy again after it has sent heartbeats for this long.
     /// Range: 0s to 1h.
@@ -264,14 +263,12 @@ pub struct Stream {
     /// one read per purge. The first change after an idle period is sent at once. With eight or
     /// more changes in a batch, the delay is doubled.
     /// Range: 0s to 1s.
-    #[serde(alias = "gather")]
     pub batch_delay: HumanDuration,
     /// Maximum number of queued messages per edge, each with up to 1000 frames.
     /// Range: 1 to 1024.
     pub queue: NonZeroU32,
     /// Timeout for an edge that does not read its stream. It must then reconnect.
     /// Range: 10ms to 1m.
-    #[serde(alias = "patience")]
     pub send_timeout: HumanDuration,
     /// The maximum `?timeout=` for which a purge may wait for edges.
     /// Range: 10ms to 1h.
@@ -432,7 +429,6 @@ pub struct Front {
         deserialize_with = "deserialize_optional_path",
         skip_serializing_if = "Option::is_none"
     )]
-    #[serde(alias = "seal_file")]
     pub encryption_key_file: Option<PathBuf>,
     /// The directory for these certificates and for TLS session secrets, so that HTTPS can start
     /// without the control plane. No other node may use the same one. An empty string means none.
@@ -503,18 +499,15 @@ pub struct Limits {
     pub max_connections: Option<NonZeroU32>,
     /// Maximum size of the request line and all request headers together.
     /// Range: 8KiB to 1MiB.
-    #[serde(alias = "head_size")]
     pub max_header_size: ByteSize,
     /// Maximum number of request headers.
     /// Range: 1 to 4096.
-    #[serde(alias = "head_fields")]
     pub max_headers: NonZeroU16,
     /// Maximum number of concurrent streams on one HTTP/2 connection.
     /// Range: 1 to 65536.
     pub max_streams: NonZeroU32,
     /// Timeout for receiving the request headers, from their first byte.
     /// Range: 10ms to 5m.
-    #[serde(alias = "head_timeout")]
     pub header_timeout: HumanDuration,
     /// Maximum size of a request body. A front door that redirects a request reads and discards its
     /// body.

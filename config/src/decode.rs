@@ -27,7 +27,7 @@ use serde::{Deserializer, forward_to_deserialize_any};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::decode::unknown_key::{describe_unknown_key, find_new_name};
+use crate::decode::unknown_key::describe_unknown_key;
 use crate::decode_error::DecodeError;
 use crate::document::Document;
 use crate::key::Key;
@@ -46,15 +46,11 @@ pub(crate) struct Decoded<T> {
 }
 
 impl<T> Decoded<T> {
-    /// Adds the violations from the value's own checks, with keys spelled as in `document`. Drops
-    /// violations that involve a placeholder.
-    pub(crate) fn add_violations(&mut self, document: &Document<'_>, violations: Vec<Violation>) {
-        for mut violation in violations {
-            violation.at = document.respell(&violation.at);
-            violation.key = violation.at.to_string();
-            let others = violation.related.iter().map(|key| document.respell(key));
-            let mut keys = others.chain([violation.at.clone()]);
-            if !keys.any(|key| self.repaired.iter().any(|repaired| key.overlaps(repaired))) {
+    /// Adds the violations from the value's own checks, except those that involve a placeholder.
+    pub(crate) fn add_violations(&mut self, violations: Vec<Violation>) {
+        for violation in violations {
+            let is_repaired = |key: &Key| self.repaired.iter().any(|other| key.overlaps(other));
+            if !is_repaired(&violation.at) && !violation.related.iter().any(is_repaired) {
                 self.errors.push(violation);
             }
         }
@@ -83,7 +79,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
                 value = Some(decoded);
                 break;
             }
-            Err(error) => match plan_repair(&mut repairs, document, error) {
+            Err(error) => match plan_repair(&mut repairs, error) {
                 RepairOutcome::NewError(key, Some(rule)) => {
                     errors.push(KeyPath::new(file, &key).error(rule))
                 }
@@ -99,21 +95,10 @@ pub(crate) fn decode<T: DeserializeOwned>(
         }
     }
     let unknown = unknown.into_iter().take(max.saturating_sub(errors.len()));
-    errors.extend(unknown.map(|(key, reason)| match reason {
-        SkipReason::Unknown(known) => {
-            KeyPath::new(file, &key).key_error(describe_unknown_key(&key, known))
-        }
-        SkipReason::OldNameOf(new) => KeyPath::new(file, &key).duplicate_alias(new),
-    }));
+    for (key, known) in unknown {
+        errors.push(KeyPath::new(file, &key).key_error(describe_unknown_key(&key, known)));
+    }
     Decoded { value, errors, repaired: repairs.into_keys().collect() }
-}
-
-/// Why a key is skipped before serde sees it.
-enum SkipReason {
-    /// The key is unknown. Contains the keys that the table accepts.
-    Unknown(&'static [&'static str]),
-    /// The table also has the same key under this new name.
-    OldNameOf(&'static str),
 }
 
 /// How each invalid or missing key is handled in the next round.
@@ -137,13 +122,8 @@ enum RepairOutcome {
 }
 
 /// Decides how the next round handles `error`.
-fn plan_repair(
-    repairs: &mut Repairs,
-    document: &Document<'_>,
-    error: DecodeError,
-) -> RepairOutcome {
+fn plan_repair(repairs: &mut Repairs, error: DecodeError) -> RepairOutcome {
     let (key, rule) = error.into_parts();
-    let key = document.respell(&key); // serde reports a missing key by its new name
     let next = match (repairs.get(&key), &rule) {
         (Some(Repair::Placeholder(candidate)), _) => Repair::Placeholder(candidate + 1),
         (_, None) => Repair::Placeholder(0), // missing, possibly because it was skipped
@@ -188,7 +168,7 @@ enum Placeholder {
 struct Context<'d> {
     repairs: &'d Repairs,
     /// The skipped keys, at most `max`.
-    unknown: RefCell<BTreeMap<Key, SkipReason>>,
+    unknown: RefCell<BTreeMap<Key, &'static [&'static str]>>,
     max: usize,
     /// Whether the short forms of handwritten files are accepted.
     is_lenient: bool,
@@ -208,10 +188,10 @@ impl Context<'_> {
         }
     }
 
-    fn skip_key(&self, key: Key, reason: SkipReason) {
+    fn skip_key(&self, key: Key, known: &'static [&'static str]) {
         let mut unknown = self.unknown.borrow_mut();
         if unknown.len() < self.max {
-            unknown.insert(key, reason);
+            unknown.insert(key, known);
         }
     }
 }
@@ -241,16 +221,10 @@ impl<'d, 't> Node<'d, 't> {
         let mut remaining: Vec<(&'d str, Source<'d, 't>)> = Vec::new();
         for (name, value) in table.into_iter().flatten() {
             let name: &'d str = name.get_ref();
-            let new_name = fields.and_then(|known| find_new_name(name, known));
-            let repeated =
-                new_name.filter(|new| table.is_some_and(|table| table.contains_key(*new)));
-            match (fields, repeated) {
+            match fields {
                 _ if repairs.contains_key(name) => {}
-                (Some(known), _) if !known.contains(&name) => {
-                    self.context.skip_key(self.at.name(name), SkipReason::Unknown(known));
-                }
-                (_, Some(new)) => {
-                    self.context.skip_key(self.at.name(name), SkipReason::OldNameOf(new))
+                Some(known) if !known.contains(&name) => {
+                    self.context.skip_key(self.at.name(name), known);
                 }
                 _ => remaining.push((name, Source::Value(value.get_ref()))),
             }

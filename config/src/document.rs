@@ -12,8 +12,6 @@ use toml::de::{DeArray, DeTable, DeValue};
 use crate::checks::DUPLICATES;
 use crate::edge::site_file::{add_defaults, is_site_file};
 use crate::key::{Key, Step};
-use crate::old_names::find_renamed;
-use crate::renamed::join_path;
 use crate::site_secrets::ENCRYPTED_PREFIX;
 use crate::sources::Sources;
 use crate::text::typography_hint;
@@ -27,8 +25,6 @@ pub(crate) struct Document<'t> {
     included: Vec<SourceText<'t>>,
     sources: Sources,
     root: DeTable<'t>,
-    /// The path of the root table in a node's file: empty, or `site` for a site on its own.
-    base: &'static str,
     /// The text is a file that a person has written, rather than one that was generated from JSON.
     is_handwritten: bool,
 }
@@ -64,7 +60,7 @@ impl<'t> Document<'t> {
             let root = root.into_inner();
             let included = Vec::new();
             let sources = Sources::default();
-            return Ok(Self { main, included, sources, root, base: "", is_handwritten: false });
+            return Ok(Self { main, included, sources, root, is_handwritten: false });
         }
         let violation = |error: toml::de::Error| {
             let line = error.span().map(|span| lines.line_at(span.start));
@@ -182,30 +178,6 @@ impl<'t> Document<'t> {
     /// Adds the defaults of a site file: see [`add_defaults`].
     pub(crate) fn add_site_defaults(&mut self, has_acme: bool) {
         add_defaults(&mut self.root, has_acme);
-    }
-
-    /// Treats the document as the table at `base` of a node's file.
-    pub(crate) fn rooted_at(self, base: &'static str) -> Self {
-        Self { base, ..self }
-    }
-
-    /// `key` as spelled in this document: with the old name wherever only the old name is used.
-    pub(crate) fn respell(&self, key: &Key) -> Key {
-        let mut path = self.base.to_owned();
-        let mut result = Key::default();
-        for step in key.steps() {
-            result = match step {
-                Step::Index(index) => result.index(*index),
-                Step::Name(name) => {
-                    let renamed = find_renamed(&path, name);
-                    path = join_path(&path, renamed.map_or(name, |key| key.new));
-                    let is_written = |name: &str| self.find(&result.name(name)).is_some();
-                    let old = renamed.filter(|key| !is_written(name) && is_written(key.old));
-                    result.name(old.map_or(name, |key| key.old))
-                }
-            };
-        }
-        result
     }
 
     /// Adds the file, the line and the value as written to a violation.

@@ -193,7 +193,7 @@ pub struct Edge {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
     /// See [`GeoIp`].
-    #[serde(default, alias = "countries")]
+    #[serde(default)]
     pub geoip: GeoIp,
     /// See [`Site`].
     #[serde(default)]
@@ -325,7 +325,7 @@ pub struct ControlPlane {
     /// Time between heartbeats to each replica. It must be below `health.heartbeat_timeout` of the
     /// replicas, which shorten it to leave a margin. `init`, Compose and Helm use `"2s"`.
     /// Range: 10ms to 1m.
-    #[serde(default = "default_heartbeat_interval", alias = "beat")]
+    #[serde(default = "default_heartbeat_interval")]
     pub heartbeat_interval: HumanDuration,
     /// Minimum time between two purge acknowledgements, each of which covers all purges applied so
     /// far. The first one after an idle period is sent at once. After one that covers eight or more
@@ -336,7 +336,7 @@ pub struct ControlPlane {
     /// The edge leaves a replica whose change stream has lacked changes for this long that another
     /// replica has reported. Such a replica may be partitioned from the others.
     /// Range: 100ms to 1m.
-    #[serde(default = "default_lag_timeout", alias = "patience")]
+    #[serde(default = "default_lag_timeout")]
     pub lag_timeout: HumanDuration,
     /// A starting edge is ready (`/readyz`) when it has caught up with the purges and sites, or
     /// after this time in which no replica has sent it sites. It waits at most 5 minutes longer.
@@ -353,7 +353,7 @@ pub struct ControlPlane {
     /// gets no certificates from the control plane, and does not answer ACME challenges, which
     /// makes orders fail.
     /// Example: `"encryption-key"`
-    #[serde(default, alias = "seal_file")]
+    #[serde(default)]
     pub encryption_key_file: Option<PathBuf>,
     /// Where the origins may be that sites from the control plane give as URLs: networks,
     /// `"public"` for all addresses on the internet, or `"unix:"` and a directory of sockets. Each

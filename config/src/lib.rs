@@ -5,7 +5,7 @@
 //!   a part comes from; [`diff`]: compares two files; [`parse_limits`]: what is too large to parse
 //! - [`cluster_check`]: rules for the files of several nodes
 //! - [`reload`]: what a changed file changes in a running node
-//! - [`old_names`]: the old names of keys; [`renamed`]: converts between old and new
+//! - [`stored_site`]: migrates the sites that earlier releases stored
 //! - [`role`]: common parts of roles; [`edge`], [`origin`], [`control`] (with the front door): one
 //!   role each, with its defaults and checks
 //! - [`site_rule`]: exceptions for some requests of a site; [`site_function`]: code that handles them;
@@ -41,12 +41,11 @@ pub mod diff;
 pub mod file;
 pub mod include;
 pub mod load;
-pub mod old_names;
 pub mod own_paths;
 pub mod parse_limits;
 pub mod reload;
-pub mod renamed;
 pub mod sources;
+pub mod stored_site;
 pub mod violation;
 
 pub mod control;

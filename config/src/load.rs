@@ -18,7 +18,6 @@ use crate::edge::{Edge, Site};
 use crate::file::read_text;
 use crate::include::{INCLUDE, read_included};
 use crate::key::{Key, Step};
-use crate::old_names::SITE;
 use crate::origin::Origin;
 use crate::role::Role;
 use crate::sources::Sources;
@@ -132,7 +131,6 @@ pub fn check_site_text(
             }
             _ => warning.at.clone(),
         };
-        let at = document.respell(&at);
         Some(document.locate(Violation { key: at.to_string(), at, ..warning }))
     };
     let mut warnings: Vec<_> = warnings.into_iter().filter_map(locate).collect();
@@ -146,7 +144,7 @@ fn decode_site<'t>(
     files: SiteFiles,
 ) -> Result<(SiteFile, Document<'t>), Violations> {
     let file = path.display().to_string();
-    let mut document = parse_document(&file, text)?.rooted_at(SITE);
+    let mut document = parse_document(&file, text)?;
     let explicit_keys = document.root().keys().map(|key| key.get_ref().to_string()).collect();
     document.add_site_defaults(false);
     let (site, _) = decode_role::<Site>(&file, path, &document, files)
@@ -275,7 +273,7 @@ fn decode_role<T: Role>(
     if let Some(role) = &decoded.value {
         role.check(&KeyPath::root(file), &mut violations);
     }
-    decoded.add_violations(document, violations);
+    decoded.add_violations(violations);
     let sources = document.sources();
     let mut errors: Vec<_> =
         decoded.errors.into_iter().map(|error| document.locate(error)).collect();
@@ -297,8 +295,7 @@ fn decode_role<T: Role>(
             if errors.is_empty() {
                 return Ok((role, sources.clone()));
             }
-            let respell = |error: Violation| Violation { at: document.respell(&error.at), ..error };
-            Err(errors.into_iter().map(|error| document.locate(respell(error))).collect())
+            Err(errors.into_iter().map(|error| document.locate(error)).collect())
         }
         _ => Err(errors),
     }

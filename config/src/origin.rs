@@ -213,11 +213,9 @@ pub struct Limits {
     /// Maximum size of the request line and all request headers together. Keep it above the limit
     /// of the edges, which add headers.
     /// Range: 8KiB to 1MiB.
-    #[serde(alias = "head_size")]
     pub max_header_size: ByteSize,
     /// Timeout for receiving the request headers, from their first byte.
     /// Range: 10ms to 5m.
-    #[serde(alias = "head_timeout")]
     pub header_timeout: HumanDuration,
     /// Keep-alive timeout: how long a connection may stay open without a request. Keep it above
     /// `origin.idle_timeout` of the edges, so that they close first.

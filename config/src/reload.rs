@@ -7,7 +7,6 @@
 
 use serde_json::{Map, Value};
 
-use crate::renamed::use_new_names;
 use crate::role::Role;
 
 /// The reloadable keys of an edge, each including all keys below it. [`Role::restart_keys`] has
@@ -82,10 +81,8 @@ pub struct Changes<C> {
 /// # Errors
 /// If the result is not a valid configuration of this role.
 pub fn diff_config<C: Role>(running: &C, new: C) -> Result<Changes<C>, serde_json::Error> {
-    let mut before = serde_json::to_value(running)?;
-    let mut after = serde_json::to_value(&new)?;
-    use_new_names(&mut before);
-    use_new_names(&mut after);
+    let before = serde_json::to_value(running)?;
+    let after = serde_json::to_value(&new)?;
     let mut merge = Merger {
         reloadable: C::RELOADABLE,
         restart_only: running.restart_keys(),

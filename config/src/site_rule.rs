@@ -135,7 +135,7 @@ pub struct SiteRule {
     /// Range: 0s to 365d.
     /// Default: the origin's TTL.
     /// Example: `"1d"`
-    #[serde(default, alias = "edge_lifetime", rename(serialize = "edge_lifetime"))]
+    #[serde(default)]
     pub ttl: Option<HumanDuration>,
     /// The TTL of a response that has no caching headers and no heuristic TTL. Unlike `ttl`, it
     /// never replaces the origin's.
@@ -162,7 +162,7 @@ pub struct SiteRule {
     /// Range: 0s to 365d.
     /// Default: the origin's TTL.
     /// Example: `"5m"`
-    #[serde(default, alias = "browser_lifetime", rename(serialize = "browser_lifetime"))]
+    #[serde(default)]
     pub browser_ttl: Option<HumanDuration>,
     /// How long a response may be served stale while it is refreshed in the background, up to
     /// `site.stale_max`. `must-revalidate` and `no-cache` still forbid it.
@@ -295,7 +295,6 @@ pub struct SiteRule {
     /// rule.
     /// Example: `{ Content-Security-Policy = "default-src 'self'" }`
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(alias = "security_fields", rename(serialize = "security_fields"))]
     pub security_headers: Option<SecurityHeaders>,
     /// Custom error pages: paths of the site by status or class, also for errors of the edge
     /// itself. The edge keeps them while the origin is down. `{}` cancels an earlier rule.
@@ -304,7 +303,6 @@ pub struct SiteRule {
     pub error_pages: Option<BTreeMap<String, String>>,
     /// See [`BasicAuth`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(alias = "passwords", rename(serialize = "passwords"))]
     pub basic_auth: Option<BasicAuth>,
     /// See [`ForwardAuth`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -314,7 +312,6 @@ pub struct SiteRule {
     pub signed: Option<Signed>,
     /// See [`RateLimit`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(alias = "limits", rename(serialize = "limits"))]
     pub rate_limits: Option<Vec<RateLimit>>,
 }
 

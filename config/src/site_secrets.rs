@@ -18,13 +18,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::key::Key;
-use crate::old_names::is_new_site_name;
 
 /// The location of secrets within a site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SecretPath {
-    /// The dotted key path within the site, without array indexes. `*`: any name. Renamed keys have
-    /// their old names, because the path is part of the authenticated data of the ciphertext.
+    /// The dotted key path within the site, without array indexes. `*`: any name. It is part of the
+    /// authenticated data of the ciphertext, so it can never change: `passwords` stands for
+    /// `basic_auth`.
     pub path: &'static str,
     /// The values are header lines, `Name: value`, of which only the value is secret.
     pub is_header: bool,
@@ -127,7 +127,7 @@ fn split_header(line: &str) -> Option<(&str, &str)> {
 }
 
 fn matches_step(step: &str, name: &str) -> bool {
-    step == "*" || step == name || is_new_site_name(name, step)
+    step == "*" || step == name || (step == "passwords" && name == "basic_auth")
 }
 
 /// Whether any secret of `site` is encrypted.
@@ -254,7 +254,7 @@ mod tests {
     fn site() -> Value {
         json!({"origins": ["o"], "rule": [
             {"name": "a", "request_set": ["Authorization: Basic abc", "X-Key:  b:c "]},
-            {"name": "b", "passwords": {"realm": "r", "users": {"ann": "hash", "b.c": "other"}}},
+            {"name": "b", "basic_auth": {"realm": "r", "users": {"ann": "hash", "b.c": "other"}}},
             {"name": "c", "request_set": ["no field", 7], "signed": {"keys": ["s", "t"]}},
         ]})
     }
@@ -308,7 +308,7 @@ mod tests {
     fn shows_no_value_that_has_a_secret() {
         let rule =
             |name: &str| Key::default().name("site").index(0).name("rule").index(1).name(name);
-        let users = rule("passwords").name("users");
+        let users = rule("basic_auth").name("users");
         let rows = [
             (rule("response_set").index(0), "'A: b'", Some("'A: b'")),
             (rule("request_set").index(0), "'A: b'", Some("'A: …'")),
@@ -316,7 +316,7 @@ mod tests {
             (rule("request_set").index(0), "'b'", None),
             (rule("request_set"), "['A: b']", None),
             (Key::default().name("rule").index(0), "{ request_set = ['A: b'] }", None),
-            (rule("passwords").name("realm"), "'r'", Some("'r'")),
+            (rule("basic_auth").name("realm"), "'r'", Some("'r'")),
             (users.name("ann"), "'hash'", None),
             (users, "{ ann = 'hash' }", None),
             (Key::default().name("rule").index(0).name("origin"), "'o'", Some("'o'")),

@@ -31,7 +31,7 @@ pub struct Tls {
     #[serde(default)]
     pub public_port: Option<NonZeroU16>,
     /// The oldest TLS version that clients may use.
-    #[serde(default, alias = "least")]
+    #[serde(default)]
     pub min_version: TlsVersion,
     /// Serves HTTP/3 over UDP, on the port of `listen`. HTTPS responses announce it in `Alt-Svc`.
     #[serde(default)]

@@ -192,11 +192,6 @@ impl<'a> KeyPath<'a> {
         Violation { is_key_error: true, ..self.violation(None, rule) }
     }
 
-    /// A violation by the old name of a key that is also set under its `new` name.
-    pub(crate) fn duplicate_alias(&self, new: &str) -> Violation {
-        self.error(format!("is the old name of `{new}`, which is also set; remove one of them"))
-    }
-
     /// A violation by an access rule that is not `{}` but has no users, keys or networks.
     pub(crate) fn empty_access_rule(&self, rule: &str) -> Violation {
         Violation { fails_closed: true, ..self.error(rule) }

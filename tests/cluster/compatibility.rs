@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use http::Method;
+use meridian_config::stored_site::upgrade_site;
 use meridian_tests::binary::meridian_binary;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
@@ -47,6 +48,18 @@ fn answers(text: &str) -> Answers {
 
 fn recorded(name: &str) -> Answers {
     answers(&fs::read_to_string(released(name)).unwrap())
+}
+
+/// Migrates the sites within a recorded answer, as replicas do when they read them.
+fn upgrade_sites(recorded: &mut Value) {
+    match recorded {
+        Value::Object(keys) if keys.contains_key("origins") => {
+            *recorded = upgrade_site(recorded.take());
+        }
+        Value::Object(keys) => keys.values_mut().for_each(upgrade_sites),
+        Value::Array(elements) => elements.iter_mut().for_each(upgrade_sites),
+        _ => {}
+    }
 }
 
 /// Runs the client of the release with the cluster in `dir`.
@@ -168,7 +181,9 @@ async fn opens(kind: &str) {
     let edge = fs::read_to_string(cluster.dir().join("nodes/fra-1.toml")).unwrap();
     assert!(edge.contains("[shield]") && !edge.contains("region_cache"), "{edge}");
     let now = client(cluster.dir(), "contents").await;
-    compare(&recorded(&format!("{kind}.txt")), &now, Same::Values);
+    let mut then = recorded(&format!("{kind}.txt"));
+    then.iter_mut().for_each(|(_, answer)| upgrade_sites(answer));
+    compare(&then, &now, Same::Values);
 }
 
 #[tokio::test]

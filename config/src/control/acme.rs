@@ -45,7 +45,6 @@ pub struct Acme {
     /// by its owner. All replicas and edges need the same one. Further lines hold earlier or later
     /// keys, which only decrypt.
     /// Example: `"encryption-key"`
-    #[serde(alias = "seal_file")]
     pub encryption_key_file: PathBuf,
     /// A PEM file with the CAs to trust for the directory's own certificate, for a private CA.
     /// Default: the CAs of the system.

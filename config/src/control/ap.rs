@@ -9,7 +9,7 @@ use std::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 
 use crate::checks::{check_range, check_timeout};
-use crate::renamed::to_stored_path;
+use crate::stored_site::find_new_top_level_name;
 use crate::units::{ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation};
 
@@ -47,8 +47,7 @@ pub struct Ap {
     pub copy_size: ByteSize,
     /// The value that edges use while a register has a conflict: up to 1000 merge rules, by the
     /// dotted path of a field. `*` matches any one name. A field without a rule keeps its value
-    /// from before the conflict. Use the same rules on all replicas. A renamed key of a site may
-    /// have either name here.
+    /// from before the conflict. Use the same rules on all replicas.
     /// Example: `{ default_ttl = "min", hosts = "union" }`
     pub merge: BTreeMap<String, MergeRule>,
 }
@@ -87,13 +86,6 @@ impl Default for Ap {
 }
 
 impl Ap {
-    /// `merge`, plus a copy of each path with the old key names under which sites are stored. The
-    /// original path is kept, because other registers may have a field of that name.
-    pub fn merge_rules(&self) -> BTreeMap<String, MergeRule> {
-        let stored = self.merge.iter().map(|(path, rule)| (to_stored_path(path), *rule));
-        stored.chain(self.merge.clone()).collect()
-    }
-
     pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let key = |name: &str| at.key(name);
@@ -117,9 +109,10 @@ impl Ap {
             errors.push(key("merge").invalid(path, rule));
         }
         for path in self.merge.keys() {
-            let stored = to_stored_path(path);
-            if stored != *path && self.merge.contains_key(&stored) {
-                errors.push(key("merge").key(&stored).duplicate_alias(path));
+            // Any path is valid for other registers, but this rule is surely meant for sites.
+            if let Some(new) = find_new_top_level_name(path) {
+                let rule = format!("unknown key; did you mean `{new}`?");
+                errors.push(key("merge").key(path).key_error(rule));
             }
         }
     }

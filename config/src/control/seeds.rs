@@ -24,7 +24,6 @@ pub struct Seeds {
     pub tries: NonZeroU32,
     /// A seed stops waiting for an edge after this time without a heartbeat.
     /// Range: 10ms to 1d.
-    #[serde(alias = "patience")]
     pub edge_timeout: HumanDuration,
 }
 

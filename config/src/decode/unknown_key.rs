@@ -10,7 +10,6 @@ use crate::edge::compression::Compression;
 use crate::edge::s3::S3;
 use crate::edge::{Site, Upstream};
 use crate::key::{Key, Step};
-use crate::old_names::RENAMED;
 use crate::query::Query;
 use crate::site_function::Function;
 use crate::site_rule::basic_auth::BasicAuth;
@@ -23,6 +22,7 @@ use crate::site_rule::redirect::Redirect;
 use crate::site_rule::respond::Respond;
 use crate::site_rule::signed::Signed;
 use crate::site_rule::{SiteRule, When};
+use crate::stored_site::find_new_name;
 
 /// Max keys that one message suggests.
 const MAX_SUGGESTIONS: usize = 3;
@@ -171,10 +171,10 @@ fn find_nginx_equivalent(name: &str) -> Option<&'static str> {
     NGINX_WORDS.iter().find(|(words, _)| words.split(' ').any(matches)).map(|(_, advice)| *advice)
 }
 
-/// The current name of the `known` key that is most similar to `name`.
+/// The `known` key that has replaced `name`, or else the most similar one.
 fn find_nearest<'k>(name: &str, known: &[&'k str]) -> Option<&'k str> {
-    let similar = find_similar(&name.to_ascii_lowercase(), known)?;
-    Some(find_new_name(similar, known).unwrap_or(similar))
+    let renamed: Option<&'k str> = find_new_name(name).filter(|new| known.contains(new));
+    renamed.or_else(|| find_similar(&name.to_ascii_lowercase(), known))
 }
 
 fn suggest_keys(keys: impl IntoIterator<Item = String>) -> Option<String> {
@@ -184,20 +184,13 @@ fn suggest_keys(keys: impl IntoIterator<Item = String>) -> Option<String> {
 
 /// Lists the `known` keys if they are few, or else those that end in the same word as `name`.
 fn describe_keys(name: &str, known: &[&str]) -> String {
-    let current: Vec<&str> =
-        known.iter().copied().filter(|name| find_new_name(name, known).is_none()).collect();
-    let list = current.join(", ");
+    let list = known.join(", ");
     if list.len() <= MAX_LIST_LENGTH {
         return format!("expected one of {list}");
     }
-    let related = current.iter().filter(|key| key.rsplit('_').next() == name.rsplit('_').next());
+    let related = known.iter().filter(|key| key.rsplit('_').next() == name.rsplit('_').next());
     suggest_keys(related.map(|key| (*key).to_owned()))
         .unwrap_or_else(|| "`meridian help configuration` lists all keys".to_owned())
-}
-
-/// The new name of `name`, if that is an alias among the `known` keys of a table.
-pub(super) fn find_new_name(name: &str, known: &[&str]) -> Option<&'static str> {
-    RENAMED.iter().find(|key| key.old == name && known.contains(&key.new)).map(|key| key.new)
 }
 
 /// Records the keys that a struct accepts, so that no second list of them can become outdated.

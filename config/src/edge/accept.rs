@@ -27,14 +27,12 @@ pub struct Accept {
     pub max_streams: NonZeroU32,
     /// Maximum size of the request line and all request headers together.
     /// Range: 8KiB to 1MiB.
-    #[serde(alias = "head_size")]
     pub max_header_size: ByteSize,
     /// Maximum size of the request target (path and query). A longer one gets a 414.
     /// Range: 1KiB to 63KiB.
     pub target_size: ByteSize,
     /// Maximum number of request headers. Values other than 100 cost two allocations per request.
     /// Range: 1 to 4096.
-    #[serde(alias = "head_fields")]
     pub max_headers: NonZeroU16,
     /// Maximum number of ranges in a request. A request with more gets the whole response.
     /// Range: 1 to 1024.
@@ -42,7 +40,6 @@ pub struct Accept {
     /// Timeout for receiving the request headers, from their first byte. It also limits protocol
     /// detection.
     /// Range: 10ms to 5m.
-    #[serde(alias = "head_timeout")]
     pub header_timeout: HumanDuration,
     /// Keep-alive timeout: how long a connection may stay open without a request.
     /// Range: 10ms to 1h.
@@ -55,7 +52,6 @@ pub struct Accept {
     /// waiting for the edge or the origin is excluded, and all streams of an HTTP/2 connection are
     /// measured together. `"0B"` means no minimum.
     /// Range: 0B to 1MiB.
-    #[serde(alias = "least_rate")]
     pub min_rate: ByteSize,
     /// The period over which `min_rate` is averaged.
     /// Range: 10ms to 1h.

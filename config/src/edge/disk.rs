@@ -61,7 +61,7 @@ pub struct Disk {
     /// disk only after 30s.
     /// Range: 0s to 1m.
     /// Default: `"1s"`.
-    #[serde(default, alias = "patience")]
+    #[serde(default)]
     pub purge_sync_timeout: Option<HumanDuration>,
 }
 

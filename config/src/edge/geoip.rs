@@ -15,7 +15,6 @@ pub struct GeoIp {
     /// The request header in which a proxy of `accept.trusted_proxies` sends the two-letter country
     /// code.
     /// Example: `"CF-IPCountry"`
-    #[serde(alias = "field")]
     pub header: Option<String>,
     /// A MaxMind database (`.mmdb`) of countries or cities, or a table with lines such as
     /// `192.0.2.0/24,DE` or `192.0.2.0,192.0.2.255,DE`. The smallest matching network wins. The file

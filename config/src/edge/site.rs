@@ -1,6 +1,4 @@
 //! `[[site]]`: hosts, origins and caching policy.
-//!
-//! Renamed keys are serialized under their old names: see [`crate::renamed`].
 
 use std::collections::BTreeMap;
 
@@ -133,7 +131,7 @@ pub struct Site {
     /// refused connection costs the origin nothing, and is remembered for at most 250ms.
     /// Range: 0s to 1h.
     /// Default: `"1s"` with profile `cdn`, `"0s"` with `rfc`.
-    #[serde(default, alias = "failure_lifetime", rename(serialize = "failure_lifetime"))]
+    #[serde(default)]
     pub failure_ttl: Option<HumanDuration>,
     /// How long a client waits for the origin when a stale response is available. The fetch then
     /// continues in the background. A response that never had a TTL replaces no slow one. Without
@@ -144,7 +142,7 @@ pub struct Site {
     /// that it is 50ms until the origin responds again.
     /// Range: 0s to 1h.
     /// Example: `"1s"`
-    #[serde(default, alias = "stale_patience", rename(serialize = "stale_patience"))]
+    #[serde(default)]
     pub serve_stale_after: Option<HumanDuration>,
     /// Sends the client's `Host` header to the origin. The host is then part of the cache key. An
     /// `[[upstream]]` with an `authority` gets that instead.
@@ -167,7 +165,7 @@ pub struct Site {
     /// response is requested from the origin every time. It does not apply to errors or event streams.
     /// Range: 0s to 365d.
     /// Example: `"1m"`
-    #[serde(default, alias = "default_lifetime", rename(serialize = "default_lifetime"))]
+    #[serde(default)]
     pub default_ttl: Option<HumanDuration>,
     /// Cookies that do not change responses, at most 64. `*` matches any characters. Those of
     /// analytics services need no entry. Any other cookie may be a login, unless a rule has it in
@@ -235,7 +233,6 @@ pub struct Site {
     /// `s-maxage`, which on its own forbids serving stale (RFC 9111 §5.2.2.10).
     /// Default: `true` with profile `cdn`, `false` with `rfc`.
     #[serde(default)]
-    #[serde(alias = "stale_beside_s_maxage", rename(serialize = "stale_beside_s_maxage"))]
     pub stale_with_s_maxage: Option<bool>,
     /// Honours `CDN-Cache-Control` (RFC 9213), which takes precedence over all other headers.
     /// Default: `true`.
@@ -344,7 +341,6 @@ pub struct Site {
     pub purge_allow: NetworkSet,
     /// Sends the headers with cache tags and `Surrogate-Control` on to clients.
     #[serde(default)]
-    #[serde(alias = "expose_surrogate_fields", rename(serialize = "expose_surrogate_fields"))]
     pub expose_surrogate_headers: bool,
     /// See [`ClientCertificates`].
     #[serde(default, skip_serializing_if = "Option::is_none")]

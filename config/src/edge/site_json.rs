@@ -12,12 +12,12 @@ use crate::document::Document;
 use crate::edge::Site;
 use crate::environment::expand_variables;
 use crate::load::parse_unchecked;
-use crate::old_names::SITE;
-use crate::renamed::use_new_names;
 use crate::site_rule::SiteRule;
-use crate::site_rule::empty_lists::{replace_null_lists, shorten_long_forms};
+use crate::site_rule::empty_lists::replace_null_lists;
 use crate::site_rule::header_template::mark_rules;
+use crate::site_rule::redirect_table::RedirectTable;
 use crate::site_secrets::{find_secret, has_encrypted};
+use crate::stored_site::upgrade_site;
 use crate::units::SiteName;
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, Violations};
 
@@ -63,7 +63,7 @@ pub fn parse_remote_site(
     };
     let text = expand_variables(file, text, |_| None)
         .map_err(|errors| Vec::from_iter(errors.into_iter().take(MAX_VIOLATIONS).map(explain)))?;
-    let mut document = Document::parse_file(file, &text)?.rooted_at(SITE);
+    let mut document = Document::parse_file(file, &text)?;
     let [has_name, has_preset] = ["name", "preset"].map(|key| document.root().contains_key(key));
     document.add_site_defaults(false);
     let mut errors = Vec::new();
@@ -126,6 +126,20 @@ pub fn without_defaults(site: &Site) -> Value {
     value
 }
 
+/// Converts a valid `site` from a user to the form in which the control plane stores it.
+pub fn to_stored_site(site: &Value) -> Value {
+    let mut site = site.clone();
+    mark_rules(&mut site, true);
+    // A stored redirect table has one form, which every release reads alike.
+    let rules = site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten();
+    for text in rules.filter_map(|rule| rule.get_mut("redirects")) {
+        if let Some(table) = text.as_str().and_then(|text| text.parse::<RedirectTable>().ok()) {
+            *text = table.to_string().into();
+        }
+    }
+    site
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
     New,
@@ -152,7 +166,7 @@ fn parse_value(name: &str, value: &Value, source: Source) -> Result<Site, Violat
     if source == Source::Stored {
         // Earlier releases had no variables, and older edges still send such values literally.
         mark_rules(&mut value, false);
-        shorten_long_forms(&mut value);
+        value = upgrade_site(value);
     } else {
         replace_null_lists(&mut value);
     }
@@ -173,11 +187,9 @@ fn parse_value(name: &str, value: &Value, source: Source) -> Result<Site, Violat
     let text = toml::to_string(&fields).map_err(|error| {
         Violations::from(at.error(format!("cannot be written as TOML: {error}")))
     })?;
-    let document = Document::parse(&key, &text, MAX_VIOLATIONS)
-        .map_err(|errors| {
-            Violations::check_empty(errors).err().unwrap_or_else(|| invalid_site(&at))
-        })?
-        .rooted_at(SITE);
+    let document = Document::parse(&key, &text, MAX_VIOLATIONS).map_err(|errors| {
+        Violations::check_empty(errors).err().unwrap_or_else(|| invalid_site(&at))
+    })?;
     let site = decode_and_check(&key, &document, &mut errors);
     errors.retain(|violation| source == Source::New || !violation.is_tolerated_if_stored());
     // Line numbers of the generated TOML would mean nothing to the user.
@@ -195,8 +207,7 @@ fn parse_value(name: &str, value: &Value, source: Source) -> Result<Site, Violat
 /// # Errors
 /// If `stored` is not a table.
 pub fn format_site_file(stored: &Value) -> Result<String, toml::ser::Error> {
-    let mut site = stored.clone();
-    shorten_long_forms(&mut site);
+    let mut site = upgrade_site(stored.clone());
     if let Some(keys) = site.as_object_mut() {
         // For these keys, the defaults of a site file differ from those of a stored site.
         for (key, value) in [("upgrade", json!([])), ("preserve_host", json!(false))] {
@@ -208,10 +219,8 @@ pub fn format_site_file(stored: &Value) -> Result<String, toml::ser::Error> {
     for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
         remove_defaults(rule, &defaults);
     }
-    let mut file = json!({ "site": site });
-    use_new_names(&mut file);
-    remove_nested_nulls(&mut file);
-    toml::to_string(&file.get("site"))
+    remove_nested_nulls(&mut site);
+    toml::to_string(&site)
 }
 
 /// Removes the keys of `value` that are the same in `defaults`, at every depth.
@@ -251,7 +260,7 @@ fn decode_and_check(
             site.expand_preset(&KeyPath::root(key), &mut violations);
         }
     }
-    decoded.add_violations(document, violations);
+    decoded.add_violations(violations);
     errors.extend(decoded.errors);
     decoded.value
 }
@@ -319,7 +328,7 @@ mod tests {
     fn a_rule_that_protects_nothing_loads_only_if_it_is_stored() {
         let rows = [
             (
-                "passwords",
+                "basic_auth",
                 "users",
                 json!({}),
                 json!({"realm": "restricted", "users": {}, "htpasswd": ""}),
@@ -385,7 +394,7 @@ mod tests {
         let site: Site = toml::from_str(text).unwrap();
         let shown = without_defaults(&site);
         let want = json!({"name": "shop", "default": true, "origins": ["o"],
-            "preserve_host": true, "stale_patience": "2s", "upgrade": ["websocket"]});
+            "preserve_host": true, "serve_stale_after": "2s", "upgrade": ["websocket"]});
         assert_eq!(shown, want);
         assert_eq!(site_from_json("shop", &shown).unwrap(), site);
     }

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 
 use crate::edge::Site;
 use crate::origin_url::OriginRef;
-use crate::renamed::{join_path, use_new_names};
 
 /// Tables of a site, and their keys that a token may change. A key whose value is a map includes its entries.
 const ALLOWED_KEYS: &[(&[&str], &str)] = &[
@@ -91,6 +90,10 @@ pub const ROUTING_KEYS: [&str; 9] = [
     "function.fetch_origins",
 ];
 
+fn join_path(table: &str, name: &str) -> String {
+    if table.is_empty() { name.to_owned() } else { format!("{table}.{name}") }
+}
+
 /// The dotted paths of the keys that a token may set to any value.
 pub fn list_allowed_keys() -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
@@ -142,12 +145,8 @@ fn find_unlisted_change(old: Value, new: Value) -> Option<String> {
     let mut listed = list_allowed_keys();
     listed.extend(ROUTING_KEYS.map(str::to_owned));
     let [old, new] = [old, new].map(|site| {
-        let mut file = json!({ "site": site });
         let mut unlisted = BTreeSet::new();
-        use_new_names(&mut file);
-        file.get("site")
-            .into_iter()
-            .for_each(|site| collect_unlisted("", site, &listed, &mut unlisted));
+        collect_unlisted("", &site, &listed, &mut unlisted);
         unlisted
     });
     old.symmetric_difference(&new).next().map(|(path, _)| path.clone())
@@ -192,7 +191,7 @@ mod tests {
             (json!({"newer": 1}), "newer"),
             (json!({"newer": {"ttl": "1s"}}), "newer"),
             (json!({"rule": [{"ttl": "1s"}, {"newer": 1}]}), "rule.newer"),
-            (json!({"rule": [{"passwords": {"newer": []}}]}), "rule.basic_auth.newer"),
+            (json!({"rule": [{"basic_auth": {"newer": []}}]}), "rule.basic_auth.newer"),
             (
                 json!({"function": {"when": {"header": [{"newer": 1}]}}}),
                 "function.when.header.newer",

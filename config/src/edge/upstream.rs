@@ -76,7 +76,7 @@ pub struct Upstream {
     /// incomplete. So the origin's time for a body is bounded by its length, however slowly clients
     /// read. Streams are exempt. `"0B"` means no minimum.
     /// Range: 0B to 1MiB.
-    #[serde(default = "default_min_rate", alias = "least_rate")]
+    #[serde(default = "default_min_rate")]
     pub min_rate: ByteSize,
     /// The waiting time over which `min_rate` is averaged.
     /// Range: 10ms to 1h.
@@ -119,11 +119,11 @@ pub struct Upstream {
     pub always_reuse: bool,
     /// Maximum size of the status line and headers of a response. A larger one causes a 502.
     /// Range: 8KiB to 1MiB.
-    #[serde(default = "default_max_header_size", alias = "head_size")]
+    #[serde(default = "default_max_header_size")]
     pub max_header_size: ByteSize,
     /// Maximum number of response headers.
     /// Range: 1 to 1024.
-    #[serde(default = "default_max_headers", alias = "head_fields")]
+    #[serde(default = "default_max_headers")]
     pub max_headers: NonZeroU16,
     /// Request bodies up to this size are buffered before they are sent, if
     /// `accept.body_memory` has room. A slow client then does not occupy the origin, and idempotent
@@ -158,7 +158,7 @@ pub struct Upstream {
     /// so that the origin can cancel useless work. There is no standard header for this. Shields
     /// always receive the deadline, and pass the remainder on to their origin.
     /// Example: `"request-timeout"`
-    #[serde(default, alias = "deadline_field")]
+    #[serde(default)]
     pub deadline_header: Option<String>,
     /// Speaks HTTP/2 in clear text (h2c with prior knowledge), as gRPC servers without TLS do.
     /// WebSocket, NTLM and Negotiate still use HTTP/1.1. With TLS, use `tls.http2` instead.

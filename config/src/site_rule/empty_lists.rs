@@ -7,46 +7,19 @@
 //!
 //! # Invariants
 //! - The long form is never serialized.
-//! - It is accepted only where it cannot be a user's edit: in stored sites, and in rules that are
-//!   written back unchanged.
+//! - It is accepted only where it cannot be a user's edit: in stored sites, which are shortened when
+//!   they are read.
 
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::site_rule::when::When;
-
-/// The keys of a rule that control access, including old names.
-const ACCESS_KEYS: [&str; 6] =
-    ["basic_auth", "passwords", "signed", "networks", "forward_auth", "respond"];
+/// The keys of a rule that control access.
+const ACCESS_KEYS: [&str; 5] = ["basic_auth", "signed", "networks", "forward_auth", "respond"];
 const ALLOW_LISTS: [&str; 2] = ["allow", "allow_countries"];
 const DENY_LISTS: [&str; 2] = ["deny", "deny_countries"];
 
 /// Rewrites the long forms in a stored `site`, and keeps their meaning.
-pub fn shorten_long_forms(site: &mut Value) {
+pub(crate) fn shorten_long_forms(site: &mut Value) {
     list_rules(site).for_each(shorten_rule);
-}
-
-/// Whether [`shorten_long_forms`] would change `site`.
-pub fn has_long_form(site: &Value) -> bool {
-    let mut short = site.clone();
-    shorten_long_forms(&mut short);
-    short != *site
-}
-
-/// Rewrites the long form of each rule in the new `site` that makes the same exceptions as a rule
-/// of the `stored` site. This lets a program read a site that an earlier release has stored, change
-/// something else, and write it back.
-pub fn shorten_unchanged_rules(site: &mut Value, mut stored: Value) {
-    shorten_long_forms(&mut stored);
-    let existing: Vec<_> =
-        list_rules(&mut stored).filter_map(|rule| AccessSummary::from_rule(rule)).collect();
-    for rule in list_rules(site) {
-        let mut short = rule.clone();
-        shorten_rule(&mut short);
-        if AccessSummary::from_rule(&short).is_some_and(|access| existing.contains(&access)) {
-            *rule = short;
-        }
-    }
 }
 
 /// Replaces `null` lists with empty ones. YAML yields `null` for a list without entries, which
@@ -57,8 +30,8 @@ pub(crate) fn replace_null_lists(site: &mut Value) {
         let name = name.as_str();
         for (key, value) in table.iter_mut().filter(|(_, value)| value.is_null()) {
             *value = match (name, key.as_str()) {
-                ("basic_auth" | "passwords", "users") => json!({}),
-                ("basic_auth" | "passwords", "htpasswd") => json!(""),
+                ("basic_auth", "users") => json!({}),
+                ("basic_auth", "htpasswd") => json!(""),
                 ("when" | "unless", "ignore_case") => continue,
                 ("signed", "keys") | ("networks" | "when" | "unless", _) => json!([]),
                 _ => continue,
@@ -109,40 +82,10 @@ fn is_long_cancel(name: &str, table: &Map<String, Value>) -> bool {
     set.retain(|_, value| !value.is_null());
     let long = match name {
         _ if set.is_empty() => return true,
-        "basic_auth" | "passwords" => json!({"realm": "restricted", "users": {}, "htpasswd": ""}),
+        "basic_auth" => json!({"realm": "restricted", "users": {}, "htpasswd": ""}),
         "signed" => json!({"keys": [], "parameter": "signature", "leeway": "30s"}),
         "networks" => json!({"allow": [], "deny": [], "allow_countries": [], "deny_countries": []}),
         _ => return name == "forward_auth" && !set.contains_key("url"),
     };
     long == Value::Object(set)
-}
-
-/// The properties of a rule that an empty list could change.
-#[derive(PartialEq)]
-struct AccessSummary {
-    when: When,
-    unless: When,
-    /// For each access key that the rule has: whether it cancels an earlier rule.
-    cancels: [Option<bool>; ACCESS_KEYS.len() - 1],
-    has_allow_list: bool,
-}
-
-impl AccessSummary {
-    /// Summarizes a shortened rule. `None`: its conditions are invalid.
-    fn from_rule(rule: &Map<String, Value>) -> Option<Self> {
-        let read_conditions = |name: &str| match rule.get(name) {
-            None | Some(Value::Null) => Some(When::default()),
-            Some(table) => When::deserialize(table).ok(),
-        };
-        let find_table = |name: &str| rule.get(name)?.as_object();
-        let [new_name, old_name, signed, networks, forward_auth, respond] =
-            ACCESS_KEYS.map(|name| find_table(name).map(Map::is_empty));
-        Some(Self {
-            when: read_conditions("when")?,
-            unless: read_conditions("unless")?,
-            cancels: [new_name.or(old_name), signed, networks, forward_auth, respond],
-            has_allow_list: find_table("networks")
-                .is_some_and(|table| has_entries(table, ALLOW_LISTS)),
-        })
-    }
 }

@@ -48,7 +48,6 @@ pub struct RateLimit {
     pub count_hits: bool,
     /// Reports the remaining quota in every response (`RateLimit`, `RateLimit-Policy`). Rejections
     /// always have these headers. Requires `rate`.
-    #[serde(alias = "fields", rename(serialize = "fields"))]
     pub headers: bool,
     /// Counts the requests to all edges of the region together, with a delay of about two
     /// heartbeats. Requires `rate`.

@@ -8,7 +8,7 @@ use meridian_config::edge::site_json::{
     format_site_file, parse_remote_site, site_from_json, stored_site_from_json, without_defaults,
 };
 use meridian_config::load::parse_site;
-use meridian_config::site_rule::empty_lists::{has_long_form, shorten_unchanged_rules};
+use meridian_config::stored_site::upgrade_site;
 use serde_json::{Value, json};
 
 const HASH: &str = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu";
@@ -24,10 +24,10 @@ fn list_edits() -> Vec<(Value, &'static str, Value)> {
     let header = json!([{"name": "x-key", "equals": "k"}]);
     let when = json!({"path": ["/a"], "network": [OFFICE], "header": header});
     let mut edits = vec![
-        (json!({"basic_auth": {"users": {"anna": HASH}}}), "/passwords/users", json!({})),
+        (json!({"basic_auth": {"users": {"anna": HASH}}}), "/basic_auth/users", json!({})),
         (
             json!({"basic_auth": {"htpasswd": format!("a:{HASH}")}}),
-            "/passwords/htpasswd",
+            "/basic_auth/htpasswd",
             json!(""),
         ),
         (json!({"signed": {"keys": [key]}}), "/signed/keys", json!([])),
@@ -74,7 +74,7 @@ fn no_reader_accepts_a_list_that_lost_its_last_entry() {
     for (rule, list, empty) in list_edits() {
         let site = site_from_json("s", &build_site(&rule)).unwrap();
         let shown = without_defaults(&site);
-        assert!(!has_long_form(&shown), "{shown}");
+        assert_eq!(upgrade_site(shown.clone()), shown);
         assert_eq!(site_from_json("s", &shown).unwrap(), site);
         let file = format_site_file(&shown).unwrap();
         assert_eq!(parse_remote_site(&name, &file).unwrap().0, site);
@@ -82,7 +82,6 @@ fn no_reader_accepts_a_list_that_lost_its_last_entry() {
         let edit = |value: &Value| {
             let mut edited = shown.clone();
             *edited["rule"][0].pointer_mut(list).unwrap() = value.clone();
-            shorten_unchanged_rules(&mut edited, shown.clone());
             edited
         };
         for value in [&empty, &Value::Null] {
@@ -108,11 +107,11 @@ fn a_table_of_nulls_does_not_cancel() {
 }
 
 #[test]
-fn long_forms_keep_their_meaning_while_they_are_unchanged() {
+fn long_forms_keep_their_meaning_only_in_stored_sites() {
     let long_when = json!({"path": ["/a"], "host": [], "method": [], "header": [], "query": [],
         "status": [], "response_header": []});
     let rows = [
-        ("passwords", json!({"realm": "restricted", "users": {}, "htpasswd": ""}), json!({})),
+        ("basic_auth", json!({"realm": "restricted", "users": {}, "htpasswd": ""}), json!({})),
         (
             "signed",
             json!({"keys": [], "parameter": "signature", "cookie": null, "leeway": "30s"}),
@@ -141,15 +140,6 @@ fn long_forms_keep_their_meaning_while_they_are_unchanged() {
         let want = site_from_json("s", &short).unwrap();
         assert_eq!(stored_site_from_json("s", &stored).unwrap(), want, "{guard}");
         assert!(site_from_json("s", &stored).is_err(), "{guard}");
-        for (path, is_accepted) in [("/a", true), ("/b", false)] {
-            let mut written = stored.clone();
-            written["rule"][0]["when"]["path"] = json!([path]);
-            shorten_unchanged_rules(&mut written, stored.clone());
-            assert_eq!(
-                site_from_json("s", &written).ok(),
-                is_accepted.then(|| want.clone()),
-                "{guard}"
-            );
-        }
+        assert_eq!(site_from_json("s", &upgrade_site(stored)).unwrap(), want, "{guard}");
     }
 }

@@ -16,7 +16,6 @@ use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
 use meridian_config::load::{load, load_any, parse};
 use meridian_config::origin::Origin;
-use meridian_config::renamed::use_new_names;
 use meridian_config::role::Role;
 use toml::{Table, Value};
 
@@ -159,9 +158,7 @@ fn keys_of(name: &str) -> BTreeSet<String> {
 }
 
 fn keys_in(role: &impl Role) -> BTreeSet<String> {
-    let mut value = serde_json::to_value(Value::try_from(role).unwrap()).unwrap();
-    use_new_names(&mut value);
-    keys(&Value::try_from(value).unwrap())
+    keys(&Value::try_from(role).unwrap())
 }
 
 /// Whether `key` is in a table whose keys users choose.

@@ -12,7 +12,7 @@
 //! | ``Default: `A` with profile `cdn`, `B` with `rfc`.`` | the same, by profile; a test of the edge compares it |
 //! | ``Example: `"fra-1"` `` | the key has no default, or the default is empty |
 //!
-//! Types, other defaults, old names and reloading come from the code.
+//! Types, other defaults and reloading come from the code.
 
 #![expect(
     clippy::unwrap_used,

@@ -124,7 +124,7 @@ fn says_which_users_it_understood() {
 #[test]
 fn a_stored_site_with_joined_users_still_loads() {
     for users in [format!("anna:{HASH}:noteben:{HASH}"), format!("a:{HASH}\n\u{feff}a:{HASH}")] {
-        let rule = json!({"name": "a", "passwords": {"htpasswd": users}});
+        let rule = json!({"name": "a", "basic_auth": {"htpasswd": users}});
         let site = json!({"default": true, "origins": ["a"], "rule": [rule]});
         assert!(site_from_json("shop", &site).is_err());
         let warnings = stored_site_from_json("shop", &site).unwrap().warnings(&KeyPath::root("f"));

@@ -195,8 +195,8 @@ fn presets_cause_no_warnings_and_shift_no_index() {
         ),
     ]);
     check(&[(
-        "preset = 'spa' | when.path = '/api/prices/*'; edge_lifetime = '1m'",
-        "f: rule[0].edge_lifetime = '1m': has no effect: rule spa-api has bypass = true for all of \
+        "preset = 'spa' | when.path = '/api/prices/*'; ttl = '1m'",
+        "f: rule[0].ttl = '1m': has no effect: rule spa-api has bypass = true for all of \
          these requests (line 5)",
     )]);
 }

@@ -16,7 +16,6 @@ use meridian_config::file::read_text;
 use meridian_config::include::Fingerprint;
 use meridian_config::load::{check, parse};
 use meridian_config::reload::{Changes, diff_config};
-use meridian_config::renamed::respell_reloaded;
 use meridian_config::role::Role;
 use meridian_config::violation::Violations;
 use parking_lot::{Mutex, MutexGuard};
@@ -252,9 +251,7 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
         }
         let changes = diff_config(&state.running, wanted);
         let changes = changes.map_err(|error| ReloadError::Unusable(error.to_string()))?;
-        let Changes { effective, mut applied, mut restart } = changes;
-        respell_reloaded(&mut applied, &text);
-        respell_reloaded(&mut restart, &text);
+        let Changes { effective, applied, restart } = changes;
         if !restart.is_empty() {
             // The applied changes must be valid together with the keys that keep their old values.
             check(

@@ -5,15 +5,17 @@
 //!   read the encrypted one.
 //! - No replica reveals a secret: without an encryption key it returns placeholders. Only a backup
 //!   gets the stored value.
-//! - A site is stored with the old names of renamed keys, which all releases read.
+//! - Clients see a site in its current form, whichever release has stored it.
 
 use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::stored_site_from_json;
-use meridian_config::site_rule::empty_lists::{has_long_form, shorten_unchanged_rules};
 use meridian_config::site_secrets::has_encrypted;
+use meridian_config::stored_site::{rename_old_keys, upgrade_site};
 use meridian_control_steering::api_error::ApiError;
-use meridian_control_tls::encrypted_sites::{decrypt_secrets, encrypt_secrets};
+use meridian_control_tls::encrypted_sites::{
+    decrypt_secrets, encrypt_secrets, upgrade_encrypted_site,
+};
 use meridian_control_tls::redacted_sites::{is_redacted, redact, restore};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
@@ -46,21 +48,14 @@ impl ValidatedValue {
             check_value(context, key, &value)?;
             return Ok(Self { value, plaintext: None });
         };
+        rename_old_keys(&mut value); // the console and commands of 0.7.0 send the old names
         if is_redacted(&value) {
             restore(&mut value, &read_stored(context, key).await?)
                 .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;
         }
         let keyring = context.keyring.as_deref();
-        let mut plaintext = decrypt_secrets(keyring, site, &value)
-            .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?
-            .into_owned();
-        if has_long_form(&plaintext) {
-            for stored in read_stored(context, key).await? {
-                if let Ok(stored) = decrypt_secrets(keyring, site, &stored) {
-                    shorten_unchanged_rules(&mut plaintext, stored.into_owned());
-                }
-            }
-        }
+        let plaintext = decrypt_secrets(keyring, site, &value)
+            .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;
         let plaintext = check_site(context, key, &plaintext)?;
         let mut value = plaintext.clone();
         if let Some(keyring) = keyring {
@@ -79,15 +74,15 @@ pub(super) fn parse_site(context: &Context, name: &str, value: &Value) -> Result
         .map_err(|errors| invalid_site_error(&format!("{SITE}{name}"), errors))
 }
 
-/// The stored value of a register, or all values that are in conflict.
+/// The stored site in the register `key`, or all that are in conflict.
 pub(super) async fn read_stored(context: &Context, key: &str) -> Result<Vec<Value>, ApiError> {
     if let Some(store) = context.ap_store(DataClass::Config) {
         let register = store.log.register(key);
         let siblings = register.iter().flat_map(|register| register.siblings());
-        return Ok(siblings.filter_map(|write| write.value.clone()).collect());
+        return Ok(siblings.filter_map(|write| write.value.clone()).map(upgrade_site).collect());
     }
     let found = context.store(DataClass::Config).register(key).await.map_err(store_error)?;
-    Ok(found.and_then(|found| found.value.clone()).into_iter().collect())
+    Ok(found.and_then(|found| found.value.clone()).map(upgrade_site).into_iter().collect())
 }
 
 /// How a replica without an encryption key returns secrets.
@@ -102,7 +97,7 @@ pub(super) enum SecretsMode {
 pub(super) fn client_value(
     context: &Context,
     key: &str,
-    mut value: Value,
+    value: Value,
     secrets: SecretsMode,
 ) -> Value {
     if let (Some(site), Some(keyring)) = (key.strip_prefix(HISTORY_PREFIX), &context.keyring) {
@@ -110,10 +105,12 @@ pub(super) fn client_value(
         revisions.reencrypt(keyring, site);
         return json!(revisions);
     }
-    match (key.strip_prefix(SITE), &context.keyring, secrets) {
-        (Some(site), Some(keyring), _) => encrypt_secrets(keyring, site, &mut value),
-        (Some(_), None, SecretsMode::Redacted) => redact(&mut value),
-        (Some(_), None, SecretsMode::Stored) | (None, ..) => {}
+    let Some(site) = key.strip_prefix(SITE) else { return value };
+    let mut value = upgrade_encrypted_site(value);
+    match (&context.keyring, secrets) {
+        (Some(keyring), _) => encrypt_secrets(keyring, site, &mut value),
+        (None, SecretsMode::Redacted) => redact(&mut value),
+        (None, SecretsMode::Stored) => {}
     }
     value
 }

@@ -2,8 +2,7 @@
 
 use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::Site;
-use meridian_config::edge::site_json::site_from_json;
-use meridian_config::renamed::to_stored_site;
+use meridian_config::edge::site_json::{site_from_json, to_stored_site};
 use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_config::violation::{KeyPath, Violations};
 use meridian_control_steering::api_error::ApiError;
@@ -43,13 +42,12 @@ pub(super) fn check_value(context: &Context, key: &str, value: &Value) -> Result
     challenge_error.map_or(Ok(()), |violation| Err(invalid_site_error(key, violation.into())))
 }
 
-/// Validates a site as the client wrote it, so that errors use its key names, and returns the
-/// stored form.
+/// Validates a site as the client wrote it, and returns the stored form.
 pub(super) fn check_site(context: &Context, key: &str, site: &Value) -> Result<Value, ApiError> {
     check_value(context, key, site)?;
-    let stored = to_stored_site(key, site).map_err(|errors| invalid_site_error(key, errors))?;
+    let stored = to_stored_site(site);
     if stored != *site {
-        check_value(context, key, &stored)?; // some old names are longer
+        check_value(context, key, &stored)?; // it may be larger
     }
     Ok(stored)
 }

@@ -12,9 +12,10 @@ use std::borrow::Cow;
 use std::convert::Infallible;
 
 use meridian_config::site_secrets::{has_encrypted, is_encrypted, replace_secrets};
+use meridian_config::stored_site::upgrade_site;
 use serde_json::Value;
 
-use crate::encryption::Keyring;
+use crate::encryption::{Keyring, is_encrypted_empty};
 use crate::error::EncryptionError;
 
 /// The associated data that binds an encrypted secret to its site and path.
@@ -60,6 +61,16 @@ pub fn decrypt_secrets<'v>(
     Ok(Cow::Owned(value))
 }
 
+/// [`upgrade_site`] for a site that may have encrypted secrets. 0.3.0 also encrypted an empty
+/// `htpasswd`, which hides that the rule has no users.
+pub fn upgrade_encrypted_site(mut site: Value) -> Value {
+    let Ok(()) = replace_secrets(&mut site, &mut |path, text| {
+        let is_empty = path == "rule.passwords.htpasswd" && is_encrypted_empty(text);
+        Ok::<_, Infallible>(is_empty.then(String::new))
+    });
+    upgrade_site(site)
+}
+
 /// The value with all secrets encrypted by the primary key; `None` if they already are.
 ///
 /// # Errors
@@ -94,7 +105,7 @@ mod tests {
     fn site() -> Value {
         json!({"origins": ["o"], "rule": [
             {"name": "a", "request_set": ["Authorization: Basic abc", "X-Key:def"]},
-            {"name": "b", "passwords": {"users": {"ann": "hash"}}},
+            {"name": "b", "basic_auth": {"users": {"ann": "hash"}}},
         ]})
     }
 
@@ -147,8 +158,8 @@ mod tests {
             "{error}"
         );
         let mut moved = sealed;
-        moved["rule"][1]["passwords"]["users"] =
-            json!({"bob": moved["rule"][1]["passwords"]["users"]["ann"]});
+        moved["rule"][1]["basic_auth"]["users"] =
+            json!({"bob": moved["rule"][1]["basic_auth"]["users"]["ann"]});
         assert!(decrypt_secrets(Some(&here), "shop", &moved).is_err());
     }
 }

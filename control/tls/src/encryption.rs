@@ -200,7 +200,7 @@ fn split_fingerprint(encrypted: &str) -> Option<([u8; FINGERPRINT_LEN], Vec<u8>)
 
 /// Whether `encrypted` is the ciphertext of an empty string. Needs no key, since the length reveals
 /// it.
-pub fn is_encrypted_empty(encrypted: &str) -> bool {
+pub(crate) fn is_encrypted_empty(encrypted: &str) -> bool {
     split_fingerprint(encrypted)
         .is_some_and(|(_, rest)| rest.len() == NONCE_LEN + AES_256_GCM.tag_len())
 }

@@ -4,7 +4,6 @@
 
 mod assign;
 mod example;
-mod key_aliases;
 pub(crate) mod site;
 
 use std::io::{self, Read};
@@ -12,6 +11,7 @@ use std::path::Path;
 
 use http::StatusCode;
 use meridian_config::parse_limits::check_parse_limits;
+use meridian_config::stored_site::upgrade_site;
 use meridian_config::text::{read_all_text, read_text_file, typography_hint};
 use meridian_config::violation::describe_toml_error;
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, Register};
@@ -24,9 +24,9 @@ use crate::cli::config::{
 };
 use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
+use crate::commands::config::assign::assign_field;
 use crate::commands::config::example::print_example;
-use crate::commands::config::key_aliases::{apply_changes, respell_error, to_stored};
-use crate::commands::config::site::{WITH_SECRETS, check_origins, fetch_edge_site};
+use crate::commands::config::site::{SITE_PREFIX, WITH_SECRETS, check_origins, fetch_edge_site};
 use crate::commands::run::runtime;
 use crate::commands::site::home::Home;
 use crate::commands::site::loss::check_change;
@@ -111,7 +111,9 @@ fn run_set(args: &ConfigSetArgs) -> Result<(), CommandError> {
     let written = runtime(1)?.block_on(async {
         let home = Home::check(&target, &args.key).await?;
         let (mut value, etag) = fetch_effective(&target, &args.key).await?;
-        apply_changes(&args.key, &mut value, &args.changes).map_err(CommandError::Usage)?;
+        for change in &args.changes {
+            assign_field(&mut value, change).map_err(CommandError::Usage)?;
+        }
         check_origins(&target, &args.key, &value).await?;
         if !args.force {
             check_change(&target, &args.key, Some(&value), false).await?;
@@ -145,7 +147,8 @@ pub(crate) async fn fetch_value(
     match control.get_with_etag(&register_path(key)).await {
         Ok((register, etag)) => match parse_register(register, etag)? {
             TaggedRegister { register: Register::Single(single), etag } => {
-                Ok(Some((single.value, etag)))
+                let is_site = key.starts_with(SITE_PREFIX);
+                Ok(Some((if is_site { upgrade_site(single.value) } else { single.value }, etag)))
             }
             TaggedRegister { register: Register::Conflict(_), .. } => Err(conflict_error(key)),
         },
@@ -231,13 +234,11 @@ fn resolve_conflict(args: &ConfigResolveArgs) -> Result<(), CommandError> {
     let value = read_value(&args.value, io::stdin())?;
     let target = Target::find(&args.target)?;
     let path = format!("/v1/conflicts/{}/resolve", encode_query(&args.key));
-    let body = NewValue { value: to_stored(&args.key, &value)? };
     let runtime = runtime(1)?;
     if !args.force {
         runtime.block_on(check_change(&target, &args.key, Some(&value), false))?;
     }
-    let written = runtime.block_on(target.control.post(&path, &body));
-    let written: Register = written.map_err(|error| respell_error(error, &value))?;
+    let written: Register = runtime.block_on(target.control.post(&path, &NewValue { value }))?;
     write_result(&written, Format::from_flag(args.target.json), |_| {
         format!("resolved {}", args.key)
     })
@@ -250,7 +251,7 @@ pub(crate) async fn write_register(
     value: &Value,
     if_match: Option<&str>,
 ) -> Result<TaggedRegister, CommandError> {
-    let body = json!({ "value": to_stored(key, value)? });
+    let body = json!({ "value": value });
     match control.put_if(&register_path(key), &body, if_match).await {
         Ok((register, etag)) => parse_register(register, etag),
         Err(error) if is_conflict(&error) => {
@@ -259,7 +260,7 @@ pub(crate) async fn write_register(
             ));
             Err(error.into())
         }
-        Err(error) => Err(respell_error(error, value).into()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -419,19 +420,6 @@ mod tests {
             assert!(table.contains(want), "{want} in\n{table}");
         }
         assert_eq!(format_conflicts(&Conflicts::default()), "No conflicts.");
-    }
-
-    #[tokio::test]
-    async fn sends_old_key_names_and_reports_those_of_the_user() {
-        let violation = json!({"key": "rule[0].edge_lifetime", "value": "5", "rule": "is wrong"});
-        let invalid = json!({"code": "invalid_value", "detail": "no", "violations": [violation]});
-        let control = Scripted::start([Reaction::Answer(400, "", invalid)]).await;
-        let client = Client::new(control.url(), None).unwrap();
-        let site = json!({"rule": [{"ttl": 5}]});
-        let error = write_register(&client, "site/a", &site, None).await.unwrap_err().to_string();
-        assert!(error.contains("rule[0].ttl = 5: is wrong"), "{error}");
-        let requests = control.requests();
-        assert!(requests[0].contains("{\"rule\":[{\"edge_lifetime\":5}]}"), "{requests:?}");
     }
 
     #[tokio::test]

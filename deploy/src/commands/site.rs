@@ -39,7 +39,7 @@ use crate::commands::config::site::{SITE_PREFIX, check_origins, fetch_edge_site}
 use crate::commands::config::{fetch_ap_etag, fetch_value, register_path, write_register};
 use crate::commands::purge::{check_outcome, random_key, send_purge};
 use crate::commands::run::runtime;
-use crate::commands::site::confirm::{Confirmation, remove_secrets};
+use crate::commands::site::confirm::{Confirmation, normalize_site};
 use crate::commands::site::home::{Home, list_file_sites};
 use crate::commands::site::loss::check_change;
 use crate::commands::site::preview::Preview;
@@ -105,8 +105,8 @@ async fn move_site(args: &SiteMoveArgs) -> Result<(), CommandError> {
     let Some((edge, SiteInFile { value, is_initial, .. })) = copies.next() else {
         return Err(CommandError::Failed(format!("no edge reports a site {name} in its files")));
     };
-    let public = remove_secrets(value.clone());
-    if let Some((other, _)) = copies.find(|(_, copy)| remove_secrets(copy.value.clone()) != public)
+    let public = normalize_site(value.clone());
+    if let Some((other, _)) = copies.find(|(_, copy)| normalize_site(copy.value.clone()) != public)
     {
         return Err(CommandError::Failed(format!(
             "site {name} differs between the files of {edge} and {other}: make them the same first"

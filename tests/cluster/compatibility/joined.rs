@@ -12,7 +12,7 @@ use serde_json::Value;
 use socket2::Socket;
 use tempfile::TempDir;
 
-use super::{Same, lacks, released, unpack};
+use super::{Same, lacks, released, unpack, upgrade_sites};
 
 const V0_3: &str = "../00dd6080";
 const V0_7: &str = "../a0efdb4d";
@@ -83,7 +83,8 @@ impl Joined {
 
     /// Compares the history with the recorded one, and returns to its first version.
     async fn roll_back(&self, release: &str) {
-        let history = read_recording(release, "history.json");
+        let mut history = read_recording(release, "history.json");
+        upgrade_sites(&mut history);
         assert_eq!(self.list_differences("site history shop", &history).await, [""; 0]);
         self.wait_for_version("2").await;
         self.run_command("site rollback shop").await;
@@ -169,4 +170,7 @@ async fn the_sites_of_0_7_0_keep_their_history_settings_and_secrets() {
     }
     let explained = cluster.run_command("explain http://old.example/").await;
     assert_eq!(explained[0]["site"], "old", "{explained:#}");
+    let old = cluster.run_command("config set site/old default_ttl=8m").await;
+    assert_eq!(old["value"]["upstream"][0]["max_headers"], 99, "{old:#}");
+    assert!(old["value"].get("default_lifetime").is_none(), "{old:#}");
 }

@@ -63,7 +63,7 @@ async fn config_put_rejects_a_list_that_lost_its_last_entry() {
     fs::write(&file, text.replace("ORIGIN", &origin.url()).replace("HASH", HASH)).unwrap();
     let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
     let edits = [
-        ("/0/passwords/users", json!({}), "has no users"),
+        ("/0/basic_auth/users", json!({}), "has no users"),
         ("/1/signed/keys", json!([]), "must have a key"),
         ("/2/networks/allow", json!([]), "names no network"),
         ("/3/networks/allow", json!([]), "allows no network"),
@@ -96,7 +96,7 @@ async fn config_put_rejects_a_list_that_lost_its_last_entry() {
 }
 
 #[tokio::test]
-async fn long_forms_of_earlier_releases_are_restored_and_written_back() {
+async fn long_forms_of_earlier_releases_are_restored_and_can_be_edited() {
     let origin = start_origin().await;
     let cluster = Cluster::start(&SMALL).await;
     let long_when = |path: &str| json!({"path": [path], "host": [], "method": [], "header": []});
@@ -124,6 +124,5 @@ async fn long_forms_of_earlier_releases_are_restored_and_written_back() {
     let again = cluster.run_ok(&["restore", file.to_str().unwrap()]).await;
     assert!(again.contains("already"), "{again}");
 
-    site["default_ttl"] = json!("1m");
-    cluster.run_ok(&["config", "put", "site/old", &site.to_string()]).await;
+    cluster.run_ok(&["config", "set", "site/old", "default_ttl=1m"]).await;
 }

@@ -14,7 +14,7 @@ const RATE: usize = 6_000;
 const ASKED: usize = 1_000;
 
 fn rule(name: &str, path: &str, region: bool) -> Value {
-    let limit = json!({ "rate": format!("{RATE}/h"), "region": region, "fields": true });
+    let limit = json!({ "rate": format!("{RATE}/h"), "region": region, "headers": true });
     json!({ "name": name, "when": { "path": [path] }, "rate_limits": [limit] })
 }
 

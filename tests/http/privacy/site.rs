@@ -191,7 +191,7 @@ impl Credential {
     /// The key of its rule.
     pub(super) fn key(self) -> &'static str {
         match self {
-            Self::Password(_) => "passwords",
+            Self::Password(_) => "basic_auth",
             Self::Signature(_) => "signed",
             Self::Network => "networks",
             Self::Login { .. } => "forward_auth",

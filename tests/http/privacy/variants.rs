@@ -235,7 +235,7 @@ async fn catches_missing_access_rules() {
         replace_rules(site, |action| matches!(action, Action::Require(_) | Action::Open(_)), &[]);
         site.function = None;
     };
-    let wanted = ["passwords", "signed", "networks", "forward_auth", "guard"];
+    let wanted = ["basic_auth", "signed", "networks", "forward_auth", "guard"];
     let wanted = wanted.map(|kind| (Property::Access, kind));
     assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
 }

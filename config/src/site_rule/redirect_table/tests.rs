@@ -5,9 +5,8 @@ use proptest::sample::select;
 use serde_json::json;
 
 use super::RedirectTable;
-use crate::edge::site_json::{site_from_json, stored_site_from_json};
+use crate::edge::site_json::{site_from_json, stored_site_from_json, to_stored_site};
 use crate::load::parse_site;
-use crate::renamed::to_stored_site;
 use crate::text::read_all_text;
 use crate::violation::KeyPath;
 
@@ -264,7 +263,7 @@ fn tables_are_rewritten_only_if_a_release_would_misread_them() {
     let plain = "# shop\nVon;Nach\n/a;/b;301\n";
     let rows = [(plain, plain), ("New page,Old page\n/b,/a", "from,to,status\n/a,/b,302\n")];
     for (text, want) in rows {
-        let stored = to_stored_site("site/s", &build_site(text)).unwrap();
+        let stored = to_stored_site(&build_site(text));
         assert_eq!(stored["rule"][0]["redirects"], want);
     }
 }

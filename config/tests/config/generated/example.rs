@@ -94,7 +94,6 @@ fn write_description(key: &Key, is_example: bool, shows_default: bool) -> String
         Some(_) => facts.extend(key.default_text().map(|value| format!("Default: `{value}`."))),
         None => {}
     }
-    facts.extend(key.old_name.iter().map(|old| format!("Old name: `{old}`.")));
     let last = paragraphs.last_mut().unwrap();
     last.extend(facts.iter().map(|fact| format!(" {fact}")));
     let mut text = write_comment(&paragraphs);

@@ -8,7 +8,6 @@ use meridian_config::edge::Edge;
 use meridian_config::load::parse;
 use meridian_config::origin::Origin;
 use meridian_config::reload::is_reloadable;
-use meridian_config::renamed::use_new_names;
 use meridian_config::role::Role;
 use meridian_config::violation::Violations;
 use serde_json::{Value, json};
@@ -69,7 +68,6 @@ pub(crate) struct Key {
     pub(crate) name: String,
     /// Dotted, without indexes.
     pub(crate) path: String,
-    pub(crate) old_name: Option<String>,
     pub(crate) doc: Doc,
     pub(crate) kind: Kind,
     pub(crate) is_required: bool,
@@ -167,7 +165,6 @@ impl File {
         let root = Key {
             name: String::new(),
             path: String::new(),
-            old_name: None,
             doc: definition.doc.clone(),
             kind: read_definition(source, definition, ""),
             is_required: true,
@@ -233,9 +230,7 @@ impl File {
 }
 
 fn serialize(role: &impl Role) -> Value {
-    let mut value = serde_json::to_value(role).unwrap();
-    use_new_names(&mut value);
-    value
+    serde_json::to_value(role).unwrap()
 }
 
 /// The value at the dotted `path`, in the first element of each array.
@@ -398,7 +393,6 @@ fn read_key(source: &Source, field: &Member, module: &str, table: &str) -> Key {
     Key {
         name: field.name.clone(),
         path,
-        old_name: field.alias.clone(),
         doc,
         is_required: false,
         default: kind.empty_value().filter(|_| type_name.name != "Option"),

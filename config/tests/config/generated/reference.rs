@@ -15,8 +15,7 @@ This page is generated from the doc comments in `config/src`. It has every key o
 can complete and check keys with the JSON Schemas in `config/schema`.
 
 "Reload" says whether `meridian reload` applies a change, or the node needs a restart: see
-[configuration files](../operate/config-files.md). An old name still works, but a table must not have both names. Sites
-are stored under the old names, so `meridian config get` shows those.
+[configuration files](../operate/config-files.md).
 
 | type | examples |
 | --- | --- |
@@ -118,9 +117,7 @@ fn repeats_table(table: &Key, original: &Key) -> bool {
 }
 
 fn write_relative_entries(table: &Key, key: &Key) -> String {
-    write_entries(key, &key.doc.paragraphs)
-        .replace(&format!("### `{}.", table.path), "### `")
-        .replace(&format!("Old name: `{}.", table.path), "Old name: `")
+    write_entries(key, &key.doc.paragraphs).replace(&format!("### `{}.", table.path), "### `")
 }
 
 fn write_same_keys(table: &Key, original: &Key) -> String {
@@ -161,19 +158,7 @@ fn write_entry(key: &Key, paragraphs: &[String]) -> String {
     for choice in choices {
         text += &format!("  - {}\n", wrap_text(&choice, WIDTH - 4).join("\n    "));
     }
-    if let Some(old) = &key.old_name {
-        text += &format!("\nOld name: `{}`\n", write_old_path(key, old));
-    }
     text
-}
-
-/// The path of `key` in files that have only old names.
-fn write_old_path(key: &Key, old_name: &str) -> String {
-    let Some((table, _)) = key.path.rsplit_once('.') else { return old_name.to_owned() };
-    let mut all = FILES.iter().flat_map(|file| file.root.descendants());
-    let parent = all.find(|other| other.path == table && other.table().is_some()).unwrap();
-    let parent_name = parent.old_name.as_ref().unwrap_or(&parent.name);
-    format!("{}.{old_name}", write_old_path(parent, parent_name))
 }
 
 fn write_paragraphs(paragraphs: &[String]) -> String {

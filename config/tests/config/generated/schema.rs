@@ -6,12 +6,12 @@ use crate::generated::keys::{File, Key, Kind, Range, parse_value};
 use crate::generated::reference::list_choices;
 
 pub(super) fn write_schema(file: &File) -> String {
-    write_document(&file.root, file.title, describe_table(&file.root, "#"))
+    write_document(&file.root, file.title, describe_table(&file.root))
 }
 
 /// For a site in a file of its own, which takes its name from the register.
 pub(super) fn write_site_schema(site: &Key) -> String {
-    let mut schema = describe_table(site, "#");
+    let mut schema = describe_table(site);
     schema["required"].as_array_mut().unwrap().retain(|name| name != "name");
     write_document(site, "Site", schema)
 }
@@ -25,30 +25,13 @@ fn write_document(root: &Key, title: &str, mut schema: Value) -> String {
     format!("{schema:#}\n")
 }
 
-/// `pointer` is the place of the result in its document.
-fn describe_table(table: &Key, pointer: &str) -> Value {
+fn describe_table(table: &Key) -> Value {
     let mut schema = json!({"type": "object", "additionalProperties": false});
     for key in table.keys() {
-        let pointer = format!("{pointer}/properties/{}", key.name);
-        schema["properties"][&key.name] = describe_key(key, &pointer);
-        let Some(old) = &key.old_name else {
-            if key.is_required {
-                push_value(&mut schema["required"], json!(key.name));
-            }
-            continue;
-        };
-        let message = format!("The old name of `{}`.", key.name);
-        schema["properties"][old] = json!({
-            "allOf": [{"$ref": pointer}],
-            "deprecated": true,
-            "deprecationMessage": message,
-            "description": message,
-        });
-        let names = match key.is_required {
-            true => json!({"oneOf": [{"required": [key.name]}, {"required": [old]}]}),
-            false => json!({"not": {"required": [key.name, old]}}),
-        };
-        push_value(&mut schema["allOf"], names);
+        schema["properties"][&key.name] = describe_key(key);
+        if key.is_required {
+            push_value(&mut schema["required"], json!(key.name));
+        }
     }
     schema
 }
@@ -60,8 +43,8 @@ fn push_value(array: &mut Value, element: Value) {
     }
 }
 
-fn describe_key(key: &Key, pointer: &str) -> Value {
-    let mut schema = describe_kind(key, &key.kind, pointer);
+fn describe_key(key: &Key) -> Value {
+    let mut schema = describe_kind(key, &key.kind);
     let mut text = key.doc.paragraphs.clone();
     text.extend(list_choices(key));
     text.extend(key.doc.range.iter().map(|range| format!("Range: {range}.")));
@@ -82,14 +65,14 @@ fn describe_key(key: &Key, pointer: &str) -> Value {
     schema
 }
 
-fn describe_kind(key: &Key, kind: &Kind, pointer: &str) -> Value {
+fn describe_kind(key: &Key, kind: &Kind) -> Value {
     match kind {
-        Kind::Table(_) => describe_table(key, pointer),
+        Kind::Table(_) => describe_table(key),
         Kind::List(element) => {
-            json!({"type": "array", "items": describe_kind(key, element, &format!("{pointer}/items"))})
+            json!({"type": "array", "items": describe_kind(key, element)})
         }
         Kind::Map(element) => {
-            json!({"type": "object", "additionalProperties": describe_kind(key, element, pointer)})
+            json!({"type": "object", "additionalProperties": describe_kind(key, element)})
         }
         Kind::Choice(choices) => {
             let names: Vec<_> = choices.iter().map(|choice| &choice.name).collect();

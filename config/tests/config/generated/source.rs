@@ -31,7 +31,6 @@ pub(super) struct Member {
     pub(super) doc: Doc,
     /// `None` for a variant.
     pub(super) type_name: Option<TypeName>,
-    pub(super) alias: Option<String>,
     /// A field may be omitted; a variant is the default.
     pub(super) has_default: bool,
 }
@@ -103,12 +102,11 @@ fn read_item(item: &Item, module: &str) -> Option<Definition> {
 }
 
 fn read_field(field: &syn::Field, has_defaults: bool) -> Option<Member> {
-    let mut serde = read_serde(&field.attrs);
+    let serde = read_serde(&field.attrs);
     Some(Member {
         name: field.ident.as_ref()?.to_string(),
         doc: read_doc(&field.attrs),
         type_name: read_type(&field.ty),
-        alias: serde.remove("alias"),
         has_default: has_defaults || serde.contains_key("default"),
     })
 }
@@ -123,7 +121,6 @@ fn read_variant(variant: &syn::Variant) -> Member {
         name: read_serde(&variant.attrs).remove("rename").unwrap_or(snake_case),
         doc: read_doc(&variant.attrs),
         type_name: None,
-        alias: None,
         has_default: variant.attrs.iter().any(|attribute| attribute.path().is_ident("default")),
     }
 }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use meridian_config::control::ap::MergeRule;
 use meridian_config::edge::site_json::is_site;
+use meridian_config::stored_site::upgrade_site;
 use meridian_config::units::{ByteSize, HumanDuration};
 use serde_json::{Map, Value};
 
@@ -25,20 +26,28 @@ pub(crate) type MergeRules = BTreeMap<String, MergeRule>;
 
 /// The effective value of the register `key`, always a valid site. `None` if there is none.
 pub(crate) fn effective_value(key: &str, register: &Register, rules: &MergeRules) -> Option<Value> {
-    let value = merge_register(register, rules);
-    let (Some(name), Some(site)) = (key.strip_prefix("site/"), &value) else { return value };
-    if register.is_in_conflict() && !is_site(name, site) {
-        return register.fork().and_then(|fork| fork.value.clone());
+    let values = register.siblings().iter().map(|sibling| sibling.value.as_ref());
+    let values: Vec<Option<&Value>> = values.collect();
+    let before = register.fork().and_then(|fork| fork.value.as_ref());
+    match key.strip_prefix("site/") {
+        Some(name) if register.is_in_conflict() => merge_sites(name, &values, before, rules),
+        _ => merge_values(&values, before, &mut Vec::new(), rules),
     }
-    value
 }
 
-/// The merged value of `register`.
-fn merge_register(register: &Register, rules: &MergeRules) -> Option<Value> {
-    let values: Vec<Option<&Value>> =
-        register.siblings().iter().map(|sibling| sibling.value.as_ref()).collect();
-    let before = register.fork().and_then(|fork| fork.value.as_ref());
-    merge_values(&values, before, &mut Vec::new(), rules)
+/// Merges versions of the site `name`, which different releases may have written. If the result is
+/// invalid, the site stays as it was `before`.
+fn merge_sites(
+    name: &str,
+    sites: &[Option<&Value>],
+    before: Option<&Value>,
+    rules: &MergeRules,
+) -> Option<Value> {
+    let sites: Vec<_> = sites.iter().map(|site| site.cloned().map(upgrade_site)).collect();
+    let sites: Vec<_> = sites.iter().map(Option::as_ref).collect();
+    let before = before.cloned().map(upgrade_site);
+    let merged = merge_values(&sites, before.as_ref(), &mut Vec::new(), rules)?;
+    if is_site(name, &merged) { Some(merged) } else { before }
 }
 
 /// The rule for the field at `path`: the most specific matching pattern. `*` matches one name.
@@ -149,7 +158,18 @@ mod tests {
     use meridian_config::control::ap::MergeRule;
     use serde_json::{Value, json};
 
-    use super::{MergeRules, merge_values};
+    use super::{MergeRules, merge_sites, merge_values};
+
+    #[test]
+    fn sites_with_old_key_names_merge_by_the_current_ones() {
+        let site = |key: &str, ttl: &str| json!({"hosts": ["h"], "origins": ["o"], key: ttl});
+        let before = site("default_lifetime", "5m");
+        let old = site("default_lifetime", "1m");
+        let new = site("default_ttl", "2m");
+        let rules = MergeRules::from([("default_ttl".to_owned(), MergeRule::Min)]);
+        let merged = merge_sites("s", &[Some(&old), Some(&new)], Some(&before), &rules);
+        assert_eq!(merged, Some(site("default_ttl", "1m")));
+    }
 
     #[test]
     fn fields_merge_by_rule_or_keep_their_value() {

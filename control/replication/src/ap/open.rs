@@ -55,7 +55,7 @@ pub async fn open(
             entries: config.ap.keep_absent.get().into(),
             bytes: config.ap.keep_absent_size.get(),
         },
-        rules: Arc::new(config.ap.merge_rules()),
+        rules: Arc::new(config.ap.merge.clone()),
     };
     let id = replica_id(&name, sys::random_u64());
     let engine = select_engine(config.consistency);

@@ -5,6 +5,7 @@
 //! - A failure to write the history never fails the change of the site, which may be urgent.
 
 use meridian_config::control::consistency::DataClass;
+use meridian_config::stored_site::upgrade_site;
 use meridian_config::timestamp;
 use meridian_control_node::sys;
 use meridian_control_steering::api_error::ApiError;
@@ -115,11 +116,14 @@ impl<'c> SiteRecorder<'c> {
         self.history.revisions.newest
     }
 
-    /// Whether two values of the site are equal, however their secrets are encrypted.
+    /// Whether two values of the site are equal, however their secrets are encrypted and whichever
+    /// release has stored them.
     pub(in crate::api) fn is_same(&self, a: Option<&Value>, b: Option<&Value>) -> bool {
-        let decrypt =
-            |value| decrypt_secrets(self.context.keyring.as_deref(), self.site, value).ok();
-        a == b || a.and_then(decrypt).is_some_and(|a| Some(a) == b.and_then(decrypt))
+        let read = |value| {
+            let site = decrypt_secrets(self.context.keyring.as_deref(), self.site, value).ok()?;
+            Some(upgrade_site(site.into_owned()))
+        };
+        a == b || a.and_then(read).is_some_and(|a| Some(a) == b.and_then(read))
     }
 
     /// Adds a revision unless the value is unchanged, so that repeated deployments do not evict

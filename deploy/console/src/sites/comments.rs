@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use meridian_config::stored_site::with_old_names;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use toml::Spanned;
@@ -45,7 +46,7 @@ pub(super) struct CommentHistory {
 }
 
 fn hash_settings(site: &Value) -> String {
-    compute_id(remove_secrets(site.clone()).to_string())
+    compute_id(with_old_names(remove_secrets(site.clone())).to_string())
 }
 
 impl CommentHistory {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
+use meridian_config::stored_site::upgrade_site;
 use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::site_change::SiteInFile;
@@ -112,7 +113,7 @@ pub(super) async fn compare_site(
     name: &SiteName,
     site: Value,
 ) -> BTreeMap<String, EdgeSiteState> {
-    let expected = Arc::new(remove_secrets(site));
+    let expected = Arc::new(remove_secrets(upgrade_site(site)));
     let responses = call_edges(nodes, TIMEOUT, |_, edge| {
         let name = name.to_string();
         let expected = Arc::clone(&expected);
@@ -125,7 +126,8 @@ pub(super) async fn compare_site(
                 return Ok(EdgeSiteState::Rejected(problem.message));
             }
             let is_current = status.sites.iter().any(|site| site.name == name)
-                && remove_secrets(edge.get(&format!("/v1/sites/{name}")).await?) == *expected;
+                && remove_secrets(upgrade_site(edge.get(&format!("/v1/sites/{name}")).await?))
+                    == *expected;
             Ok(if is_current { EdgeSiteState::Current } else { EdgeSiteState::Different })
         }
     });

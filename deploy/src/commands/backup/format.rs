@@ -9,12 +9,11 @@ use std::time::SystemTime;
 use std::{io, slice};
 
 use http::StatusCode;
-use meridian_config::site_rule::empty_lists::shorten_long_forms;
 use meridian_config::site_secrets::is_encrypted;
 use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::Region;
 use meridian_config::violation::redact_error;
-use meridian_control_tls::encryption::is_encrypted_empty;
+use meridian_control_tls::encrypted_sites::upgrade_encrypted_site;
 use meridian_control_tls::redacted_sites::is_redacted;
 use meridian_control_tls::site_tls::TLS_PREFIX;
 use meridian_control_wire::register::{Register, Registers};
@@ -151,14 +150,7 @@ impl Backup {
         let single = self.config.iter_mut().map(|(key, value)| (key, slice::from_mut(value)));
         let sites = conflicts.chain(single).filter(|(key, _)| key.starts_with(SITE_PREFIX));
         for site in sites.flat_map(|(_, values)| values) {
-            for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
-                if let Some(Value::String(text)) = rule.pointer_mut("/passwords/htpasswd")
-                    && is_encrypted_empty(text)
-                {
-                    text.clear();
-                }
-            }
-            shorten_long_forms(site);
+            *site = upgrade_encrypted_site(site.take());
         }
         self
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use http::StatusCode;
+use meridian_config::stored_site::upgrade_site;
 use serde_json::Value;
 
 use crate::client::encode_query;
@@ -35,7 +36,7 @@ pub(crate) async fn fetch_edge_site(
     for edge in target.edges().await? {
         let client = target.edge_operator(&edge)?;
         match client.with_timeout(EDGE_TIMEOUT).get(&path).await {
-            Ok(site) => return Ok(Some((edge.name.to_string(), site))),
+            Ok(site) => return Ok(Some((edge.name.to_string(), upgrade_site(site)))),
             Err(error) if error.is_not_found() => {}
             Err(error) => print_notice(&format!("{}: {}", edge.name, error_chain(&error))),
         }

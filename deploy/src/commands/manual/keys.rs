@@ -16,7 +16,6 @@ pub(super) struct Key {
     pub(super) key: String,
     /// The kinds of files in which it has this description.
     pub(super) files: Vec<&'static str>,
-    pub(super) old_names: Vec<String>,
     /// For a table, the keys directly in it.
     pub(super) children: Vec<String>,
     pub(super) markdown: String,
@@ -25,10 +24,6 @@ pub(super) struct Key {
 impl Key {
     pub(super) fn last_part(&self) -> &str {
         self.key.rsplit('.').next().unwrap_or_default()
-    }
-
-    fn list_names(&self) -> impl Iterator<Item = &str> {
-        self.old_names.iter().map(String::as_str).chain([self.key.as_str()])
     }
 }
 
@@ -42,25 +37,13 @@ struct Entry {
 pub(super) fn parse_keys(reference: &Page) -> Vec<Key> {
     let mut keys: Vec<Key> = Vec::new();
     for Entry { file, name, markdown } in read_entries(reference) {
-        let old = markdown.lines().filter_map(|line| line.split_once("Old name: "));
-        let old = old.filter_map(|(_, rest)| rest.split('`').nth(1));
-        let mut old_names: Vec<String> = old.map(str::to_owned).collect();
-        if let Some((table, last)) = name.rsplit_once('.')
+        if let Some((table, _)) = name.rsplit_once('.')
             && let Some(parent) =
                 keys.iter_mut().rfind(|key| key.key == table && key.files == [file])
         {
             parent.children.push(name.clone());
-            // The keys of a renamed table are found under any mix of old and new names.
-            let own = old_names.iter().filter_map(|old| old.rsplit('.').next());
-            let parts: Vec<String> = own.chain([last]).map(str::to_owned).collect();
-            for table in parent.list_names() {
-                old_names.extend(parts.iter().map(|part| format!("{table}.{part}")));
-            }
-            old_names.retain(|old| *old != name);
-            old_names.sort();
-            old_names.dedup();
         }
-        keys.push(Key { key: name, files: vec![file], old_names, children: Vec::new(), markdown });
+        keys.push(Key { key: name, files: vec![file], children: Vec::new(), markdown });
     }
     keys
 }
@@ -97,8 +80,7 @@ fn copy_entries(earlier: &[Entry], same_as: &str, table: &Entry) -> Vec<Entry> {
         if missing.contains(&path.split('.').next().unwrap_or(path)) {
             continue;
         }
-        let markdown =
-            entry.markdown.replace(&format!("Old name: `{from}"), &format!("Old name: `{to}"));
+        let markdown = entry.markdown.clone();
         copies.push(Entry { file: table.file, name: format!("{to}{path}"), markdown });
     }
     copies
@@ -109,7 +91,7 @@ pub(super) fn find_keys(keys: &[Key], query: &str) -> Vec<Key> {
     let name = remove_brackets(query);
     let suffix = format!(".{name}");
     let select = |is_match: &dyn Fn(&str) -> bool| -> Vec<&Key> {
-        keys.iter().filter(|key| key.list_names().any(is_match)).collect()
+        keys.iter().filter(|key| is_match(&key.key)).collect()
     };
     let mut matches = select(&|candidate| candidate == name);
     if matches.is_empty() {

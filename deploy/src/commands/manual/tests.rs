@@ -64,15 +64,15 @@ The log level.
 
 ### `site.rule.ttl`
 
-Old name: `site.rule.edge_lifetime`
+The TTL.
 
 ### `site.rule.rate_limits`
 
-Old name: `site.rule.limits`
+Rate limits.
 
 ### `site.rule.rate_limits.headers`
 
-Old name: `site.rule.limits.fields`
+Reports the limit.
 
 ## Origin
 
@@ -198,17 +198,14 @@ fn a_command_wins_over_a_topic_and_points_to_it() {
 }
 
 #[test]
-fn finds_keys_by_name_old_name_and_suffix() {
-    let rows: [(&str, &[&str]); 10] = [
+fn finds_keys_by_name_and_suffix() {
+    let rows: [(&str, &[&str]); 7] = [
         ("disk.capacity", &["disk.capacity"]),
         ("capacity", &["disk.capacity", "cache.capacity"]),
         ("ttl", &["site.rule.ttl"]),
-        ("edge_lifetime", &["site.rule.ttl"]),
-        ("site.rule.edge_lifetime", &["site.rule.ttl"]),
         ("site[0].rule[12].ttl", &["site.rule.ttl"]),
-        ("[[site.rule.limits]]", &["site.rule.rate_limits"]),
-        ("rule.limits.fields", &["site.rule.rate_limits.headers"]),
-        ("rate_limits.fields", &["site.rule.rate_limits.headers"]),
+        ("[[site.rule.rate_limits]]", &["site.rule.rate_limits"]),
+        ("rate_limits.headers", &["site.rule.rate_limits.headers"]),
         ("log.level", &["log.level"]),
     ];
     for (typed, want) in rows {
@@ -275,9 +272,7 @@ fn finds_keys_in_the_real_reference() {
     let rows = [
         ("disk.capacity", "disk.capacity"),
         ("ttl", "site.rule.ttl"),
-        ("edge_lifetime", "site.rule.ttl"),
-        ("tls.least", "tls.min_version"),
-        ("countries.field", "geoip.header"),
+        ("upstream.min_rate", "site.upstream.min_rate"),
     ];
     for (typed, want) in rows {
         let keys = list_values(&to_json(MANUAL, typed)["keys"], "key");

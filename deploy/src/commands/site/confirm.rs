@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use meridian_config::site_secrets::replace_secrets;
+use meridian_config::stored_site::upgrade_site;
 use meridian_config::units::SiteName;
 use meridian_control_wire::edge_status::EdgeStatus;
 use serde_json::Value;
@@ -65,8 +66,10 @@ fn skip_edge(name: &str, error: &CommandError) {
     print_notice(&format!("not waiting for {name}: {reason}"));
 }
 
-/// Blanks the secrets for a comparison, as edges show them encrypted or as placeholders.
-pub(super) fn remove_secrets(mut site: Value) -> Value {
+/// Prepares a site for a comparison. Edges show its secrets encrypted or as placeholders, and those
+/// of 0.7.0 show old key names.
+pub(super) fn normalize_site(site: Value) -> Value {
+    let mut site = upgrade_site(site);
     let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |_, _| Ok(Some(String::new())));
     site
 }
@@ -96,13 +99,13 @@ impl<'c> Confirmation<'c> {
         value: &Value,
         timeout: Duration,
     ) -> Result<Vec<String>, CommandError> {
-        let wanted = remove_secrets(value.clone());
+        let wanted = normalize_site(value.clone());
         let deadline = Instant::now() + timeout;
         let site = self.site;
         let mut done = Vec::new();
         for Edge { name, client, old_rejection } in self.edges {
             loop {
-                match client.get(&format!("/v1/sites/{site}")).await.map(remove_secrets) {
+                match client.get(&format!("/v1/sites/{site}")).await.map(normalize_site) {
                     Ok(actual) if actual == wanted => break done.push(name),
                     Err(error) if !error.is_not_found() => {
                         break skip_edge(&name, &error.into());

@@ -9,11 +9,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use meridian_config::edge::{Edge, Site};
-use meridian_config::load::{load, parse};
+use meridian_config::file::read_text;
+use meridian_config::load::parse;
+use meridian_config::stored_site::{rename_old_keys, with_old_names};
 use meridian_control_wire::site_change::DroppedPaths;
 use meridian_edge::fingerprint::{ALL_PATHS, Depth, EdgeOrigins, compare_sites};
 use meridian_edge::is_purged_by_upgrade;
-use serde_json::json;
+use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::commands::site::preview::describe_dropped;
@@ -58,7 +60,18 @@ impl CacheId {
 }
 
 fn format_rules_id(site: &Site) -> String {
-    format!(", {:x}", xxh3_64(json!(site).to_string().as_bytes()))
+    format!(", {:x}", xxh3_64(with_old_names(json!(site)).to_string().as_bytes()))
+}
+
+/// The site in the `file` of an edge from the last run, read as a part of the planned `config`: an
+/// earlier release may have written keys that no longer exist.
+fn read_last_site(file: &Path, config: &str) -> Option<Site> {
+    let mut last: Value = toml::from_str(&read_text(file).ok()?).ok()?;
+    let mut config: Value = toml::from_str(config).ok()?;
+    let sites = config.get_mut("site")?;
+    *sites = last.get_mut("site")?.take();
+    rename_old_keys(sites);
+    parse::<Edge>(&toml::to_string(&config).ok()?, file).ok()?.site.pop()
 }
 
 /// A change of the site since the last run.
@@ -74,7 +87,7 @@ impl SiteEdit {
     /// Compares the planned `edge` with its file from the last run.
     fn find(dir: &ClusterDir, edge: &Node) -> Option<Self> {
         let file = dir.node_file(&edge.name);
-        let old = load::<Edge>(&file).ok()?.site.pop()?;
+        let old = read_last_site(&file, &edge.config)?;
         let new = parse::<Edge>(&edge.config, &file).ok()?.site.pop()?;
         if old == new {
             return None;
@@ -329,6 +342,18 @@ mod tests {
             let result = plan.check_loss(&options, &dir).await;
             assert_eq!(result.is_err(), is_refused, "{id_end:?} {rules}: {result:?}");
         }
+    }
+
+    #[test]
+    fn reads_the_last_site_from_the_file_of_an_earlier_release() {
+        let edge = "name = 'a'\nregion = 'fra'\nlisten = '127.0.0.1:1'\nadmin = '127.0.0.1:2'\n";
+        let site = "[[site]]\nname = 'a'\ndefault = true\norigin = 'http://app'\n";
+        let rule = "[[site.rule]]\n[[site.rule.limits]]\nrate = '5/s'\n";
+        let temp = tempfile::tempdir().unwrap();
+        let file = temp.path().join("a.toml");
+        fs::write(&file, format!("{edge}purge.sweep_pause = '1m'\n{site}{rule}")).unwrap();
+        let last = read_last_site(&file, &format!("{edge}{site}")).unwrap();
+        assert!(last.rule[0].rate_limits.is_some());
     }
 
     #[test]

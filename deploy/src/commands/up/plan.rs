@@ -27,7 +27,6 @@ use meridian_config::load::{check, parse_unchecked};
 use meridian_config::network::ProxyProtocol;
 use meridian_config::origin::{Content, Limits as OriginLimits, Orders, Origin, Releases, Rule};
 use meridian_config::places::Place;
-use meridian_config::renamed::to_toml;
 use meridian_config::role::Role;
 use meridian_config::shared::traces::Traces;
 use meridian_config::shared::{Log, Peers, Scope, Token};
@@ -490,8 +489,8 @@ fn build_node<R: Role>(
     config: &R,
 ) -> Result<Node, UpError> {
     check(config, name.as_str())?;
-    let config =
-        to_toml(config).map_err(|source| UpError::Serialize { node: name.clone(), source })?;
+    let config = toml::to_string(config)
+        .map_err(|source| UpError::Serialize { node: name.clone(), source })?;
     Ok(Node { name, kind, place, listen, health, config, drain_timeout: drain.get() })
 }
 

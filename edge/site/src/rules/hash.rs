@@ -8,6 +8,7 @@
 
 use meridian_config::site_rule::SiteRule;
 use meridian_config::site_secrets::redact_site;
+use meridian_config::stored_site::with_old_names;
 use serde_json::json;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -22,7 +23,7 @@ pub(super) fn hash_rules(rules: &[SiteRule]) -> u64 {
         if let Some(table) = rule.redirects.take() {
             hasher.update(table.as_str().as_bytes());
         }
-        let redacted = redact_site(&json!({"rule": [rule], "realm": realm}));
+        let redacted = redact_site(&with_old_names(json!({"rule": [rule], "realm": realm})));
         hasher.update(redacted.to_string().as_bytes());
     }
     hasher.digest()

@@ -89,7 +89,7 @@ fn add_credentials(
     let [anna, ben] = USERS.map(|user| user.authorization);
     let error_share = if share < 1.0 { 0.15 } else { 0.0 };
     let password = dice.maybe(2.0 * error_share, &[ben, WRONG_PASSWORD]).unwrap_or(anna);
-    let basic = dice.maybe(uses("passwords"), &[password]);
+    let basic = dice.maybe(uses("basic_auth"), &[password]);
     headers.set("authorization", basic);
     let forged = format!("{OFFICE_ADDRESS}, {OUTSIDE_ADDRESS}");
     let outside = dice.pick(&[OUTSIDE_ADDRESS, &forged]);

@@ -210,7 +210,7 @@ impl Cluster {
         let mut ready = String::new();
         BufReader::new(cluster.up.stdout.as_mut().unwrap()).read_line(&mut ready).unwrap();
         assert!(!ready.is_empty(), "`meridian up` has exited");
-        let rule = r#"rule=[{"name":"all","limits":[{"by":"address","rate":"10000/s"}]}]"#;
+        let rule = r#"rule=[{"name":"all","rate_limits":[{"by":"address","rate":"10000/s"}]}]"#;
         cluster.run_command(&["config", "set", "site/default", "control_loss=fail_closed", rule]);
         cluster
     }

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use meridian_config::control::Control;
 use meridian_config::edge::Edge;
 use meridian_config::load::parse;
-use meridian_config::renamed::to_toml;
 use meridian_config::role::Role;
 use meridian_config::text::read_text_file;
 use meridian_config::violation::{Violation, Violations, describe_toml_error};
@@ -63,9 +62,7 @@ impl ControlSettings {
     /// Merges the settings over `config`. Values are checked only now, because their limits depend
     /// on keys that `up` derives from other options.
     pub(crate) fn apply_to(&self, config: &Control) -> Result<Control, UpError> {
-        let text = to_toml(config).map_err(|error| reject_file(&self.file, error))?;
-        let mut merged: Table =
-            toml::from_str(&text).map_err(|error| reject_file(&self.file, error))?;
+        let mut merged = Table::try_from(config).map_err(|error| reject_file(&self.file, error))?;
         merge_tables(&mut merged, &self.tables);
         parse_merged(&merged, &self.file)
             .map_err(|violations| reject_violations(&self.file, violations, UpError::Configuration))
