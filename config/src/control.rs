@@ -222,9 +222,6 @@ pub struct Journal {
     /// most half of `limits.body_size`.
     /// Range: 2 to 1000.
     pub site_revisions: NonZeroU32,
-    /// Maximum number of changes waiting for the disk. Further ones wait at the API.
-    /// Range: 1 to 65536.
-    pub max_queue: NonZeroU32,
     /// The page cache of each database file.
     /// Range: 1MiB to 4GiB.
     pub page_cache: ByteSize,
@@ -245,7 +242,6 @@ impl Default for Journal {
             max_registers: count(60_000), // 10,000 sites with histories, certificates and functions
             register_size: ByteSize::kib(64), // a site with long lists takes a few KiB
             site_revisions: count(20), // same as the number of versions kept per function
-            max_queue: count(1_024), // the largest batch per disk sync
             page_cache: ByteSize::mib(16), // tables are read at startup and later only written
             min_free: ByteSize::mib(16), // room for a full write-ahead log and its checkpoint
         }
@@ -273,9 +269,6 @@ pub struct Stream {
     /// The maximum `?timeout=` for which a purge may wait for edges.
     /// Range: 10ms to 1h.
     pub max_wait: HumanDuration,
-    /// Number of purges whose progress and latency on each edge are remembered.
-    /// Range: 1 to 1000000.
-    pub tracked: NonZeroU32,
 }
 
 impl Default for Stream {
@@ -287,7 +280,6 @@ impl Default for Stream {
             queue: count(16),                      // a few MiB for an edge that catches up
             send_timeout: HumanDuration::secs(5),  // longer than a pause of a busy machine
             max_wait: HumanDuration::secs(60),     // the longest that clients and proxies wait
-            tracked: count(1_024),
         }
     }
 }

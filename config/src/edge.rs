@@ -254,9 +254,6 @@ pub struct Cache {
     /// Maximum number of cached variants (`Vary`) per URL. The oldest is evicted first.
     /// Range: 1 to 1024.
     pub max_variants: NonZeroU16,
-    /// Maximum number of separately cached ranges per response. The smallest is evicted first.
-    /// Range: 1 to 1024.
-    pub max_parts: NonZeroU16,
     /// How many cached bodies of 64KiB or more are kept in memory files, which the kernel sends
     /// without copying. Other bodies are copied. Each needs a file descriptor, and at most an
     /// eighth of the process limit (`ulimit -n`) is used. 0 turns this off.
@@ -300,7 +297,6 @@ impl Default for Cache {
             max_body: ByteSize::mib(64),  // a quarter of the capacity
             in_flight: ByteSize::mib(128), // half of the capacity
             max_variants: NonZeroU16::new(32).unwrap_or(NonZeroU16::MIN), // encodings times languages
-            max_parts: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // the start and index of a video, and some seeks
             memory_files: 16_384, // 1GiB of bodies at the min size of 64KiB
             finish_abandoned: ByteSize::mib(16), // a few seconds on a typical link
             // A quarter of the lowest default `max_requests` of an origin.
@@ -327,12 +323,6 @@ pub struct ControlPlane {
     /// Range: 10ms to 1m.
     #[serde(default = "default_heartbeat_interval")]
     pub heartbeat_interval: HumanDuration,
-    /// Minimum time between two purge acknowledgements, each of which covers all purges applied so
-    /// far. The first one after an idle period is sent at once. After one that covers eight or more
-    /// purges, the pause is four times as long.
-    /// Range: 0s to 1s.
-    #[serde(default = "default_ack_pause")]
-    pub ack_pause: HumanDuration,
     /// The edge leaves a replica whose change stream has lacked changes for this long that another
     /// replica has reported. Such a replica may be partitioned from the others.
     /// Range: 100ms to 1m.
@@ -379,11 +369,6 @@ fn default_max_origins() -> u32 {
 
 fn default_heartbeat_interval() -> HumanDuration {
     HumanDuration::millis(250)
-}
-
-/// Allows at most a hundred acknowledgements per second.
-fn default_ack_pause() -> HumanDuration {
-    HumanDuration::millis(10)
 }
 
 /// Longer than a replica takes to respond; without a control plane, edges should still start.

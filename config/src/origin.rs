@@ -118,13 +118,8 @@ pub struct Orders {
     pub file: Option<PathBuf>,
     /// What happens to a request whose `Idempotency-Key` is still being processed.
     pub duplicates: Duplicates,
-    /// How long such a request waits.
-    /// Range: 10ms to 1h.
-    pub max_wait: HumanDuration,
-    /// How long an idempotency key is remembered.
-    /// Range: 10ms to 365d.
-    pub key_expiry: HumanDuration,
-    /// Maximum number of remembered keys. Beyond it, orders with a key are rejected.
+    /// Maximum number of idempotency keys, each of which is remembered for a day. Beyond it, orders
+    /// with a key are rejected.
     /// Range: 1 to 100000000.
     pub max_keys: NonZeroU32,
     /// Maximum number of stored orders. Beyond it, new ones are rejected.
@@ -139,7 +134,7 @@ pub struct Orders {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Duplicates {
-    /// It waits for the response to the first request.
+    /// It waits up to 10 s for the response to the first request.
     Wait,
     /// It gets a 409.
     Refuse,
@@ -151,8 +146,6 @@ impl Default for Orders {
         Self {
             file: None,
             duplicates: Duplicates::Wait, // a client that retries wants the response
-            max_wait: HumanDuration::secs(10), // below the first-byte timeout of edges
-            key_expiry: HumanDuration::secs(86_400), // same as common payment APIs
             max_keys: count(1_000_000),
             max_orders: count(1_000_000), // at some 300 bytes each: 300 MB
             work: HumanDuration::secs(0),
@@ -180,12 +173,6 @@ pub struct Releases {
     /// Maximum size of the manifest of a release.
     /// Range: 1KiB to 1GiB.
     pub max_manifest: ByteSize,
-    /// Maximum size of one uploaded part of a file.
-    /// Range: 4MiB to 1GiB.
-    pub max_piece: ByteSize,
-    /// Maximum number of concurrent uploads of parts and manifests. Further ones are shed.
-    /// Range: 1 to 1000.
-    pub max_uploads: NonZeroU32,
 }
 
 impl Default for Releases {
@@ -197,8 +184,6 @@ impl Default for Releases {
             max_files: count(50_000), // each costs about 300 bytes of memory per kept release
             max_file: ByteSize::gib(4),
             max_manifest: ByteSize::mib(16), // enough for `max_files` with usual names
-            max_piece: ByteSize::mib(8),     // twice the chunk of `meridian publish`
-            max_uploads: count(16),          // at `max_piece` each: 128 MiB
         }
     }
 }
@@ -224,29 +209,13 @@ pub struct Limits {
     /// Timeout for a client that reads nothing of its response.
     /// Range: 10ms to 1h.
     pub send_timeout: HumanDuration,
-    /// Maximum number of concurrent streams on one HTTP/2 connection.
-    /// Range: 1 to 10000.
-    pub max_streams: NonZeroU32,
     /// Maximum size of a request body at the admin listener.
     /// Range: 1KiB to 1MiB.
     pub body_size: ByteSize,
-    /// Maximum number of ranges in a request. A request with more gets the whole content (RFC 9110
-    /// §14.2).
-    /// Range: 1 to 1000.
-    pub max_ranges: NonZeroU32,
-    /// Maximum number of paths with their own request count. The rest are counted together.
-    /// Range: 1 to 10000000.
-    pub max_counted_paths: NonZeroU32,
-    /// Maximum number of edges with their own request count. The rest are counted together.
-    /// Range: 1 to 10000.
-    pub max_counted_edges: NonZeroU32,
     /// Maximum number of files whose content hash is remembered. Beyond it, the oldest are hashed
     /// again.
     /// Range: 1 to 10000000.
     pub max_hashed_files: NonZeroU32,
-    /// Maximum number of active injected faults.
-    /// Range: 1 to 1000.
-    pub max_faults: NonZeroU32,
     /// Maximum number of requests that faults delay or block. Further ones are shed.
     /// Range: 1 to 1000000.
     pub max_held: NonZeroU32,
@@ -264,14 +233,9 @@ impl Default for Limits {
             header_timeout: HumanDuration::secs(10),
             idle_timeout: HumanDuration::secs(75), // edges keep idle connections for 30 s, common proxies for 60 s
             send_timeout: HumanDuration::secs(60), // an edge may read at the pace of a slow client
-            max_streams: count(128),               // RFC 9113 §6.5.2 advises no less than 100
             body_size: ByteSize::kib(64),          // a hundred detailed faults
-            max_ranges: count(16),
-            max_counted_paths: count(1_000_000), // the objects of the largest trace
-            max_counted_edges: count(1_000),     // same as in the control plane
-            max_hashed_files: count(100_000),    // at some 300 bytes each: 30 MB
-            max_faults: count(100),
-            max_held: count(1_024), // an edge has at most 256 in flight by default
+            max_hashed_files: count(100_000),      // at some 300 bytes each: 30 MB
+            max_held: count(1_024),                // an edge has at most 256 in flight by default
             drain_timeout: HumanDuration::secs(5),
         }
     }

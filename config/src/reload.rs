@@ -31,7 +31,6 @@ pub(crate) const EDGE: &[&str] = &[
     "cache.capacity",
     "cache.finish_abandoned",
     "cache.max_body",
-    "cache.max_parts",
     "certificate",
     "control.token_file",
     "disk.capacity",

@@ -29,6 +29,11 @@ use crate::context::Context;
 use crate::edges::edge_table::EdgeTable;
 use crate::edges::seed_schedule::{SeedJob, Worker};
 
+/// Seeds that are remembered, each in a register. Beyond that, the oldest finished ones are removed.
+const MAX_SEEDS: usize = 100;
+/// A seed stops waiting for an edge without heartbeats. A restarted one is back by then.
+const EDGE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Prefix of the registers' keys.
 pub(crate) const PREFIX: &str = "seeds/";
 
@@ -98,8 +103,7 @@ pub(crate) fn sync_scheduler(context: &Context) {
         .filter(|(_, revision)| is_running(revision))
         .map(|(key, revision)| (id(key), revision.seq))
         .collect();
-    let timeout = context.config.seeds.edge_timeout.get();
-    let workers = list_workers(&mut context.registry.table(), timeout);
+    let workers = list_workers(&mut context.registry.table(), EDGE_TIMEOUT);
     let mut scheduler = context.scheduler();
     scheduler.retain_jobs(&live);
     for (key, revision) in &registers {
@@ -182,9 +186,8 @@ pub(crate) async fn store_result(
 }
 
 async fn prune_oldest(context: &Context) -> Result<(), OperationError> {
-    let max = usize::try_from(context.config.seeds.keep.get()).unwrap_or(usize::MAX);
     let mut registers = context.store(DataClass::Config).registers(PREFIX);
-    let excess = registers.len().saturating_sub(max);
+    let excess = registers.len().saturating_sub(MAX_SEEDS);
     if excess == 0 {
         return Ok(());
     }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use std::{env, io, thread};
 
 use arc_swap::ArcSwap;
-use meridian_config::edge::shield::default_max_cursors;
 use meridian_config::edge::{Accept, Edge as EdgeConfig};
 use meridian_control_node::capacity::set_memory_limit;
 use meridian_control_node::identity::Identity;
@@ -60,7 +59,6 @@ use meridian_edge_proxy::state::seed_queue::SeedQueue;
 use meridian_edge_proxy::state::{Core, Edge};
 use meridian_edge_proxy::tls::Tls;
 use meridian_edge_proxy::traffic::TrafficAnalytics;
-use meridian_edge_proxy::trials::Trials;
 use meridian_edge_upstream::peers::PeerTable;
 use meridian_edge_upstream::shield_protocol::ShieldProtocol;
 use parking_lot::Mutex;
@@ -98,6 +96,10 @@ pub(crate) mod test_bench;
 
 /// Shards of the purge table: enough that purges and checks rarely contend.
 const EPOCH_SHARDS: usize = 256;
+/// Positions of the change stream that are remembered for comparison with other edges: 2.5 MB.
+const MAX_CURSORS: usize = 16_384;
+/// Purges that are remembered, so that a repeated one is not applied twice: those of a busy minute.
+const MAX_PURGE_IDS: usize = 100_000;
 
 /// The addresses of the listeners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,7 +122,6 @@ pub struct BoundEdge {
     registrar: Option<Registrar>,
     registry: Arc<SiteRegistry>,
     reloader: Arc<Reloader<EdgeConfig>>,
-    sweep_interval: Duration,
     admin_connections: usize,
     memory: MemoryMonitor,
     /// Number of compression threads.
@@ -175,19 +176,12 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
     let addresses = Addresses { listen: config.listen, tls, admin: config.admin };
     let registrar = match &config.control {
         Some(control) => {
-            let ack_interval = control.ack_pause.get();
             let lag_timeout = control.lag_timeout.get();
-            let stream = ChangeStream::new(
-                Arc::clone(&edge),
-                Arc::clone(&registry),
-                ack_interval,
-                lag_timeout,
-            );
+            let stream = ChangeStream::new(Arc::clone(&edge), Arc::clone(&registry), lag_timeout);
             Some(build_registrar(config, control, &edge, stream, config.listen, config.admin)?)
         }
         None => None,
     };
-    let sweep_interval = config.purge.sweep_pause.get();
     let compressors = config.compression.workers.get();
     Ok(BoundEdge {
         edge,
@@ -197,7 +191,6 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
         registrar,
         registry,
         reloader,
-        sweep_interval,
         admin_connections: open_files::clamp_admin_connections(to_usize(config.admin_connections)),
         memory,
         compressors,
@@ -252,8 +245,7 @@ pub(crate) fn build_edge(
     let (journal, disk) = disk::open(config, limits, &clock);
     let epochs = Arc::clone(&journal.epochs);
     let disk_validity = Arc::clone(&journal.validity);
-    let max_cursors = shield.map_or_else(default_max_cursors, |shield| shield.max_cursors);
-    let cursors = Arc::new(Cursors::new(to_usize(max_cursors)));
+    let cursors = Arc::new(Cursors::new(MAX_CURSORS));
     let memory = MemoryTracker::new(config.cache.in_flight.get());
     let site_host = config.site_url.as_deref().and_then(|url| url.split('/').nth(2));
     let traffic = config.traffic.clone().unwrap_or_default();
@@ -286,7 +278,7 @@ pub(crate) fn build_edge(
         hit_estimator: HitEstimator::new(cache_sizes(config)),
         seed_queue: SeedQueue::default(),
         collapse: Collapser::new(Arc::clone(&epochs), config.cache.uncacheable_for.get()),
-        purger: Purger::new(Arc::clone(&epochs), cursors, to_usize(config.purge.max_operations)),
+        purger: Purger::new(Arc::clone(&epochs), cursors, MAX_PURGE_IDS),
         purge_relay: OnceLock::new(),
         secrets: certificates::open_secrets(config)?,
         password_checks: PasswordChecks::new(&config.password_checks),
@@ -296,7 +288,7 @@ pub(crate) fn build_edge(
         disk_validity,
         not_stored: NotStoredLog::default(),
         traffic: TrafficAnalytics::new(&traffic, cores),
-        trials: Arc::new(Trials::new(traffic.max_trial.get())),
+        trials: Arc::default(),
         memory_files: MemoryFiles::new(config.cache.memory_files),
         body_memory: BodyMemory::new(config.accept.body_memory.get()),
         body_disk: build_body_disk(config),
@@ -459,8 +451,7 @@ impl BoundEdge {
             background_stop.clone(),
         ));
         let sweeper = Sweeper(edge);
-        let interval = self.sweep_interval;
-        tasks.spawn(async move { sweeper.run(interval, background_stop).await });
+        tasks.spawn(async move { sweeper.run(background_stop).await });
         let outcome = join_tasks(&mut tasks, &stop).await;
         drained.cancel();
         outcome.and(join_tasks(&mut admin_task, &stop).await)

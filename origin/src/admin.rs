@@ -35,6 +35,9 @@ use crate::releases::api::Authorized;
 use crate::request_body::read_body;
 use crate::serve::{OriginState, SERVER_NAME};
 
+/// Every request is compared with every fault.
+const MAX_FAULTS: usize = 100;
+
 /// State of the admin listener.
 #[derive(Debug)]
 pub(crate) struct Admin {
@@ -42,7 +45,6 @@ pub(crate) struct Admin {
     /// Applies a changed configuration file.
     pub(crate) reloads: Arc<Reloader<Origin>>,
     pub(crate) guard: LoopbackGuard,
-    pub(crate) max_faults: usize,
     pub(crate) pager: Pager,
     pub(crate) body_size: ByteSize,
     /// The timeout for receiving a body.
@@ -153,7 +155,7 @@ impl Admin {
         let report = self.site.counts.report(path.as_deref()).map_err(|error| {
             let limit = error.limit;
             let detail =
-                format!("this path is not counted: limits.max_counted_paths = {limit} was reached");
+                format!("this path is not counted: the limit of {limit} paths was reached");
             Problem::new(Code::NotFound, detail)
         })?;
         json_response(&report)
@@ -199,7 +201,7 @@ impl Admin {
         let body =
             read_body(request.into_body(), "limits.body_size", self.body_size, self.body_timeout)
                 .await?;
-        let list = FaultList::parse(&body, self.max_faults).map_err(|error| {
+        let list = FaultList::parse(&body, MAX_FAULTS).map_err(|error| {
             let code = match error {
                 FaultError::Malformed { .. } => Code::BadRequest,
                 FaultError::TooMany { .. } => Code::TooLarge,

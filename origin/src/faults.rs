@@ -121,7 +121,7 @@ impl<'de> Deserialize<'de> for FinalStatus {
 pub(crate) enum FaultError {
     #[error("{path}: {reason}")]
     Malformed { path: String, reason: String },
-    #[error("there are {count} faults; limits.max_faults is {max}")]
+    #[error("there are {count} faults; the limit is {max}")]
     TooMany { count: usize, max: usize },
 }
 
@@ -246,7 +246,7 @@ mod tests {
             (r#"{"faults":[{"method":"get"}]}"#, "faults[0].method: \"get\" is not a method"),
             (r#"{"faults":[{"path":"img"}]}"#, "faults[0].path: must start with"),
             (r#"{"faults":[{"cut_after":-1}]}"#, "faults[0].cut_after: invalid value"),
-            (r#"{"faults":[{},{},{}]}"#, "there are 3 faults; limits.max_faults is 2"),
+            (r#"{"faults":[{},{},{}]}"#, "there are 3 faults; the limit is 2"),
             (r#"{"fault":[]}"#, "fault: unknown field `fault`"),
             (r#"{"faults":[]} x"#, "behind the list: trailing characters"),
             ("", ".: EOF while parsing"),

@@ -31,17 +31,14 @@ use crate::target::Target;
 struct Files {
     directory: Directory,
     caching: CacheHeaders,
-    max_ranges: usize,
 }
 
 /// Creates the server for the files below `root`. Does not block.
 pub fn serve_directory(root: &Path) -> FileServer {
-    let limits = Limits::default();
-    let max_hashed_files = to_usize(limits.max_hashed_files.get());
+    let max_hashed_files = to_usize(Limits::default().max_hashed_files.get());
     let files = Arc::new(Files {
         directory: Directory::new(root, max_hashed_files, Arc::new(Metrics::new())),
         caching: CacheHeaders::default(),
-        max_ranges: to_usize(limits.max_ranges.get()),
     });
     Box::new(move |method, target, headers| {
         let files = Arc::clone(&files);
@@ -65,7 +62,7 @@ impl Files {
         // Scripts and invalid paths are left to the application that may share these URLs.
         let lookup = self.directory.find_file(target).await;
         let now = SystemTime::now();
-        let request = ContentRequest { method, headers, max_ranges: self.max_ranges, now };
+        let request = ContentRequest { method, headers, now };
         lookup_response(&self.caching, &request, target, lookup)
     }
 }

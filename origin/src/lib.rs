@@ -101,6 +101,11 @@ use crate::request_limits::{connection_limits, to_usize};
 use crate::serve::{DataService, OriginState};
 use crate::settings::{Settings, SharedSettings};
 
+/// Paths with their own request count: the objects of the largest trace.
+const MAX_COUNTED_PATHS: usize = 1_000_000;
+/// Edges with their own request count.
+const MAX_COUNTED_EDGES: usize = 1_000;
+
 /// The future of a running origin. Boxed, so that callers do not compile it again.
 pub type ServeFuture = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
 
@@ -222,7 +227,6 @@ impl Origin {
             guard: LoopbackGuard::new(self.addresses.admin)
                 .with_hosts(&config.admin_hosts, [config.name.as_str()]),
             pager: listing::Pager::default(),
-            max_faults: to_usize(limits.max_faults.get()),
             body_size: limits.body_size,
             body_timeout: limits.header_timeout,
         };
@@ -289,13 +293,9 @@ fn build_site(config: &origin::Origin, rng: Box<dyn Rng + Send>) -> Result<Origi
         settings: SharedSettings::new(settings),
         releases: releases.map(|dir| Releases::open(dir, &config.releases)).transpose()?,
         orders: open_orders(config, &metrics)?,
-        counts: Arc::new(RequestCounts::new(
-            to_usize(limits.max_counted_paths.get()),
-            to_usize(limits.max_counted_edges.get()),
-        )),
+        counts: Arc::new(RequestCounts::new(MAX_COUNTED_PATHS, MAX_COUNTED_EDGES)),
         faults: Arc::new(Faults::new(rng)),
         hold_permits: Semaphore::new(to_usize(limits.max_held.get())),
-        max_ranges: to_usize(limits.max_ranges.get()),
         metrics,
         stop: CancellationToken::new(),
     })

@@ -20,6 +20,7 @@ pub(crate) mod store;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER};
@@ -48,6 +49,10 @@ pub(crate) const PATH: &str = "/v1/orders";
 
 /// Orders per page of the list.
 const PAGE_SIZE: usize = 1_000;
+/// How long an idempotency key is remembered: a day, as by common payment APIs.
+const KEY_TTL_MS: u64 = 86_400_000;
+/// How long a duplicate waits for the first request: less than the first-byte timeout of edges.
+const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// The order store and its settings.
 #[derive(Debug)]
@@ -125,10 +130,9 @@ impl OrderService {
             read_body(body, "limits.body_size", self.limits.body_size, self.limits.header_timeout)
                 .await?;
         let order = parse_order(&body)?;
-        let expiry = u64::try_from(self.config.key_expiry.get().as_millis()).unwrap_or(u64::MAX);
         let fingerprint = hex::encode(&Sha256::digest(&body));
         let request =
-            OrderRequest { key, fingerprint, order, now_ms: now_ms(), key_ttl_ms: expiry };
+            OrderRequest { key, fingerprint, order, now_ms: now_ms(), key_ttl_ms: KEY_TTL_MS };
         let placed = self.place(request).await?;
         let (order, kind) = match placed {
             PlaceResult::Created(order) => (order, OrderResult::Placed),
@@ -195,15 +199,12 @@ impl OrderService {
                 let detail = "an order with this Idempotency-Key is in progress";
                 Problem::new(Code::IdempotencyInFlight, detail)
             }),
-            Duplicates::Wait => {
-                let max = self.config.max_wait.get();
-                timeout(max, self.locks.lock(key)).await.map_err(|_elapsed| {
-                    self.metrics.record_order(OrderResult::Rejected);
-                    let detail =
-                        format!("the first order with this key has taken more than {max:?}");
-                    Problem::new(Code::Overloaded, detail)
-                })
-            }
+            Duplicates::Wait => timeout(MAX_WAIT, self.locks.lock(key)).await.map_err(|_elapsed| {
+                self.metrics.record_order(OrderResult::Rejected);
+                let detail =
+                    format!("the first order with this key has taken more than {MAX_WAIT:?}");
+                Problem::new(Code::Overloaded, detail)
+            }),
         }
     }
 

@@ -53,6 +53,8 @@ const INDEX: &str = "index.html";
 const NOT_FOUND_PAGE: &str = "/404.html";
 /// Max files hashed concurrently, to leave CPU time for other work.
 const MAX_CONCURRENT_HASHES: usize = 2;
+/// Concurrent uploads of pieces and manifests, each of which is held in memory.
+const MAX_UPLOADS: usize = 16;
 
 /// The releases of an origin.
 #[derive(Debug)]
@@ -167,7 +169,7 @@ impl Releases {
             history: Arc::new(Mutex::new(history)),
             snapshot: Arc::new(RwLock::new(Arc::new(snapshot))),
             blob_locks: KeyLocks::default(),
-            uploads: Semaphore::new(to_usize(config.max_uploads.get())),
+            uploads: Semaphore::new(MAX_UPLOADS),
             hashing: Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)),
             hashing_large: Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)),
         })

@@ -8,6 +8,8 @@ use meridian_edge_http::listener::limits::Limits;
 
 /// Max headers per request: more than twice the default limit of edges, because they add headers.
 const MAX_HEADERS: usize = 256;
+/// RFC 9113 §6.5.2 advises no less than 100.
+const MAX_STREAMS: u32 = 128;
 
 /// Converts a configured count to `usize`.
 pub(crate) fn to_usize(configured: u32) -> usize {
@@ -26,7 +28,7 @@ pub(crate) fn connection_limits(config: &origin::Limits) -> Limits {
         ),
         head_size: config.max_header_size.to_usize(),
         max_headers: MAX_HEADERS,
-        streams: config.max_streams.get(),
+        streams: MAX_STREAMS,
         head_timeout: config.header_timeout.get(),
         idle_timeout: config.idle_timeout.get(),
         send_timeout: config.send_timeout.get(),

@@ -22,13 +22,14 @@ use meridian_edge_semantics::validate::{
 use crate::body::{Body, Segment, Source};
 use crate::representation::Representation;
 
+/// A request with more ranges gets the complete content, which costs less (RFC 9110 §17.15).
+const MAX_RANGES: usize = 16;
+
 /// A request for a representation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ContentRequest<'a> {
     pub(crate) method: &'a Method,
     pub(crate) headers: &'a HeaderMap,
-    /// With more ranges, the complete representation is sent.
-    pub(crate) max_ranges: usize,
     /// The time of the response.
     pub(crate) now: SystemTime,
 }
@@ -58,13 +59,7 @@ pub(crate) fn build_response(
         }
     }
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    match select_ranges(
-        request.method,
-        request.headers,
-        &validators,
-        content.length,
-        request.max_ranges,
-    ) {
+    match select_ranges(request.method, request.headers, &validators, content.length, MAX_RANGES) {
         RangeSelection::Full => full_response(request, StatusCode::OK, content, headers),
         RangeSelection::Single(range) => range_response(content, range, headers),
         RangeSelection::Multiple(list) => {

@@ -51,7 +51,6 @@ pub(crate) struct OriginState {
     pub(crate) faults: Arc<Faults>,
     /// Limits requests that are held by faults.
     pub(crate) hold_permits: Semaphore,
-    pub(crate) max_ranges: usize,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) stop: CancellationToken,
 }
@@ -235,12 +234,8 @@ impl OriginState {
             let problem = Problem::new(Code::NotFound, error.to_string());
             return error_response(&settings.caching, target, &problem);
         }
-        let content_request = ContentRequest {
-            method,
-            headers: &head.headers,
-            max_ranges: self.max_ranges,
-            now: SystemTime::now(),
-        };
+        let content_request =
+            ContentRequest { method, headers: &head.headers, now: SystemTime::now() };
         let release = match &self.releases {
             Some(releases) => releases.find(target).await,
             None => None,

@@ -20,9 +20,6 @@ const MAX_RULES: usize = 1_000;
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Ap {
-    /// Maximum time between two comparisons with another replica. New changes are sent at once.
-    /// Range: 10ms to 1m.
-    pub interval: HumanDuration,
     /// Timeout for one exchange with another replica.
     /// Range: 10ms to 1m.
     pub rpc_timeout: HumanDuration,
@@ -30,9 +27,6 @@ pub struct Ap {
     /// level that they have reached. It must be below `limits.call_timeout`.
     /// Range: 10ms to 1m.
     pub quorum_timeout: HumanDuration,
-    /// Maximum size of a message. A single operation always fits.
-    /// Range: 64KiB to 64MiB.
-    pub message_size: ByteSize,
     /// Number of operations that are kept for a replica that is down, in addition to
     /// `journal.keep`. After a longer absence, the replica merges a full copy from another one into
     /// its own data.
@@ -73,11 +67,9 @@ impl Default for Ap {
     fn default() -> Self {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            interval: HumanDuration::millis(200), // hardly noticeable staleness, for 5 calls per second
             rpc_timeout: HumanDuration::millis(500), // a write to a busy disk and the round trip
             quorum_timeout: HumanDuration::millis(800), // a lost quorum is reported within a second
-            message_size: ByteSize::mib(4),       // a few milliseconds at a gigabit
-            keep_absent: count(1_000_000),        // one night at tens of operations per second
+            keep_absent: count(1_000_000),           // one night at tens of operations per second
             keep_absent_size: ByteSize::mib(128), // fits into `copy_size` together with `journal.keep_size`
             copy_size: ByteSize::mib(256),        // brief memory use after a long outage
             merge: BTreeMap::new(),
@@ -90,12 +82,8 @@ impl Ap {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let key = |name: &str| at.key(name);
         let minute = HumanDuration::secs(60);
-        check_timeout(&key("interval"), self.interval, minute, errors);
         check_timeout(&key("rpc_timeout"), self.rpc_timeout, minute, errors);
         check_timeout(&key("quorum_timeout"), self.quorum_timeout, minute, errors);
-        let min = ByteSize::kib(64);
-        let max = ByteSize::mib(64);
-        check_range(&key("message_size"), self.message_size, min, max, errors);
         check_range(&key("keep_absent"), self.keep_absent, count(1), count(100_000_000), errors);
         let max = ByteSize::gib(4);
         check_range(&key("keep_absent_size"), self.keep_absent_size, ByteSize::mib(1), max, errors);

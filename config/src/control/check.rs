@@ -222,7 +222,6 @@ impl Journal {
         let min = ByteSize::kib(1);
         let max = ByteSize::mib(1);
         check_range(&key("register_size"), self.register_size, min, max, errors);
-        check_range(&key("max_queue"), self.max_queue, one, count(65_536), errors);
         check_range(
             &key("page_cache"),
             self.page_cache,
@@ -250,7 +249,6 @@ impl Stream {
         check_range(&key("queue"), self.queue, NonZeroU32::MIN, count(1_024), errors);
         check_timeout(&key("send_timeout"), self.send_timeout, minute, errors);
         check_timeout(&key("max_wait"), self.max_wait, HumanDuration::secs(3_600), errors);
-        check_range(&key("tracked"), self.tracked, NonZeroU32::MIN, count(1_000_000), errors);
     }
 }
 

@@ -45,9 +45,6 @@ pub struct Raft {
     /// fits.
     /// Range: 64KiB to 64MiB.
     pub message_size: ByteSize,
-    /// Maximum size of the changes in one log entry, which are written to disk together.
-    /// Range: 4KiB to 64MiB.
-    pub batch_size: ByteSize,
     /// Answers requests with `Consistency: local` from the replica's own state, marked as such.
     pub allow_local_reads: bool,
     /// Number of log entries after which a snapshot is created.
@@ -89,7 +86,6 @@ impl Default for Raft {
             rpc_timeout: HumanDuration::millis(500), // a write to a busy disk and the round trip
             snapshot_timeout: HumanDuration::secs(60), // about 50 MB over a slow link
             message_size: ByteSize::mib(4),        // a few milliseconds at a gigabit
-            batch_size: ByteSize::mib(1),          // small enough for one quick disk write
             allow_local_reads: false,              // stale reads are opt-in
             snapshot_every: count(50_000),         // a minute at a thousand writes per second
             keep_entries: count(10_000),           // a restarted replica needs no snapshot
@@ -145,7 +141,6 @@ impl Raft {
         let min = ByteSize::kib(64);
         let max = ByteSize::mib(64);
         check_range(&key("message_size"), self.message_size, min, max, errors);
-        check_range(&key("batch_size"), self.batch_size, ByteSize::kib(4), max, errors);
         check_range(
             &key("snapshot_every"),
             self.snapshot_every,

@@ -238,9 +238,6 @@ impl Edge {
             HumanDuration::secs(60),
             errors,
         );
-        let min = HumanDuration::secs(0);
-        let max = HumanDuration::secs(1);
-        check_range(&here.key("ack_pause"), control_plane.ack_pause, min, max, errors);
         let min = HumanDuration::millis(100);
         let max = HumanDuration::secs(60);
         check_range(&here.key("lag_timeout"), control_plane.lag_timeout, min, max, errors);
@@ -448,7 +445,6 @@ impl Cache {
         check_range(&at.key("in_flight"), self.in_flight, ByteSize::kib(64), max, errors);
         let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each lookup scans all variants
         check_range(&at.key("max_variants"), self.max_variants, NonZeroU16::MIN, max, errors);
-        check_range(&at.key("max_parts"), self.max_parts, NonZeroU16::MIN, max, errors);
         check_range(&at.key("memory_files"), self.memory_files, 0, 1_000_000, errors); // same limit as for connections
         let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // the number of ports for one origin
         check_range(&at.key("max_background"), self.max_background, NonZeroU32::MIN, max, errors);
@@ -465,14 +461,6 @@ impl Purge {
         let min = count(1_000);
         let max = count(100_000_000);
         check_range(&at.key("max_selectors"), self.max_selectors, min, max, errors);
-        let max = count(10_000_000);
-        check_range(&at.key("max_operations"), self.max_operations, NonZeroU32::MIN, max, errors);
-        check_timeout(
-            &at.key("sweep_pause"),
-            self.sweep_pause,
-            HumanDuration::secs(86_400),
-            errors,
-        );
     }
 }
 

@@ -1,7 +1,5 @@
 //! Checks of `[shield]` that types cannot express.
 
-use std::num::NonZeroU32;
-
 use crate::checks::{check_path, check_range, check_timeout, check_unique};
 use crate::edge::Edge;
 use crate::edge::shield::{Shield, check_peer_url};
@@ -22,14 +20,6 @@ impl Shield {
             &here.key("probe_timeout"),
             self.probe_timeout,
             HumanDuration::secs(3_600),
-            errors,
-        );
-        let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
-        check_range(
-            &here.key("max_cursors"),
-            self.max_cursors,
-            count(16),
-            count(10_000_000),
             errors,
         );
         self.check_listing(edge, at, errors);

@@ -65,9 +65,6 @@ pub struct Functions {
     /// next request.
     /// Range: 1 to 1024.
     pub max_running: NonZeroU16,
-    /// Time without a request after which the process of a function is stopped.
-    /// Range: 10ms to 1d.
-    pub idle_timeout: HumanDuration,
     /// Runs functions on a system without a sandbox, such as macOS. A script that exploits a bug in
     /// the engine can then act as the edge's user. On Linux the sandbox is always used.
     pub allow_unsandboxed: bool,
@@ -89,7 +86,6 @@ impl Default for Functions {
             max_streams: None,
             stream_timeout: HumanDuration::secs(300),
             max_running: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // 2 GiB if all reach their memory limit
-            idle_timeout: HumanDuration::secs(60),
             allow_unsandboxed: false,
         }
     }
@@ -132,6 +128,5 @@ impl Functions {
         check_timeout(&at.key("stream_timeout"), self.stream_timeout, day, errors);
         let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each is a process
         check_range(&at.key("max_running"), self.max_running, NonZeroU16::MIN, max, errors);
-        check_timeout(&at.key("idle_timeout"), self.idle_timeout, day, errors);
     }
 }

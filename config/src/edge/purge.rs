@@ -4,8 +4,6 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use crate::units::HumanDuration;
-
 /// Limits for the purges that the edge keeps in memory.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
@@ -16,13 +14,6 @@ pub struct Purge {
     /// number, the edge removes their responses from memory and disk, and then forgets them.
     /// Range: 1000 to 100000000.
     pub max_selectors: NonZeroU32,
-    /// Number of purge IDs that are remembered, so that a repeated purge is not applied twice.
-    /// Range: 1 to 10000000.
-    pub max_operations: NonZeroU32,
-    /// Time between sweeps of the cache, which remove purged responses and then forget their
-    /// selectors.
-    /// Range: 10ms to 1d.
-    pub sweep_pause: HumanDuration,
 }
 
 impl Default for Purge {
@@ -30,8 +21,6 @@ impl Default for Purge {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             max_selectors: count(500_000),        // at 64 bytes each: 32 MB
-            max_operations: count(100_000),       // the purges of a busy minute
-            sweep_pause: HumanDuration::secs(60), // sweeping a million responses takes a second
         }
     }
 }

@@ -1,7 +1,6 @@
 //! `[shield]`: edges that other edges fetch from instead of the origins, and the region cache.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -55,11 +54,6 @@ pub struct Shield {
     /// Range: 10ms to 1h.
     #[serde(default = "default_probe_timeout")]
     pub probe_timeout: HumanDuration,
-    /// Number of positions in the change stream that are remembered for comparison with other
-    /// edges. A forgotten one costs a fetch from the origin.
-    /// Range: 16 to 10000000.
-    #[serde(default = "default_max_cursors")]
-    pub max_cursors: NonZeroU32,
     /// How long a stopping edge stays to move its cache to the other members of its region cache,
     /// or to the other announced shields. `accept.drain_timeout` starts after that. With `"0s"`,
     /// this edge neither sends nor receives cached responses when owners change.
@@ -137,9 +131,4 @@ fn default_catch_up() -> HumanDuration {
 /// Default of `probe_timeout`, also at front doors.
 pub fn default_probe_timeout() -> HumanDuration {
     HumanDuration::millis(1_500) // outlasts one lost SYN, or a TLS handshake around the world
-}
-
-/// Default of `max_cursors`, also without `[shield]`.
-pub fn default_max_cursors() -> NonZeroU32 {
-    NonZeroU32::new(16_384).unwrap_or(NonZeroU32::MIN) // at 150 bytes each: 2.5 MB
 }

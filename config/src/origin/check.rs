@@ -14,9 +14,6 @@ use crate::role::{Role, resolve};
 use crate::units::{ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation, Violations};
 
-/// Max `key_expiry`: one year. A later retry is treated as a new order.
-const MAX_EXPIRY: HumanDuration = HumanDuration::secs(365 * 86_400);
-
 impl Role for Origin {
     const NAME: &'static str = "origin";
     const RELOADABLE: &'static [&'static str] = reload::ORIGIN;
@@ -123,8 +120,6 @@ impl Orders {
         if let Some(file) = &self.file {
             check_path(&at.key("file"), file, errors);
         }
-        check_timeout(&at.key("max_wait"), self.max_wait, HumanDuration::secs(3_600), errors);
-        check_timeout(&at.key("key_expiry"), self.key_expiry, MAX_EXPIRY, errors);
         check_range(&at.key("max_keys"), self.max_keys, one, count(100_000_000), errors);
         check_range(&at.key("max_orders"), self.max_orders, one, count(100_000_000), errors);
         check_range(&at.key("work"), self.work, zero, HumanDuration::secs(3_600), errors);
@@ -144,9 +139,6 @@ impl Releases {
         let tib = ByteSize::tib(1);
         check_range(&at.key("max_file"), self.max_file, one, tib, errors);
         check_range(&at.key("max_manifest"), self.max_manifest, one, ByteSize::gib(1), errors);
-        let min = ByteSize::mib(4); // the chunk size of `meridian publish`
-        check_range(&at.key("max_piece"), self.max_piece, min, ByteSize::gib(1), errors);
-        check_range(&at.key("max_uploads"), self.max_uploads, count(1), count(1_000), errors);
     }
 }
 
@@ -167,18 +159,11 @@ impl Limits {
         );
         check_timeout(&key("idle_timeout"), self.idle_timeout, HumanDuration::secs(3_600), errors);
         check_timeout(&key("send_timeout"), self.send_timeout, HumanDuration::secs(3_600), errors);
-        check_range(&key("max_streams"), self.max_streams, one, count(10_000), errors);
         let min = ByteSize::kib(1);
         let max = ByteSize::mib(1);
         check_range(&key("body_size"), self.body_size, min, max, errors);
-        // RFC 9110 §17.15: many small ranges cost more than the complete response.
-        check_range(&key("max_ranges"), self.max_ranges, one, count(1_000), errors);
         let max = count(10_000_000); // at some 100 bytes each, a gigabyte
-        check_range(&key("max_counted_paths"), self.max_counted_paths, one, max, errors);
-        check_range(&key("max_counted_edges"), self.max_counted_edges, one, count(10_000), errors);
         check_range(&key("max_hashed_files"), self.max_hashed_files, one, max, errors);
-        // Every request is compared with every fault.
-        check_range(&key("max_faults"), self.max_faults, one, count(1_000), errors);
         check_range(&key("max_held"), self.max_held, one, count(1_000_000), errors);
         let max = HumanDuration::secs(3_600);
         check_range(

@@ -32,8 +32,8 @@ use crate::machine::Machine;
 use crate::machine::engine::Engine;
 use crate::steady_clock::SteadyClock;
 use crate::store::{
-    AP_LEVELS_ONLY, Barrier, ControlStore, CursorState, Entry, LeaderLocation, OperationError,
-    ReadLevel, RecentFrames, Snapshot, StoreFuture, StoreState,
+    AP_LEVELS_ONLY, Barrier, ControlStore, CursorState, Entry, LeaderLocation, MAX_QUEUE,
+    OperationError, ReadLevel, RecentFrames, Snapshot, StoreFuture, StoreState,
 };
 
 /// Max commands in one sync, which bounds the latency of the first one.
@@ -84,8 +84,7 @@ fn open_on_disk(
     let machine = Machine::open(disk, Engine::Single, watcher)?;
     let space = DiskSpace::new(disk);
     let machine = Arc::new(machine);
-    let capacity = config.journal.max_queue.get().try_into().unwrap_or(usize::MAX);
-    let (sender, queue) = mpsc::channel(capacity);
+    let (sender, queue) = mpsc::channel(MAX_QUEUE);
     let bounds = state_limits(config);
     let state_ms = machine.clock_ms();
     let date_ms = machine.date_ms();

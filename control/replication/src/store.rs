@@ -30,6 +30,9 @@ use crate::command::{
 use crate::quorum_status::ReplicationView;
 use crate::version::UnsupportedVersion;
 
+/// Max changes that wait for the disk: the largest batch of one sync. Further ones wait at the API.
+pub(crate) const MAX_QUEUE: usize = 1_024;
+
 /// The boxed future that `ControlStore` methods return.
 pub type StoreFuture<'s, T> = Pin<Box<dyn Future<Output = Result<T, OperationError>> + Send + 's>>;
 
@@ -183,7 +186,7 @@ pub enum OperationError {
     #[error(transparent)]
     OlderVersion(#[from] UnsupportedVersion),
     /// Too many changes are waiting; no effect.
-    #[error("limit of journal.max_queue waiting changes reached; nothing was changed")]
+    #[error("too many changes are waiting; nothing was changed")]
     Busy,
     /// This store does not support the level.
     #[error("{0}")]

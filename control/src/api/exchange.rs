@@ -7,7 +7,7 @@ use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use meridian_control_node::response::{ApiResponse, from_bytes};
 use meridian_control_node::sys;
-use meridian_control_replication::ap::exchange::ExchangeError;
+use meridian_control_replication::ap::exchange::{ExchangeError, MAX_MESSAGE_SIZE};
 use meridian_control_replication::ap::message::Message;
 use meridian_control_replication::net::replica_secret::authenticate_replica;
 use meridian_control_steering::api_error::ApiError;
@@ -48,8 +48,7 @@ pub(super) async fn handle_exchange(
             Bytes::from(copied.map_err(|error| internal_error(&error))?)
         }
         ExchangeKind::Delta => {
-            let body =
-                Limited::new(request.into_body(), exchange.max_message_size()).collect().await;
+            let body = Limited::new(request.into_body(), MAX_MESSAGE_SIZE).collect().await;
             let bad = |reason: String| {
                 ApiError::new(ErrorCode::BadRequest, format!("invalid body: {reason}"))
             };

@@ -32,6 +32,8 @@ pub(super) const TOTAL: Parameter = Parameter::query(
 
 /// Marks the response to a repeated request.
 const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
+/// How often an edge tries a URL: enough for half a minute without the origin.
+const MAX_ATTEMPTS: u32 = 10;
 
 /// `POST /v1/seeds`: responds when the seed is durable. Rejects a seed that cannot fit into the
 /// caches.
@@ -220,9 +222,8 @@ pub(super) async fn exchange_tasks(call: Call<'_>) -> Result<ApiResponse, ApiErr
     let Call { context, name: id, request, .. } = call;
     let edge = authenticate(context, id, request.headers()).await?;
     let report: SeedReport = read_json(context, request).await?;
-    let max_attempts = context.config.seeds.tries.get();
     let now = sys::now();
     let tasks =
-        context.scheduler().exchange_tasks(&edge, &report.results, max_attempts, now, sys::wall());
+        context.scheduler().exchange_tasks(&edge, &report.results, MAX_ATTEMPTS, now, sys::wall());
     Ok(json(StatusCode::OK, &SeedWork { tasks }))
 }

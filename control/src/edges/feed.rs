@@ -48,6 +48,9 @@ use crate::edges::leases::Leases;
 use crate::edges::site_resets::read_reset;
 use crate::metrics::ControlMetrics;
 
+/// Purges whose progress and latency at each edge are remembered.
+const TRACKED_PURGES: usize = 1_024;
+
 /// Max entries per read from disk.
 const PAGE_SIZE: usize = 1_000;
 
@@ -88,7 +91,6 @@ impl Broadcaster {
         lease: Duration,
         metrics: Arc<ControlMetrics>,
     ) -> Arc<Self> {
-        let tracked = usize::try_from(limits.tracked.get()).unwrap_or(usize::MAX);
         Arc::new(Self {
             store,
             config_store,
@@ -97,7 +99,7 @@ impl Broadcaster {
             limits,
             metrics,
             streams: Mutex::default(),
-            progress: Mutex::new(DeliveryTracker::new(tracked)),
+            progress: Mutex::new(DeliveryTracker::new(TRACKED_PURGES)),
             leases: Mutex::new(Leases::new(lease)),
             acks: watch::Sender::new(0),
             tasks: TaskTracker::new(),

@@ -17,7 +17,7 @@ pub struct TrialRequest {
     pub id: String,
     /// The proposed site, as the JSON that `site put` stores. Its function is not run.
     pub site: serde_json::Value,
-    /// How long to run; at most the edge's `traffic.max_trial`.
+    /// How long to run; at most one hour.
     pub seconds: u64,
 }
 

@@ -38,7 +38,7 @@ impl Slicing {
     }
 }
 
-/// The default of `cache.max_parts`.
+/// How many ranges of a response an edge caches separately.
 const MAX_PARTS: usize = 16;
 
 /// What one cache has of a file that is not sliced.

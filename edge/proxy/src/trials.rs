@@ -28,6 +28,7 @@ use crate::trials::simulation::{CacheResult, CurrentIds, SimulatedOutcome, Simul
 
 /// Max concurrent trials, for different sites. Each may take about 70 MB.
 const MAX_TRIALS: usize = 4;
+const MAX_DURATION: Duration = Duration::from_secs(3_600);
 const MAX_EXAMPLES: usize = 10;
 const MAX_INPUTS: usize = 32;
 /// How long the report of an ended trial waits for its reader.
@@ -36,19 +37,18 @@ const REPORT_RETENTION: Duration = Duration::from_secs(60);
 /// Why a trial does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum TrialError {
-    #[error("a trial lasts from one second to traffic.max_trial = {}", humantime::format_duration(*.0))]
-    InvalidDuration(Duration),
+    #[error("a trial lasts from one second to one hour")]
+    InvalidDuration,
     #[error("another trial of this site is running")]
     Running,
     #[error("{MAX_TRIALS} trials of other sites are running")]
     TooMany,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Trials {
     is_active: AtomicBool,
     by_site: RwLock<HashMap<String, Arc<Trial>>>,
-    max_duration: Duration,
 }
 
 pub struct Trial {
@@ -81,10 +81,6 @@ impl fmt::Debug for Trial {
 }
 
 impl Trials {
-    pub fn new(max_duration: Duration) -> Self {
-        Self { is_active: AtomicBool::new(false), by_site: RwLock::default(), max_duration }
-    }
-
     pub fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Relaxed)
     }
@@ -97,8 +93,8 @@ impl Trials {
         now: Instant,
     ) -> Result<Arc<Trial>, TrialError> {
         let duration = Duration::from_secs(request.seconds);
-        if duration.is_zero() || duration > self.max_duration {
-            return Err(TrialError::InvalidDuration(self.max_duration));
+        if duration.is_zero() || duration > MAX_DURATION {
+            return Err(TrialError::InvalidDuration);
         }
         let mut trials = self.by_site.write();
         match trials.get(&current.name) {

@@ -147,7 +147,7 @@ impl Admin {
             let proposed = build_proposed_site(edge, self.reloader.running(), name, &spec.site);
             let sites = [current, proposed.map_err(bad_request)?];
             trials.start(&spec, sites, edge.clock.mono()).map_err(|error| match error {
-                TrialError::InvalidDuration(_) => bad_request(error.to_string()),
+                TrialError::InvalidDuration => bad_request(error.to_string()),
                 TrialError::Running | TrialError::TooMany => {
                     (StatusCode::CONFLICT, "trial_running", error.to_string())
                 }

@@ -66,6 +66,8 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// The stream times out after this many heartbeat intervals without data, but not before
 /// [`CALL_TIMEOUT`].
 const MAX_MISSED_HEARTBEATS: u32 = 4;
+/// Min interval between acknowledgements; each covers all changes since the previous one.
+const ACK_INTERVAL: Duration = Duration::from_millis(10);
 /// (threshold, factor): after an acknowledgement that covers at least `threshold` purges, the next
 /// one waits `factor` times longer. An acknowledgement costs both sides as much as a dozen purges.
 const ACK_THROTTLE: (u64, u32) = (8, 4);
@@ -82,8 +84,6 @@ pub(crate) struct ChangeStream {
     progress: Mutex<Progress>,
     /// Held while a batch changes the sites.
     applying: Arc<AsyncMutex<()>>,
-    /// Min interval between acknowledgements; each covers all changes since the previous one.
-    ack_interval: Duration,
     /// The edge leaves a stream that has lagged for longer than this.
     lag_timeout: Duration,
 }
@@ -135,7 +135,6 @@ impl ChangeStream {
     pub(crate) fn new(
         edge: Arc<Edge>,
         registry: impl Into<Arc<SiteRegistry>>,
-        ack_interval: Duration,
         lag_timeout: Duration,
     ) -> Self {
         let cursor = edge.journal.resume_state().map(|resumed| resumed.cursor.clone());
@@ -147,14 +146,7 @@ impl ChangeStream {
         restore::resume(&edge);
         let resets = SiteResets::resume(&edge);
         let progress = Mutex::new(Progress { cursor, resets, ..Progress::default() });
-        Self {
-            edge,
-            registry: registry.into(),
-            progress,
-            applying: Arc::default(),
-            ack_interval,
-            lag_timeout,
-        }
+        Self { edge, registry: registry.into(), progress, applying: Arc::default(), lag_timeout }
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -551,7 +543,7 @@ impl ChangeStream {
                         let is_flood =
                             ack.applied_operations.saturating_sub(acked_count) >= threshold;
                         acked_count = ack.applied_operations;
-                        sleep(self.ack_interval * if is_flood { factor } else { 1 }).await;
+                        sleep(ACK_INTERVAL * if is_flood { factor } else { 1 }).await;
                         break;
                     }
                     // The replica may just have closed an idle connection, so retry at once.

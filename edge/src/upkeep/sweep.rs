@@ -1,7 +1,7 @@
 //! Regularly removes purged responses from the store, so that their purges can be forgotten.
 //!
 //! No request waits for this: a purged response is unusable from the moment of its purge. A sweep
-//! reads every stored response, so it runs rarely (`purge.sweep_pause`), or when visitors have caused
+//! reads every stored response, so it runs rarely, or when visitors have caused
 //! many invalidations. Only then does it include the disk.
 
 use std::sync::Arc;
@@ -14,6 +14,8 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+/// Sweeping a million responses takes a second.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the number of invalidations is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -22,15 +24,11 @@ pub(crate) struct Sweeper(pub(crate) Arc<Edge>);
 impl Sweeper {
     /// # Errors
     /// If a sweep panics.
-    pub(crate) async fn run(
-        self,
-        interval: Duration,
-        stop: CancellationToken,
-    ) -> Result<(), RunError> {
+    pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), RunError> {
         let urgent = async {
             stop.run_until_cancelled(self.sweep_invalidations(&stop)).await.unwrap_or(Ok(()))
         };
-        tokio::try_join!(self.sweep_regularly(interval, &stop), urgent).map(drop)
+        tokio::try_join!(self.sweep_regularly(&stop), urgent).map(drop)
     }
 
     /// Removes invalidations before they fill their table, forever.
@@ -51,13 +49,9 @@ impl Sweeper {
         }
     }
 
-    async fn sweep_regularly(
-        &self,
-        interval: Duration,
-        stop: &CancellationToken,
-    ) -> Result<(), RunError> {
+    async fn sweep_regularly(&self, stop: &CancellationToken) -> Result<(), RunError> {
         let mut last_swept = (0, None);
-        while stop.run_until_cancelled(sleep(interval)).await.is_some() {
+        while stop.run_until_cancelled(sleep(SWEEP_INTERVAL)).await.is_some() {
             let epochs = &self.0.epochs;
             let state = (epochs.current(), self.0.store.oldest_persisted_stamp());
             // Purged responses on disk are only removed with their file, so another sweep would not

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::CONTENT_RANGE;
 use http::{HeaderMap, Method, Request};
-use meridian_config::units::HumanDuration;
+use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_http::client_body::ClientBody;
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,9 @@ use crate::releases::{Releases, Snapshot, keep_count, missing_blobs, remove_unus
 use crate::request_body::read_body;
 use crate::request_limits::to_usize;
 use crate::timestamp::now_ms;
+
+/// Twice what `meridian publish` sends.
+const MAX_PIECE_SIZE: ByteSize = ByteSize::mib(8);
 
 /// Path of the API.
 pub(crate) const PATH: &str = "/v1/releases";
@@ -101,10 +104,10 @@ impl Releases {
         let path = head.uri.path().strip_prefix(PATH).unwrap_or_default();
         let (limit, size) = match (&head.method, path) {
             (&Method::POST, "") => ("releases.max_manifest", self.config.max_manifest),
-            _ => ("releases.max_piece", self.config.max_piece),
+            _ => ("the max size of a piece", MAX_PIECE_SIZE),
         };
         let _permit = self.uploads.try_acquire().map_err(|_full| {
-            let detail = "limit of releases.max_uploads reached";
+            let detail = "too many uploads are in progress";
             Problem::new(Code::Overloaded, detail)
         })?;
         let body = read_body(body, limit, size, auth.body_timeout).await?;

@@ -64,7 +64,6 @@ async fn concurrent_requests_with_one_key_create_one_order() {
     // If each request were processed, the last ones would exceed their waiting time.
     let origin = with_orders(|orders| {
         orders.work = HumanDuration::millis(250);
-        orders.max_wait = HumanDuration::secs(10);
     })
     .await;
     let mut clients = JoinSet::new();

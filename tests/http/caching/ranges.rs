@@ -188,23 +188,19 @@ async fn parts_are_freshened_or_discarded_by_their_validator() {
 async fn limits_the_parts_of_a_response() {
     let origin = ScriptedOrigin::start().await;
     File::at(&origin, "/a", bytes(10_000, 1), "\"v1\"");
-    let edge = EdgeProcess::start(&origin, |edge| {
-        passes(edge);
-        edge.cache.max_parts = 3.try_into().unwrap();
-    })
-    .await;
-    for n in 0..8 {
-        range(&edge, "/a", &format!("{}-{}", n * 1_000, n * 1_000 + 10 + n)).await;
+    let edge = EdgeProcess::start(&origin, passes).await;
+    for n in 0..20 {
+        range(&edge, "/a", &format!("{}-{}", n * 500, n * 500 + 10 + n)).await;
     }
     let mut hits = 0;
-    for n in (0..8).rev() {
-        let reply = range(&edge, "/a", &format!("{}-{}", n * 1_000, n * 1_000)).await;
+    for n in (0..20).rev() {
+        let reply = range(&edge, "/a", &format!("{}-{}", n * 500, n * 500)).await;
         hits += usize::from(reply.is_hit());
         if !reply.is_hit() {
             break;
         }
     }
-    assert_eq!(hits, 3, "the three largest");
+    assert_eq!(hits, 16, "the largest");
 }
 
 #[tokio::test]
@@ -360,7 +356,6 @@ async fn every_range_has_the_right_bytes() {
             edge.site[0].slice_size = ByteSize::kib(64);
             edge.site[0].range_skip = ByteSize::kib(100);
             edge.cache.max_body = ByteSize::kib(300); // the complete response is never stored
-            edge.cache.max_parts = 4.try_into().unwrap();
         })
         .await;
         let mut client = Client::http1(edge.url()).await.unwrap();

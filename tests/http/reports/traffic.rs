@@ -331,7 +331,7 @@ async fn bad_requests_and_limits_name_their_cause() {
     }
     start_trial(edge.admin(), "default", &propose(json!({}))).await;
     let orders = [
-        (propose(json!({})), 7_200, 400, "traffic.max_trial"),
+        (propose(json!({})), 7_200, 400, "one hour"),
         (propose(json!({ "ttll": 1 })), 1, 400, "ttll"),
         (json!({ "default": true, "origins": ["unknown"] }), 1, 400, "unknown"),
         (propose(json!({})), 1, 409, "another trial"),

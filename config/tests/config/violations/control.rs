@@ -54,7 +54,6 @@ fn replicas_include_themselves_and_have_addresses() {
                 "ap.quorum_timeout = '2s'",
                 "ap.quorum_timeout = '2s': must be below limits.call_timeout = '2s'",
             ),
-            ("ap.interval = '1ms'", "must be at least 10ms"),
             (
                 "ap.merge = { 'a..b' = 'min' }",
                 "ap.merge: must be a dotted path of field names or *",
@@ -199,7 +198,6 @@ fn checks_raft_timing() {
             ("raft.snapshot_timeout = '3601s'", "must be at most 1h"),
             ("raft.message_size = '63KiB'", "must be at least 64KiB"),
             ("raft.message_size = '65MiB'", "must be at most 64MiB"),
-            ("raft.batch_size = '3KiB'", "must be at least 4KiB"),
             ("raft.snapshot_every = 10000001", "must be at most 10000000"),
             ("raft.keep_entries = 10000001", "must be at most 10000000"),
             ("raft.secret = ''", "must be a non-empty path without NUL characters"),
@@ -271,7 +269,6 @@ fn checks_journal_and_streams() {
             ("journal.register_size = '1MiB'", ""),
             ("journal.register_size = '1025KiB'", "must be at most 1MiB"),
             ("journal.register_size = '1023B'", "must be at least 1KiB"),
-            ("journal.max_queue = 65537", "must be at most 65536"),
             ("stream.heartbeat = '10ms'", ""),
             ("stream.heartbeat = '9ms'", "must be at least 10ms"),
             ("stream.batch_delay = '0s'", ""),
@@ -279,7 +276,6 @@ fn checks_journal_and_streams() {
             ("stream.queue = 1025", "must be at most 1024"),
             ("stream.send_timeout = '61s'", "must be at most 1m"),
             ("stream.max_wait = '3601s'", "must be at most 1h"),
-            ("stream.tracked = 1000001", "must be at most 1000000"),
         ],
     );
 }

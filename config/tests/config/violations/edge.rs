@@ -129,7 +129,6 @@ fn checks_urls_and_cores() {
 fn checks_addresses_of_replicas() {
     let row = |settings: &str| format!("{settings} & control.token_file = 't'");
     let beat = |value: &str| format!("{FOLLOWS} & control.heartbeat_interval = '{value}'");
-    let pause = |value: &str| format!("{FOLLOWS} & control.ack_pause = '{value}'");
     check::<Edge>(
         EDGE,
         &[
@@ -137,8 +136,6 @@ fn checks_addresses_of_replicas() {
             (&beat("9ms"), "control.heartbeat_interval = '9ms': must be at least 10ms"),
             (&beat("60s"), ""),
             (&beat("61s"), "control.heartbeat_interval = '61s': must be at most 1m"),
-            (&pause("1s"), ""),
-            (&pause("1001ms"), "control.ack_pause = '1001ms': must be at most 1s"),
             (&row("control.replicas = []"), "must name at least one control replica"),
             (
                 &row("control.replicas = ['control-1', 'control-1']"),
@@ -260,8 +257,6 @@ fn checks_store_sizes() {
             ("cache.in_flight = '2TiB'", "must be at most 1024GiB"),
             ("cache.max_variants = 1024", ""),
             ("cache.max_variants = 1025", "must be at most 1024"),
-            ("cache.max_parts = 1024", ""),
-            ("cache.max_parts = 1025", "must be at most 1024"),
             ("cache.max_background = 65536", ""),
             ("cache.max_background = 65537", "must be at most 65536"),
             ("cache.uncacheable_for = '0s'", ""),

@@ -14,7 +14,7 @@ fn shields_are_other_edges_with_addresses() {
     let row = |nodes: &str| format!("shield = {{ nodes = {nodes}, secret_file = 's' }}");
     let base = format!("{EDGE}[[origin]]\nname = \"iad-1\"\n");
     let base = base.replacen("[peers]", "[peers]\niad-1 = \"127.0.0.1:8085\"", 1);
-    let bounds = "shield = { secret_file = 's', catch_up = '0s', max_cursors = 16 }";
+    let bounds = "shield = { secret_file = 's', catch_up = '0s' }";
     check::<Edge>(&base, &[(&row("[]"), ""), (&row("['iad-1']"), ""), (bounds, "")]);
     let taken = "site[0].origins = ['iad-1']";
     let rows = [
@@ -41,7 +41,6 @@ fn shields_are_other_edges_with_addresses() {
             bounds.replace("16", "16, handover_timeout = '5s'"),
             "shield.handover_timeout = '5s': has no effect",
         ),
-        (bounds.replace("16", "15"), "shield.max_cursors = 15: must be"),
     ];
     for (settings, want) in rows {
         let found = violations::<Edge>(&base, &settings);

@@ -40,6 +40,15 @@ use crate::net::replica_client::{CallError, ReplicaClient};
 use crate::store::OperationError;
 use crate::version::{FIRST_VERSION, MemberVersions, VERSION};
 
+/// Max time between two comparisons with another replica. New changes are sent at once.
+const EXCHANGE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Max bytes of the operations in a message. A single operation always fits.
+const MESSAGE_SIZE: usize = 4 << 20;
+
+/// Max size of a message, large enough for any single operation.
+pub const MAX_MESSAGE_SIZE: usize = 2 * MESSAGE_SIZE + (8 << 20);
+
 /// Min time between two reports of edge acknowledgements to a peer.
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -222,12 +231,8 @@ impl Exchange {
                 }
             }
             notify(&self.peers_changed);
-            let interval = self.limits.interval.get();
-            let pause = sys::jittered(if gossip.is_deferred {
-                interval.min(GOSSIP_INTERVAL)
-            } else {
-                interval
-            });
+            let pause =
+                sys::jittered(if gossip.is_deferred { GOSSIP_INTERVAL } else { EXCHANGE_INTERVAL });
             match result {
                 Ok(false) => {} // there is more to send
                 Ok(true) => {
@@ -266,7 +271,7 @@ impl Exchange {
         let peer_needs_copy = message.head.far;
         let limit = self.limits.rpc_timeout.get();
         let response = self
-            .send_request(name, EXCHANGE_PATH, message.to_bytes(), self.max_message_size(), limit)
+            .send_request(name, EXCHANGE_PATH, message.to_bytes(), MAX_MESSAGE_SIZE, limit)
             .await?;
         let Message { head, lines } = Message::parse(&response)?;
         let is_complete = head.whole;
@@ -280,22 +285,16 @@ impl Exchange {
         Ok(sent_all && (is_complete || needs_copy))
     }
 
-    /// Max size of a message, large enough for any single operation.
-    pub fn max_message_size(&self) -> usize {
-        self.limits.message_size.to_usize().saturating_mul(2).saturating_add(8 << 20)
-    }
-
     /// Builds the message for a peer with this version vector.
     pub async fn build_message(&self, peer_vector: Vector) -> Result<Message, ExchangeError> {
         let log = Arc::clone(&self.log);
-        let size = self.limits.message_size.to_usize();
         // The hash chains are read before the operations, so that the header never claims
         // operations that arrived after the read.
         let chains = self.log.chains();
         let missing = if self.log.vector().count_ahead_of(&peer_vector) == 0 {
             Some((Vec::new(), true))
         } else {
-            sys::blocking(move || log.read_missing(&peer_vector, size)).await??
+            sys::blocking(move || log.read_missing(&peer_vector, MESSAGE_SIZE)).await??
         };
         let needs_copy = missing.is_none();
         let (lines, is_complete) = missing.unwrap_or_default();

@@ -21,6 +21,7 @@ use crate::error::{RunError, StoreError};
 use crate::log_retention::LogSize;
 use crate::machine::engine::Engine;
 use crate::net::replica_client::ReplicaClient;
+use crate::store::MAX_QUEUE;
 
 /// Contains its own creation time, which no tool can copy. Each start creates it again.
 const MARKER_FILE: &str = "ap.mark";
@@ -70,8 +71,7 @@ pub async fn open(
         Ok::<_, StoreError>(log)
     });
     let log = Arc::new(log.await??);
-    let capacity = usize::try_from(config.journal.max_queue.get()).unwrap_or(usize::MAX);
-    let (inbox, writer) = new_writer(Arc::clone(&log), capacity);
+    let (inbox, writer) = new_writer(Arc::clone(&log), MAX_QUEUE);
     let others = config.replicas.iter().filter(|name| **name != config.name).cloned();
     let name = config.name.clone();
     let exchange = Exchange::new(

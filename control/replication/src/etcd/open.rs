@@ -25,6 +25,7 @@ use crate::machine::Machine;
 use crate::machine::engine::Engine;
 use crate::single;
 use crate::steady_clock::SteadyClock;
+use crate::store::MAX_QUEUE;
 
 /// Directory for temporary snapshot files, within `data`.
 const SNAPSHOTS: &str = "snapshots";
@@ -58,10 +59,9 @@ pub async fn open(
     let (password, machine, position) = opened.await??;
     let log = Arc::new(Log::new(&limits, limits.user.clone().zip(password)));
     let shared = Arc::new(Shared::new(position.index, space.clone()));
-    let capacity = usize::try_from(config.journal.max_queue.get()).unwrap_or(usize::MAX);
     let timeout = limits.quorum_timeout.get();
     let (queue, commands) =
-        command_channel(capacity, limits.request_size.to_usize(), timeout, space);
+        command_channel(MAX_QUEUE, limits.request_size.to_usize(), timeout, space);
     let history = History {
         log: Arc::clone(&log),
         machine: Arc::clone(&machine),

@@ -30,12 +30,13 @@ use crate::raft::engine::{Replication, raft_config};
 use crate::raft::listener::RaftListener;
 use crate::raft::log::{LogWriter, RaftLog};
 use crate::raft::network::{ConnectionFactory, PeerClient};
-use crate::raft::proposer::{Proposer, new_proposer};
+use crate::raft::proposer::{MAX_BATCH_SIZE, Proposer, new_proposer};
 use crate::raft::stalls::Stalls;
 use crate::raft::state::{Raft, StateMachine};
 use crate::raft::store::RaftStore;
 use crate::raft::types::TypeConfig;
 use crate::raft::vote_guard::VoteGuard;
+use crate::store::MAX_QUEUE;
 use crate::version::PeerVersions;
 
 /// Directory of snapshots, within `data`.
@@ -107,9 +108,8 @@ pub async fn open(
         shutdown: CancellationToken::new(),
         is_stopped: AtomicBool::new(false),
     });
-    let capacity = usize::try_from(config.journal.max_queue.get()).unwrap_or(usize::MAX);
     let (queue, proposer) =
-        new_proposer(raft.clone(), Arc::clone(&client), space.clone(), bounds, capacity);
+        new_proposer(raft.clone(), Arc::clone(&client), space.clone(), bounds, MAX_QUEUE);
     let store = Arc::new(RaftStore {
         raft: raft.clone(),
         machine,
@@ -212,7 +212,7 @@ fn align_log(
 
 /// Max size of a message body, large enough for any single entry.
 fn max_body_size(config: &Control) -> usize {
-    let entry = config.raft.batch_size.to_usize() + config.limits.body_size.to_usize();
+    let entry = MAX_BATCH_SIZE + config.limits.body_size.to_usize();
     config.raft.message_size.to_usize().max(entry).saturating_mul(2)
 }
 

@@ -37,6 +37,9 @@ use crate::version::{FIRST_VERSION, MemberVersions, VERSION};
 /// Max commands in a batch, which bounds the latency of the first one.
 const MAX_BATCH: usize = 1_024;
 
+/// Max bytes of the changes in one log entry: small enough for one quick disk write.
+pub(super) const MAX_BATCH_SIZE: usize = 1 << 20;
+
 /// How often a leader checks whether all members can read a later version.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -154,7 +157,7 @@ impl Proposer {
             let mut size = first.size;
             batch.push(first);
             while batch.len() < MAX_BATCH
-                && size < self.client.limits.batch_size.to_usize()
+                && size < MAX_BATCH_SIZE
                 && let Ok(next) = self.receiver.try_recv()
             {
                 size = size.saturating_add(next.size);

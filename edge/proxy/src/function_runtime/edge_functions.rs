@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use meridian_config::edge::functions::Functions as Config;
 use meridian_edge_function::limits::Limits;
@@ -25,6 +26,8 @@ pub struct EdgeFunctions {
 
 /// What the default limits allow for a request in the memory of its instance.
 const MEMORY_PER_CALL: usize = 128 << 10;
+/// Time without a request after which the process of a function is stopped.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn to_usize(number: NonZeroU32) -> usize {
     usize::try_from(number.get()).unwrap_or(usize::MAX)
@@ -46,7 +49,7 @@ fn build_limits(config: &Config) -> Limits {
         max_streams: config.max_streams.map_or(fitting.max(1_024), to_usize),
         stream_idle: config.stream_timeout.get(),
         max_running: usize::from(config.max_running.get()),
-        idle_timeout: config.idle_timeout.get(),
+        idle_timeout: IDLE_TIMEOUT,
     }
 }
 

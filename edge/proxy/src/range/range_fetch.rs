@@ -49,6 +49,9 @@ use crate::respond::negotiate::{init_encodings, vary_if_compressible};
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
+/// Max separately cached ranges of a response: the start and index of a video, and some seeks.
+const MAX_PARTS: usize = 16;
+
 /// Serves a request for one range.
 pub(crate) async fn serve(
     context: &RequestContext,
@@ -256,10 +259,7 @@ impl RangeFetch {
                 .then_some(MergeAction::KeepOld);
         }
         let settings = core.edge.settings();
-        let limits = PartLimits {
-            parts: usize::from(settings.cache.max_parts.get()),
-            bytes: settings.cache.max_body.get(),
-        };
+        let limits = PartLimits { parts: MAX_PARTS, bytes: settings.cache.max_body.get() };
         let body = old.body().with_part(content_range, content, limits)?;
         let stamp = old.mark().stamp().min(new.mark().stamp());
         let update = merge_headers(context, old, headers);

@@ -8,7 +8,7 @@
 //! - Every purge that names hosts or URLs enters through [`Purger::receive_purge`], before or after a
 //!   swap of the sites and never during one. What the edge drops by itself needs no translation, and
 //!   may be part of a swap: [`Purger::purge_all`] and [`Purger::purge_paths`].
-//! - A repeated purge is ignored as long as its id is remembered (`purge.max_operations`). After
+//! - A repeated purge is ignored as long as its id is remembered. After
 //!   that it is applied again, which only costs fetches.
 //! - An id alone does not make a repetition: a reused idempotency key gives the same id.
 

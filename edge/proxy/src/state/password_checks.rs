@@ -2,12 +2,18 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use meridian_config::edge::password_checks::PasswordChecks as Config;
 use meridian_control_node::sys;
 use meridian_edge_access::basic_auth::attempts::FailedAttempts;
 use meridian_edge_access::basic_auth::credential_cache::CredentialCache;
 use tokio::sync::Semaphore;
+
+/// Correct passwords that are remembered, so that the next request needs no hashing: 1 MB.
+const MAX_REMEMBERED: usize = 10_000;
+/// How long a correct password is remembered after its last use.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Shared by all sites and cores.
 pub struct PasswordChecks {
@@ -24,9 +30,8 @@ pub struct PasswordChecks {
 impl PasswordChecks {
     pub fn new(config: &Config) -> Self {
         let count = |count: NonZeroU32| usize::try_from(count.get()).unwrap_or(usize::MAX);
-        let capacity = count(config.remembered);
         Self {
-            remembered: CredentialCache::new(&sys::random_key(), capacity, config.idle.get()),
+            remembered: CredentialCache::new(&sys::random_key(), MAX_REMEMBERED, IDLE_TIMEOUT),
             attempts: FailedAttempts::new(config.attempts.get()),
             workers: Arc::new(Semaphore::new(count(config.workers))),
             queue: Arc::new(Semaphore::new(count(config.queue))),

@@ -33,7 +33,7 @@ fn start(folder: &Path, site: &str) -> ChangeStream {
     let book = SiteRegistry::open(&config, 1, &lag);
     let edge = build_edge(&config, &book, 1, clock, lag).unwrap();
     resume(&edge, &book);
-    ChangeStream::new(edge, book, Duration::ZERO, Duration::from_secs(1))
+    ChangeStream::new(edge, book, Duration::from_secs(1))
 }
 
 fn cursor(n: usize) -> Cursor {

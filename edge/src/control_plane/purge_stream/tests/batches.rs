@@ -33,7 +33,7 @@ fn start_new() -> (ChangeStream, Arc<TestClock>) {
     let lag = Arc::new(ControlLag::new(clock.mono()));
     let book = SiteRegistry::open(&config, 1, &lag);
     let edge = build_edge(&config, &book, 1, Arc::clone(&clock) as _, lag).unwrap();
-    (ChangeStream::new(edge, book, Duration::ZERO, Duration::from_secs(1)), clock)
+    (ChangeStream::new(edge, book, Duration::from_secs(1)), clock)
 }
 
 /// The same once it has the site `a` with the host `a`, at position 1.
