@@ -201,7 +201,7 @@ pub struct Edge {
     /// See [`Token`].
     #[serde(default)]
     pub token: Vec<Token>,
-    /// See [`Log`]. `[access_log]` writes a line per request in formats that log tools can read.
+    /// See [`Log`]. Requests are logged by `[access_log]`.
     #[serde(default)]
     pub log: Log,
     /// See [`AccessLog`].

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::identity::Identity;
 use crate::pattern::PathPattern;
 use crate::shared::traces::Traces;
-use crate::shared::{Log, Token};
+use crate::shared::{Level, Token};
 use crate::units::{ByteSize, Host, HumanDuration, NodeName, Region, deserialize_listen};
 
 mod check;
@@ -185,6 +185,22 @@ impl Default for Releases {
             max_file: ByteSize::gib(4),
             max_manifest: ByteSize::mib(16), // enough for `max_files` with usual names
         }
+    }
+}
+
+/// The origin's log, on standard error.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Log {
+    /// The lowest level that is logged.
+    pub level: Level,
+    /// Logs one line per request, at some cost in throughput.
+    pub access: bool,
+}
+
+impl Default for Log {
+    fn default() -> Self {
+        Self { level: Level::Info, access: false }
     }
 }
 

@@ -80,13 +80,11 @@ impl Scope {
 pub struct Log {
     /// The lowest level that is logged.
     pub level: Level,
-    /// Logs one line per request, at some cost in throughput.
-    pub access: bool,
 }
 
 impl Default for Log {
     fn default() -> Self {
-        Self { level: Level::Info, access: false }
+        Self { level: Level::Info }
     }
 }
 

@@ -15,7 +15,7 @@ use std::panic;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use meridian_config::shared::{Level, Log};
+use meridian_config::shared::Level;
 use meridian_control_node::replica_names::replace_node_ids;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -36,9 +36,6 @@ pub(crate) const EVENT_TARGET: &str = "event";
 /// Target of lines about the progress of a long start.
 pub(crate) const STARTING_TARGET: &str = "starting";
 
-/// Target of access log lines; written only if the configuration enables them.
-const ACCESS_TARGET: &str = "access";
-
 /// Target of the log lines of edge functions. They may contain personal data, so only the nodes of
 /// `up` write them.
 pub(crate) const FUNCTION_TARGET: &str = "function";
@@ -49,13 +46,13 @@ static LOGS_FUNCTIONS: AtomicBool = AtomicBool::new(false);
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// Initializes logging for this process. Panics are logged as errors.
-pub(crate) fn init(log: &Log) {
+pub(crate) fn init(level: Level) {
     let layer = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
         .log_internal_errors(false) // it would panic when standard error is closed
         .event_format(LineFormat);
-    let (filter, handle) = reload::Layer::new(build_filter(log));
+    let (filter, handle) = reload::Layer::new(build_filter(level));
     tracing_subscriber::registry().with(filter).with(layer).init();
     let _only_once = FILTER.set(handle);
     panic::set_hook(Box::new(|panic| {
@@ -71,15 +68,15 @@ pub(crate) fn log_functions(is_enabled: bool) {
 }
 
 /// Changes what is logged from now on.
-pub(crate) fn set_level(log: &Log) {
-    if let Some(Err(error)) = FILTER.get().map(|handle| handle.reload(build_filter(log))) {
+pub(crate) fn set_level(level: Level) {
+    if let Some(Err(error)) = FILTER.get().map(|handle| handle.reload(build_filter(level))) {
         tracing::warn!(%error, "the previous log level stays active");
     }
 }
 
 /// Logs our own events from the configured level on, and only warnings of libraries.
-fn build_filter(log: &Log) -> Targets {
-    let level = match log.level {
+fn build_filter(level: Level) -> Targets {
+    let level = match level {
         Level::Error => LevelFilter::ERROR,
         Level::Warn => LevelFilter::WARN,
         Level::Info => LevelFilter::INFO,
@@ -96,7 +93,6 @@ fn build_filter(log: &Log) -> Targets {
         .with_target(EVENT_TARGET, LevelFilter::INFO)
         .with_target(STARTING_TARGET, LevelFilter::INFO)
         .with_target(FUNCTION_TARGET, functions)
-        .with_target(ACCESS_TARGET, if log.access { LevelFilter::INFO } else { LevelFilter::OFF })
 }
 
 /// Writes one event as one line: time, level, target, message and fields, then the spans from the
@@ -130,8 +126,8 @@ where
                 line.push_str(&format!("{{{fields}}}"));
             }
         }
-        // These lines contain the text of clients and functions, which must stay as it is.
-        if ![ACCESS_TARGET, FUNCTION_TARGET].contains(&meta.target()) {
+        // These lines contain the text of functions, which must stay as it is.
+        if meta.target() != FUNCTION_TARGET {
             line = round_durations(&line);
         }
         let line = escape_line(&replace_node_ids(&line));
@@ -190,7 +186,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
     use std::time::Duration;
 
-    use meridian_config::shared::{Level, Log};
+    use meridian_config::shared::Level;
     use tracing_subscriber::layer::SubscriberExt;
 
     use super::{LineFormat, LogLine, build_filter};
@@ -208,15 +204,15 @@ mod tests {
         }
     }
 
-    /// The output of `act` with the configuration `log`.
-    fn logged(log: &Log, act: impl FnOnce()) -> String {
+    /// The output of `act` at this log level.
+    fn logged(level: Level, act: impl FnOnce()) -> String {
         let sink = Sink::default();
         let writer = sink.clone();
         let layer = tracing_subscriber::fmt::layer()
             .with_writer(move || writer.clone())
             .with_ansi(false)
             .event_format(LineFormat);
-        let subscriber = tracing_subscriber::registry().with(build_filter(log)).with(layer);
+        let subscriber = tracing_subscriber::registry().with(build_filter(level)).with(layer);
         tracing::subscriber::with_default(subscriber, act);
         let bytes = sink.0.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap()
@@ -224,7 +220,7 @@ mod tests {
 
     #[test]
     fn parses_formatted_lines() {
-        let text = logged(&Log::default(), || {
+        let text = logged(Level::Info, || {
             let span = tracing::info_span!("purge", tag = "news");
             let _inside = span.enter();
             tracing::warn!(upstream = "origin-1", note = "two\nlines: really", "refused");
@@ -240,7 +236,7 @@ mod tests {
     #[test]
     fn rounds_durations() {
         let unheard = Duration::from_nanos(136_124_516);
-        let text = logged(&Log::default(), || tracing::warn!(?unheard, "edge is unhealthy"));
+        let text = logged(Level::Info, || tracing::warn!(?unheard, "edge is unhealthy"));
         assert!(text.ends_with("edge is unhealthy unheard=136ms\n"), "{text}");
     }
 
@@ -252,32 +248,31 @@ mod tests {
     }
 
     #[test]
-    fn filters_levels_events_and_access_lines() {
+    fn filters_levels_and_events() {
         let act = || {
             tracing::debug!(target: "meridian_edge::key", "debug");
             tracing::info!(target: "meridian_edge::key", "info");
             tracing::info!(target: "event", "event");
             tracing::info!(target: "starting", "progress");
-            tracing::info!(target: "access", "access");
             tracing::info!(target: "hyper", "library");
             tracing::warn!(target: "hyper", "trouble");
         };
-        let seen = |level, access| {
-            let text = logged(&Log { level, access }, act);
+        let seen = |level| {
+            let text = logged(level, act);
             let words = text.lines().filter_map(|line| line.rsplit(' ').next());
             words.map(str::to_owned).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(seen(Level::Info, false), "info event progress trouble");
-        assert_eq!(seen(Level::Debug, true), "debug info event progress access trouble");
-        assert_eq!(seen(Level::Error, false), "event progress");
-        let text = logged(&Log::default(), act);
+        assert_eq!(seen(Level::Info), "info event progress trouble");
+        assert_eq!(seen(Level::Debug), "debug info event progress trouble");
+        assert_eq!(seen(Level::Error), "event progress");
+        let text = logged(Level::Info, act);
         let progress = text.lines().filter_map(LogLine::parse).filter(LogLine::is_progress);
         assert_eq!(progress.map(|line| line.text).collect::<Vec<_>>(), ["progress"]);
     }
 
     #[test]
     fn logs_failures_of_raft_but_not_interrupted_calls() {
-        let text = logged(&Log::default(), || {
+        let text = logged(Level::Info, || {
             tracing::error!(target: "openraft::raft::raft_inner", "raft stopped");
             tracing::error!(target: "openraft::core::raft_core", "disk failed");
         });

@@ -167,18 +167,10 @@ async fn replays_the_log_of_a_web_server() {
 }
 
 #[tokio::test]
-async fn plans_with_the_log_of_an_edge_from_standard_input() {
-    let origin = ScriptedOrigin::start().await;
-    let mut edge = EdgeProcess::start(&origin, |edge| edge.log.access = true).await;
-    for path in ["/a", "/b", "/a"] {
-        origin.script(path, ok("page").header("cache-control", "max-age=60"));
-        edge.get(path).await;
-    }
-    let log = eventually("three requests are logged", WAIT_TIMEOUT, async || {
-        let log = edge.process().stderr();
-        (log.matches("access: request").count() == 3).then_some(log)
-    })
-    .await;
+async fn plans_with_a_log_from_standard_input() {
+    let line =
+        |path| format!("::1 - - [10/Oct/2000:13:55:36 +0000] \"GET {path} HTTP/1.1\" 200 4\n");
+    let log = ["/a", "/b", "/a"].map(line).concat();
     let mut plan = Command::new(meridian_binary())
         .args(["load", "plan", "-", "--json"])
         .stdin(Stdio::piped())

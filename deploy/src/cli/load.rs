@@ -342,7 +342,7 @@ path or a number) and optionally `size` in bytes, `host`, `client`, `region`, `t
   Fastly            JSON with the default field names
   HAProxy, AWS ALB  as they are written
   CloudFront, IIS   with a `#Fields:` line
-  Meridian          an edge's log with `access = true` in [log]
+  Meridian          an edge's [access_log]
   exported          a table with `url` or `path`, and `host`, `status`, `method`, `bytes`
 
 Files can be gzipped. If they contain no sizes, the cache size is a number of objects.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use meridian_config::hex;
-use meridian_config::shared::{Log, Scope};
+use meridian_config::shared::{Level, Scope};
 use meridian_console::cluster::{Cluster, DescribeCluster, Node, Role};
 use meridian_console::load_tests::LoadCommand;
 use meridian_console::problems::CheckResult;
@@ -51,7 +51,7 @@ pub(crate) fn run_console(args: &ConsoleArgs, check: Check) -> Result<(), Comman
             .map_err(|rule| CommandError::Usage(format!("--key-file {} {rule}", file.display())))?,
         None => new_key(),
     };
-    telemetry::init(&Log::default());
+    telemetry::init(Level::Info);
     let stop = CancellationToken::new();
     if args.supervised {
         let stop = stop.clone();

@@ -26,7 +26,7 @@ use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
 use meridian_config::origin::Origin;
 use meridian_config::role::Role;
-use meridian_config::shared::Log;
+use meridian_config::shared::Level;
 use meridian_config::units::NodeName;
 use meridian_control_node::metrics::record_process_start;
 use meridian_control_node::open_files;
@@ -76,7 +76,7 @@ pub(crate) trait NodeConfig: Role + Clone + Send + 'static {
     fn site_addrs(&self) -> Vec<SocketAddr> {
         Vec::new()
     }
-    fn log(&self) -> &Log;
+    fn log_level(&self) -> Level;
     /// Timeout for in-flight requests after the stop signal.
     fn drain_timeout(&self) -> Duration;
     /// How long the node may keep serving after the stop signal, before it drains.
@@ -108,8 +108,8 @@ macro_rules! node {
                 let own: fn(&Self) -> Vec<SocketAddr> = $own;
                 own(self)
             }
-            fn log(&self) -> &Log {
-                &self.log
+            fn log_level(&self) -> Level {
+                self.log.level
             }
             fn drain_timeout(&self) -> Duration {
                 self.$limits.drain_timeout.get()
@@ -187,8 +187,8 @@ where
         addrs.filter(|addr| handover::listeners_at(*addr) == 0).try_for_each(check_addr_free)?;
     }
     telemetry::log_functions(args.supervised);
-    telemetry::init(config.log());
-    reloader.set_process_hook(|config| telemetry::set_level(config.log()));
+    telemetry::init(config.log_level());
+    reloader.set_process_hook(|config| telemetry::set_level(config.log_level()));
     let port = config.health_addr().port();
     reloader.set_completion(Box::new(move |config| add_own_token(config, port)));
     let name = config.name().to_string();
@@ -279,7 +279,7 @@ pub(crate) fn check_addr_free(address: SocketAddr) -> Result<(), CommandError> {
 
 /// `meridian hold`: keeps the listening sockets of front doors open until a signal.
 pub(crate) fn run_hold(args: &HoldArgs) -> Result<(), CommandError> {
-    telemetry::init(&Log::default());
+    telemetry::init(Level::Info);
     runtime(1)?.block_on(async {
         let mut signals =
             Signals::new(|| tracing::info!("SIGHUP ignored: there is no configuration"))?;

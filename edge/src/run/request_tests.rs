@@ -1,12 +1,11 @@
 //! The fast path and the path through hyper must run the same phases: each request of one table
 //! goes through both, and status, headers, body, counters and log line must be equal.
 
-use std::fmt::{Debug, Write as _};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -29,9 +28,7 @@ use meridian_edge_proxy::traffic::counters::LagAction;
 use meridian_edge_proxy::traffic::outcome::Outcome;
 use meridian_edge_proxy::traffic::response_counters::{DurationHistogram, STATUS_CLASSES};
 use meridian_edge_semantics::time::Now;
-use tracing::field::{Field, Visit};
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Metadata, Subscriber};
+use tempfile::NamedTempFile;
 
 use crate::control_plane::site_updates::SiteRegistry;
 use crate::run::build_edge;
@@ -43,6 +40,7 @@ name = "a"
 region = "fra"
 listen = "127.0.0.1:0"
 admin = "127.0.0.1:0"
+access_log = { to = "LOG_FILE", format = "{outcome} {client} {method} {path} {status} {bytes}" }
 [accept]
 target_size = "1KiB"
 [control]
@@ -55,8 +53,6 @@ o = "ORIGIN"
 r = "ORIGIN"
 [[origin]]
 name = "o"
-[log]
-access = true
 [[site]]
 name = "s"
 hosts = ["s.example"]
@@ -159,26 +155,21 @@ const ROWS: &[Row] = &[
     row("private again", "/private", HOST, "200 uri-miss"),
     row("bypassed by a rule", "/bypassed", HOST, "200 bypass"),
     row("path with two meanings", "/a%2f..%2fb", HOST, "200 bypass"),
-    row(
-        "only if cached",
-        "/none",
-        "Host: s.example\r\nCache-Control: only-if-cached\r\n",
-        "504 refused",
-    ),
-    row("unknown host", "/a", "Host: other.example\r\n", "421 refused"),
-    row("no host", "/a", "", "400 refused"),
-    row("port that is none", "/a", "Host: s.example:x\r\n", "400 refused"),
-    row("two hosts", "/a", "Host: s.example\r\nHost: s.example\r\n", "400 refused"),
-    row("long target", LONG, HOST, "414 refused"),
+    row("only if cached", "/none", "Host: s.example\r\nCache-Control: only-if-cached\r\n", "504 -"),
+    row("unknown host", "/a", "Host: other.example\r\n", "421 -"),
+    row("no host", "/a", "", "400 -"),
+    row("port that is none", "/a", "Host: s.example:x\r\n", "400 -"),
+    row("two hosts", "/a", "Host: s.example\r\nHost: s.example\r\n", "400 -"),
+    row("long target", LONG, HOST, "414 -"),
     row("hit of another edge", "/a", PEER, "200 hit"),
     row("hit through a front door", "/a", FRONT, "200 hit"),
     row(
         "another edge at an unknown site",
         "/a",
         "Host: x\r\nMeridian-Secret: 0123456789abcdef\r\nMeridian-Site: t\r\n",
-        "421 refused",
+        "421 -",
     ),
-    row("clear text where https is demanded", "/a", "Host: u.example\r\n", "308 refused"),
+    row("clear text where https is demanded", "/a", "Host: u.example\r\n", "308 -"),
     row("miss over https", "/a", FRONT_TLS, "200 uri-miss"),
     row("hit over https", "/a", FRONT_TLS, "200 hit"),
     row("miss over https with the origin's own demand", "/own", FRONT_TLS, "200 uri-miss"),
@@ -253,42 +244,6 @@ impl Clock for TestClock {
     }
 }
 
-/// Collects the lines of the access log.
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<String>>>);
-
-struct Line(String);
-
-impl Visit for Line {
-    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        write!(self.0, "{field}={value:?} ").unwrap();
-    }
-}
-
-impl Subscriber for Log {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target() == "access"
-    }
-
-    fn new_span(&self, _span: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _span: &Id, _values: &Record<'_>) {}
-
-    fn record_follows_from(&self, _span: &Id, _follows: &Id) {}
-
-    fn event(&self, event: &Event<'_>) {
-        let mut line = Line(String::new());
-        event.record(&mut line);
-        self.0.lock().unwrap().push(line.0);
-    }
-
-    fn enter(&self, _span: &Id) {}
-
-    fn exit(&self, _span: &Id) {}
-}
-
 /// The observable result of a request.
 #[derive(Debug, PartialEq, Eq)]
 struct Seen {
@@ -296,32 +251,35 @@ struct Seen {
     fields: Vec<String>,
     body: Vec<u8>,
     counts: Vec<String>,
-    log: Vec<String>,
+    /// The line in the access log, once that is flushed.
+    log: Option<String>,
 }
 
 impl Seen {
     /// Status and outcome from the access log.
     fn outcome(&self) -> String {
-        let cache = self.log.first().and_then(|line| line.split("cache=\"").nth(1));
-        format!("{} {}", self.status, cache.and_then(|rest| rest.split('"').next()).unwrap_or("-"))
+        let outcome = self.log.as_deref().and_then(|line| line.split(' ').next());
+        format!("{} {}", self.status, outcome.unwrap_or("not logged"))
     }
 }
 
 /// An edge that gets requests without a socket.
 struct TestEdge {
     clients: ClientHandler,
-    log: Log,
+    log: NamedTempFile,
 }
 
 impl TestEdge {
-    fn new(text: &str, clock: &Arc<TestClock>, log: &Log) -> Self {
-        let config: EdgeConfig = parse(text, Path::new("/edge.toml")).unwrap();
+    fn new(text: &str, clock: &Arc<TestClock>) -> Self {
+        let log = NamedTempFile::new().unwrap();
+        let text = text.replace("LOG_FILE", log.path().to_str().unwrap());
+        let config: EdgeConfig = parse(&text, Path::new("/edge.toml")).unwrap();
         let lag = Arc::new(ControlLag::new(clock.now().mono));
         lag.record_sync(SyncPoint { at: clock.now().mono, lease: None });
         let book = SiteRegistry::open(&config, 1, &lag);
         let edge = build_edge(&config, &book, 1, Arc::clone(clock) as _, lag).unwrap();
         let core = Core::new(&edge, 0);
-        Self { clients: ClientHandler(Arc::new(core)), log: log.clone() }
+        Self { clients: ClientHandler(Arc::new(core)), log }
     }
 
     /// Answers a request by the fast path, or like one that came through hyper.
@@ -349,8 +307,17 @@ impl TestEdge {
             fields.push(format!("date: {}", httpdate::fmt_http_date(connection.date())));
         }
         fields.sort_unstable();
-        let log = std::mem::take(&mut *self.log.0.lock().unwrap());
-        Seen { status, fields, body, counts: counts(edge), log }
+        Seen { status, fields, body, counts: counts(edge), log: None }
+    }
+
+    /// Ends the access log, and adds its lines to the results of all requests.
+    async fn add_log_lines(&self, results: &mut [Seen]) {
+        self.clients.0.edge.access_log.flush(Duration::from_secs(60)).await;
+        let text = std::fs::read_to_string(self.log.path()).unwrap();
+        assert!(text.lines().count() <= results.len(), "{text}");
+        for (seen, line) in results.iter_mut().zip(text.lines()) {
+            seen.log = Some(line.to_owned());
+        }
     }
 }
 
@@ -408,20 +375,24 @@ fn counts(edge: &Edge) -> Vec<String> {
 /// the rows with different results, and those with an unexpected result on the fast path.
 async fn compare(fast: &str, general: &str) -> (Vec<&'static str>, Vec<String>) {
     let clock = Arc::new(TestClock { start: SystemClock.now(), seconds: AtomicU64::new(0) });
-    let log = Log::default();
-    let _logging = tracing::subscriber::set_default(log.clone());
-    let (fast, general) = (TestEdge::new(fast, &clock, &log), TestEdge::new(general, &clock, &log));
-    let (mut differing, mut wrong) = (Vec::new(), Vec::new());
-    for &Row { what, target, fields, want, after } in ROWS {
+    let (fast, general) = (TestEdge::new(fast, &clock), TestEdge::new(general, &clock));
+    let (mut by_fast, mut by_general) = (Vec::new(), Vec::new());
+    for &Row { target, fields, after, .. } in ROWS {
         clock.seconds.fetch_add(after, Ordering::Relaxed);
         let target = if target == LONG { format!("/{}", "a".repeat(1_024)) } else { target.into() };
         let head = format!("GET {target} HTTP/1.1\r\n{fields}\r\n");
-        let seen = [fast.get(&head, true).await, general.get(&head, false).await];
-        if seen[0] != seen[1] {
+        by_fast.push(fast.get(&head, true).await);
+        by_general.push(general.get(&head, false).await);
+    }
+    fast.add_log_lines(&mut by_fast).await;
+    general.add_log_lines(&mut by_general).await;
+    let (mut differing, mut wrong) = (Vec::new(), Vec::new());
+    for ((&Row { what, want, .. }, seen), other) in ROWS.iter().zip(by_fast).zip(by_general) {
+        if seen != other {
             differing.push(what);
         }
-        if seen[0].outcome() != want {
-            wrong.push(format!("{what}: {} and not {want}", seen[0].outcome()));
+        if seen.outcome() != want {
+            wrong.push(format!("{what}: {} and not {want}", seen.outcome()));
         }
     }
     (differing, wrong)
@@ -471,7 +442,7 @@ async fn the_table_detects_a_skipped_step() {
         ("drop = [\"utm_*\"]", "", "parameter that does not count"),
         ("bypass = true", "bypass = false", "bypassed by a rule"),
         ("fail_closed", "serve_stale", "closed route without control plane"),
-        ("access = true", "", "hit"),
+        ("access_log = ", "# ", "hit"),
         ("https = \"redirect\"", "", "clear text where https is demanded"),
         ("hsts = \"5m\"", "", "miss over https"),
         ("hsts = \"5m\"", "", "hit over https"),

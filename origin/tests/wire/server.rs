@@ -4,8 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use meridian_config::origin::{Content, Limits, Orders, Origin, Releases, Rule};
-use meridian_config::shared::Log;
+use meridian_config::origin::{Content, Limits, Log, Orders, Origin, Releases, Rule};
 use meridian_config::shared::traces::Traces;
 use meridian_origin::error::RunError;
 use meridian_origin::{Addresses, bind_with};

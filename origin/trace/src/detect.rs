@@ -11,7 +11,7 @@ use crate::path::key_to_path;
 use crate::table::{Table, parse_log_header, parse_trace_header, split_line};
 use crate::time::parse_datetime;
 use crate::w3c::{self, W3cParser};
-use crate::{alb, clf, edge_log, haproxy, json, local_log};
+use crate::{alb, clf, haproxy, json, local_log};
 
 /// The format of a file, with the parser state from its lines so far.
 #[derive(Clone)]
@@ -21,7 +21,6 @@ pub(crate) enum Format {
     Clf,
     Extended(W3cParser),
     Json(ColumnNames),
-    Node,
     Local,
     Alb,
     Haproxy,
@@ -39,7 +38,6 @@ impl Format {
             Self::Local => self.classify_entry(local_log::parse_entry(line)),
             Self::Alb => self.classify_entry(alb::parse_entry(line)),
             Self::Haproxy => self.classify_entry(haproxy::parse_entry(line)),
-            Self::Node => edge_log::parse_line(line),
         }
     }
 
@@ -60,7 +58,6 @@ impl Format {
             Self::Clf => "Common or Combined Log Format",
             Self::Extended(_) => "a W3C log",
             Self::Json(_) => "JSON lines",
-            Self::Node => "an edge's own log",
             Self::Local => "an access log of `meridian up`",
             Self::Alb => "an AWS load balancer log",
             Self::Haproxy => "an HAProxy log",
@@ -74,7 +71,6 @@ impl Format {
             Self::Clf => ColumnNames::from_list(clf::COLUMNS),
             Self::Extended(extended) => extended.names.clone(),
             Self::Json(names) => names.clone(),
-            Self::Node => ColumnNames::from_list(edge_log::COLUMNS),
             Self::Local => ColumnNames::from_list(local_log::COLUMNS),
             Self::Alb => ColumnNames::from_list(alb::COLUMNS),
             Self::Haproxy => ColumnNames::from_list(haproxy::COLUMNS),
@@ -115,8 +111,6 @@ pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> 
             Format::Clf
         } else if local_log::parse_entry(line).is_some() {
             Format::Local
-        } else if edge_log::is_event(line) {
-            Format::Node
         } else if let Some(table) = parse_trace_header(line) {
             return Ok(start_table(table, &lines, index));
         } else if let Some((table, _)) = parse_log_header(line)

@@ -4,7 +4,7 @@
 //! Modules in reading order:
 //! - [`reader`] reads a file row by row; [`row`] one request; [`error`] why a file is unreadable
 //! - `detect` finds the format from the first lines; `docker` unwraps the lines of a container
-//! - `table`, `clf`, `w3c`, `json`, `edge_log`, `local_log`, `alb`, `haproxy`: one format each
+//! - `table`, `clf`, `w3c`, `json`, `local_log`, `alb`, `haproxy`: one format each
 //! - `fields` the names of columns and keys, and their values; `log_entry` which log entries are
 //!   used; `hosts` logs with both paths and URLs
 //! - [`part`] ranges, and the sizes of objects; [`summary`] what was read, and what was assumed
@@ -19,7 +19,6 @@ mod alb;
 mod clf;
 mod detect;
 mod docker;
-mod edge_log;
 pub mod error;
 mod fields;
 mod haproxy;

@@ -264,18 +264,14 @@ impl Reader {
 
     /// The error for a file without any request.
     pub fn no_requests_error(&self) -> TraceError {
-        let rule = match (&self.format, self.skipped.ignored) {
-            (_, 0) => Cow::Borrowed("the trace contains no request"),
-            (Format::Node, _) => {
-                "the log contains no request: an edge writes them with `access = true` in [log]"
-                    .into()
-            }
-            (_, ignored) if ignored == self.without_path => {
+        let rule = match self.skipped.ignored {
+            0 => Cow::Borrowed("the trace contains no request"),
+            ignored if ignored == self.without_path => {
                 "no line has a path under a known name: turn on the access log, or call it `url`, \
                  `uri` or `path`"
                     .into()
             }
-            (_, ignored) => format!("none of its {ignored} lines is an answered GET").into(),
+            ignored => format!("none of its {ignored} lines is an answered GET").into(),
         };
         TraceError::Row { file: self.file.clone(), line: 1, rule: rule.into_owned() }
     }

@@ -169,7 +169,7 @@ async fn no_output_or_file_has_a_secret(arguments: &[&str]) {
     let all = [&[url.as_str(), "--regions", "fra", "--disk", "1GiB"], arguments].concat();
     let mut cluster = Cluster::start(&all).await;
     reconfigure(&mut cluster, |node| {
-        node.insert("log".to_owned(), toml::toml! { level = "debug" access = true }.into());
+        node.insert("log".to_owned(), toml::toml! { level = "debug" }.into());
     })
     .await;
     let known = Client::get(&format!("{}/v1/status", cluster.edge("fra").admin())).await.json();

@@ -48,9 +48,8 @@ fn list_paths(origin: &ScriptedOrigin) -> Vec<String> {
 async fn viewers_share_the_cache_and_no_report_has_their_signatures() {
     let origin = start_origin().await;
     let text = rule("/film/*", SIGNED) + &rule("/film/*.ts", "response_set = ['X-Kind: segment']");
-    let mut edge = EdgeProcess::start(&origin, |edge| {
+    let edge = EdgeProcess::start(&origin, |edge| {
         site(&format!("cache_status_key = true\n{text}"))(edge);
-        edge.log.access = true;
         edge.access_log = Some(toml::from_str("to = 'access.log'\nqueries = true").unwrap());
     })
     .await;
@@ -70,7 +69,7 @@ async fn viewers_share_the_cache_and_no_report_has_their_signatures() {
         reports.push(Client::get(&tail).await.text().to_owned());
         let traffic = Client::get(&format!("{}/v1/traffic", edge.admin())).await;
         reports.push(traffic.text().to_owned());
-        reports.extend([std::fs::read_to_string(&log).ok()?, edge.process().stderr()]);
+        reports.push(std::fs::read_to_string(&log).ok()?);
         reports.iter().all(|report| report.contains("/film/1/a.ts")).then(|| reports.concat())
     })
     .await;

@@ -31,7 +31,7 @@ async fn site() -> (ScriptedOrigin, EdgeProcess) {
         origin.script(path, ok(path).header("cache-control", "max-age=60"));
     }
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.log.access = true;
+        edge.access_log = Some(toml::from_str("to = 'access.log'").unwrap());
         edge.site[0].cache_status_key = true;
         rules(RULE)(edge);
     })
@@ -46,7 +46,7 @@ pub(super) fn refused(reply: &Reply) -> String {
 
 #[tokio::test]
 async fn signatures_are_not_part_of_what_is_stored() {
-    let (origin, mut edge) = site().await;
+    let (origin, edge) = site().await;
     for (path, hits) in [("/film/1.mp4", [false, true]), ("/film/1.mp4?q=1", [false, true])] {
         for (lifetime, is_hit) in ["1h", "2h"].into_iter().zip(hits) {
             let url = sign(&[path, "--expires", lifetime]).await;
@@ -63,7 +63,7 @@ async fn signatures_are_not_part_of_what_is_stored() {
     assert!(!explained.text().contains("mac="), "{}", explained.text());
     assert_eq!(explained.json()["next"]["decision"], "hit", "{}", explained.text());
     let logged = eventually("the requests are logged", WAIT_TIMEOUT, async || {
-        let text = edge.process().stderr();
+        let text = std::fs::read_to_string(edge.home().join("access.log")).ok()?;
         (text.matches("/film/1.mp4").count() >= 4).then_some(text)
     });
     assert!(!logged.await.contains("mac="));

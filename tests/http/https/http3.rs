@@ -44,7 +44,6 @@ async fn a_site_is_the_same_over_http3() {
         edge.site[0].https = ClearText::Only;
         edge.site[0].hsts = HumanDuration::secs(60);
         edge.site[0].hosts = vec!["shop.example".parse().unwrap()];
-        edge.log.access = true;
     })
     .await;
     let port = edge.https().rsplit_once(':').unwrap().1.to_owned();

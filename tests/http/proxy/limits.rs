@@ -224,24 +224,6 @@ async fn shutdown_finishes_running_requests() {
 }
 
 #[tokio::test]
-async fn the_access_log_has_one_line_per_request() {
-    let origin = ScriptedOrigin::start().await;
-    origin.script("/a?secret=x", ok("body").header("cache-control", "max-age=60"));
-    let mut edge = EdgeProcess::start(&origin, |edge| edge.log.access = true).await;
-    edge.get("/a?secret=x").await;
-    edge.get("/a?secret=x").await;
-    let log = eventually("two lines", WAIT_TIMEOUT, async || {
-        let log = edge.process().stderr();
-        (log.matches(" access: ").count() == 2).then_some(log)
-    })
-    .await;
-    for word in ["path=\"/a\"", "cache=\"uri-miss\"", "cache=\"hit\"", "status=200", "bytes=4"] {
-        assert!(log.contains(word), "{word} in {log}");
-    }
-    assert!(!log.contains("secret"), "{log}");
-}
-
-#[tokio::test]
 async fn silent_connections_do_not_delay_shutdown() {
     let origin = ScriptedOrigin::start().await;
     // The edge waits for the PROXY header of a trusted proxy in another place.

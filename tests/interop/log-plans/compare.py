@@ -31,7 +31,6 @@ LOGS = {
     "nginx-vhost.log": ({"Content-Range"}, 2),
     "edge.json": ({"Content-Range"}, 2),
     "nginx.log": ({"host", "Content-Range"}, 0),
-    "edge.out": ({"host", "query", "Content-Range"}, 0),
 }
 
 # The comparison must notice each of these changes to nginx.json.
@@ -84,7 +83,6 @@ peers = { origin-1 = "ORIGIN_ADDRESS" }
 origin = [{ name = "origin-1" }]
 site = [{ name = "shop", default = true, origins = ["origin-1"], preserve_host = true }]
 access_log = { to = "edge.json", format = "json", queries = true }
-log = { access = true }
 """
 
 at_origin = Counter()

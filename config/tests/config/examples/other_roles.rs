@@ -44,7 +44,7 @@ pub(crate) fn full_origin() -> Origin {
         identity: full_identity(),
         limits: origin::Limits::default(),
         token: tokens(),
-        log: Log::default(),
+        log: origin::Log::default(),
         telemetry: full_traces(),
     }
 }

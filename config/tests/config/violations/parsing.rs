@@ -42,7 +42,8 @@ fn wrong_types_name_the_expected_value() {
                 "must be a size such as '64MiB' or '1KiB', not a whole number",
             ),
             ("log.level = 1", "must be a string, not a whole number"),
-            ("log.access = 'no'", "must be true or false, not a string"),
+            ("log.access = true", "unknown key; expected one of level"),
+            ("watch = 'no'", "must be true or false, not a string"),
             (
                 "log.level = 'inof'",
                 "must be one of 'error', 'warn', 'info', 'debug'; did you mean 'info'?",

@@ -25,7 +25,9 @@ use meridian_config::edge::site_file::SiteFile;
 use meridian_config::identity::Identity;
 use meridian_config::load::{check, parse_unchecked};
 use meridian_config::network::ProxyProtocol;
-use meridian_config::origin::{Content, Limits as OriginLimits, Orders, Origin, Releases, Rule};
+use meridian_config::origin::{
+    Content, Limits as OriginLimits, Log as OriginLog, Orders, Origin, Releases, Rule,
+};
 use meridian_config::places::Place;
 use meridian_config::role::Role;
 use meridian_config::shared::traces::Traces;
@@ -354,7 +356,7 @@ impl Planner<'_> {
             identity: None, // no mTLS: browsers and other programs connect to it, too
             limits: OriginLimits { drain_timeout: OTHER_DRAIN, ..OriginLimits::default() },
             token: self.tokens(),
-            log: self.log(),
+            log: OriginLog { level: self.options.level, access: false },
             telemetry: Traces::default(),
         };
         let node =
@@ -444,7 +446,7 @@ impl Planner<'_> {
     }
 
     fn log(&self) -> Log {
-        Log { level: self.options.level, ..Log::default() }
+        Log { level: self.options.level }
     }
 }
 

@@ -1,5 +1,4 @@
-//! The access logs: `[access_log]`, and the older `log.access`, whose lines go to the log of the
-//! edge.
+//! The access log of an edge: `[access_log]`.
 //!
 //! A serving thread only copies the data of a line ([`mod@line`]) into the queue of its core
 //! ([`queue`]). One thread formats and writes the lines ([`writer`], [`format`](mod@format),
@@ -22,14 +21,13 @@ mod writer;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use meridian_config::edge::access_log::AccessLog as Config;
 use meridian_config::edge::{Edge, Site};
-use meridian_config::shared::Log;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::sys::clock::SharedClock;
 use parking_lot::{Mutex, MutexGuard};
@@ -44,8 +42,6 @@ const THREAD: &str = "access-log";
 
 #[derive(Debug)]
 pub struct AccessLog {
-    /// Whether `log.access` is enabled.
-    is_traced: AtomicBool,
     /// The share of requests logged to `[access_log]`, as the bits of an `f64`.
     sample_rate: AtomicU64,
     context: Arc<WriterContext>,
@@ -54,14 +50,14 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    /// Opens the configured access logs. Blocks.
+    /// Opens the configured access log. Blocks.
     ///
     /// # Errors
     /// As for [`Self::apply`].
     pub fn open(edge: &Edge, cores: usize, clock: &SharedClock) -> Result<Self, RunError> {
         let log = Self::new(cores, clock);
         log.set_masked_parameters(&edge.site);
-        log.apply(&edge.log, edge.access_log.as_ref())?;
+        log.apply(edge.access_log.as_ref())?;
         Ok(log)
     }
 
@@ -79,7 +75,6 @@ impl AccessLog {
             clock: SharedClock::clone(clock),
         };
         Self {
-            is_traced: AtomicBool::new(false),
             sample_rate: AtomicU64::new(0),
             context: Arc::new(context),
             config: Mutex::default(),
@@ -94,7 +89,7 @@ impl AccessLog {
     ///
     /// # Errors
     /// If the log cannot be opened. The previous configuration then stays in effect.
-    pub fn apply(&self, log: &Log, config: Option<&Config>) -> Result<(), RunError> {
+    pub fn apply(&self, config: Option<&Config>) -> Result<(), RunError> {
         let mut last = self.config();
         if let Some(config) = config {
             let is_on = self.sample_rate.load(Ordering::Relaxed) > 0;
@@ -119,7 +114,6 @@ impl AccessLog {
             self.sample_rate.store(0, Ordering::Relaxed);
             self.switch_sink(LogSink::off(last));
         }
-        self.is_traced.store(log.access, Ordering::Relaxed);
         Ok(())
     }
 
@@ -144,17 +138,15 @@ impl AccessLog {
         self.context.signatures.store(Arc::new(names.into_iter().collect()));
     }
 
-    /// The logs that record the next request of this core, if any.
+    /// Selects the queue of this core if its next request is to be logged.
     pub(crate) fn select_targets(&self, core: usize) -> Option<LogTargets> {
-        let is_traced = self.is_traced.load(Ordering::Relaxed);
         let sample_rate = f64::from_bits(self.sample_rate.load(Ordering::Relaxed));
-        if !is_traced && sample_rate <= 0.0 {
+        if sample_rate <= 0.0 {
             return None; // runs for each hit, and most edges have no log
         }
-        let is_sampled =
-            sample_rate > 0.0 && (sample_rate >= 1.0 || rand::random::<f64>() < sample_rate);
-        let queue = self.context.queues.get(core).filter(|_| is_sampled).cloned();
-        (is_traced || queue.is_some()).then_some(LogTargets { is_traced, queue, sample: None })
+        let is_sampled = sample_rate >= 1.0 || rand::random::<f64>() < sample_rate;
+        let queue = self.context.queues.get(core).filter(|_| is_sampled)?;
+        Some(LogTargets { queue: Some(Arc::clone(queue)), sample: None })
     }
 
     /// Lines that were not written.

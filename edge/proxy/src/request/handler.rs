@@ -142,7 +142,6 @@ impl ClientHandler {
         // The driver checks trust too, but only for valid requests.
         state.peer.check_trust(settings);
         let client_info = ClientInfo {
-            peer: state.peer.address.ip(),
             client: client_address(core, request.headers(), state),
             scheme: state.scheme(request.headers()),
             tls: state.peer.connection.tls_version(),

@@ -76,7 +76,7 @@ impl SiteRegistry {
             }
             Some(_) | None => None,
         };
-        edge.access_log.apply(&file.log, file.access_log.as_ref())?;
+        edge.access_log.apply(file.access_log.as_ref())?;
         let managed = self.managed.lock();
         let before = self.merged_config(&managed);
         self.code_store.set_files(function_files(file));
@@ -88,7 +88,7 @@ impl SiteRegistry {
         if dropped.is_err() {
             self.code_store.set_files(function_files(&previous));
             self.file.store(Arc::clone(&previous)); // first, because the next step may fail
-            edge.access_log.apply(&previous.log, previous.access_log.as_ref())?;
+            edge.access_log.apply(previous.access_log.as_ref())?;
             return dropped;
         }
         expire_moved_origins(edge, &live, &settings.upstreams, &next.upstreams);

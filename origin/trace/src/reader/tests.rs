@@ -442,24 +442,6 @@ fn local_dates_go_with_local_times() {
 }
 
 #[test]
-fn reads_the_log_of_an_edge() {
-    let log = "2000-10-10T20:55:35.000000Z INFO  meridian_edge::run: listening address=127.0.0.1:1\n\
-        2000-10-10T20:55:36.000000Z INFO  access: request peer=10.0.0.1 method=GET path=\"/a\" status=200 cache=\"hit\" bytes=9 milliseconds=0\n\
-        2000-10-10T20:55:37.000000Z INFO  access: request peer=10.0.0.1 method=POST path=\"/a\" status=200 cache=\"refused\" bytes=9 milliseconds=0\n\
-        2000-10-10T20:55:38.000000Z INFO  access: request peer=10.0.0.2 method=GET path=\"/b\" status=304 cache=\"hit\" bytes=0 milliseconds=0\n";
-    let (found, left_out) = all(log).unwrap();
-    assert_eq!(brief(&found), ["/a 10.0.0.1 9", "/b 10.0.0.2 -"]);
-    assert_eq!((found[0].time.clone(), left_out.ignored), (Ok(971_211_336.0), 2));
-    for before in ["edge-1  | ", "Oct 10 20:55:36 web meridian[7]: "] {
-        assert_eq!(rows(log.replace("2000-", &format!("{before}2000-"))), found, "{before}");
-    }
-    let (quiet, _) = log.split_once("\n").unwrap();
-    let mut reader = open(quiet).unwrap();
-    assert!(reader.next_row().unwrap().is_none());
-    assert!(reader.no_requests_error().to_string().contains("`access = true`"));
-}
-
-#[test]
 fn json_may_be_an_array_with_a_line_for_each_object() {
     let array = format!("[\n{}\n]\n", NGINX.trim().replace('\n', ",\n"));
     assert_eq!(rows(array), rows(NGINX));

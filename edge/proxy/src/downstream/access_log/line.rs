@@ -10,7 +10,6 @@ use meridian_config::signed_path::strip_token;
 use meridian_control_node::trace_context::trace_id;
 use meridian_control_wire::traffic::Cause;
 use meridian_edge_base::message::host;
-use tracing::info;
 
 use crate::downstream::access_log::entry::{EntryView, LogEntry, TextField};
 use crate::downstream::access_log::queue::CoreQueue;
@@ -36,8 +35,6 @@ thread_local! {
 /// The logs that record a request.
 #[derive(Debug, Default)]
 pub(crate) struct LogTargets {
-    /// Whether the request is logged to `log.access`.
-    pub(super) is_traced: bool,
     /// The queue for `[access_log]`, if the request is logged there.
     pub(super) queue: Option<Arc<CoreQueue>>,
     /// Set if the request is reported to the top lists and live tails.
@@ -47,9 +44,7 @@ pub(crate) struct LogTargets {
 /// The client's address, scheme and TLS version.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientInfo {
-    /// The other end of the connection.
-    pub(crate) peer: IpAddr,
-    /// The client that a trusted proxy reports, or else `peer`.
+    /// The client that a trusted proxy reports, or else the other end of the connection.
     pub(crate) client: IpAddr,
     pub(crate) scheme: &'static str,
     pub(crate) tls: Option<&'static str>,
@@ -73,7 +68,6 @@ pub(crate) struct RequestSummary<'e> {
 #[derive(Debug)]
 pub(crate) struct PendingLine {
     targets: LogTargets,
-    peer: IpAddr,
     entry: LogEntry,
     texts: Vec<u8>,
     extras: RequestExtras,
@@ -97,16 +91,15 @@ impl PendingLine {
             trace: trace_id(headers),
             ..LogEntry::default()
         };
-        let peer = client.peer;
         let mut line = match SPARE.try_with(Cell::take).ok().flatten() {
             Some(mut line) => {
-                (line.targets, line.peer, line.entry) = (targets, peer, entry);
+                line.targets = targets;
+                line.entry = entry;
                 line.texts.clear();
                 line
             }
             None => Box::new(Self {
                 targets,
-                peer,
                 entry,
                 texts: Vec::new(),
                 extras: RequestExtras::default(),
@@ -149,9 +142,6 @@ impl PendingLine {
 
     /// Hands the line over to the logs.
     pub(crate) fn finish(mut self: Box<Self>, summary: &RequestSummary<'_>) {
-        if self.targets.is_traced {
-            self.write_trace_event(summary);
-        }
         self.push_text(TextField::Site, summary.site.as_bytes());
         let is_aborted = summary.status == 0;
         let entry = LogEntry {
@@ -175,26 +165,5 @@ impl PendingLine {
             // Fails only while the thread exits.
             let _stored = SPARE.try_with(|spare| spare.set(Some(self)));
         }
-    }
-
-    /// Writes the line of `log.access`.
-    fn write_trace_event(&self, summary: &RequestSummary<'_>) {
-        let view = EntryView { entry: &self.entry, texts: &self.texts };
-        let text = |text| str::from_utf8(view.text(text)).unwrap_or_default();
-        let cache = match (summary.status, summary.outcome) {
-            (0, _) => "-",
-            (_, outcome) => outcome.map_or("refused", Outcome::as_str),
-        };
-        info!(
-            target: "access",
-            peer = %self.peer,
-            method = %text(TextField::Method),
-            path = text(TextField::Path),
-            status = summary.status,
-            cache,
-            bytes = summary.bytes_sent,
-            milliseconds = u64::try_from(summary.duration.as_millis()).unwrap_or(u64::MAX),
-            "request",
-        );
     }
 }

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 
 use http::Request;
 use meridian_config::edge::access_log::AccessLog as Config;
-use meridian_config::shared::Log;
 use meridian_config::units::{ByteSize, Ratio};
 use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
 
@@ -24,7 +23,7 @@ fn to(path: &str) -> Config {
 
 fn opened(config: &Config) -> AccessLog {
     let log = AccessLog::new(2, &(Arc::new(SystemClock) as SharedClock));
-    log.apply(&Log::default(), Some(config)).unwrap();
+    log.apply(Some(config)).unwrap();
     log
 }
 
@@ -33,7 +32,7 @@ fn request(log: &AccessLog, number: usize, target: &str) -> bool {
     let Some(wanted) = log.select_targets(number % 2) else { return false };
     let request = Request::builder().uri(target).body(()).unwrap();
     let client = "192.0.2.7".parse().unwrap();
-    let sender = ClientInfo { peer: client, client, scheme: "http", tls: None };
+    let sender = ClientInfo { client, scheme: "http", tls: None };
     let line = PendingLine::begin(wanted, &request, &sender, SystemTime::UNIX_EPOCH);
     let (outcome, duration, upstream_time) = (None, Duration::ZERO, None);
     line.finish(&RequestSummary {
@@ -105,14 +104,14 @@ async fn another_configuration_counts_at_once() {
     };
     let log = opened(&to(&path("a")));
     write_until(&log, "a");
-    let error = log.apply(&Log::default(), Some(&to(&path("none/b")))).unwrap_err().to_string();
+    let error = log.apply(Some(&to(&path("none/b")))).unwrap_err().to_string();
     assert!(error.contains("none/b") && error.contains("No such file"), "{error}");
     assert!(request(&log, 0, "/"), "the last one still counts");
-    log.apply(&Log::default(), Some(&to(&path("b")))).unwrap();
+    log.apply(Some(&to(&path("b")))).unwrap();
     write_until(&log, "b");
-    log.apply(&Log::default(), None).unwrap();
+    log.apply(None).unwrap();
     assert!(!request(&log, 0, "/"));
-    log.apply(&Log::default(), Some(&to(&path("c")))).unwrap();
+    log.apply(Some(&to(&path("c")))).unwrap();
     write_until(&log, "c");
     log.flush(PATIENCE).await;
 }

@@ -20,7 +20,7 @@ fn line(format: &str, queries: bool, target: &str, fields: &[(&str, &[u8])]) -> 
         request = request.header(*name, *value);
     }
     let client = "192.0.2.7".parse().unwrap();
-    let sender = ClientInfo { peer: client, client, scheme: "https", tls: Some("1.3") };
+    let sender = ClientInfo { client, scheme: "https", tls: Some("1.3") };
     let shared = std::sync::Arc::new(QueueShared::default());
     shared.capacity.store(1 << 20, std::sync::atomic::Ordering::Relaxed);
     let lane = CoreQueue::new(&shared);
