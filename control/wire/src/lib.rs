@@ -104,6 +104,9 @@ use crate::secret::Secret;
 
 pub use crate::observation::EdgeState;
 
+/// Why a node is refused.
+pub const TOO_OLD: &str = "the node is older than 0.7.0, which is not supported: upgrade it";
+
 /// Max length of a city name, in bytes of UTF-8.
 pub const MAX_CITY: usize = 128;
 

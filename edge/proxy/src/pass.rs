@@ -112,17 +112,8 @@ fn find_bypass_detail(context: &RequestContext, reason: Fwd) -> Option<&'static 
 }
 
 /// The purpose of a request whose response this edge does not cache. A child edge may still do so.
-pub(crate) fn choose_purpose(context: &RequestContext, body: &RequestBody) -> Purpose<'static> {
-    let RequestContext { core, site, client, .. } = context;
-    let Some(child) = &client.child else { return Purpose::Pass };
-    // For an older release, assume it of every request that it could have sent for its cache.
-    let is_shared = child.hop.is_shared.unwrap_or_else(|| {
-        client.method == Method::GET
-            && matches!(body, RequestBody::Empty)
-            && !core.is_rehearsal()
-            && !site.rules.bypasses(client.plan.rules())
-            && !client.has_unkeyed_url(site)
-    });
+pub(crate) fn choose_purpose(client: &ClientRequest) -> Purpose<'static> {
+    let is_shared = client.child.as_ref().is_some_and(|child| child.hop.is_shared);
     if is_shared { Purpose::Relay } else { Purpose::Pass }
 }
 

@@ -321,7 +321,7 @@ fn must_relay_body<F>(
     head: &StoredHead<F>,
     status: &CacheStatus<'_>,
 ) -> bool {
-    matches!(recipient, Recipient::Edge(child) if child.hop.is_shared != Some(false))
+    matches!(recipient, Recipient::Edge(child) if child.hop.is_shared)
         && status.fwd_status.is_some_and(|code| code.is_success())
         && !head.has_ttl()
 }

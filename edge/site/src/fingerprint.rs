@@ -15,7 +15,6 @@ mod encoder;
 pub(crate) mod paths;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwapOption;
 use http::HeaderValue;
@@ -30,9 +29,9 @@ pub use self::classes::{Depth, EdgeOrigins};
 pub use self::digest::SiteDigest;
 pub use self::paths::ALL_PATHS;
 
-/// Starts the fingerprint of a request that a cache may answer. Releases before 0.6.0 cannot parse
-/// that, so they decline: they may have cached a response for a login without a stated TTL.
-const FOR_CACHE: &str = "2:";
+/// Starts the fingerprint on a hop, except in requests of 0.7.0 other than GET and HEAD. A parent
+/// that does not know it declines the request.
+pub const WIRE_PREFIX: &str = "2:";
 
 /// Like [`Fingerprint::find_outdated`], for sites that are not built. It lacks what routes read,
 /// which depends on the addresses of origins.
@@ -56,14 +55,12 @@ pub struct Fingerprint {
     shared: SiteDigest,
     /// `shared`, with the last key that was used.
     keyed: ArcSwapOption<KeyedDigest>,
-    has_changed: AtomicBool,
 }
 
 struct KeyedDigest {
     key: [u8; 32],
     digest: SiteDigest,
     header: HeaderValue,
-    header_for_cache: HeaderValue,
 }
 
 impl Fingerprint {
@@ -95,29 +92,17 @@ impl Fingerprint {
         self.local.find_outdated(&new.local)
     }
 
-    /// What a child sends to its parent. `key` is a digest of the node secret. `is_read`: the
-    /// parent's cache may answer the request.
-    pub fn to_wire(&self, key: &[u8; 32], is_read: bool) -> HeaderValue {
-        let own = self.load_keyed(key);
-        if is_read { own.header_for_cache.clone() } else { own.header.clone() }
+    /// What a child sends to its parent. `key` is a digest of the node secret.
+    pub fn to_wire(&self, key: &[u8; 32]) -> HeaderValue {
+        self.load_keyed(key).header.clone()
     }
 
     /// Whether this version may answer a child that has sent `child`.
     pub fn accepts_wire(&self, child: &[u8], key: &[u8; 32]) -> bool {
-        let child = child.strip_prefix(FOR_CACHE.as_bytes()).unwrap_or(child);
         let own = self.load_keyed(key);
+        let text = child.strip_prefix(WIRE_PREFIX.as_bytes()).unwrap_or(child);
         own.header.as_bytes() == child
-            || SiteDigest::parse_wire(child).is_some_and(|child| child.is_compatible(&own.digest))
-    }
-
-    /// Whether this process has served an incompatible version of the site.
-    pub fn has_changed(&self) -> bool {
-        self.has_changed.load(Ordering::Relaxed)
-    }
-
-    /// Call it before requests can see this version.
-    pub fn mark_changed(&self) {
-        self.has_changed.store(true, Ordering::Relaxed);
+            || SiteDigest::parse_wire(text).is_some_and(|child| child.is_compatible(&own.digest))
     }
 
     fn load_keyed(&self, key: &[u8; 32]) -> Arc<KeyedDigest> {
@@ -125,12 +110,8 @@ impl Fingerprint {
             return keyed;
         }
         let digest = self.shared.apply_key(key);
-        let keyed = Arc::new(KeyedDigest {
-            key: *key,
-            header: digest.format_wire(""),
-            header_for_cache: digest.format_wire(FOR_CACHE),
-            digest,
-        });
+        let keyed =
+            Arc::new(KeyedDigest { key: *key, header: digest.format_wire(WIRE_PREFIX), digest });
         self.keyed.store(Some(Arc::clone(&keyed)));
         keyed
     }

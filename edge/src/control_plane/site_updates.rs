@@ -82,8 +82,6 @@ pub(crate) struct SiteRegistry {
     /// The `fail_closed` state of the routes, which the next ping reports to the control plane.
     declaration: Mutex<RouteDeclaration>,
     is_resuming: AtomicBool,
-    /// If set, a new site may be another version of one that this process has served.
-    has_removed_site: AtomicBool,
     pub(crate) code_store: Arc<CodeStore>,
     /// Persists function code across restarts.
     code: Option<StoredCode>,
@@ -156,7 +154,6 @@ impl SiteRegistry {
             lag: file.control.as_ref().map(|_| Arc::clone(lag)),
             declaration: Mutex::default(),
             is_resuming: AtomicBool::new(false),
-            has_removed_site: AtomicBool::new(false),
             decryptor: SiteDecryptor::new(keyring.as_ref()),
             probed_outages: Mutex::default(),
         };
@@ -466,8 +463,6 @@ impl SiteRegistry {
         }
         let dropped: Vec<_> =
             outdated.into_iter().filter_map(|(site, found)| found.into_paths(&site)).collect();
-        let purged = dropped.iter().map(|paths| paths.site.as_str()).collect();
-        self.mark_changed_sites(&live, &sites, &purged);
         // Before the swap: right after it, children with the new version would copy old responses.
         for paths in &dropped {
             // A site that gets a host from another one may keep running unchanged.
@@ -497,23 +492,6 @@ impl SiteRegistry {
             );
         }
         dropped
-    }
-
-    /// Records which of `sites` follow an incompatible version, however many changes ago.
-    fn mark_changed_sites(&self, live: &Sites, sites: &Sites, purged: &BTreeSet<&str>) {
-        for new in list_replaced_sites(sites, live) {
-            let has_changed = match live.by_name(&new.name) {
-                Some(old) => old.fingerprint.has_changed() || purged.contains(new.name.as_str()),
-                None => self.has_removed_site.load(Ordering::Relaxed),
-            };
-            if has_changed {
-                let base = new.stage.iter().flat_map(|stage| &stage.base);
-                base.chain([new]).for_each(|site| site.fingerprint.mark_changed());
-            }
-        }
-        if purged.iter().any(|name| sites.by_name(name).is_none()) {
-            self.has_removed_site.store(true, Ordering::Relaxed);
-        }
     }
 
     /// Starts restoring the sites from before the restart. These changes purge nothing.

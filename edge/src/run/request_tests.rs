@@ -109,7 +109,9 @@ const fn later(after: u64, row: Row) -> Row {
 /// Replaced by a target longer than `accept.target_size`.
 const LONG: &str = "long";
 const HOST: &str = "Host: s.example\r\n";
-const PEER: &str = "Host: x\r\nMeridian-Secret: 0123456789abcdef\r\nMeridian-Site: s\r\n";
+/// `TestEdge::get` replaces `OWN` by the fingerprint of the site.
+const PEER: &str = "Host: x\r\nMeridian-Secret: 0123456789abcdef\r\nMeridian-Site: s\r\n\
+                    Meridian-Fingerprint: OWN\r\n";
 const FRONT: &str = "Host: s.example\r\nMeridian-Secret: 0123456789abcdef\r\n\
                      X-Forwarded-For: 192.0.2.7\r\nX-Forwarded-Proto: http\r\n";
 
@@ -166,7 +168,8 @@ const ROWS: &[Row] = &[
     row(
         "another edge at an unknown site",
         "/a",
-        "Host: x\r\nMeridian-Secret: 0123456789abcdef\r\nMeridian-Site: t\r\n",
+        "Host: x\r\nMeridian-Secret: 0123456789abcdef\r\nMeridian-Site: t\r\n\
+         Meridian-Fingerprint: OWN\r\n",
         "421 -",
     ),
     row("clear text where https is demanded", "/a", "Host: u.example\r\n", "308 -"),
@@ -285,6 +288,9 @@ impl TestEdge {
     /// Answers a request by the fast path, or like one that came through hyper.
     async fn get(&self, head: &str, is_fast: bool) -> Seen {
         let edge = &self.clients.0.edge;
+        let key = edge.shield_protocol.as_ref().unwrap().secrets.load().digest;
+        let own = edge.sites.load().by_name("s").unwrap().fingerprint.to_wire(&key);
+        let head = head.replace("OWN", own.to_str().unwrap());
         let connection = Connection::new(Arc::clone(&edge.clock), Arc::default(), u32::MAX);
         let address = ([192, 0, 2, 1], 1).into();
         let answer = if is_fast {

@@ -42,7 +42,7 @@ pub enum HopKind {
 pub struct HopRequest {
     pub kind: HopKind,
     pub site: String,
-    /// Identifies the child's version of the site. Releases before 0.5.0 send none.
+    /// Identifies the child's version of the site. Messages about no single response have none.
     pub fingerprint: Option<HeaderValue>,
     /// The rollout whose version of the site the child uses.
     pub rollout: Option<u64>,
@@ -51,8 +51,8 @@ pub struct HopRequest {
     /// Just after a restore: a position in the new log that is enough, too. An edge that has started
     /// since does not know the former log.
     pub restored_cursor: Option<Cursor>,
-    /// Whether the child may cache or share the response. Releases before 0.5.0 do not report it.
-    pub is_shared: Option<bool>,
+    /// Whether the child may cache or share the response.
+    pub is_shared: bool,
     /// No client of the child depends on the response, so it must not pass an open breaker.
     pub has_fallback: bool,
     /// The client-facing URL, if it was rewritten.
@@ -74,7 +74,7 @@ impl HopRequest {
             rollout: None,
             required_cursor: None,
             restored_cursor: None,
-            is_shared: None,
+            is_shared: false,
             has_fallback: false,
             client_targets: None,
             function_key: None,
@@ -106,21 +106,16 @@ impl HopRequest {
             HopKind::Invalidation => Some("invalidate"),
             HopKind::Handover => Some("handover"),
         };
-        // A shield of an older release caches the response anyway, so give it a unique key that is
-        // never requested again.
-        let unique_key = self
-            .has_cache_options()
-            .then(|| format!("{BYPASSES_SHIELD}{:x}", rand::random::<u128>()));
         let client = client.map(|address| address.to_string());
         let texts = [
             (PEER, peer),
             (SITE, Some(site.as_str())),
             (NEED_CURSOR, required_cursor.as_ref().map(Cursor::as_str)),
             (RESTORED_CURSOR, restored_cursor.as_ref().map(Cursor::as_str)),
-            (SHARED, is_shared.map(|is_shared| if is_shared { "yes" } else { "no" })),
+            (SHARED, Some(if *is_shared { "yes" } else { "no" })),
             (HAS_FALLBACK, has_fallback.then_some("yes")),
             (SEEN_AS, client_targets.as_deref().map(ClientTargets::as_str)),
-            (FUNCTION_KEY, unique_key.as_deref().or(function_key.as_deref())),
+            (FUNCTION_KEY, function_key.as_deref()),
             (VISITOR, visitor.as_deref()),
             (CLIENT, client.as_deref()),
         ];
@@ -146,7 +141,7 @@ impl HopRequest {
             rollout: text(ROLLOUT).and_then(|text| text.parse().ok()),
             required_cursor: text(NEED_CURSOR).and_then(|text| text.parse().ok()),
             restored_cursor: text(RESTORED_CURSOR).and_then(|text| text.parse().ok()),
-            is_shared: text(SHARED).map(|text| text != "no"),
+            is_shared: text(SHARED) != Some("no"),
             has_fallback: headers.contains_key(HAS_FALLBACK),
             client_targets: text(SEEN_AS).and_then(ClientTargets::parse),
             function_key: text(FUNCTION_KEY).map(Arc::from),
@@ -166,11 +161,6 @@ impl HopRequest {
     /// Whether the child is a member of the parent's region cache.
     pub fn is_peer(&self) -> bool {
         self.kind == HopKind::ToOwner
-    }
-
-    /// Whether the child is of a release before 0.5.0.
-    pub fn is_legacy(&self) -> bool {
-        self.fingerprint.is_none()
     }
 
     pub(crate) fn has_cache_options(&self) -> bool {

@@ -17,7 +17,7 @@ const AFFINITY: HeaderName = HeaderName::from_static("meridian-affinity");
 const BEHIND: HeaderName = HeaderName::from_static("meridian-behind");
 const PAST_BREAKER: HeaderName = HeaderName::from_static("meridian-past-breaker");
 const WITHDRAWN: HeaderName = HeaderName::from_static("meridian-withdrawn");
-/// How releases before 0.5.0 mark a last-resort copy.
+/// Only written: a child of 0.7.0 recognises that verdict by nothing else.
 const LAST_RESORT: HeaderName = HeaderName::from_static("meridian-last-resort");
 
 /// A cursor that no edge knows, so the child neither caches the response nor renews the stamp of
@@ -135,17 +135,17 @@ impl HopResponse {
         }
     }
 
-    pub fn read(headers: &HeaderMap) -> Self {
+    /// `None`: it has no verdict, so the parent is too old to be used.
+    pub fn read(headers: &HeaderMap) -> Option<Self> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-        let verdict = match text(VERDICT) {
-            _ if headers.contains_key(LAST_RESORT) => HopVerdict::LastResort,
-            Some("shared") => HopVerdict::Shared,
-            Some("error") => HopVerdict::Error,
-            Some("declined") => HopVerdict::Declined,
-            // Without a verdict, the parent's rules may have edited `Vary` and the tags.
-            Some(_) | None => HopVerdict::Personal,
+        let verdict = match text(VERDICT)? {
+            "shared" => HopVerdict::Shared,
+            "last-resort" => HopVerdict::LastResort,
+            "error" => HopVerdict::Error,
+            "declined" => HopVerdict::Declined,
+            _ => HopVerdict::Personal,
         };
-        Self {
+        Some(Self {
             verdict,
             fill_cursor: headers.get(FILL_CURSOR).cloned(),
             lifetime: text(LIFETIME).and_then(|text| text.parse().ok()).map(Duration::from_secs),
@@ -156,7 +156,7 @@ impl HopResponse {
             is_behind: headers.contains_key(BEHIND),
             is_past_open_breaker: headers.contains_key(PAST_BREAKER),
             withdrawn: text(WITHDRAWN).map(|text| Duration::from_millis(text.parse().unwrap_or(0))),
-        }
+        })
     }
 }
 
@@ -164,11 +164,6 @@ impl HopResponse {
 /// nothing from it may be cached.
 pub fn is_guest_checked(headers: &HeaderMap) -> bool {
     headers.contains_key(GUEST_CHECKED)
-}
-
-/// Whether a parent's response is from a release before 0.5.0.
-pub fn is_legacy_response(headers: &HeaderMap) -> bool {
-    !headers.contains_key(VERDICT)
 }
 
 #[cfg(test)]
@@ -193,14 +188,14 @@ mod tests {
             };
             let mut headers = HeaderMap::new();
             sent.clone().write(&mut headers);
-            assert_eq!(HopResponse::read(&headers), sent);
+            assert_eq!(headers.remove(LAST_RESORT).is_some(), verdict == LastResort);
+            assert_eq!(HopResponse::read(&headers), Some(sent));
         }
     }
 
     #[test]
-    fn a_missing_or_unknown_verdict_is_personal() {
-        for headers in [HeaderMap::new(), HeaderMap::from_iter([(VERDICT, YES)])] {
-            assert_eq!(HopResponse::read(&headers).verdict, HopVerdict::Personal);
-        }
+    fn an_unknown_verdict_is_personal() {
+        let read = HopResponse::read(&HeaderMap::from_iter([(VERDICT, YES)]));
+        assert_eq!(read.unwrap().verdict, HopVerdict::Personal);
     }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use http::Response;
-use http::header::{HeaderMap, HeaderName, HeaderValue, SET_COOKIE};
+use http::header::{HeaderMap, HeaderName, HeaderValue};
 use meridian_config::edge::shield::Shield;
 use meridian_control_node::tokens::{NodeSecrets, read_node_secrets};
 use meridian_edge_base::error::RunError;
@@ -235,15 +235,6 @@ impl ChildEdge {
         let mut hop = hop.unwrap_or(HopResponse::uncacheable(HopVerdict::Error));
         hop.is_behind = self.is_behind;
         let headers = response.headers_mut();
-        if self.hop.is_legacy() {
-            if let Some(cookie) = hop.affinity_cookie.take() {
-                headers.append(SET_COOKIE, cookie);
-            }
-            // It ignores the verdict, but not an unknown cursor and a TTL of zero.
-            if hop.verdict != HopVerdict::Shared {
-                hop = HopResponse::uncacheable(hop.verdict);
-            }
-        }
         headers.insert(NODE, self.parent.clone());
         hop.write(headers);
     }
@@ -286,7 +277,7 @@ mod tests {
             fingerprint: Some(HeaderValue::from_static("f1")),
             rollout: Some(3),
             required_cursor: Some("c7".parse().unwrap()),
-            is_shared: Some(false),
+            is_shared: false,
             has_fallback: true,
             client_targets: Some(ClientTargets::prepend("/a", None)),
             function_key: Some("a1".into()),

@@ -81,6 +81,16 @@ async fn node(
     .await
 }
 
+/// The fingerprint that a child sends for the unchanged site of `origin`.
+async fn record_fingerprint(origin: &ScriptedOrigin) -> String {
+    let parent = ScriptedOrigin::start().await;
+    let replica = Replica::start().await;
+    let home = tempfile::tempdir().unwrap();
+    let child = node(origin, &replica, &home, Some(&parent.address()), &|_| {}).await;
+    child.get("/recorded").await;
+    parent.requests("/recorded")[0].header("meridian-fingerprint").unwrap().to_owned()
+}
+
 /// Answers with the version number.
 fn versioned(origin: &ScriptedOrigin, path: &str, tags: &'static str) -> Arc<AtomicUsize> {
     let version = Arc::new(AtomicUsize::new(0));
@@ -165,7 +175,9 @@ async fn only_edges_get_internal_fields() {
         }
     }
     // With the secret it gets everything, but nothing if the required purges are unknown.
-    let claims = [&claims[..3], &[("meridian-secret", SECRET)]].concat();
+    let fingerprint = record_fingerprint(&tiers.origin).await;
+    let proof = [("meridian-secret", SECRET), ("meridian-fingerprint", fingerprint.as_str())];
+    let claims = [&claims[..3], &proof].concat();
     let reply = ask(&tiers.shield, "/a", &claims).await;
     let want = [
         "meridian-fill-cursor",

@@ -25,11 +25,11 @@ use crate::commands::purge::random_key;
 use crate::commands::run::Signals;
 use crate::commands::site::site_file::LoadedSite;
 use crate::commands::traffic::edges::{
-    Deployment, Edge, describe_error, find_deployment, run_calls, warn_of_edges,
+    Deployment, Edge, find_deployment, run_calls, warn_of_edges,
 };
 use crate::commands::traffic::text::{escape_text, format_unstable};
 use crate::discovery::Search;
-use crate::error::CommandError;
+use crate::error::{CommandError, error_chain};
 use crate::numbers::{format_count, format_percent};
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
@@ -162,7 +162,7 @@ impl Trial {
                 }
                 Err(error) => {
                     is_rejected |= !error.is_retryable() && !error.is_not_found();
-                    let error = describe_error(&error);
+                    let error = error_chain(&error);
                     trial.absent.push(Unreachable { edge: edge.name, error });
                 }
             }
@@ -242,7 +242,7 @@ impl EdgeTrial {
     fn record_response(&mut self, response: Result<TrialReport, ClientError>, id: &str) {
         match response {
             Ok(report) if report.id == id => (self.report, self.error) = (report, None),
-            Err(error) if !error.is_not_found() => self.error = Some(describe_error(&error)),
+            Err(error) if !error.is_not_found() => self.error = Some(error_chain(&error)),
             Ok(_) | Err(_) => {
                 self.report.running = false;
                 self.error = Some("it no longer has the trial; has it restarted?".to_owned());

@@ -35,7 +35,7 @@ pub async fn check_edge_name(stream: Stream, address: &str, name: &str) -> io::R
     let headers = headers.iter().map(|(name, value)| (name, value));
     conn.start_request(&Method::OPTIONS, "*", headers, String::new());
     let response = conn.read_head(&|_, _| {}).await.map_err(|_no_response| closed())?;
-    // Edges before 0.7.0 send no name.
+    // A proxy in between may answer itself, without a name.
     if let Some(other) = response.headers().get(EDGE_NAME).filter(|other| *other != name) {
         return Err(io::Error::other(format!("the edge there is {other:?}, not {name}")));
     }

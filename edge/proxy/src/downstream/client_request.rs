@@ -272,7 +272,7 @@ impl ClientRequest {
 
     /// Whether any conditions are those of another edge's cache, not of a client.
     pub(crate) fn is_revalidating_child(&self) -> bool {
-        self.child.as_ref().is_some_and(|child| child.hop.is_shared == Some(true))
+        self.child.as_ref().is_some_and(|child| child.hop.is_shared)
             && !self.headers.contains_key(header::RANGE)
     }
 
@@ -303,7 +303,7 @@ impl ClientRequest {
         self.has_unkeyed_url(site) || !has_only_known_codings(&self.headers)
     }
 
-    pub(crate) fn has_unkeyed_url(&self, site: &Site) -> bool {
+    fn has_unkeyed_url(&self, site: &Site) -> bool {
         self.has_override()
             || strip_unkeyed(&self.target, site.query_policy(self.plan.rules()))
                 .is_some_and(|keyed| keyed != self.target)

@@ -74,7 +74,7 @@ impl Miss<'_> {
         if let Hop::ToOwner(owner) = &hop {
             options.owner = Some(owner);
         }
-        let purpose = choose_purpose(context, &RequestBody::Empty);
+        let purpose = choose_purpose(&context.client);
         let sending = pin!(send_upstream(context, RequestBody::Empty, purpose, options));
 
         let mut reply = if self.may_serve_stale_early() {

@@ -1,6 +1,6 @@
 //! The first phase: enforces HTTPS, cleans the request, and matches the site's rules.
 
-use http::{HeaderName, Request, Response};
+use http::{HeaderName, Response};
 use meridian_control_wire::outage::REHEARSAL_PATH;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::unkeyed_input::has_client_claim;
@@ -12,14 +12,10 @@ use crate::access_rules::decision::find_visitor;
 use crate::access_rules::progress::{AccessContext, AccessProgress};
 use crate::access_rules::signed_link::SignedLink;
 use crate::downstream::body::Body;
-use crate::downstream::request_state::RequestState;
 use crate::request::response_future::ResponseFuture;
-use crate::request::route::decline_request;
 use crate::request::session::{Phase, Session, Step};
 use crate::request::site_alias::apply_site_alias;
 use crate::request::{https, markers, purge_method, trial};
-use crate::site::Site;
-use crate::site::protection::{Protection, find_protection};
 use crate::traffic::outcome::Outcome;
 
 #[inline]
@@ -76,33 +72,12 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
         state.plan.match_rules(site, &input);
         needs_check |= !access_rules::is_unaffected(site, &state.plan, &destination, headers);
     }
-    if let Some(child) = &state.child
-        && child.hop.is_legacy()
-        && may_lack_guard(site, request, state)
-    {
-        edits.child = None;
-        return Step::Respond(ResponseFuture::ready(decline_request(request.method(), child)));
-    }
     // Another edge has checked its client, and a purge has its own authorization.
     if !needs_check || state.child.is_some() || purge_method::is_purge(edge, site, request) {
         return Step::Next(Phase::RunFunction);
     }
     begin_access_check(session, link);
     Step::Next(Phase::CheckAccess)
-}
-
-/// Whether a child that sends no fingerprint may lack the guard that came with a new route.
-#[cold]
-fn may_lack_guard<B>(site: &Site, request: &Request<B>, state: &RequestState<'_>) -> bool {
-    if !site.fingerprint.has_changed() {
-        return false;
-    }
-    let target = &Destination::resolve(request.uri());
-    let method = request.method();
-    let headers = request.headers();
-    // A check for misses counts too: this edge would send the request on to the origin.
-    find_protection(site, state.plan.rules(), method, target, headers, &state.visitor)
-        != Protection::None
 }
 
 #[inline(never)] // keeps the large `AccessProgress` out of the stack frame of other hits

@@ -1,15 +1,17 @@
 //! Finds the site of a request: by its host, or by name if another edge uses this one as its shield.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use http::{Method, Request, Response, StatusCode};
 use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::TOO_OLD;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::message::host;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_site::fingerprint::WIRE_PREFIX;
 use meridian_edge_site::plan::Plan;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 use meridian_edge_upstream::shield_protocol::{ChildEdge, ShieldProtocol, has_front_claim};
@@ -69,6 +71,9 @@ fn route_edge_request<'s>(
     child: ChildEdge,
 ) -> Route<'s> {
     let method = request.method();
+    if is_too_old(method, &child) {
+        return Route::Rejected(Box::new(reject_old_edge(method, state.peer.address)));
+    }
     if !child.hop.is_peer() && !core.edge.settings().shields.is_empty() {
         let detail = "this edge uses shields itself, so it cannot be one";
         let error = "proxy_loop_detected";
@@ -154,7 +159,7 @@ fn select_version<'s>(
     {
         site = base;
     }
-    let Some(fingerprint) = &child.hop.fingerprint else { return Some(site) };
+    let fingerprint = child.hop.fingerprint.as_ref()?;
     let secrets = core.edge.shield_protocol.as_ref()?.secrets.load();
     secrets
         .digests
@@ -164,16 +169,28 @@ fn select_version<'s>(
 }
 
 /// Sends `child` on to its next tier or the origin.
-pub(super) fn decline_request(method: &Method, child: &ChildEdge) -> Response<Body> {
+fn decline_request(method: &Method, child: &ChildEdge) -> Response<Body> {
     let detail = "this edge has another version of the site";
     let mut response =
         respond::problem(method, StatusCode::MISDIRECTED_REQUEST, "misdirected", detail);
-    // An older release would pass a signed response on to its client, and fails over on any other.
-    if !child.hop.is_legacy() {
-        response.extensions_mut().insert(HopResponse::uncacheable(HopVerdict::Declined));
-        child.write_response(&mut response);
-    }
+    response.extensions_mut().insert(HopResponse::uncacheable(HopVerdict::Declined));
+    child.write_response(&mut response);
     response
+}
+
+/// Whether `child` is older than 0.7.0, as far as its request shows.
+fn is_too_old(method: &Method, child: &ChildEdge) -> bool {
+    let Some(fingerprint) = &child.hop.fingerprint else { return true };
+    matches!(*method, Method::GET | Method::HEAD)
+        && !fingerprint.as_bytes().starts_with(WIRE_PREFIX.as_bytes())
+}
+
+/// The response lacks the headers of a parent, so the child tries its next tier or the origin.
+#[cold]
+fn reject_old_edge(method: &Method, peer: SocketAddr) -> Response<Body> {
+    static LOGGED: Once = Once::new();
+    LOGGED.call_once(|| tracing::error!(%peer, reason = TOO_OLD, "request of an edge refused"));
+    respond::problem(method, StatusCode::MISDIRECTED_REQUEST, "misdirected", TOO_OLD)
 }
 
 /// The 503 for a front door that is not trusted. Served as a client, it would hide the real one from

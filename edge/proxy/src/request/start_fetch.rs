@@ -92,7 +92,7 @@ fn start_pass(session: &mut Session<'_, '_>, reason: Fwd, limits: AccessEffects)
     let body = RequestBody::new(body, limit, &session.state.peer.connection.rate);
     let unsafe_context = must_outlive_client(&context.client).then(|| context.clone());
     let fetch = || async move {
-        let purpose = choose_purpose(&context, &body);
+        let purpose = choose_purpose(&context.client);
         forward_request(&context, body, purpose, reason).await
     };
     let pending = pin_in_place(fetch);

@@ -139,25 +139,3 @@ fn sites_of_the_control_plane_outlive_a_changed_file() {
     book.apply_changes(&edge, [("site/a", None)]);
     assert_eq!(hosts(), ["two.example"], "the last good file");
 }
-
-#[test]
-fn remembers_that_a_site_had_an_incompatible_version() {
-    let clock: SharedClock = Arc::new(SystemClock);
-    let lag = Arc::new(ControlLag::new(clock.mono()));
-    let state = tempfile::tempdir().unwrap();
-    let file = config(state.path());
-    let registry = SiteRegistry::open(&file, 1, &lag);
-    let edge = build_edge(&file, &registry, 1, clock, lag).unwrap();
-    let put = |name: &str, ttl: &str, sort: bool| {
-        let value = serde_json::json!({
-            "hosts": [name], "origins": ["o"], "default_ttl": ttl, "query": {"sort": sort},
-        });
-        registry.apply_changes(&edge, [(format!("site/{name}").as_str(), Some(&value))]);
-        edge.sites.load().by_name(name).unwrap().fingerprint.has_changed()
-    };
-    assert!(!put("b", "1m", false) && !put("b", "2m", false));
-    assert!(put("b", "2m", true) && put("b", "3m", true));
-    assert!(!put("c", "1m", false));
-    registry.apply_changes(&edge, [("site/c", None)]);
-    assert!(put("c", "1m", true));
-}

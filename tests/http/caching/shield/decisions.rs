@@ -42,7 +42,7 @@ async fn a_shield_that_passes_its_cache_still_sends_default_host() {
     let tiers =
         tiers(|edge| edge.site[0].default_host = Some("www.test:8000".parse().unwrap())).await;
     let foreign = ("host", "other.test");
-    for path in ["/mixed", "/behind", "/old-child"] {
+    for path in ["/mixed", "/behind"] {
         tiers.origin.script_fn(path, |seen| {
             let caching = if seen.header("cookie").is_some() { "private" } else { "max-age=0" };
             let page = ok(seen.header("host").unwrap().to_owned());
@@ -57,14 +57,6 @@ async fn a_shield_that_passes_its_cache_still_sends_default_host() {
 
     tiers.below.purged("p", r#"{"tag":"red"}"#, false).await;
     assert_eq!(ask(&tiers.child, "/behind", &[foreign]).await.text(), "www.test:8000");
-
-    let old_child = [
-        foreign,
-        ("meridian-secret", SECRET),
-        ("meridian-site", "default"),
-        ("meridian-need-cursor", "c9"),
-    ];
-    assert_eq!(ask(&tiers.shield, "/old-child", &old_child).await.text(), "www.test:8000");
 
     let url = format!("{}/mixed", tiers.child.url());
     let posted = Client::request(Method::POST, &url, &[foreign], "".into()).await;
@@ -198,6 +190,8 @@ async fn the_response_of_a_parent_without_a_verdict_is_not_used() {
         assert_eq!(child.get(path).await.text(), want);
     }
     assert_eq!([parent.count("/old"), parent.count("/new")], [1, 1]);
+    let status = Client::get(&format!("{}/v1/status", child.admin())).await;
+    assert!(status.text().contains("older than 0.7.0"), "{status:?}");
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::caching::shield::{SECRET, Tiers, ask, tiers};
+use crate::caching::shield::{SECRET, Tiers, ask, record_fingerprint, tiers};
 use crate::control_plane::mock_replica::Replica;
 
 /// Tiers with a second origin, `staff`, which no site uses yet.
@@ -61,17 +61,30 @@ async fn a_child_without_the_new_guard_does_not_get_the_new_route() {
     assert_eq!(Client::request(Method::POST, &url, &[], "form".into()).await.text(), "public");
     assert_eq!(tiers.origin.count("/staff/pay"), 1, "a declined POST is sent once");
     assert_eq!(tiers.child.get("/staff/pay").await.text(), "public");
-
-    let old_child = [("meridian-secret", SECRET), ("meridian-site", "default")];
-    let declined = ask(&tiers.shield, "/staff/pay", &old_child).await;
-    assert_eq!((declined.status.as_u16(), declined.header("meridian-node")), (421, None));
-    assert_eq!(ask(&tiers.shield, "/page", &old_child).await.text(), "public");
     assert_eq!(staff.count("/staff/pay"), 0);
 
     wait_for_bypass(&tiers, true).await;
     put_rules(&tiers.below, guarded_route()).await;
     wait_for_bypass(&tiers, false).await;
     assert!(tiers.child.get("/page").await.cache_statuses().starts_with("iad-1"));
+}
+
+#[tokio::test]
+async fn a_child_that_is_too_old_is_refused() {
+    let tiers = tiers(|_| {}).await;
+    let fingerprint = record_fingerprint(&tiers.origin).await;
+    let unprefixed = ("meridian-fingerprint", fingerprint.strip_prefix("2:").unwrap());
+    let claims = [("meridian-secret", SECRET), ("meridian-site", "default"), unprefixed];
+    tiers.origin.script("/page", ok("page"));
+    for claims in [&claims[..2], &claims] {
+        let refused = ask(&tiers.shield, "/page", claims).await;
+        assert_eq!((refused.status.as_u16(), refused.header("meridian-node")), (421, None));
+        assert!(refused.text().contains("older than 0.7.0"), "{refused:?}");
+    }
+    assert_eq!(tiers.origin.count("/page"), 0);
+    // 0.7.0 has the prefix only in GET and HEAD.
+    let url = format!("{}/page", tiers.shield.url());
+    assert_eq!(Client::request(Method::POST, &url, &claims, "".into()).await.text(), "page");
 }
 
 #[tokio::test]

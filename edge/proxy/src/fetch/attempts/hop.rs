@@ -5,13 +5,12 @@ use std::time::Instant;
 
 use http::HeaderValue;
 use http::response::Parts;
+use meridian_control_wire::TOO_OLD;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_upstream::bypasses::BypassCause;
 use meridian_edge_upstream::hop_request::{HopKind, HopRequest};
-use meridian_edge_upstream::hop_response::{
-    HopResponse, HopVerdict, is_guest_checked, is_legacy_response,
-};
+use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict, is_guest_checked};
 use meridian_edge_upstream::request_headers::RequestHeaderLines;
 use meridian_edge_upstream::resilience::guard::PastOpenBreaker;
 use meridian_edge_upstream::server::Upstream;
@@ -37,9 +36,7 @@ impl Attempts<'_> {
         let hop = HopRequest {
             kind: if parent.is_peer() { HopKind::ToOwner } else { HopKind::ToShield },
             site: site.name.clone(),
-            fingerprint: Some(
-                site.fingerprint.to_wire(&protocol.secrets.load().digest, is_read(client)),
-            ),
+            fingerprint: Some(site.fingerprint.to_wire(&protocol.secrets.load().digest)),
             rollout: site.stage.as_ref().map(|stage| stage.id),
             required_cursor: required.cloned(),
             // Not with the cursor of a peer, which may have further purges.
@@ -48,7 +45,7 @@ impl Attempts<'_> {
                 .cursors
                 .restored_cursor()
                 .filter(|_| client.child.as_ref().is_none_or(|child| !child.is_out_of_step())),
-            is_shared: Some(purpose.is_shared()),
+            is_shared: purpose.is_shared(),
             has_fallback: !self.is_needed(),
             client_targets: client.plan.client_targets().cloned(),
             function_key: client.function_key.clone(),
@@ -78,16 +75,16 @@ impl Attempts<'_> {
     ) -> Result<(), FetchError> {
         let Self { core, site, client, .. } = *self;
         let Some(protocol) = &core.edge.shield_protocol else { return Ok(()) };
+        let reject = |reason| {
+            protocol.counters.rejected.fetch_add(1, Ordering::Relaxed);
+            FetchError::HttpProtocolError { upstream: parent.name.clone(), reason }
+        };
         if !is_from_shield(&head.headers) {
             // It has ignored the required purges, so its response may be of any age.
-            protocol.counters.rejected.fetch_add(1, Ordering::Relaxed);
-            let reason = "it is not a shield of this edge: check the secret and the site";
-            return Err(FetchError::HttpProtocolError { upstream: parent.name.clone(), reason });
+            return Err(reject("it is not a shield of this edge: check the secret and the site"));
         }
-        let hop = HopResponse::read(&head.headers);
-        // Such a release cannot decline, and may have cached a response for a login.
-        let may_differ = is_legacy_response(&head.headers) && is_read(client);
-        if hop.verdict == HopVerdict::Declined || may_differ {
+        let hop = HopResponse::read(&head.headers).ok_or_else(|| reject(TOO_OLD))?;
+        if hop.verdict == HopVerdict::Declined {
             protocol.counters.rejected.fetch_add(1, Ordering::Relaxed);
             parent.bypasses.record(&site.name, site.version_id(), BypassCause::SiteMismatch, now);
             return Err(FetchError::SiteMismatch { upstream: parent.name.clone() });

@@ -176,7 +176,7 @@ impl Import<'_> {
         let Self { core, site, sibling, accepts_hot_copy, has_conflict, .. } = *self;
         let protocol = core.edge.shield_protocol.as_ref().ok_or(MoveResult::Refused)?;
         let hop = HopRequest {
-            fingerprint: Some(site.fingerprint.to_wire(&protocol.secrets.load().digest, true)),
+            fingerprint: Some(site.fingerprint.to_wire(&protocol.secrets.load().digest)),
             rollout: site.stage.as_ref().map(|stage| stage.id),
             required_cursor: core.edge.cursors.required_cursor(),
             restored_cursor: core.edge.cursors.restored_cursor(),
@@ -193,7 +193,8 @@ impl Import<'_> {
         if response.status() == StatusCode::NOT_FOUND {
             return Err(MoveResult::Absent);
         }
-        if HopResponse::read(response.headers()).verdict != HopVerdict::Shared {
+        if HopResponse::read(response.headers()).is_none_or(|hop| hop.verdict != HopVerdict::Shared)
+        {
             return Err(MoveResult::Failed);
         }
         let json = response.headers().get(COPY);

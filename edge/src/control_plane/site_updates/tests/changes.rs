@@ -31,8 +31,8 @@ fn assert_effect(before: &str, after: &str, want: &Effect) {
     assert_eq!(restored.as_ref(), Some(old.local()));
     let found = [
         old.local().is_compatible(new.local()),
-        old.accepts_wire(new.to_wire(KEY, true).as_bytes(), KEY),
-        new.accepts_wire(old.to_wire(KEY, true).as_bytes(), KEY),
+        old.accepts_wire(new.to_wire(KEY).as_bytes(), KEY),
+        new.accepts_wire(old.to_wire(KEY).as_bytes(), KEY),
     ];
     let answers = *want != Effect::PurgeAndMismatch;
     assert_eq!(found, [*want == Effect::Nothing, answers, answers], "{before} -> {after}");
@@ -202,7 +202,7 @@ fn the_header_is_keyed_and_bounded() {
     };
     assert_effect(&list(0), &list(1), &Effect::Nothing);
     let fingerprint = build_fingerprint(&list(0));
-    let header = fingerprint.to_wire(KEY, true);
+    let header = fingerprint.to_wire(KEY);
     assert!(header.len() < 600);
     assert!(!fingerprint.accepts_wire(header.as_bytes(), &[2; 32]));
     for invalid in [b"".as_slice(), b"\xff", &header.as_bytes()[..16], &header.as_bytes()[..30]] {
@@ -218,14 +218,9 @@ fn hashes_stay_the_same_across_releases() {
          when.network = ['10.0.0.0/8']\nwhen.header = [{ name = 'a', regex = 'b' }]\n\
          origin = 'http://r/v2'\nset_cookie = 'strip'\nrequest_set = ['a: b']",
     );
-    assert_eq!(
-        fingerprint.to_wire(KEY, false),
-        "a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0"
-    );
-    assert_eq!(
-        fingerprint.to_wire(KEY, true),
-        "2:a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0"
-    );
+    // As 0.7.0 sends it with a POST.
+    assert!(fingerprint.accepts_wire(b"a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0", KEY));
+    assert_eq!(fingerprint.to_wire(KEY), "2:a3d89dfd9f68db5c p.db75ca9b1a7c0be0.38c1788d225988c0");
     let journal = [
         ("a", 0xf98b_9324_7f72_8fd6),
         ("a member a3e60205b8dfe414", 0),
