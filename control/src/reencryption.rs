@@ -143,11 +143,9 @@ async fn encrypt_site(context: &Context, keyring: &Keyring, key: &str) -> bool {
     };
     match encrypted.await {
         Ok(()) => true,
-        // Another replica has not yet announced that it reads encrypted secrets, or it wrote first.
+        // Another replica wrote first.
         Err(
-            OperationError::OlderVersion(_)
-            | OperationError::Rejected(CommandRejection::Conflict { .. })
-            | OperationError::NotLeader,
+            OperationError::Rejected(CommandRejection::Conflict { .. }) | OperationError::NotLeader,
         ) => false,
         Err(denied) => {
             tracing::warn!(key, %denied, "cannot encrypt the secrets of a site; retrying");

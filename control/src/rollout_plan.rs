@@ -196,8 +196,7 @@ impl StageMonitor {
                 return Decision::RollBack(format!("{} rejects the site: {reason}", edge.name));
             }
         }
-        let staged =
-            || edges.iter().filter(|edge| rollout.has_reached(&edge.region) && !edge.is_old);
+        let staged = || edges.iter().filter(|edge| rollout.has_reached(&edge.region));
         let silent = staged().find(|edge| edge.is_silent || find_report(rollout, edge).is_none());
         self.hold_started_at = self.hold_started_at.or(silent.is_none().then_some(now));
         let elapsed = now.saturating_duration_since(self.hold_started_at.unwrap_or(now));
@@ -216,7 +215,7 @@ impl StageMonitor {
         Decision::Wait(match silent {
             Some(edge) => format!("waiting for a report from {}", edge.name),
             None if !has_edges && rollout.stage > 0 => return Decision::Advance,
-            None if !has_edges => "no edge of this stage supports rollouts".to_owned(),
+            None if !has_edges => "this stage has no edge".to_owned(),
             None if requests < min => format!("waiting for requests: {requests} of {min}{note}"),
             None if remaining.is_zero() => return Decision::Advance,
             None => format!("holding for another {}s{note}", remaining.as_secs().saturating_add(1)),

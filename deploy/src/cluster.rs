@@ -30,14 +30,13 @@ pub(crate) struct Cluster {
     pub(crate) consistency: String,
     /// URL of the front door.
     pub(crate) front: String,
-    /// URL of the front door's admin listener; absent if an earlier version wrote the file.
+    /// URL of the front door's admin listener; absent if there are `fronts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) front_admin: Option<String>,
     /// The front doors that share the address `front`. `up` has none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) fronts: Vec<FrontEntry>,
-    /// The URL at which browsers get the site without a redirect; absent if an earlier version
-    /// wrote the file.
+    /// The URL at which browsers get the site without a redirect, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) site: Option<String>,
     /// The HTTPS URL of the site, with a certificate for this machine; absent if `up` could not

@@ -25,8 +25,7 @@ pub(crate) struct Batch {
     /// expire idempotency keys. Applied time never goes back: an earlier value is treated as the
     /// latest one applied.
     pub(crate) at_ms: u64,
-    /// Wall-clock time for display, which may go back. `None` in batches of earlier versions, which
-    /// also ignore it.
+    /// Wall-clock time for display, which may go back. `None` in batches that earlier releases stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) date_ms: Option<u64>,
     /// The proposer's configured limits.
@@ -42,8 +41,7 @@ pub(crate) struct Batch {
 pub struct StateLimits {
     /// Max entries in the log.
     pub(crate) keep: u32,
-    /// Max total size of the log entries, in bytes. Earlier versions neither write nor enforce it:
-    /// they keep more entries until they are upgraded.
+    /// Max total size of the log entries, in bytes. Absent in batches that earlier releases stored.
     #[serde(default = "any_size")]
     pub(crate) keep_size: u64,
     /// Max selectors kept from compacted purges.
@@ -80,11 +78,9 @@ impl Command {
     /// The format version needed to read this command.
     pub(crate) fn required_version(&self) -> u64 {
         match self {
-            Self::Purge { request, .. } => {
-                version::for_purge(&request.order.selectors, request.order.site.as_deref())
+            Self::Purge { .. } | Self::Change(_) | Self::Edge(_) | Self::Begin { .. } => {
+                version::BASE_VERSION
             }
-            Self::Change(change) => version::for_value(&change.key, change.value.as_ref()),
-            Self::Edge(_) | Self::Begin { .. } => version::FIRST_VERSION,
         }
     }
 }

@@ -70,7 +70,7 @@ pub(super) async fn put_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     }
     check_writable(key)?;
     let NewValue { value } = body?;
-    let ValidatedValue { value, plaintext } = ValidatedValue::new(context, key, value).await?;
+    let ValidatedValue { value } = ValidatedValue::new(context, key, value).await?;
     let recorder = SiteRecorder::begin(context, key).await?;
     check_write(context, &grant, key, &value).await?;
     let by = grant.name;
@@ -79,7 +79,7 @@ pub(super) async fn put_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let revision = if key.starts_with(SECRETS) {
         set_unless_secret(context, &change).await?
     } else {
-        change_register(context, change, plaintext).await?
+        change_register(context, change).await?
     };
     tracing::info!(token = by, key, revision = revision.seq, "configuration key set");
     trace_site(context, trace, &revision, key, started_at);
@@ -111,26 +111,16 @@ async fn restore_secret(
         condition: Condition::Absent,
         by: by.clone(),
     };
-    let revision = change_register(context, change, None).await?;
+    let revision = change_register(context, change).await?;
     tracing::info!(token = by, key, "secret restored");
     Ok(build_response(context, key, &revision))
 }
 
-/// Applies `change`. Stores `plaintext` instead if some replica is too old to read encrypted
-/// secrets.
 pub(super) async fn change_register(
     context: &Context,
     change: RegisterChange,
-    plaintext: Option<Value>,
 ) -> Result<Arc<Revision>, ApiError> {
-    let store = context.store(DataClass::Config);
-    let changed = match store.change_register(change.clone()).await {
-        Err(OperationError::OlderVersion(_)) if plaintext.is_some() => {
-            store.change_register(RegisterChange { value: plaintext, ..change }).await
-        }
-        changed => changed,
-    };
-    changed.map_err(store_error)
+    context.store(DataClass::Config).change_register(change).await.map_err(store_error)
 }
 
 /// Sets a register below `tls/`, unless it contains a secret of the control plane or is reserved

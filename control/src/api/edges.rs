@@ -30,7 +30,7 @@ use meridian_control_wire::problem::{ErrorCode, PROBLEM_JSON};
 use meridian_control_wire::secret::Secret;
 use meridian_control_wire::{
     EdgeView, Edges, FailClosed, LeaveRequest, MAX_HEARTBEAT_INTERVAL, Ping, Registration,
-    RegistrationResponse,
+    RegistrationResponse, TOO_OLD,
 };
 use meridian_edge_http::client_body::ClientBody;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -97,7 +97,7 @@ pub(super) fn get_observations(context: &Context) -> ApiResponse {
     // their next poll.
     let local =
         problems::is_past_startup(context).then(|| problems::list_local(context).into_list());
-    observations.problems = Some(summarize(&local.unwrap_or_default()));
+    observations.problems = summarize(&local.unwrap_or_default());
     json(StatusCode::OK, &observations)
 }
 
@@ -196,7 +196,7 @@ fn new_secret() -> Result<Secret, ApiError> {
 pub(super) async fn handle_heartbeat(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let secret = parse_bearer(request.headers())?.to_owned();
-    let ping: Ping = read_json(context, request).await?;
+    let ping = read_ping(context, request).await?;
     record_signal(context, id, &secret, EdgeSignal::Heartbeat, ping)?;
     let store = context.ap_store(DataClass::Purges);
     let Some(store) = store.filter(|store| store.exchange.has_unreachable_peer()) else {
@@ -216,6 +216,15 @@ pub(super) async fn handle_heartbeat(call: Call<'_>) -> Result<ApiResponse, ApiE
     Ok(json(StatusCode::OK, &pong))
 }
 
+/// Reads a heartbeat or ping. An edge that is too old omits some of its fields.
+async fn read_ping(context: &Context, request: Request<ClientBody>) -> Result<Ping, ApiError> {
+    let body = read_body(context, request.into_body()).await?;
+    serde_json::from_slice(&body).map_err(|error| {
+        let detail = format!("invalid body: {error}. Perhaps {TOO_OLD}");
+        ApiError::new(ErrorCode::BadRequest, detail)
+    })
+}
+
 /// Records a heartbeat or ping, and counts it. Returns `false` for a late duplicate.
 fn record_signal(
     context: &Context,
@@ -224,9 +233,6 @@ fn record_signal(
     signal: EdgeSignal,
     ping: Ping,
 ) -> Result<bool, ApiError> {
-    if let Some(listing) = &ping.listing {
-        check_listing(Some(&listing.peer_url), listing.region_cache || listing.shield)?;
-    }
     let recorded = context.registry.table().record_signal(id, secret, signal, ping, sys::now());
     let is_new = recorded.map_err(edge_auth_error)?;
     let counter =
@@ -243,7 +249,7 @@ pub(super) async fn handle_ping(call: Call<'_>) -> Result<ApiResponse, ApiError>
     authenticate(context, id, request.headers()).await?; // the edge may have just registered at another replica
     let is_forwarded = request.headers().contains_key(FORWARDED);
     let signal = if is_forwarded { EdgeSignal::ForwardedPing } else { EdgeSignal::Ping };
-    let ping: Ping = read_json(context, request).await?;
+    let ping = read_ping(context, request).await?;
     // The barrier is taken after the ping arrived, so it covers every change acknowledged to
     // clients before then.
     let level = choose_ping_level(context, ping.fail_closed);
@@ -420,7 +426,7 @@ pub(super) async fn remove_edge(call: Call<'_>) -> Result<ApiResponse, ApiError>
         }
     };
     let name: NodeName = id.parse().map_err(|_rule: String| unknown_edge_error(id))?;
-    // Earlier versions send no body, and operators need none.
+    // Operators send no body.
     let leaving = serde_json::from_slice(&read_body(context, body).await?);
     let LeaveRequest { disk } = leaving.unwrap_or_default();
     let stored_disk = disk_histories::load_merged(context, id).await;

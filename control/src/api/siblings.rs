@@ -17,7 +17,7 @@ use meridian_control_replication::ap::draft::WriteCondition;
 use meridian_control_replication::ap::siblings::{Register, Write};
 use meridian_control_replication::ap::store::ApStore;
 use meridian_control_replication::ap::vector::{Vector, replica_name};
-use meridian_control_replication::store::{ControlStore, LogPosition, OperationError};
+use meridian_control_replication::store::{ControlStore, LogPosition};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::cursor::{Cursor, CursorData, CursorPosition, Position};
 use meridian_control_wire::problem::ErrorCode;
@@ -85,7 +85,7 @@ pub(super) async fn delete_value(store: &ApStore, call: Call<'_>) -> Result<ApiR
     let erased = SiteRecorder::begin_erase(context, key).await?;
     let mut value = None;
     if let Some(history) = &erased {
-        value = Some(ValidatedValue { value: json!(history.revisions), plaintext: None });
+        value = Some(ValidatedValue { value: json!(history.revisions) });
         // Unlike a deletion, a write replaces only the values that it names.
         precondition.observed = precondition.observed.or_else(|| history.observed.clone());
     }
@@ -110,14 +110,8 @@ pub(super) async fn write_register(
         None => grant.check_site(None)?,
     }
     let by = grant.name;
-    let (value, plaintext) =
-        value.map_or((None, None), |value| (Some(value.value), value.plaintext));
-    let result = match store.write(key, value.clone(), observed.clone(), demand, by.clone()).await {
-        Err(OperationError::OlderVersion(_)) if plaintext.is_some() => {
-            store.write(key, plaintext, observed, demand, by.clone()).await
-        }
-        result => result,
-    };
+    let value = value.map(|value| value.value);
+    let result = store.write(key, value.clone(), observed, demand, by.clone()).await;
     let (register, seq) = result.map_err(store_error)?;
     let siblings = register.siblings().len();
     tracing::info!(token = by, key, siblings, "configuration key written");

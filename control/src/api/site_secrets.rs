@@ -1,8 +1,7 @@
 //! Handles the secrets of sites in requests and responses: what is stored, and what clients see.
 //!
 //! # Invariants
-//! - A replica with an encryption key stores no plaintext secret, unless another replica could not
-//!   read the encrypted one.
+//! - A replica with an encryption key stores no plaintext secret.
 //! - No replica reveals a secret: without an encryption key it returns placeholders. Only a backup
 //!   gets the stored value.
 //! - Clients see a site in its current form, whichever release has stored it.
@@ -10,7 +9,6 @@
 use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::stored_site_from_json;
-use meridian_config::site_secrets::has_encrypted;
 use meridian_config::stored_site::{rename_old_keys, upgrade_site};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::encrypted_sites::{
@@ -30,10 +28,6 @@ use crate::site_history::revisions::Revisions;
 /// A checked value of a register.
 pub(super) struct ValidatedValue {
     pub(super) value: Value,
-    /// The unencrypted value, if it differs from `value`. Stored instead while another replica
-    /// cannot read encrypted secrets (`OperationError::OlderVersion`); `reencryption` encrypts it
-    /// later.
-    pub(super) plaintext: Option<Value>,
 }
 
 impl ValidatedValue {
@@ -46,7 +40,7 @@ impl ValidatedValue {
     ) -> Result<Self, ApiError> {
         let Some(site) = key.strip_prefix(SITE) else {
             check_value(context, key, &value)?;
-            return Ok(Self { value, plaintext: None });
+            return Ok(Self { value });
         };
         rename_old_keys(&mut value); // the console and commands of 0.7.0 send the old names
         if is_redacted(&value) {
@@ -54,15 +48,11 @@ impl ValidatedValue {
                 .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;
         }
         let keyring = context.keyring.as_deref();
-        let plaintext = decrypt_secrets(keyring, site, &value)
-            .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;
-        let plaintext = check_site(context, key, &plaintext)?;
-        let mut value = plaintext.clone();
+let plaintext = decrypt_secrets ( keyring , site , & value ) . map_err ( | error | ApiError :: new ( ErrorCode :: InvalidValue , error . to_string ( ) ) ) ? ; let mut value = check_site ( context , key , & plaintext ) ? ;
         if let Some(keyring) = keyring {
             encrypt_secrets(keyring, site, &mut value);
         }
-        let plaintext = has_encrypted(&value).then_some(plaintext);
-        Ok(Self { value, plaintext })
+        Ok(Self { value })
     }
 }
 

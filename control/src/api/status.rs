@@ -62,7 +62,7 @@ pub(super) fn get_status(context: &Context) -> ApiResponse {
         certificate_expires: context.identity.expires_at().map(Timestamp::from_unix),
         certificates,
         acme_directory: config.acme.as_ref().map(|acme| acme.directory.clone()),
-        problems: Some(problems),
+        problems,
         reported_problems,
     };
     json(StatusCode::OK, &status)

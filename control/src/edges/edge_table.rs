@@ -19,9 +19,8 @@ use meridian_config::shared::Location;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::sys::millis;
 use meridian_control_node::tokens::Fingerprint;
-use meridian_control_wire::node_problem::NodeProblem;
+use meridian_control_wire::node_problem::{NodeProblem, summarize};
 use meridian_control_wire::observation::{Observation, Observations, Observers};
-use meridian_control_wire::peers::PeerListing;
 use meridian_control_wire::replica_status::EdgeCount;
 use meridian_control_wire::rollout::RolloutReport;
 use meridian_control_wire::{
@@ -29,7 +28,7 @@ use meridian_control_wire::{
 };
 
 use crate::edges::health::{HealthRules, Liveness, region_state};
-use crate::edges::verdict::{Reports, accept_problems, majority_state};
+use crate::edges::verdict::{Reports, majority_state};
 
 /// One replica's table of edges.
 #[derive(Debug)]
@@ -57,11 +56,6 @@ pub(crate) struct Member {
     /// The effective state; `None` if it is not known yet.
     verdict: Option<EdgeState>,
     ping: Ping,
-    /// The problems in the edge's last heartbeat to this replica.
-    problems: Vec<NodeProblem>,
-    /// The rollout reports in the edge's last heartbeat. `None`: the edge's version does not
-    /// support rollouts.
-    rollouts: Option<Vec<RolloutReport>>,
     /// Sequence number of the edge's last ping to this replica.
     ping_seq: Option<u64>,
     /// Sequence number of the edge's last heartbeat to this replica.
@@ -105,8 +99,6 @@ impl Member {
             liveness: Liveness::Alive { last: now },
             verdict: Some(EdgeState::Healthy),
             ping: Ping::default(),
-            problems: Vec::new(),
-            rollouts: Some(Vec::new()),
             ping_seq: None,
             heartbeat_seq: None,
             silence: Silence { since: now, before: Duration::ZERO },
@@ -179,8 +171,6 @@ impl Member {
 pub(crate) struct RolloutEdge {
     pub(crate) name: NodeName,
     pub(crate) region: Region,
-    /// The edge's version does not support rollouts.
-    pub(crate) is_old: bool,
     pub(crate) is_silent: bool,
     pub(crate) report: Option<RolloutReport>,
 }
@@ -313,17 +303,7 @@ impl EdgeTable {
             return Ok(false);
         }
         *last = Some(ping.sequence);
-        let problems = ping.problems.take();
-        // The pings of earlier versions carry no reports.
-        if signal == EdgeSignal::Heartbeat || problems.is_some() {
-            member.problems = accept_problems(problems.as_deref());
-            member.rollouts = ping.rollouts.take();
-        }
-        if let Some(PeerListing { peer_url, region_cache, shield }) = ping.listing.take() {
-            member.registration.peer_url = Some(peer_url);
-            member.registration.region_cache = region_cache;
-            member.registration.shield = shield;
-        }
+        ping.problems = summarize(&ping.problems);
         member.is_catching_up &= ping.catching_up; // a late message cannot set it again
         member.ping = ping;
         if signal != EdgeSignal::ForwardedPing {
@@ -340,7 +320,7 @@ impl EdgeTable {
             Some((name.clone(), Observation { state, heard_ms_ago }))
         };
         let edges = self.members.iter().filter_map(observe).collect();
-        Observations { observer, edges, problems: None }
+        Observations { observer, edges, problems: Vec::new() }
     }
 
     /// Whether an edge's state may be about to change: it is unknown, or an observer disagrees with it.
@@ -358,7 +338,7 @@ impl EdgeTable {
     pub(crate) fn reported_problems(&self, now: Instant) -> Vec<(NodeName, Vec<NodeProblem>)> {
         let edges =
             self.members.iter().filter(|(_, entry)| entry.silent_for(now) <= self.rules.timeout);
-        let edges = edges.map(|(name, member)| (name, &member.problems));
+        let edges = edges.map(|(name, member)| (name, &member.ping.problems));
         let all = self.reports.list_problems(self.rules.timeout, now).chain(edges);
         let all = all.filter(|(_, problems)| !problems.is_empty());
         all.map(|(name, problems)| (name.clone(), problems.clone())).collect()
@@ -369,9 +349,8 @@ impl EdgeTable {
         let edges = self.members.iter().map(|(name, member)| RolloutEdge {
             name: name.clone(),
             region: member.registration.region.clone(),
-            is_old: member.rollouts.is_none(),
             is_silent: member.silent_for(now) > self.rules.timeout,
-            report: member.rollouts.iter().flatten().find(|entry| entry.site == site).cloned(),
+            report: member.ping.rollouts.iter().find(|entry| entry.site == site).cloned(),
         });
         edges.collect()
     }
@@ -521,6 +500,7 @@ impl EdgeTable {
             member.registration.clone();
         let silent_ms =
             member.verdict.map(|_| millis(self.silent_for(&member.registration.name, member, now)));
+        let ping = member.heartbeat_seq.or(member.ping_seq).map(|_| &member.ping);
         EdgeView {
             id: name.clone(),
             name,
@@ -538,12 +518,12 @@ impl EdgeTable {
             region,
             active_requests: member.ping.active_requests,
             requests_total: member.ping.requests_total,
-            hits_total: member.ping.hits_total,
-            stale_total: member.ping.stale_total,
-            errors_total: member.ping.errors_total,
-            attempts_total: member.ping.attempts_total,
-            breakers_open: member.ping.breakers_open,
-            breakers_half_open: member.ping.breakers_half_open,
+            hits_total: ping.map(|ping| ping.hits_total),
+            stale_total: ping.map(|ping| ping.stale_total),
+            errors_total: ping.map(|ping| ping.errors_total),
+            attempts_total: ping.map(|ping| ping.attempts_total),
+            breakers_open: ping.map(|ping| ping.breakers_open),
+            breakers_half_open: ping.map(|ping| ping.breakers_half_open),
             store_bytes: member.ping.store_bytes,
             store_entries: member.ping.store_entries,
             own_purges: member.ping.disk.map(|disk| disk.own_purges),

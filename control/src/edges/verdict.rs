@@ -41,12 +41,6 @@ pub(crate) fn majority_state(
     }
 }
 
-/// The problems that a node has sent, truncated to the limits of a summary. A node that omits the
-/// list runs an old version, which is reported as a problem.
-pub(crate) fn accept_problems(sent: Option<&[NodeProblem]>) -> Vec<NodeProblem> {
-    sent.map_or_else(|| vec![NodeProblem::for_old_version()], summarize)
-}
-
 /// The latest observations of other replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Reports(BTreeMap<NodeName, Report>);
@@ -63,7 +57,7 @@ struct Report {
 impl Reports {
     /// Records observations that were requested at `requested_at`.
     pub(crate) fn record(&mut self, reported: Observations, requested_at: Instant) {
-        let problems = accept_problems(reported.problems.as_deref());
+        let problems = summarize(&reported.problems);
         self.0.insert(reported.observer, Report { requested_at, edges: reported.edges, problems });
     }
 
@@ -209,7 +203,7 @@ mod tests {
         let edges = BTreeMap::from([(edge.clone(), seen)]);
         let mut reports = Reports::default();
         reports.record(
-            Observations { observer: "control-2".parse().unwrap(), edges, problems: None },
+            Observations { observer: "control-2".parse().unwrap(), edges, problems: Vec::new() },
             now,
         );
         let reported = |at| reports.for_edge(&edge, ms(1_000), now + ms(at)).collect::<Vec<_>>();

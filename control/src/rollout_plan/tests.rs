@@ -37,7 +37,6 @@ fn play(
     let mut edges = REGIONS.map(|region| RolloutEdge {
         name: region.parse().unwrap(),
         region: region.parse().unwrap(),
-        is_old: false,
         is_silent: false,
         report: Some(RolloutReport {
             stage,
@@ -111,12 +110,10 @@ fn a_cache_may_fill_in_the_first_half_of_the_hold() {
 }
 
 #[test]
-fn silent_edges_stop_a_rollout_and_old_ones_only_its_first_stage() {
+fn silent_edges_stop_a_rollout() {
     let decide = |stage, prepare| play(1, stage, prepare, |_, _| USUAL).0;
     assert_eq!(
         decide(1, |edge| edge.is_silent = true),
         Decision::Wait("waiting for a report from fra".to_owned())
     );
-    assert!(matches!(decide(0, |edge| edge.is_old = true), Decision::Wait(_)));
-    assert_eq!(decide(2, |edge| edge.is_old = true), Decision::Advance);
 }

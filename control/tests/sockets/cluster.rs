@@ -191,17 +191,12 @@ impl Cluster {
         }
     }
 
-    /// Makes the replica `n` look like one that states no version.
-    pub(crate) fn hide_versions(&self, n: usize, hide: bool) {
-        for ((from, to), cable) in &self.cables {
-            if *from == n || *to == n {
-                cable.hide_versions(hide);
-            }
-        }
-    }
-
     pub(crate) fn ask(&self, n: usize, method: &str, target: &str) -> Ask {
-        ask(self.addresses[n], method, target)
+        let request = ask(self.addresses[n], method, target);
+        if target.starts_with("/raft/") || target.starts_with("/ap/") {
+            return request.header("meridian-to-replica", &name(n));
+        }
+        request
     }
 
     pub(crate) fn get(&self, n: usize, target: &str) -> Ask {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{CONFIGURER, OPERATOR, Replica, ask, register, registration};
+use crate::harness::{CONFIGURER, OPERATOR, Replica, ask, build_ping, register, registration};
 
 fn disk(starts: u64, own_purges: u64, run: u32) -> Value {
     json!({"starts": starts, "own_purges": own_purges, "run": run})
@@ -21,8 +21,7 @@ async fn an_edge_learns_that_its_disk_is_an_older_copy() {
     let replica = Replica::start().await;
     let (secret, known) = enrol(&replica, disk(1, 0, 7)).await;
     assert_eq!(known, Value::Null);
-    let ping = json!({"active_requests": 0, "requests_total": 0, "store_bytes": 0,
-        "store_entries": 0, "sequence": 1, "disk": disk(1, 5, 7)});
+    let ping = build_ping(1, &json!({"disk": disk(1, 5, 7)}));
     let ping = ask(replica.address, "POST", "/v1/edge/fra-1/ping").bearer(&secret).body(ping);
     assert_eq!(ping.send().await.status, 200);
     assert_eq!(replica.edge("fra-1").await.unwrap()["own_purges"], 5);

@@ -32,6 +32,8 @@ async fn lists_edges_with_their_data() {
         "location": [50.03, 8.57], "url": "http://fra-1.example:8080",
         "admin": "http://127.0.0.1:1", "state": "healthy", "heard_ms_ago": 0, "intent": "active",
         "active_requests": 3, "requests_total": 1_001, "store_bytes": 4_096, "store_entries": 7,
+        "hits_total": 0, "stale_total": 0, "errors_total": 0, "attempts_total": 0,
+        "breakers_open": 0, "breakers_half_open": 0,
     });
     assert_eq!(edge, want);
     assert_eq!(replica.metric("control_beats_total").await, 1.0);

@@ -1,5 +1,5 @@
 //! A link between two replicas that can be cut: bytes are dropped without an error. It can also
-//! hide the versions that replicas state, and record what it carries.
+//! record what it carries.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,6 @@ use crate::harness::{any_port, aside};
 pub(crate) struct Cable {
     pub(crate) address: SocketAddr,
     cut: watch::Sender<bool>,
-    silent: watch::Sender<bool>,
     record: Record,
     _task: AbortOnDropHandle<()>,
 }
@@ -26,16 +25,15 @@ impl Cable {
         let listener = TcpListener::bind(any_port()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let cut = watch::Sender::new(false);
-        let silent = watch::Sender::new(false);
         let record = Record::default();
-        let watched = (cut.subscribe(), silent.subscribe(), Arc::clone(&record));
+        let watched = (cut.subscribe(), Arc::clone(&record));
         let task = aside(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 connections.spawn(relay(stream, target, watched.clone()));
             }
         });
-        Self { address, cut, silent, record, _task: task }
+        Self { address, cut, record, _task: task }
     }
 
     pub(crate) fn set_cut(&self, cut: bool) {
@@ -58,18 +56,13 @@ impl Cable {
     pub(crate) fn is_used(&self) -> bool {
         self.record.lock().unwrap().as_ref().is_some_and(|record| !record.is_empty())
     }
-
-    /// Whether it hides all versions, as if both sides were replicas that state none.
-    pub(crate) fn hide_versions(&self, hide: bool) {
-        self.silent.send_replace(hide);
-    }
 }
 
 /// The bytes of both directions, if they are recorded.
 type Record = Arc<Mutex<Option<Vec<u8>>>>;
 
-/// Whether the link is cut, whether it hides versions, and its record.
-type Watched = (watch::Receiver<bool>, watch::Receiver<bool>, Record);
+/// Whether the link is cut, and its record.
+type Watched = (watch::Receiver<bool>, Record);
 
 /// Forwards one connection, until either side closes it, or until the link is healed after a cut.
 async fn relay(here: TcpStream, target: SocketAddr, watched: Watched) {
@@ -103,7 +96,7 @@ async fn carry(
     mut to: impl AsyncWrite + Unpin,
     watched: Watched,
 ) {
-    let (cut, silent, record) = watched;
+    let (cut, record) = watched;
     let mut bytes = vec![0; 64 << 10];
     while let Ok(taken @ 1..) = from.read(&mut bytes).await {
         if *cut.borrow() {
@@ -112,26 +105,8 @@ async fn carry(
         if let Some(record) = record.lock().unwrap().as_mut() {
             record.extend_from_slice(&bytes[..taken]);
         }
-        if *silent.borrow() {
-            hide_versions(&mut bytes[..taken]);
-        }
         if to.write_all(&bytes[..taken]).await.is_err() {
             return;
-        }
-    }
-}
-
-/// Renames the fields that state a version, in headers and in JSON.
-fn hide_versions(bytes: &mut [u8]) {
-    for (name, other) in
-        [("meridian-reads-version", "meridian-other-version"), ("\"reads\":", "\"other\":")]
-    {
-        let mut at = 0;
-        while let Some(found) =
-            bytes[at..].windows(name.len()).position(|text| text == name.as_bytes())
-        {
-            at += found;
-            bytes[at..at + name.len()].copy_from_slice(other.as_bytes());
         }
     }
 }

@@ -567,12 +567,20 @@ pub(crate) async fn register(control: SocketAddr, registration: &Value) -> Answe
     ask(control, "POST", "/v1/edges").bearer(EDGE).body(registration).send().await
 }
 
+/// The body of a heartbeat of an idle edge, with `fields` changed.
+pub(crate) fn build_ping(sequence: u64, fields: &Value) -> Value {
+    let mut body = json!(meridian_control_wire::Ping { sequence, ..Default::default() });
+    body.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    body
+}
+
 /// A heartbeat.
 pub(crate) fn ping(control: SocketAddr, name: &str, secret: &str, sequence: u64) -> Ask {
-    let body = json!({
+    let load = json!({
         "active_requests": 3, "requests_total": 1_000 + sequence, "store_bytes": 4_096,
-        "store_entries": 7, "sequence": sequence,
+        "store_entries": 7,
     });
+    let body = build_ping(sequence, &load);
     ask(control, "POST", &format!("/v1/edge/{name}/ping")).bearer(secret).body(body)
 }
 

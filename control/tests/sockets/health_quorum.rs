@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::Cluster;
-use crate::harness::{Door, aside, ask, eventually, register, registration, timer};
+use crate::harness::{Door, aside, ask, build_ping, eventually, register, registration, timer};
 
 /// An edge that sends heartbeats to selected replicas.
 struct Beating {
@@ -30,10 +30,7 @@ impl Beating {
                 for sequence in 1.. {
                     pace.tick().await;
                     if reaches.load(Ordering::Relaxed) {
-                        let body = serde_json::json!({
-                            "active_requests": 0, "requests_total": 0, "store_bytes": 0,
-                            "store_entries": 0, "sequence": sequence,
-                        });
+                        let body = build_ping(sequence, &serde_json::json!({}));
                         let beat = ask(address, "POST", &target).bearer(&secret).body(body);
                         drop(beat.try_send().await);
                     }

@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Ask, Replica, ask, eventually, now, register, registration};
+use crate::harness::{Ask, Replica, ask, build_ping, eventually, now, register, registration};
 
 /// A heartbeat with the closed routes and the lease of the edge.
 fn beat(replica: &Replica, secret: &str, sequence: u64, closed: &str, by: &Value) -> Ask {
-    let body = json!({
-        "active_requests": 0, "requests_total": 0, "store_bytes": 0, "store_entries": 0,
-        "sequence": sequence, "fail_closed": closed, "lease_by": by,
-    });
+    let body = build_ping(sequence, &json!({"fail_closed": closed, "lease_by": by}));
     ask(replica.address, "POST", "/v1/edge/fra-1/ping").bearer(secret).body(body)
 }
 

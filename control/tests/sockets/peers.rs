@@ -125,22 +125,6 @@ async fn a_member_is_listed_once_caught_up_and_across_a_restart_of_the_replica()
 }
 
 #[tokio::test]
-async fn a_heartbeat_restores_what_an_older_replica_has_dropped() {
-    let replica = Replica::start().await;
-    let edge = register_silent(replica.address, &registration("fra-1", "fra")).await;
-    for (url, status) in [("http://0.0.0.0:80", 422), ("http://fra-1.internal:80", 204)] {
-        let beat = json!({
-            "active_requests": 0, "requests_total": 0, "store_bytes": 0, "store_entries": 0,
-            "sequence": 1, "listing": {"peer_url": url, "region_cache": true},
-        });
-        let request = ask(replica.address, "POST", "/v1/edge/fra-1/beat").bearer(&edge.secret);
-        assert_eq!(request.body(beat).send().await.status, status);
-    }
-    wait_for_names(replica.address, &edge, "fra-1/").await;
-    replica.stop().await;
-}
-
-#[tokio::test]
 async fn rejects_a_peer_url_that_edges_cannot_use() {
     let replica = Replica::start().await;
     let rows = [

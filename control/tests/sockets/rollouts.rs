@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::harness::{Answer, CONFIGURER, FakeEdge, Replica, ask, eventually};
+use crate::harness::{Answer, CONFIGURER, FakeEdge, Replica, ask, build_ping, eventually};
 use crate::secrets::{NEW, OLD, is_on_disk, seal};
 
 const ROLLOUT: &str = "/v1/sites/shop/rollout";
@@ -110,11 +110,15 @@ pub(crate) async fn roll_out_across_leaders(cluster: Cluster) {
     eventually("the site is written", async || {
         sequence += 1;
         let stage = read(follower, ROLLOUT).await.json()["stage"].clone();
-        let beat = json!({"active_requests": 0, "requests_total": 0, "store_bytes": 0, "store_entries": 0,
-            "sequence": sequence,
-            "rollouts": [{"site": "shop", "id": id, "stage": stage, "before": counts, "now": counts}]});
+        let report =
+            json!({"site": "shop", "id": id, "stage": stage, "before": counts, "now": counts});
+        let beat = build_ping(sequence, &json!({"rollouts": [report]}));
         for FakeEdge { name, secret, .. } in &edges {
-            ask(leader, "POST", &format!("/v1/edge/{name}/beat")).bearer(secret).body(&beat).send().await;
+            ask(leader, "POST", &format!("/v1/edge/{name}/beat"))
+                .bearer(secret)
+                .body(&beat)
+                .send()
+                .await;
         }
         (read(leader, SITE).await.status == 200).then_some(())
     })
@@ -123,13 +127,6 @@ pub(crate) async fn roll_out_across_leaders(cluster: Cluster) {
 }
 
 #[tokio::test]
-async fn a_rollout_needs_upgraded_replicas_and_survives_its_leader() {
-    let cluster = Cluster::configured(3, |_| ()).await;
-    cluster.hide_versions(2, true);
-    (0..3).for_each(|n| cluster.resume(n));
-    let order = json!({"value": build_order()["value"], "stages": ["rest"]});
-    let refused = post(cluster.address(cluster.leader().await), "", order).await;
-    assert!(refused.text().contains("upgrade all replicas"), "{refused:?}");
-    cluster.hide_versions(2, false);
-    roll_out_across_leaders(cluster).await;
+async fn a_rollout_survives_its_leader() {
+    roll_out_across_leaders(Cluster::start(3).await).await;
 }

@@ -9,7 +9,6 @@ use meridian_config::site_secrets::has_encrypted;
 use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
 use crate::harness::{
     Answer, CONFIGURER, FakeEdge, Replica, ask, eventually, is_ordered_elsewhere,
 };
@@ -225,33 +224,4 @@ async fn a_history_hides_secrets_and_follows_the_encryption_key() {
     let answer = rollback.body(json!({"to": 1})).send().await;
     assert!(answer.json()["revision"] == 3 && !answer.text().contains(SECRET), "{answer:?}");
     replica.stop().await;
-}
-
-#[tokio::test]
-async fn secrets_wait_for_replicas_that_cannot_read_them_sealed() {
-    for classes in ["cp", "config=ap"] {
-        let cluster = Cluster::configured(3, |config| {
-            seal(config, OLD);
-            config.consistency = classes.parse().unwrap();
-        })
-        .await;
-        cluster.hide_versions(2, true);
-        (0..3).for_each(|n| cluster.resume(n));
-        cluster.leader().await;
-        let clear = site(&[&credentials()]);
-        let stored = eventually("the site is stored", async || {
-            let answer = cluster.put(0, "site/shop", &clear).try_send().await?;
-            (answer.status == 200).then_some(answer)
-        })
-        .await;
-        assert!(!stored.text().contains(SECRET), "{stored:?}");
-        let edge = FakeEdge::start(cluster.address(0), "fra-1", "fra").await;
-        assert_eq!(told(cluster.address(0), &edge).await, clear, "{classes}");
-        cluster.hide_versions(2, false);
-        eventually("the site is sealed", async || {
-            has_encrypted(&told(cluster.address(0), &edge).await).then_some(())
-        })
-        .await;
-        cluster.stop_all().await;
-    }
 }

@@ -125,12 +125,10 @@ async fn histories_are_bounded_and_fail_no_change() {
 }
 
 #[tokio::test]
-async fn any_replica_rolls_back_while_one_states_an_old_version() {
+async fn any_replica_rolls_back() {
     for classes in ["cp", "config=ap", "purges=ap"] {
         let cluster =
-            Cluster::configured(3, |config| config.consistency = classes.parse().unwrap()).await;
-        cluster.hide_versions(2, true);
-        (0..3).for_each(|n| cluster.resume(n));
+            Cluster::start_with(3, |config| config.consistency = classes.parse().unwrap()).await;
         let leader = cluster.leader().await;
         put_site(cluster.address(leader), build_site(1)).await;
         put_site(cluster.address(leader), build_site(2)).await;

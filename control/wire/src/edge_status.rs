@@ -20,9 +20,9 @@ pub struct EdgeStatus {
     pub uptime_seconds: f64,
     /// Whether it accepts clients, as in `/readyz`.
     pub ready: bool,
-    /// What is wrong at this edge. Absent from earlier versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problems: Option<Vec<NodeProblem>>,
+    /// What is wrong at this edge.
+    #[serde(default)]
+    pub problems: Vec<NodeProblem>,
     /// Requests of all sites.
     pub requests: RequestCounts,
     /// Requests that are not completely answered yet.

@@ -98,7 +98,6 @@ use crate::base_url::BaseUrl;
 use crate::cursor::Cursor;
 use crate::node_problem::NodeProblem;
 use crate::observation::Observers;
-use crate::peers::PeerListing;
 use crate::replica_status::EdgeCount;
 use crate::secret::Secret;
 
@@ -151,14 +150,6 @@ pub struct Registration {
     /// It is a shield for the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shield: bool,
-}
-
-impl Registration {
-    /// How the edge is listed for other edges, if it is.
-    pub fn listing(&self) -> Option<PeerListing> {
-        let peer_url = self.peer_url.clone()?;
-        Some(PeerListing { peer_url, region_cache: self.region_cache, shield: self.shield })
-    }
 }
 
 /// What the control plane records about an edge's disk, to detect one that was restored from an
@@ -243,24 +234,18 @@ pub struct Ping {
     pub active_requests: u64,
     /// Client requests since its start.
     pub requests_total: u64,
-    /// Those that needed no fetch of their own; absent from earlier versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hits_total: Option<u64>,
-    /// Those answered by a stale response; absent from earlier versions, like the following.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stale_total: Option<u64>,
+    /// Those that needed no fetch of their own.
+    pub hits_total: u64,
+    /// Those answered by a stale response.
+    pub stale_total: u64,
     /// Those answered with a status of 500 or more.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub errors_total: Option<u64>,
+    pub errors_total: u64,
     /// Requests to origins, each attempt counted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub attempts_total: Option<u64>,
+    pub attempts_total: u64,
     /// Origins whose breaker is open.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub breakers_open: Option<u32>,
+    pub breakers_open: u32,
     /// Origins whose breaker lets single requests through, to see whether they succeed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub breakers_half_open: Option<u32>,
+    pub breakers_half_open: u32,
     /// Bytes of cached responses.
     pub store_bytes: u64,
     /// Cached responses.
@@ -291,16 +276,10 @@ pub struct Ping {
     /// The history of its disk, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskHistory>,
-    /// A summary of its problems. Earlier versions omit it from pings, or altogether.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problems: Option<Vec<NodeProblem>>,
-    /// The running rollouts. Earlier versions omit it from pings, or ignore rollouts.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rollouts: Option<Vec<rollout::RolloutReport>>,
-    /// These fields of its registration, repeated in every eighth message: a replica that stored
-    /// the registration before its upgrade has dropped them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub listing: Option<PeerListing>,
+    /// A summary of its problems.
+    pub problems: Vec<NodeProblem>,
+    /// The running rollouts.
+    pub rollouts: Vec<rollout::RolloutReport>,
     /// Whether it is drained and has moved its cache to other edges; absent if it cannot move it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handed_over: Option<bool>,
@@ -391,10 +370,11 @@ pub struct EdgeView {
     pub active_requests: u64,
     /// Client requests since its start, at its last heartbeat.
     pub requests_total: u64,
-    /// Those that needed no fetch of their own; absent if the edge does not report it.
+    /// Those that needed no fetch of their own. This count and the following are absent until the
+    /// replica has received a heartbeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hits_total: Option<u64>,
-    /// Those answered by a stale response; absent from earlier versions, like the following.
+    /// Those answered by a stale response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_total: Option<u64>,
     /// Those answered with a status of 500 or more.
@@ -646,17 +626,11 @@ mod tests {
     #[test]
     fn rejects_negative_and_fractional_counts() {
         let ping = |n: &str| {
-            let text = format!(
-                r#"{{"active_requests":{n},"requests_total":0,"store_bytes":0,"store_entries":0,
-                    "sequence":1}}"#
-            );
-            serde_json::from_str::<Ping>(&text)
+            let text = serde_json::to_string(&Ping::default()).unwrap();
+            let count = format!(r#""active_requests":{n}"#);
+            serde_json::from_str::<Ping>(&text.replace(r#""active_requests":0"#, &count))
         };
-        let read = ping("7").unwrap();
-        assert_eq!(read.active_requests, 7);
-        // An edge of an older version sends nothing about leases, and gets none.
-        assert_eq!((read.cursor, read.fail_closed, read.lease_by), (None, FailClosed::None, None));
-        assert_eq!((read.hits_total, read.breakers_open), (None, None), "unknown, not zero");
+        assert_eq!(ping("7").unwrap().active_requests, 7);
         assert!(ping("-1").is_err() && ping("1.5").is_err() && ping("1e400").is_err());
     }
 

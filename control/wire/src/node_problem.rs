@@ -57,11 +57,6 @@ impl NodeProblem {
         let message = truncate_line(&message.to_string(), MAX_TEXT);
         Self { code: truncate_line(code, MAX_TEXT), subject, message, more: 0 }
     }
-
-    /// The problem to show for a node whose version is too old to report problems.
-    pub fn for_old_version() -> Self {
-        Self::new(STATUS_UNKNOWN, "", "this version does not report problems: upgrade it")
-    }
 }
 
 /// Collects the problems of a node.
@@ -182,7 +177,7 @@ mod tests {
         let summary = summarize(&list.collect::<Vec<_>>());
         assert!(!summary.is_empty());
         assert!(serde_json::to_vec(&summary).unwrap().len() <= MAX_SUMMARY_BYTES);
-        let ping = serde_json::to_vec(&Ping { problems: Some(summary), ..Ping::default() });
+        let ping = serde_json::to_vec(&Ping { problems: summary, ..Ping::default() });
         let all_counters = 1_000;
         assert!(ping.unwrap().len() + all_counters <= 4_096);
     }

@@ -36,9 +36,9 @@ pub struct Observations {
     pub observer: NodeName,
     /// By name of the edge. An edge is absent if the replica does not know its state yet.
     pub edges: BTreeMap<NodeName, Observation>,
-    /// A summary of the problems of the observing replica. Absent from earlier versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problems: Option<Vec<NodeProblem>>,
+    /// A summary of the problems of the observing replica.
+    #[serde(default)]
+    pub problems: Vec<NodeProblem>,
 }
 
 /// One edge, as observed by one replica.

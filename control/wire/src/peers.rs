@@ -46,19 +46,6 @@ pub struct Peer {
     pub url: BaseUrl,
 }
 
-/// The part of a registration that lists an edge for other edges.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct PeerListing {
-    /// The URL at which other edges reach its listener for clients.
-    pub peer_url: BaseUrl,
-    /// It is a member of its region's cache.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub region_cache: bool,
-    /// It is a shield for the cluster.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub shield: bool,
-}
-
 /// The rendezvous hash of `edge` for `target`, a path with its query as in the cache key. The edge
 /// with the highest score owns the URL. FNV-1a over both, then the finalizer of splitmix64, because
 /// FNV-1a alone mixes its last bytes poorly.

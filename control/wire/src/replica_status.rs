@@ -61,9 +61,9 @@ pub struct ReplicaStatus {
     /// The directory of the CA in the configuration of this replica, the same at all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme_directory: Option<String>,
-    /// What is wrong from its point of view. Absent from earlier versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problems: Option<Vec<NodeProblem>>,
+    /// What is wrong from its point of view.
+    #[serde(default)]
+    pub problems: Vec<NodeProblem>,
     /// Summaries of the problems that edges and other replicas currently report to it, by node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reported_problems: BTreeMap<NodeName, Vec<NodeProblem>>,

@@ -3,9 +3,6 @@
 //! `GET /v1/traffic?site=&top=&minutes=` and `GET /v1/traffic/tail` at its admin listener. Names of
 //! parameters and cookies appear here, their values never do. All text comes from clients or
 //! origins: escape it before showing it.
-//!
-//! Earlier versions reject a cause that they do not know. So an edge sends [`Cause::Failed`] as a part
-//! of [`Cause::NotStored`] (`fold_failures`), and readers separate the two (`split_failures`).
 
 use std::collections::BTreeMap;
 
@@ -66,7 +63,7 @@ pub enum Cause {
     Method,
     /// The response may not be stored.
     NotStored,
-    /// The origin failed or was too slow. Edges report it within `not-stored`, and in `failed`.
+    /// The origin failed or was too slow.
     Failed,
 }
 
@@ -117,20 +114,6 @@ pub struct Totals {
     pub errors: u64,
     /// Time that the requests in `causes` waited for their response headers, in microseconds.
     pub miss_micros: u64,
-    /// How many of `not-stored` are failures of the origin. Only from edges, and not from earlier versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failed: Option<u64>,
-}
-
-impl Totals {
-    fn move_requests(&mut self, from: Cause, to: Cause, max: u64) -> u64 {
-        let before = self.causes.entry(from).or_default();
-        let moved = max.min(*before);
-        *before -= moved;
-        *self.causes.entry(to).or_default() += moved;
-        self.causes.retain(|_, requests| *requests > 0);
-        moved
-    }
 }
 
 /// The traffic of one edge since its start, for one site or for all.
@@ -174,38 +157,6 @@ pub struct EdgeTraffic {
     pub top: BTreeMap<TopList, Vec<TopRow>>,
     /// Minutes with requests, oldest first; up to a day.
     pub minutes: Vec<Minute>,
-}
-
-impl EdgeTraffic {
-    fn list_totals(&mut self) -> impl Iterator<Item = &mut Totals> {
-        self.minutes.iter_mut().map(|minute| &mut minute.totals).chain([&mut self.totals])
-    }
-
-    /// Converts it to the form that an edge sends.
-    pub fn fold_failures(&mut self) {
-        for totals in self.list_totals() {
-            totals.failed = Some(totals.move_requests(Cause::Failed, Cause::NotStored, u64::MAX));
-        }
-        for row in self.details.iter_mut().filter(|row| row.cause == Cause::Failed) {
-            row.cause = Cause::NotStored;
-        }
-    }
-
-    /// Reverses [`Self::fold_failures`]. An earlier version has failures only among its details.
-    pub fn split_failures(&mut self) {
-        let mut failures = 0_u64;
-        for row in self.details.iter_mut().filter(|row| row.cause == Cause::NotStored) {
-            if [SERVER_ERROR, SERVED_STALE].contains(&row.detail.as_str()) {
-                row.cause = Cause::Failed;
-                failures = failures.saturating_add(row.requests);
-            }
-        }
-        self.totals.failed.get_or_insert(failures);
-        for totals in self.list_totals() {
-            let failed = totals.failed.take().unwrap_or(totals.errors);
-            totals.move_requests(Cause::NotStored, Cause::Failed, failed);
-        }
-    }
 }
 
 /// Requests with the same cause and detail.
@@ -354,26 +305,4 @@ pub struct TailLine {
     pub bytes: u64,
     /// The time that it took, in microseconds.
     pub micros: u64,
-    /// Its cause `not-stored` is a failure of the origin. Only from edges.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub failed: bool,
-}
-
-impl TailPage {
-    /// Converts it to the form that an edge sends.
-    pub fn fold_failures(&mut self) {
-        for line in self.lines.iter_mut().filter(|line| line.cause == Some(Cause::Failed)) {
-            line.cause = Some(Cause::NotStored);
-            line.failed = true;
-        }
-    }
-
-    /// Reverses [`Self::fold_failures`]. An earlier version shows failures only by their status.
-    pub fn split_failures(&mut self) {
-        for line in self.lines.iter_mut().filter(|line| line.cause == Some(Cause::NotStored)) {
-            if std::mem::take(&mut line.failed) || line.status >= 500 {
-                line.cause = Some(Cause::Failed);
-            }
-        }
-    }
 }

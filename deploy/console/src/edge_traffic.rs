@@ -19,7 +19,7 @@ use crate::edge_admin::{EdgeAdmin, Responses, call_edges, list_edges};
 use crate::nodes::Nodes;
 use crate::outage::report::build_report;
 use crate::outage::{self, Options, QUERY_TIMEOUT, UrlList, WeightedUrl};
-use crate::traffic::{Report, SINCE_CHANGE, Unreachable, merge, rejects_since};
+use crate::traffic::{Report, SINCE_CHANGE, Unreachable, merge};
 
 /// Timeout for one edge. Well below the five seconds after which an edge stops recording its tail.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,12 +75,7 @@ async fn query_traffic(
     let get = |_: &str, edge: EdgeAdmin| {
         let target = build_target("/v1/traffic", parameters);
         let separator = if parameters.is_empty() { '?' } else { '&' };
-        async move {
-            match edge.get::<EdgeTraffic>(&format!("{target}{separator}{SINCE_CHANGE}")).await {
-                Err(error) if rejects_since(&error) => edge.get(&target).await,
-                response => response,
-            }
-        }
+        async move { edge.get(&format!("{target}{separator}{SINCE_CHANGE}")).await }
     };
     call_edges(nodes, TIMEOUT, get).await
 }
@@ -181,8 +176,7 @@ fn merge_tails(responses: Responses<TailPage>, positions: &BTreeMap<String, u64>
     let mut next = Vec::new();
     for (edge, response) in responses {
         match response {
-            Ok(mut page) => {
-                page.split_failures();
+            Ok(page) => {
                 next.push(format!("{edge}:{}", page.next));
                 tail.lost = tail.lost.saturating_add(page.lost);
                 let lines = page.lines.into_iter();

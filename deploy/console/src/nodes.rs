@@ -99,8 +99,6 @@ pub(crate) struct ClientFetch {
     pub(crate) response: Result<http::Response<Bytes>, NodeError>,
     /// Time to the last byte.
     pub(crate) elapsed: Duration,
-    /// The edge has counted the request in its statistics, because it runs an earlier version.
-    pub(crate) is_counted: bool,
 }
 
 /// The nodes of the cluster, and the client for them.
@@ -152,17 +150,12 @@ impl Nodes {
             Some(api) if node.role == Role::Edge => self.fetch_mark(api).await,
             _ => None,
         };
-        let is_counted = node.role == Role::Edge && mark.is_none();
         if let Some(mark) = mark {
             request.headers_mut().insert(UNCOUNTED, mark);
         }
         let started_at = sys::now();
         let response = self.client.send(node.role, &node.url, request, max_size, timeout).await;
-        ClientFetch {
-            response,
-            elapsed: sys::now().saturating_duration_since(started_at),
-            is_counted,
-        }
+        ClientFetch { response, elapsed: sys::now().saturating_duration_since(started_at) }
     }
 
     /// The header value that excludes a request from the statistics of this edge. Valid until the

@@ -1,8 +1,7 @@
 //! Polls the status of the nodes once a second.
 //!
 //! Control replicas receive heartbeats from all edges, so one response has the counters of a
-//! hundred edges. Only edges without a recent heartbeat, and those of an earlier version, are
-//! polled directly.
+//! hundred edges. Only edges without a recent heartbeat are polled directly.
 //!
 //! # Invariants
 //! - All requests of a round run concurrently, and end within [`POLL_TIMEOUT`]. Which nodes are
@@ -56,8 +55,8 @@ pub(crate) struct ClusterSnapshot {
 #[derive(Debug)]
 pub(crate) enum EdgeProbe {
     Status(Box<EdgeStatus>),
-    /// The edge responds, but has no status endpoint: an earlier version.
-    Legacy,
+    /// The edge responds with an error, such as for a wrong token.
+    Rejected,
     Unreachable,
 }
 
@@ -88,8 +87,6 @@ pub(crate) struct ClusterPoller {
     pub(crate) snapshot: ClusterSnapshot,
     /// Edges to poll directly in the next round.
     direct: BTreeSet<String>,
-    /// Edges of an earlier version, which have no status endpoint.
-    legacy: BTreeSet<String>,
 }
 
 impl ClusterPoller {
@@ -101,7 +98,6 @@ impl ClusterPoller {
             names: BTreeMap::new(),
             snapshot: ClusterSnapshot::default(),
             direct: BTreeSet::new(),
-            legacy: BTreeSet::new(),
         }
     }
 
@@ -223,15 +219,11 @@ impl ClusterPoller {
     /// Chooses the edges to poll directly in the next round.
     fn select_direct_edges(&mut self) {
         let polled = std::mem::take(&mut self.direct);
-        let probed = self.snapshot.probed.iter();
-        let legacy = probed.filter(|(_, probe)| matches!(probe, EdgeProbe::Legacy));
-        self.legacy.extend(legacy.map(|(name, _)| name.clone()));
         let is_reported = |name: &str| {
             let edge = self.snapshot.edges.get(name);
             edge.is_some_and(|edge| {
                 let is_fresh = edge.heard_ms_ago.is_some_and(|ago| ago <= MAX_HEARTBEAT_AGE_MS);
-                let is_complete = edge.hits_total.is_some() || self.legacy.contains(name);
-                is_fresh && is_complete && edge.state == EdgeState::Healthy
+                is_fresh && edge.hits_total.is_some() && edge.state == EdgeState::Healthy
             })
         };
         let edges = self.snapshot.cluster.nodes.iter().filter(|node| node.role == Role::Edge);
@@ -262,7 +254,7 @@ async fn poll_edge(client: Arc<NodeClient>, name: String, url: String) -> PollRe
         .await
     {
         Ok(status) => EdgeProbe::Status(Box::new(status)),
-        Err(NodeError::Status(_)) => EdgeProbe::Legacy,
+        Err(NodeError::Status(_)) => EdgeProbe::Rejected,
         Err(_) => EdgeProbe::Unreachable,
     };
     PollResult::Edge(name, probe)

@@ -181,11 +181,11 @@ impl ProblemSource {
     /// Notes the signs of problems in the last poll. Call it every second.
     pub(crate) fn observe(&self, snapshot: &ClusterSnapshot, view: &ClusterView) {
         let of_replicas = snapshot.replicas.values().flat_map(|replica| {
-            replica.problems.iter().chain(replica.reported_problems.values()).flatten()
+            replica.problems.iter().chain(replica.reported_problems.values().flatten())
         });
         let of_edges = snapshot.probed.values().filter_map(|probe| match probe {
-            EdgeProbe::Status(status) => status.problems.as_ref(),
-            EdgeProbe::Legacy | EdgeProbe::Unreachable => None,
+            EdgeProbe::Status(status) => Some(&status.problems),
+            EdgeProbe::Rejected | EdgeProbe::Unreachable => None,
         });
         let keys = of_replicas.chain(of_edges.flatten()).map(|problem| build_key("", problem));
         let down = view.nodes.iter().filter(|node| node.state == NodeState::Unreachable);

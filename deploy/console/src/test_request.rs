@@ -51,8 +51,6 @@ pub(crate) struct TestResult {
     took_ms: f64,
     /// The `Cache-Status` header.
     cache_status: String,
-    /// The statistics of the edge include this request, because the edge runs an earlier version.
-    counted: bool,
 }
 
 impl TestRequest {
@@ -76,13 +74,13 @@ pub(crate) async fn send_test_request(
     let edge = select_edge(nodes, &cluster, &params.from).await?;
     let request = Request::get(&params.path).header(ACCEPT, "*/*").body(Bytes::new());
     let request = request.map_err(|error| Problem::new(Code::BadRequest, error.to_string()))?;
-    let ClientFetch { response, elapsed, is_counted: counted } =
+    let ClientFetch { response, elapsed } =
         nodes.fetch_as_client(&edge, request, MAX_BODY_SIZE, REQUEST_TIMEOUT).await;
     let response = response.map_err(|error| unreachable_error(&edge.name, &error))?;
     let took_ms = (elapsed.as_secs_f64() * 10_000.0).round() / 10.0;
     let status = response.status().as_u16();
     let cache_status = cache_status(&response);
-    Ok(TestResult { status, edge: edge.name, took_ms, cache_status, counted })
+    Ok(TestResult { status, edge: edge.name, took_ms, cache_status })
 }
 
 /// The edge that clients of `region` are steered to; without the control plane, any edge of the

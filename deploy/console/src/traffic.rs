@@ -28,11 +28,6 @@ use crate::traffic::remedy::{Advice, Remedy};
 /// The parameter of `/v1/traffic` that leaves out the misses from before a site's last change.
 pub const SINCE_CHANGE: &str = "since=change";
 
-/// Whether `error` is how an earlier version rejects [`SINCE_CHANGE`].
-pub fn rejects_since(error: &str) -> bool {
-    error.contains("use site, top and minutes")
-}
-
 /// The traffic of all edges. `hits`, `local` and the requests of `causes` add up to `requests`.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "TrafficReport")]
@@ -110,10 +105,7 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
     let mut unreachable = Vec::new();
     for (edge, response) in edges {
         match response {
-            Ok(mut traffic) => {
-                traffic.split_failures();
-                responses.push(traffic);
-            }
+            Ok(traffic) => responses.push(traffic),
             Err(error) => unreachable.push(Unreachable { edge, error }),
         }
     }

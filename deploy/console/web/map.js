@@ -82,14 +82,13 @@ function column(region, roomy, ask) {
   let again = null;
   const click = async () => {
     const path = again ?? `/?page=${Date.now().toString(36)}`;
-    const { status, took_ms: took, cache_status: says = "", counted } = await send("POST", "/v1/ask", { from: code, path });
+    const { status, took_ms: took, cache_status: says = "" } = await send("POST", "/v1/ask", { from: code, path });
     const kind = status >= 500 ? "fail" : /;\s*hit\b/.test(says) ? "hit" : "miss";
     ask(kind);
     again = again === null && kind === "miss" ? path : null;
     button.textContent = again ? "Request it again" : "Request a new page";
     told.title = says;
-    told.replaceChildren({ hit: "From the cache: ", miss: "From the origin: ", fail: `✕ ${status} after ` }[kind], h("b", { class: kind }, ms(took)),
-      counted ? ". Its edge runs an earlier version, and includes it in its statistics" : "");
+    told.replaceChildren({ hit: "From the cache: ", miss: "From the origin: ", fail: `✕ ${status} after ` }[kind], h("b", { class: kind }, ms(took)));
   };
   const command = () => `curl -si ${quoted(`${live.cluster?.site ?? ""}${again ?? "/"}`)} -H 'Meridian-From: ${code}'`;
   const button = action("Request a new page", { click, told, command });

@@ -64,7 +64,6 @@ async fn fetch_cluster(control: &Client) -> Result<Option<String>, ClientError> 
     match control.get("/v1/cluster-backup").await {
         Ok(ClusterBackup { encrypted }) => Ok(Some(encrypted)),
         Err(ClientError::Rejected { status: StatusCode::NOT_IMPLEMENTED, .. }) => Ok(None),
-        Err(error) if error.is_not_found() => Ok(None), // an earlier version
         // A token with fewer scopes, as existing scripts have, still backs up the rest.
         Err(
             error @ ClientError::Rejected {

@@ -29,12 +29,12 @@ use crate::commands::outage::forecast::Forecast;
 use crate::commands::outage::text::{find_edited_site, format_report};
 use crate::commands::run::runtime;
 use crate::commands::traffic::edges::{
-    Deployment, describe_error, find_deployment, no_response_error, warn_of_edges,
+    Deployment, find_deployment, no_response_error, warn_of_edges,
 };
 use crate::commands::traffic::steps::{format_flags, format_steps};
 use crate::commands::traffic::text::escape_text;
 use crate::discovery::Search;
-use crate::error::CommandError;
+use crate::error::{CommandError, error_chain};
 use crate::numbers::{format_count, format_percent};
 use crate::output::{Format, print_notice, write_file, write_result};
 use crate::target::Target;
@@ -137,16 +137,16 @@ async fn fetch_registry(target: &Target) -> Vec<EdgeView> {
 
 impl EdgeApi for Client {
     async fn get_traffic(&self, target: &str) -> Result<EdgeTraffic, String> {
-        self.get(target).await.map_err(|error| describe_error(&error))
+        self.get(target).await.map_err(|error| error_chain(&error))
     }
 
     async fn get_policies(&self) -> Result<QueryPolicies, String> {
-        self.get("/v1/query-policies").await.map_err(|error| describe_error(&error))
+        self.get("/v1/query-policies").await.map_err(|error| error_chain(&error))
     }
 
     async fn post_query(&self, query: &OutageQuery) -> Result<OutageVerdicts, String> {
         let client = self.clone().with_timeout(QUERY_TIMEOUT);
-        client.post("/v1/outage", query).await.map_err(|error| describe_error(&error))
+        client.post("/v1/outage", query).await.map_err(|error| error_chain(&error))
     }
 }
 

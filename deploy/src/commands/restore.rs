@@ -172,7 +172,7 @@ async fn apply_backup(
 /// Leaves the drain of an edge as it is if the edge has joined since the backup: the backup then
 /// describes an earlier edge of that name.
 async fn skip_drains_of_earlier_edges(control: &Client, current: &Backup, backup: &mut Backup) {
-    // Older replicas, and those without `[join]`, do not know when a node joined.
+    // Replicas without `[join]` do not know when a node joined.
     let Ok(Nodes { nodes }) = control.get("/v1/nodes").await else { return };
     for node in nodes {
         let key = format!("{DRAINED_PREFIX}{}", node.name);

@@ -42,14 +42,7 @@ pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
         )));
     }
     let waiting = client.clone().with_timeout(UPGRADE_TIMEOUT);
-    let response = runtime.block_on(waiting.post("/v1/upgrade", &json!({})));
-    let receipt: UpgradeReceipt = match response {
-        Err(error) if error.is_not_found() => {
-            let reason = "an earlier version cannot be replaced while it runs";
-            return Err(CommandError::Failed(format!("{name}: {reason}: restart it")));
-        }
-        response => response?,
-    };
+    let receipt: UpgradeReceipt = runtime.block_on(waiting.post("/v1/upgrade", &json!({})))?;
     if receipt.restarting {
         runtime.block_on(wait_for_replica(&client)).map_err(|error| {
             let reason = error_chain(&error);

@@ -33,7 +33,7 @@ pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_seconds: uptime.as_secs_f64(),
         ready,
-        problems: Some(problems::list(edge)),
+        problems: problems::list(edge),
         requests: sum_request_counts(&sites),
         requests_in_flight: edge.loads.iter().map(|load| load.request_count()).sum(),
         misdirected_requests: load(&edge.counters.misdirected),

@@ -14,9 +14,7 @@ use http::{Method, Response, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_node::sys;
 use meridian_control_wire::series::{EdgeSeries, SeriesRange};
-use meridian_control_wire::traffic::{
-    Cause, EdgeTraffic, Minute, TailFilter, TailPage, UnstablePage,
-};
+use meridian_control_wire::traffic::{Cause, EdgeTraffic, Minute, TailFilter, UnstablePage};
 use meridian_control_wire::trial::{TrialReport, TrialRequest};
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
@@ -89,13 +87,12 @@ impl Admin {
             return auth_error_response(call.method, &denial);
         }
         let tails = &self.edge.traffic.tails;
-        let mut page = parse_filter(&self.edge, call.query).and_then(|filter| {
+        let page = parse_filter(&self.edge, call.query).and_then(|filter| {
             tails.poll(filter, self.edge.clock.mono()).ok_or_else(|| {
                 let detail = format!("traffic.max_tails = {} tails are running", tails.max);
                 (StatusCode::TOO_MANY_REQUESTS, "too_many_tails", detail)
             })
         });
-        page.iter_mut().for_each(TailPage::fold_failures);
         into_response(call.method, page)
     }
 
@@ -227,7 +224,6 @@ fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
         let is_uniform = site.config.rule.iter().all(|rule| rule.query.is_none());
         report.query = serde_json::to_value(&site.query).ok().filter(|_| is_uniform);
     }
-    report.fold_failures();
     Ok(report)
 }
 

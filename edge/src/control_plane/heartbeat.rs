@@ -24,7 +24,6 @@ use meridian_control_node::sys::{self, handover};
 use meridian_control_wire::Ping;
 use meridian_control_wire::limits::{LimitReport, LimitResponse};
 use meridian_control_wire::operation::Pong;
-use meridian_control_wire::peers::PeerListing;
 use meridian_edge_proxy::handover::has_handed_over;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::counters::SiteCounters;
@@ -43,9 +42,6 @@ use crate::control_plane::replica_connection::{
 use crate::control_plane::site_updates::SiteRegistry;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
-
-/// Of this many messages to a replica, one repeats how the edge is listed.
-const LISTING_INTERVAL: u64 = 8;
 
 /// The interval for what cannot wait for a long `heartbeat_interval`.
 pub(crate) const QUICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -75,8 +71,6 @@ pub(crate) struct Heartbeats {
     /// Rate limits shared by all edges of the region.
     pub(crate) limits: Arc<LimitExchange>,
     pub(crate) origin_probes: Arc<OriginProbes>,
-    /// How the edge is listed for other edges, if it is.
-    pub(crate) listing: Option<PeerListing>,
     /// By the name of the replica.
     pub(crate) contacts: Arc<Mutex<BTreeMap<String, Contact>>>,
 }
@@ -101,17 +95,17 @@ fn collect_load(edge: &Edge) -> Ping {
     let origins = || upstreams.iter().filter(|upstream| !upstream.is_shield);
     let breakers = |phase| {
         let matching = origins().filter(|origin| origin.guard.breaker(now).phase == phase);
-        u32::try_from(matching.count()).ok()
+        u32::try_from(matching.count()).unwrap_or(u32::MAX)
     };
     Ping {
         active_requests: edge.loads.iter().map(|load| load.request_count()).sum(),
         requests_total: sum(SiteCounters::requests),
-        hits_total: Some(sum(SiteCounters::hits)),
-        stale_total: Some(sum(SiteCounters::stale)),
-        errors_total: Some(sum(|core| core.server_errors.load(Ordering::Relaxed))),
-        attempts_total: Some(
-            origins().map(|origin| origin.counters.requests.load(Ordering::Relaxed)).sum(),
-        ),
+        hits_total: sum(SiteCounters::hits),
+        stale_total: sum(SiteCounters::stale),
+        errors_total: sum(|core| core.server_errors.load(Ordering::Relaxed)),
+        attempts_total: origins()
+            .map(|origin| origin.counters.requests.load(Ordering::Relaxed))
+            .sum(),
         breakers_open: breakers(BreakerPhase::Open),
         breakers_half_open: breakers(BreakerPhase::HalfOpen),
         catching_up: is_catching_up(edge),
@@ -141,22 +135,13 @@ impl Heartbeats {
         std::future::pending().await
     }
 
-    /// What a heartbeat reports. `count` numbers the messages to its replica.
-    pub(crate) fn build_report(&self, sequence: u64, count: u64) -> Ping {
-        let listing = self.listing.as_ref().filter(|_| count.is_multiple_of(LISTING_INTERVAL));
-        let problems = Some(self.edge.counters.problems.summary.lock().clone());
-        let rollouts = Some(
-            self.registry.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono()),
-        );
+    /// What a heartbeat reports.
+    pub(crate) fn build_report(&self, sequence: u64) -> Ping {
+        let problems = self.edge.counters.problems.summary.lock().clone();
+        let rollouts =
+            self.registry.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono());
         let origin_probe = self.origin_probes.result.lock().clone();
-        Ping {
-            sequence,
-            problems,
-            rollouts,
-            listing: listing.cloned(),
-            origin_probe,
-            ..collect_load(&self.edge)
-        }
+        Ping { sequence, problems, rollouts, origin_probe, ..collect_load(&self.edge) }
     }
 
     pub(crate) fn contact(&self, replica: &Replica) -> Contact {
@@ -174,7 +159,6 @@ impl Heartbeats {
         let mut progress = ExchangeProgress::default();
         let mut due = sys::now();
         let mut was_catching_up = true;
-        let mut count = 0;
         let mut has_position = false;
         loop {
             let current = self.identity.borrow_and_update().clone();
@@ -190,8 +174,7 @@ impl Heartbeats {
             if now >= due || (was_catching_up && !is_catching_up(&self.edge)) {
                 was_catching_up = is_catching_up(&self.edge);
                 due = now + sys::align_period(interval);
-                count += 1;
-                let sent = self.send_heartbeat(replica, &identity, &mut connection, count).await;
+                let sent = self.send_heartbeat(replica, &identity, &mut connection).await;
                 self.set_contact(
                     replica,
                     Contact { is_reachable: sent.is_ok(), covered_until: None },
@@ -249,9 +232,8 @@ impl Heartbeats {
         replica: &Replica,
         identity: &Identity,
         connection: &mut Option<ReplicaConnection>,
-        count: u64,
     ) -> Result<Option<Pong>, ReplicaError> {
-        let report = self.build_report(self.sequence.fetch_add(1, Ordering::Relaxed) + 1, count);
+        let report = self.build_report(self.sequence.fetch_add(1, Ordering::Relaxed) + 1);
         let report = serde_json::to_vec(&report).map_err(invalid_json)?;
         let body = post_report(replica, identity, connection, "beat", report).await?;
         Ok(serde_json::from_slice(&body).ok())

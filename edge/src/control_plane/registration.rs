@@ -157,7 +157,6 @@ impl Registrar {
             interval: self.interval,
             limits: Arc::new(LimitExchange::new()),
             origin_probes: Arc::default(),
-            listing: self.registration.listing(),
             contacts: Arc::default(),
         };
         let ring = ReplicaRing::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
@@ -395,7 +394,7 @@ impl Registrar {
                 cursor: self.stream.cursor().filter(|_| handover::has_reached(Step::OldClosed)),
                 fail_closed: declaration.fail_closed,
                 lease_by: state.lease_by,
-                ..heartbeats.build_report(state.sequence, state.sequence)
+                ..heartbeats.build_report(state.sequence)
             };
             let ping = serde_json::to_vec(&ping)
                 .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;

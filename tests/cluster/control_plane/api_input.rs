@@ -167,11 +167,8 @@ async fn edge_endpoints_need_that_edges_secret() {
     let foreign = format!("Bearer {}", registered.json()["secret"].as_str().unwrap());
 
     let ack = json!({"cursor": "AAAA", "epoch": 1, "applied_operations": 1}).to_string();
-    let ping = json!({
-        "active_requests": 0, "requests_total": 0, "store_bytes": 0, "store_entries": 0,
-        "sequence": 1_000_000
-    });
-    let ping = ping.to_string();
+    let ping = meridian_control_wire::Ping { sequence: 1_000_000, ..Default::default() };
+    let ping = json!(ping).to_string();
     let calls = [
         (Method::GET, "/v1/edge/fra-1/stream", ""),
         (Method::POST, "/v1/edge/fra-1/ack", ack.as_str()),

@@ -102,11 +102,11 @@ impl LocalChange {
     /// The format version needed to read the resulting operation: see `version`.
     pub(crate) fn required_version(&self) -> u64 {
         match self {
-            Self::Purge(request) => {
-                version::for_purge(&request.order.selectors, request.order.site.as_deref())
-            }
-            Self::Write { key, value, .. } => version::for_value(key, value.as_ref()),
-            Self::Enrol(..) | Self::Remove { .. } | Self::Drain { .. } => version::FIRST_VERSION,
+            Self::Purge(_)
+            | Self::Write { .. }
+            | Self::Enrol(..)
+            | Self::Remove { .. }
+            | Self::Drain { .. } => version::BASE_VERSION,
         }
     }
 }

@@ -38,7 +38,7 @@ use crate::error::StoreError;
 use crate::machine::copy;
 use crate::net::replica_client::{CallError, ReplicaClient};
 use crate::store::OperationError;
-use crate::version::{FIRST_VERSION, MemberVersions, VERSION};
+use crate::version::{BASE_VERSION, MemberVersions, VERSION};
 
 /// Max time between two comparisons with another replica. New changes are sent at once.
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(200);
@@ -305,7 +305,7 @@ impl Exchange {
             whole: is_complete,
             far: needs_copy,
             reads: VERSION,
-            holds: self.log.versions().1.max(FIRST_VERSION),
+            holds: self.log.versions().1.max(BASE_VERSION),
             received: Vec::new(),
         };
         Ok(Message { head, lines })

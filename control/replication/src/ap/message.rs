@@ -12,7 +12,6 @@ use meridian_control_wire::cursor::Cursor;
 use serde::{Deserialize, Serialize};
 
 use crate::ap::vector::Vector;
-use crate::version::FIRST_VERSION;
 
 /// Path for exchanges, by POST.
 pub(crate) const EXCHANGE_PATH: &str = "/ap/exchange";
@@ -33,18 +32,12 @@ pub struct MessageHeader {
     #[serde(default)]
     pub(crate) far: bool,
     /// The newest format version that the sender can read: see `version`.
-    #[serde(default = "first")]
     pub(crate) reads: u64,
     /// The format version that the sender's operations require.
-    #[serde(default = "first")]
     pub(crate) holds: u64,
     /// Edge acknowledgements that have changed since the last report.
     #[serde(default, rename = "heard")]
     pub(crate) received: Vec<EdgeAck>,
-}
-
-fn first() -> u64 {
-    FIRST_VERSION
 }
 
 /// How far an edge has applied purges.
@@ -111,9 +104,5 @@ mod tests {
             assert_eq!(Message::parse(&message.to_bytes()).unwrap(), message);
         }
         assert!(Message::parse(&Bytes::from_static(b"")).is_err());
-        let silent = br#"{"name":"control-1","has":{},"chains":{},"whole":true}"#;
-        let MessageHeader { reads, holds, .. } =
-            Message::parse(&Bytes::from_static(silent)).unwrap().head;
-        assert_eq!((reads, holds), (1, 1));
     }
 }

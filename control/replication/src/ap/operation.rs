@@ -79,13 +79,12 @@ impl Mutation {
     /// The format version needed to read this mutation: see `version`.
     pub(crate) fn required_version(&self) -> u64 {
         match self {
-            Self::Purge(operation) => {
-                version::for_purge(&operation.selectors, operation.site.as_deref())
-            }
-            Self::Write { key, value, .. } => version::for_value(key, value.as_ref()),
-            Self::Enrol { .. } | Self::Remove { .. } | Self::Drain { .. } | Self::Other => {
-                version::FIRST_VERSION
-            }
+            Self::Purge(_)
+            | Self::Write { .. }
+            | Self::Enrol { .. }
+            | Self::Remove { .. }
+            | Self::Drain { .. }
+            | Self::Other => version::BASE_VERSION,
         }
     }
 }

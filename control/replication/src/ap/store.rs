@@ -29,7 +29,7 @@ use crate::store::{
     Barrier, ControlStore, CursorState, Entry, LeaderLocation, LogPosition, OperationError,
     ReadLevel, RecentFrames, Snapshot, StoreFuture, StoreState,
 };
-use crate::version::FIRST_VERSION;
+use crate::version::BASE_VERSION;
 
 /// An edge is removed for missing heartbeats only if this replica synced with all others within
 /// this time.
@@ -60,7 +60,7 @@ pub struct ApStore {
 impl ApStore {
     async fn submit(&self, local: LocalChange) -> Result<ChangeResult, OperationError> {
         self.exchange.wait_for_first_contact().await;
-        if local.required_version() > FIRST_VERSION {
+        if local.required_version() > BASE_VERSION {
             self.exchange.member_versions().check(local.required_version())?;
         }
         let result = self.exchange.inbox.submit(local).await?;

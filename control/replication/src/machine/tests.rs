@@ -342,11 +342,10 @@ fn stores_the_versions_that_members_and_rows_need() {
         machine.apply(vec![batch], &Vec::new(), Durability::Immediate).unwrap();
         machine.versions()
     };
-    assert_eq!(order(purge("sale"), 2), (2, 1));
-    assert_eq!(order(purge("new arrivals"), 0), (2, 2));
-    assert_eq!(order(purge("sale"), 1), (2, 2), "they never go back");
+    assert_eq!(order(purge("sale"), 7), (7, 5));
+    assert_eq!(order(purge("sale"), 6), (7, 5), "they never go back");
     drop(machine);
-    assert_eq!(open(folder.path()).unwrap().versions(), (2, 2));
+    assert_eq!(open(folder.path()).unwrap().versions(), (7, 5));
 }
 
 #[test]

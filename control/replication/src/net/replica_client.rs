@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 const MAX_IDLE: usize = 32;
 
 /// The replica that a request is for. Another one repeats it in its refusal.
-const RECIPIENT: HeaderName = HeaderName::from_static("meridian-to-replica");
+pub(crate) const RECIPIENT: HeaderName = HeaderName::from_static("meridian-to-replica");
 
 /// Checks that a request with these `headers` is for the replica `own`.
 ///

@@ -1,15 +1,19 @@
 //! Authenticates requests of other replicas.
 
 use std::net::IpAddr;
+use std::sync::Once;
 
 use http::HeaderMap;
 use http::header::ORIGIN;
 use meridian_control_node::tokens::{Fingerprint, parse_bearer};
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::TOO_OLD;
 use meridian_control_wire::problem::ErrorCode;
 
+use crate::net::replica_client::RECIPIENT;
+
 /// Accepts a request with the shared secret of the replicas; without a configured secret, one from
-/// this machine.
+/// this machine. Refuses replicas before 0.7.0, which do not name the recipient.
 pub fn authenticate_replica(
     secret: Option<&Fingerprint>,
     headers: &HeaderMap,
@@ -24,7 +28,14 @@ pub fn authenticate_replica(
         }
         // Browsers add `Origin` to every POST, and a web page could reach this listener.
         None if headers.contains_key(ORIGIN) => "requests from browsers are not allowed",
-        Some(_) | None => return Ok(()),
+        Some(_) | None if headers.contains_key(RECIPIENT) => return Ok(()),
+        Some(_) | None => {
+            static LOGGED: Once = Once::new(); // the replica repeats its messages
+            LOGGED.call_once(|| {
+                tracing::error!(peer = %client_ip, reason = TOO_OLD, "messages of a replica refused");
+            });
+            TOO_OLD
+        }
     };
     Err(ApiError::new(ErrorCode::Forbidden, detail))
 }
@@ -54,6 +65,7 @@ mod tests {
             let fields = fields.iter().map(|(name, value)| {
                 (HeaderName::from_static(name), HeaderValue::from_static(value))
             });
+            let fields = fields.chain([(super::RECIPIENT, HeaderValue::from_static("a"))]);
             let got = authenticate_replica(secret, &fields.collect(), from.parse().unwrap());
             assert_eq!(got.is_ok(), want, "{from}: {got:?}");
         }

@@ -273,7 +273,7 @@ impl RaftListener {
             committed: state.cluster_committed().max(state.local_committed()).copied(),
             forgetful,
         });
-        let held = Some(held.await.map_err(fatal_error)?);
+        let held = held.await.map_err(fatal_error)?;
         let name = self.name.clone();
         let node = self.client.node;
         let reads = version::VERSION;

@@ -32,7 +32,7 @@ use crate::raft::types::TypeConfig;
 use crate::single::begin_command;
 use crate::steady_clock::SteadyClock;
 use crate::store::OperationError;
-use crate::version::{FIRST_VERSION, MemberVersions, VERSION};
+use crate::version::{BASE_VERSION, MemberVersions, VERSION};
 
 /// Max commands in a batch, which bounds the latency of the first one.
 const MAX_BATCH: usize = 1_024;
@@ -199,7 +199,7 @@ impl Proposer {
 
     /// Rejects the commands that a member cannot read, and returns the others.
     fn filter_readable(&self, batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
-        if batch.iter().all(|pending| pending.command.required_version() <= FIRST_VERSION) {
+        if batch.iter().all(|pending| pending.command.required_version() <= BASE_VERSION) {
             return batch;
         }
         let versions = self.member_versions();

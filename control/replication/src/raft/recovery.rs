@@ -1,7 +1,5 @@
 //! Queries the logs of the other replicas after a start, as this one may have lost entries: see
 //! `vote_guard`.
-//!
-//! Replicas of an earlier version do not report their logs, and are treated as if they had nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

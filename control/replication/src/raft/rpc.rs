@@ -108,7 +108,7 @@ pub(crate) fn build_request(
     headers.insert(version::READS, HeaderValue::from(version::VERSION));
     headers.insert(
         version::HOLDS,
-        HeaderValue::from(envelope.required_version.max(version::FIRST_VERSION)),
+        HeaderValue::from(envelope.required_version.max(version::BASE_VERSION)),
     );
     if let Some(to) = envelope.to {
         headers.insert(TO, HeaderValue::from(to));
@@ -181,10 +181,6 @@ pub(crate) enum ReadIndexResponse {
     No,
 }
 
-fn first() -> u64 {
-    version::FIRST_VERSION
-}
-
 /// The identity of a replica.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Identity {
@@ -195,11 +191,9 @@ pub(crate) struct Identity {
     /// The node ID of the leader, if the replica knows one.
     pub(crate) leader: Option<u64>,
     /// The newest format version that the replica can read: see `version`.
-    #[serde(default = "first")]
     pub(crate) reads: u64,
-    /// The replica's vote and log position; `None` if it runs an earlier version.
-    #[serde(default)]
-    pub(crate) held: Option<LogReport>,
+    /// The replica's vote and log position.
+    pub(crate) held: LogReport,
 }
 
 #[cfg(test)]

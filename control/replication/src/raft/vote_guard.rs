@@ -47,11 +47,9 @@ pub(super) struct PeerReports {
 }
 
 impl PeerReports {
-    /// Adds the report of `name`. A replica of an earlier version reports nothing, and one with an
-    /// empty disk has nothing.
-    pub(super) fn insert(&mut self, name: NodeName, report: Option<LogReport>, is_empty: bool) {
-        self.intact.insert(name, !is_empty && report.is_none_or(|report| !report.forgetful));
-        let Some(report) = report else { return };
+    /// Adds the report of `name`. A replica with an empty disk has nothing.
+    pub(super) fn insert(&mut self, name: NodeName, report: LogReport, is_empty: bool) {
+        self.intact.insert(name, !is_empty && !report.forgetful);
         self.vote = match self.vote {
             Some(vote) if vote >= report.vote => Some(vote),
             _ => Some(report.vote),
@@ -163,9 +161,9 @@ mod tests {
         Some(LogId { leader_id, index })
     }
 
-    fn held(term: u64, last: u64, committed: u64, forgetful: bool) -> Option<LogReport> {
+    fn held(term: u64, last: u64, committed: u64, forgetful: bool) -> LogReport {
         let (vote, committed) = (Vote::new(term, 1), id(term, committed));
-        Some(LogReport { vote, last: id(term, last), committed, forgetful })
+        LogReport { vote, last: id(term, last), committed, forgetful }
     }
 
     #[test]
@@ -206,7 +204,6 @@ mod tests {
             (4, vec![whole, whole], false),
             (4, vec![whole, whole, whole], true),
             (4, vec![whole, whole, forgetful], false),
-            (4, vec![None, None, None], true), // an earlier version tells nothing
         ];
         for (others, held, enough) in rows {
             let mut answers = PeerReports::default();
@@ -218,7 +215,7 @@ mod tests {
         let mut empty = PeerReports::default();
         empty.insert("a".parse().unwrap(), whole, false);
         empty.insert("b".parse().unwrap(), whole, false);
-        empty.insert("c".parse().unwrap(), None, true);
+        empty.insert("c".parse().unwrap(), whole, true);
         assert!(!empty.is_sufficient(4), "a lost disk knows nothing");
     }
 

@@ -7,7 +7,6 @@ use std::num::NonZeroU64;
 
 use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
-use meridian_config::control::etcd::CpEngine;
 use meridian_config::edge::Site;
 use meridian_config::timestamp;
 use meridian_config::tls::CertificateSource;
@@ -16,7 +15,6 @@ use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::endpoint::Endpoint;
-use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::rollout::{
     AbortRequest, MAX_ROLLOUTS, PromoteRequest, REST_STAGE, ROLLOUT_PREFIX, Rollout, RolloutCounts,
@@ -108,7 +106,7 @@ async fn start_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let key = format!("{SITE}{name}");
     let mut recorder = SiteRecorder::open(context, name).await?;
     let rollout = plan_rollout(context, &params, &grant.name)?;
-    let ValidatedValue { value, .. } = ValidatedValue::new(context, &key, params.value).await?;
+    let ValidatedValue { value } = ValidatedValue::new(context, &key, params.value).await?;
     check_write(context, &grant, &key, &value).await?;
     let mut last = RolloutDriver::read(context, name).await?;
     if let Some(last) = &mut last {
@@ -157,20 +155,8 @@ fn check_engine(context: &Context) -> Result<(), ApiError> {
             ErrorCode::NotOffered,
             "staged rollouts need consistency.config = \"cp\"",
         ));
-    } else if context.config.cp.engine != CpEngine::Etcd {
-        return Ok(()); // Raft checks versions itself
     }
-    // An old replica would not send the end of a rollout to its edges.
-    let reported = context.registry.table().reported_problems(sys::now());
-    let old = NodeProblem::for_old_version();
-    let found = reported
-        .iter()
-        .find(|(node, problems)| context.config.replicas.contains(node) && problems.contains(&old));
-    let Some((replica, _)) = found else { return Ok(()) };
-    Err(ApiError::new(
-        ErrorCode::NotOffered,
-        format!("{replica} is too old for staged rollouts: upgrade all replicas"),
-    ))
+    Ok(())
 }
 
 /// Checks the settings of `params`, and applies their defaults.

@@ -5,7 +5,6 @@
 //! - A purge on request follows the write, and is never soft: cached responses keep the TTL of the
 //!   rule that stored them, and a stale one could be served on errors.
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::convert::Infallible;
 
@@ -24,7 +23,6 @@ use meridian_control_replication::command::{
 };
 use meridian_control_replication::store::OperationError;
 use meridian_control_steering::api_error::ApiError;
-use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::problem::ErrorCode;
@@ -272,9 +270,7 @@ async fn restore_revision(
         current.map_or(Condition::Absent, |revision| Condition::Revisions(vec![revision.seq]));
     let stored = Some(client_value(context, &key, value.clone(), SecretsMode::Stored));
     let change = RegisterChange { key, value: stored, condition, by: grant.name.clone() };
-    let plaintext =
-        decrypt_secrets(context.keyring.as_deref(), name, &value).ok().map(Cow::into_owned);
-    change_register(context, change, plaintext).await?;
+    change_register(context, change).await?;
     tracing::info!(token = grant.name, site = name, to, "site rolled back");
     Ok((site, recorder.finish(Some(&value), &grant.name, Some(to)).await))
 }

@@ -114,7 +114,7 @@ fn state_changes_are_reported_until_stored() {
 /// Another replica's observation of the edge `a`.
 fn says(observer: &str, state: EdgeState, heard_ms_ago: u64) -> Observations {
     let edges = [("a".parse().unwrap(), Observation { state, heard_ms_ago })];
-    Observations { observer: observer.parse().unwrap(), edges: edges.into(), problems: None }
+    Observations { observer: observer.parse().unwrap(), edges: edges.into(), problems: Vec::new() }
 }
 
 #[test]

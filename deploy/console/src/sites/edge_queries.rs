@@ -119,7 +119,7 @@ pub(super) async fn compare_site(
         let expected = Arc::clone(&expected);
         async move {
             let status = edge.get_status().await?;
-            let mut problems = status.problems.into_iter().flatten();
+            let mut problems = status.problems.into_iter();
             if let Some(problem) =
                 problems.find(|problem| problem.code == "site_rejected" && problem.subject == name)
             {

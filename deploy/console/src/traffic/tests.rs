@@ -254,21 +254,6 @@ fn weights_the_gain_from_more_memory_by_requests() {
 }
 
 #[test]
-fn failures_have_their_own_cause_whatever_the_version_of_the_edge() {
-    let mut old = EdgeTraffic::default();
-    add_misses(&mut old, Cause::NotStored, "server-error", 3, "/");
-    add_misses(&mut old, Cause::NotStored, "private", 5, "/");
-    let mut new = EdgeTraffic::default();
-    add_misses(&mut new, Cause::Failed, "server-error", 20, "/");
-    new.fold_failures();
-    assert!(!json!(new).to_string().contains(r#""cause":"failed""#), "older readers reject it");
-    assert_eq!(new.totals.causes, [(Cause::NotStored, 20)].into());
-    let report = merge(vec![("old".to_owned(), Ok(old)), ("new".to_owned(), Ok(new))], None);
-    let rows: Vec<_> = report.causes.iter().map(|row| (row.cause, row.requests)).collect();
-    assert_eq!(rows, [(Cause::Failed, 23), (Cause::NotStored, 5)]);
-}
-
-#[test]
 fn ordinary_misses_have_a_next_step() {
     let mut edge = make_edge(&[("header:accept-language", 0, "/"), ("?fbclid", 0, "/")]);
     add_misses(&mut edge, Cause::NotStored, "status", 5, "/");

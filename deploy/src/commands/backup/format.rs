@@ -8,13 +8,11 @@ use std::path::Path;
 use std::time::SystemTime;
 use std::{io, slice};
 
-use http::StatusCode;
 use meridian_config::site_secrets::is_encrypted;
 use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::Region;
 use meridian_config::violation::redact_error;
-use meridian_control_tls::encrypted_sites::upgrade_encrypted_site;
-use meridian_control_tls::redacted_sites::is_redacted;
+use meridian_control_tls :: encrypted_sites :: upgrade_encrypted_site ;
 use meridian_control_tls::site_tls::TLS_PREFIX;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::site_history::HISTORY_PREFIX;
@@ -22,7 +20,6 @@ use meridian_control_wire::{Intent, Regions};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
 use crate::commands::config::site::SITE_PREFIX;
 use crate::error::CommandError;
@@ -60,32 +57,11 @@ pub(crate) fn file_error(file: &Path, reason: &str) -> CommandError {
 impl Backup {
     /// Fetches the current state of the control plane, without `cluster`.
     pub(crate) async fn from_control(control: &Client) -> Result<Self, CommandError> {
-        // Older replicas reject a parameter that they do not know.
-        for parameter in ["secrets=all", "secrets=stored"] {
-            match Self::fetch(control, Some(parameter)).await {
-                Err(CommandError::Client(ClientError::Rejected {
-                    status: StatusCode::BAD_REQUEST,
-                    ..
-                })) => {}
-                backup => return backup,
-            }
-        }
-        let backup = Self::fetch(control, None).await?;
-        if backup.registers().values().flatten().any(|value| is_redacted(value)) {
-            let reason = "replicas of two versions answered: try again";
-            return Err(CommandError::Failed(reason.to_owned()));
-        }
-        Ok(backup)
-    }
-
-    async fn fetch(control: &Client, parameter: Option<&str>) -> Result<Self, CommandError> {
         let at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let mut backup = Self { at, ..Self::default() };
-        let mut after = None;
+        let mut after = String::new();
         loop {
-            let query: Vec<&str> = parameter.into_iter().chain(after.as_deref()).collect();
-            let separator = if query.is_empty() { "" } else { "?" };
-            let target = format!("/v1/config{separator}{}", query.join("&"));
+            let target = format!("/v1/config?secrets=all{after}");
             let page: Registers = control.get(&target).await?;
             for register in page.registers {
                 match register {
@@ -105,7 +81,7 @@ impl Backup {
                 }
             }
             let Some(next) = page.next else { break };
-            after = Some(format!("after={}", encode_query(&next)));
+            after = format!("&after={}", encode_query(&next));
         }
         let Regions { regions } = control.get("/v1/regions").await?;
         let drained = regions.into_iter().filter(|entry| entry.intent == Intent::Drained);

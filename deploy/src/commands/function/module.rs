@@ -78,7 +78,7 @@ impl Module {
         loaded.map_err(|error| CommandError::Usage(format_script_error(&self.file, &error)))
     }
 
-    /// Writes the code to the control plane: in one register if it fits, which older edges can load too.
+    /// Writes the code to the control plane: in one register if it fits.
     pub(super) async fn publish(&self, control: &Client) -> Result<StoredCode, CommandError> {
         let failed = |error: &dyn std::error::Error| {
             CommandError::Failed(format!("cannot store {}: {}", self.file, error_chain(error)))

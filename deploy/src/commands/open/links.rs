@@ -11,9 +11,9 @@ use serde::Serialize;
 use crate::cli::OpenArgs;
 use crate::client::Client;
 use crate::cluster::Cluster;
-use crate::commands::traffic::edges::{describe_error, find_deployment, no_response_error};
+use crate::commands::traffic::edges::{find_deployment, no_response_error};
 use crate::discovery::Search;
-use crate::error::CommandError;
+use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::url_input;
 
@@ -86,7 +86,7 @@ async fn request_mark(
                 return Ok(rehearsal);
             }
             Err(error) => {
-                failed.push(Unreachable { edge: name.clone(), error: describe_error(&error) })
+                failed.push(Unreachable { edge: name.clone(), error: error_chain(&error) })
             }
         }
     }

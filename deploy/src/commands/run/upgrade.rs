@@ -110,7 +110,7 @@ impl Predecessor {
         tracing::info!(
             "the old process has stopped accepting connections; this one accepts them now"
         );
-        let _closed = channel.read_u8().await; // `MSG_CLOSED`, or EOF from releases up to 0.4.0
+        let _closed = channel.read_u8().await; // `MSG_CLOSED`, or EOF if it has died
         handover::advance_to(Step::OldClosed);
         let _end = channel.read_u8().await; // waits for EOF; no further messages follow
         handover::advance_to(Step::OldExited);

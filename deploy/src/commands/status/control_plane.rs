@@ -107,14 +107,6 @@ pub(super) async fn read_view(
     if edges.as_ref().is_ok_and(|edges| edges.is_local) {
         view.notes.push(format!("no quorum: edges and regions are as {name} last knew them"));
     }
-    let groups = match groups {
-        Err(error) if error.is_not_found() => {
-            view.notes
-                .push(format!("this version of {name} does not list replicas and front doors"));
-            Ok(Vec::new())
-        }
-        groups => groups,
-    };
     let errors = [edges.as_ref().err(), regions.as_ref().err(), groups.as_ref().err()];
     let error = errors.into_iter().flatten().next();
     view.problems

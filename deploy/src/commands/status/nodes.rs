@@ -5,8 +5,9 @@ use std::io::ErrorKind::ConnectionRefused;
 use std::time::Duration;
 
 use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::TOO_OLD;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus, OriginStatus};
-use meridian_control_wire::node_problem::{FrontStatus, NodeProblem};
+use meridian_control_wire::node_problem::{FrontStatus, NodeProblem, STATUS_UNKNOWN};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::series::EdgeSeries;
@@ -138,7 +139,7 @@ pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> N
     let (listener, target) = match (&node.admin, node.role) {
         (Some(admin), _) => (admin, "/readyz"),
         (None, "control") => (&node.url, "/readyz"),
-        (None, "front") => (&node.url, "/"), // a front door of an earlier version, whose admin URL is not recorded
+        (None, "front") => (&node.url, "/"), // the address that several front doors share
         (None, _) => {
             node.health = "not monitored".to_owned(); // an external web server has no health endpoint
             return node;
@@ -237,8 +238,7 @@ impl NodeStatus {
         self.origins = list_origins(&status);
         self.upstreams = status.origins;
         self.certificate_expires = status.certificate_expires;
-        self.problems = Some(require_problems(status.problems));
-        // Earlier versions have no budget.
+        self.problems = Some(add_version_problem(status.problems, &status.version));
         self.memory = Some(status.memory).filter(|memory| memory.limit_bytes > 0);
         self.note = status.disk.and_then(|disk| disk_note(&self.name, disk));
     }
@@ -251,19 +251,21 @@ impl NodeStatus {
         self.name = status.name.to_string();
         self.region = Some(status.region.to_string());
         self.certificate_expires = status.certificate_expires;
-        self.problems = Some(require_problems(status.problems.clone()));
+        self.problems = Some(add_version_problem(status.problems.clone(), &status.version));
         self.replica = Some(status);
     }
 }
 
-/// The reported problems, or an "old version" problem if the node reports no list: such a node must
-/// not pass `--check`.
-fn require_problems(reported: Option<Vec<NodeProblem>>) -> Vec<NodeProblem> {
-    reported.unwrap_or_else(|| vec![NodeProblem::for_old_version()])
+/// Reports a node before 0.7.0. Other nodes do not refuse all of them, as some send the same messages.
+fn add_version_problem(mut problems: Vec<NodeProblem>, version: &str) -> Vec<NodeProblem> {
+    let minor = version.strip_prefix("0.").and_then(|rest| rest.split('.').next()?.parse().ok());
+    if minor.is_some_and(|minor: u32| minor < 7) {
+        problems.push(NodeProblem::new(STATUS_UNKNOWN, "", TOO_OLD));
+    }
+    problems
 }
 
-/// The note for an edge whose status cannot be read, such as an earlier version without this
-/// endpoint.
+/// The note for an edge whose status cannot be read.
 fn no_counters_note(edge: &str, error: &ClientError) -> String {
     format!("no counters of {edge}: {}", error_chain(error))
 }
@@ -314,6 +316,15 @@ mod tests {
         let note = edge.note.unwrap();
         assert!(note.starts_with("no counters of fra-1: "), "{note}");
         assert!(note.contains("no endpoint at /v1/status"), "{note}");
+    }
+
+    #[test]
+    fn reports_a_node_that_is_too_old() {
+        for (version, count) in [("0.6.9", 1), ("0.7.0", 0), ("0.10.0", 0), ("1.0.0", 0)] {
+            let mut edge = new_status("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
+            edge.record_edge(EdgeStatus { version: version.to_owned(), ..EdgeStatus::default() });
+            assert_eq!(edge.problems.unwrap().len(), count, "{version}");
+        }
     }
 
     #[tokio::test]

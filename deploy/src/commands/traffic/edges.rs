@@ -2,12 +2,11 @@
 
 use meridian_config::shared::Scope;
 use meridian_console::outage;
-use meridian_console::traffic::{Report, SINCE_CHANGE, Unreachable, merge, rejects_since};
+use meridian_console::traffic::{Report, SINCE_CHANGE, Unreachable, merge};
 use meridian_control_wire::traffic::EdgeTraffic;
 use tokio::task::JoinSet;
 
 use crate::cli::target::{SingleEdgeArgs, TargetArgs};
-use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
 use crate::commands::traffic::text::escape_text;
 use crate::discovery::Search;
@@ -71,18 +70,6 @@ pub(crate) async fn run_calls<T: Send + 'static>(
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// The message for a failed call. A 404 that is not about a site means an unknown route.
-pub(crate) fn describe_error(error: &ClientError) -> String {
-    match error {
-        ClientError::Rejected { detail, .. }
-            if error.is_not_found() && !detail.contains("site") =>
-        {
-            format!("{}; the edge may be too old for this command", error_chain(error))
-        }
-        _ => error_chain(error),
-    }
-}
-
 /// Prints a warning for each edge that is missing from a result.
 pub(crate) fn warn_of_edges(edges: &[Unreachable]) {
     for Unreachable { edge, error } in edges {
@@ -124,17 +111,14 @@ pub(super) async fn fetch_report(
 
 async fn query_edges(edges: &[Edge], site: Option<&str>, rows: usize) -> Report {
     let site_param = site.map(|site| format!("&site={}", encode_query(site))).unwrap_or_default();
-    let calls = edges.iter().cloned().map(|Edge { name, api, .. }| {
-        let path = format!("/v1/traffic?top={rows}&minutes=0{site_param}");
-        async move {
-            let first = if rows == 0 { format!("{path}&{SINCE_CHANGE}") } else { path.clone() };
-            let mut response = api.get::<EdgeTraffic>(&first).await;
-            if response.as_ref().is_err_and(|error| rejects_since(&describe_error(error))) {
-                response = api.get(&path).await;
+    let calls =
+        edges.iter().cloned().map(|Edge { name, api, .. }| {
+            let since = if rows == 0 { format!("&{SINCE_CHANGE}") } else { String::new() };
+            let path = format!("/v1/traffic?top={rows}&minutes=0{site_param}{since}");
+            async move {
+                (name, api.get::<EdgeTraffic>(&path).await.map_err(|error| error_chain(&error)))
             }
-            (name, response.map_err(|error| describe_error(&error)))
-        }
-    });
+        });
     merge(run_calls(calls).await, site)
 }
 
@@ -146,29 +130,19 @@ mod tests {
     use crate::scripted::{Reaction, Scripted, ok};
 
     #[tokio::test]
-    async fn an_edge_that_rejects_since_still_counts() {
-        let detail = "\"since\" is unknown: use site, top and minutes";
-        let rejection = Reaction::Answer(400, "", json!({ "detail": detail }));
-        let old = Scripted::start([rejection, ok(json!(EdgeTraffic::default()))]).await;
-        let api = Client::for_edge(old.url(), None).unwrap();
-        let edge = Edge { name: "old".to_owned(), region: "fra".to_owned(), api };
-        assert_eq!(fetch_report(&[edge], None, 0).await.unwrap().edges, 1);
-    }
-
-    #[tokio::test]
-    async fn names_older_edges_and_unknown_sites() {
+    async fn names_failed_edges_and_unknown_sites() {
         let traffic = EdgeTraffic { sites: [("shop".to_owned(), 0)].into(), ..Default::default() };
         let no_site = Reaction::Answer(404, "", json!({"detail": "this edge has no site blog"}));
-        let new = Scripted::start([ok(json!(traffic)), no_site, ok(json!(traffic))]).await;
-        let old = Scripted::start([Reaction::Answer(404, "", json!({"title": "Not Found"}))]).await;
-        let edges = [("old", &old), ("new", &new)].map(|(name, listener)| Edge {
+        let working = Scripted::start([ok(json!(traffic)), no_site, ok(json!(traffic))]).await;
+        let failing =
+            Scripted::start([Reaction::Answer(404, "", json!({"title": "Not Found"}))]).await;
+        let edges = [("failing", &failing), ("working", &working)].map(|(name, listener)| Edge {
             name: name.to_owned(),
             region: "fra".to_owned(),
             api: Client::for_edge(listener.url(), None).unwrap(),
         });
         let report = fetch_report(&edges, Some("shop"), 0).await.unwrap();
-        assert_eq!((report.edges, report.unreachable[0].edge.as_str()), (1, "old"));
-        assert!(report.unreachable[0].error.contains("too old"), "{report:?}");
+        assert_eq!((report.edges, report.unreachable[0].edge.as_str()), (1, "failing"));
         let unknown = fetch_report(&edges, Some("blog"), 0).await.unwrap_err();
         assert_eq!(unknown.to_string(), "there is no site blog; the sites are: shop");
         let silent = fetch_report(&edges[..1], None, 0).await.unwrap_err();

@@ -73,7 +73,7 @@ async fn is_origin_failing(report: &Report, target: Option<&Target>) -> bool {
 }
 
 /// Makes the edges check whether the pages that differed do so for identical requests, too. Where
-/// that fails, as at an older edge, those differences still withhold advice.
+/// that fails, those differences still withhold advice.
 async fn compare_pages(edges: &[Edge], site: &str) {
     let calls = edges.iter().map(|edge| {
         let api = edge.api.clone();

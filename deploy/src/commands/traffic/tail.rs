@@ -13,10 +13,10 @@ use tokio::time::sleep;
 use crate::cli::traffic::TailArgs;
 use crate::client::encode_query;
 use crate::commands::traffic::edges::{
-    Edge, describe_error, fetch_report, find_edges, no_response_error, run_calls, warn_of_edges,
+    Edge, fetch_report, find_edges, no_response_error, run_calls, warn_of_edges,
 };
 use crate::commands::traffic::text::escape_text;
-use crate::error::CommandError;
+use crate::error::{CommandError, error_chain};
 use crate::numbers::{format_count, format_micros, format_size};
 use crate::output::{print_notice, write_text};
 
@@ -113,15 +113,14 @@ async fn poll_edges(sources: &mut [Source], filters: &[String]) -> PollResult {
         let edge = &source.edge.name;
         let was_failing = std::mem::replace(&mut source.is_failing, page.is_err());
         let problem = match page {
-            Ok(mut page) => {
-                page.split_failures();
+            Ok(page) => {
                 source.next = Some(page.next);
                 let lines = page.lines.into_iter();
                 poll.lines.extend(lines.map(|request| EdgeLine { edge: edge.clone(), request }));
                 let lost = format_count(page.lost, "line");
                 (page.lost > 0).then(|| format!("{lost} lost; narrow the filters"))
             }
-            Err(error) => (!was_failing).then(|| describe_error(&error)),
+            Err(error) => (!was_failing).then(|| error_chain(&error)),
         };
         poll.problems.extend(problem.map(|error| Unreachable { edge: edge.clone(), error }));
     }

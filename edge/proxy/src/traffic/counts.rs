@@ -111,7 +111,7 @@ impl TrafficCounts {
         let requests = requests.max(answered);
         let causes = causes().filter(|(_, count)| *count > 0).collect();
         let local = requests - answered;
-        Totals { requests, hits, local, causes, errors, miss_micros, failed: None }
+        Totals { requests, hits, local, causes, errors, miss_micros }
     }
 
     pub(super) fn to_step(&self, at: u64) -> SeriesStep {

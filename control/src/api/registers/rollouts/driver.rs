@@ -223,9 +223,7 @@ impl<'c> RolloutDriver<'c> {
         let context = self.context;
         let site = self.site;
         let rollout = &self.stored.rollout;
-        let edges = context.registry.table().list_rollout_edges(site, sys::now());
-        self.stored.uses_shields =
-            rollout.stage == rollout.last_stage() && !edges.iter().any(|edge| edge.is_old);
+        self.stored.uses_shields = rollout.stage == rollout.last_stage();
         let change = RegisterChange {
             key: format!("{ROLLOUT_PREFIX}{site}"),
             value: Some(json!(self.stored)),

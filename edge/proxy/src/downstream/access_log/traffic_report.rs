@@ -167,6 +167,5 @@ fn build_tail_line(view: &EntryView<'_>) -> TailLine {
         cause: entry.cause,
         bytes: entry.bytes_sent,
         micros: u64::try_from(entry.duration.as_micros()).unwrap_or(u64::MAX),
-        failed: false,
     }
 }
