@@ -264,8 +264,8 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "site")]
     pub(crate) trace: Option<PathBuf>,
     /// TTL of the objects of --trace [default: 1d]
-    #[arg(long = "ttl", visible_alias = "lifetime", value_name = "TIME", requires = "trace")]
-    pub(crate) lifetime: Option<HumanDuration>,
+    #[arg(long, value_name = "TIME", requires = "trace")]
+    pub(crate) ttl: Option<HumanDuration>,
     /// Use the edges of this region as an origin shield for the others
     #[arg(long, value_name = "REGION")]
     pub(crate) shield: Option<String>,

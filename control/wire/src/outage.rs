@@ -23,7 +23,7 @@ pub const NEW_QUERIES: &str = "new-queries";
 /// revealing the query.
 pub const AT_SHIELD: &str = "at-shield";
 
-/// A reason: the origin redirects without a TTL. Its fix is [`Fix::CacheRedirect`].
+/// A reason: the origin redirects without a TTL. A rule can give it one, and `last_resort`.
 pub const REDIRECT: &str = "redirect";
 /// A reason: the target of a redirect is not served.
 pub const REDIRECT_TARGET: &str = "redirect-target";
@@ -243,9 +243,6 @@ pub enum Fix {
     Seed,
     /// Set `set_cookie = "strip"` in a rule, if the page is the same for all clients.
     StripCookie,
-    /// Give a redirect a TTL and `last_resort`. Edges send only the reason `redirect`, because
-    /// earlier versions reject this value.
-    CacheRedirect,
 }
 
 /// `POST /v1/rehearsals`.

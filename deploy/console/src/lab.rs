@@ -86,7 +86,7 @@ pub(crate) struct StartRequest {
     /// `cap`, `copies`, `orders` or `breaker`.
     experiment: String,
     /// The variant to run, such as `ap`; the first one by default.
-    #[serde(default, alias = "consistency")]
+    #[serde(default)]
     variant: Option<String>,
 }
 

@@ -54,9 +54,8 @@ pub(crate) struct SeedArgs {
         conflicts_with_all = ["urls", "manifest", "sitemap", "prefix", "idempotency_key", "no_wait"])]
     pub(crate) push: Option<PathBuf>,
     /// TTL of the files uploaded with --push
-    #[arg(long = "ttl", visible_alias = "lifetime", value_name = "TIME")]
-    #[arg(default_value = "1d", requires = "push")]
-    pub(crate) lifetime: HumanDuration,
+    #[arg(long, value_name = "TIME", default_value = "1d", requires = "push")]
+    pub(crate) ttl: HumanDuration,
     /// Seed only the edges of this region; repeatable [default: all]
     #[arg(long = "region", value_name = "REGION", value_delimiter = ',', value_parser = parse_region)]
     pub(crate) regions: Vec<Region>,

@@ -25,6 +25,6 @@ pub(crate) struct TargetArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SingleEdgeArgs {
     /// Use only this edge: its admin address, configuration file or directory
-    #[arg(long, alias = "config", value_name = "ADDRESS|FILE", conflicts_with = "control")]
+    #[arg(long, value_name = "ADDRESS|FILE", conflicts_with = "control")]
     pub(crate) edge: Option<String>,
 }

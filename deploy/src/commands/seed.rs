@@ -96,7 +96,7 @@ async fn run_push(
         edges = target.edges_in(None).await?;
     }
     let bar = progress_bar();
-    let options = push::PushOptions { ttl: args.lifetime, pin_until };
+    let options = push::PushOptions { ttl: args.ttl, pin_until };
     let upload = push::push_dir(target, edges, dir, options, &bar);
     let sent = LocalSet::new().run_until(upload).await?;
     bar.finish_and_clear();

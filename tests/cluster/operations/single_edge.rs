@@ -55,7 +55,7 @@ async fn commands_find_an_edge_by_its_address_file_or_directory() {
     for target in [
         ["--edge", address(edge.admin())],
         ["--control", edge.admin()],
-        ["--config", file.to_str().unwrap()],
+        ["--edge", file.to_str().unwrap()],
         ["--dir", dir],
     ] {
         operate(&edge, &[], &target).await;

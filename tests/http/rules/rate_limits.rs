@@ -98,7 +98,7 @@ async fn rate_limit_headers_report_the_remaining_quota() {
     let edge = EdgeProcess::start(&origin, rules(text)).await;
     for left in [2, 1, 0] {
         let reply = edge.get(PAGE).await; // one miss, then hits of the fast path
-        let policy = "\"all\";q=3;w=3600;burst=3;meridian-burst=3";
+        let policy = "\"all\";q=3;w=3600;meridian-burst=3";
         assert_eq!(reply.header("ratelimit-policy"), Some(policy));
         let told = reply.header("ratelimit").unwrap();
         assert!(told.starts_with(&format!("\"all\";a={left};w=")), "{told}");

@@ -26,8 +26,6 @@ pub(crate) struct Report {
     pub(crate) about: String,
     /// Length of each phase in seconds.
     pub(crate) seconds: u32,
-    /// Always false; only kept because scripts read it.
-    judges_times: bool,
     /// Whether the protection that the demo shows is turned off.
     pub(crate) broken: bool,
     /// Whether all claims hold.
@@ -173,7 +171,6 @@ impl Report {
             demo,
             about,
             seconds,
-            judges_times: false,
             broken,
             ok: false,
             marks: Vec::new(),

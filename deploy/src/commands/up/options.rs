@@ -205,7 +205,7 @@ impl Options {
             is_preset_ignored: false,
             trusted_proxies: args.trust_proxy.clone(),
             regions,
-            ttl: args.lifetime,
+            ttl: args.ttl,
             shield,
             region_cache: args.region_cache.map(|flag| flag == YesNo::Yes),
             edges_per_region: args.edges.get(),

@@ -3,7 +3,7 @@
 //!
 //! Drafts 08 to 11 call the parameters `r` and `t` instead of `a` and `w`. Both pairs are sent,
 //! since clients ignore unknown parameters. The draft asks for a vendor prefix on other parameters,
-//! hence `meridian-burst`. Clients of earlier versions read the same value from `burst`.
+//! hence `meridian-burst`.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ fn format_policy(limit: &Limit) -> Option<HeaderValue> {
     let requests = rate.requests;
     let window = ceil_seconds(rate.time.get());
     let burst = limit.config.effective_burst();
-    let policy = format!("\"{name}\";q={requests};w={window};burst={burst};meridian-burst={burst}");
+    let policy = format!("\"{name}\";q={requests};w={window};meridian-burst={burst}");
     HeaderValue::try_from(policy).ok()
 }
 
@@ -88,7 +88,7 @@ mod tests {
         let text = |fields: [(HeaderName, Option<HeaderValue>); 2]| {
             fields.map(|(_, value)| value.map(|value| value.to_str().unwrap().to_owned()))
         };
-        let policy = Some("\"login\";q=600;w=60;burst=20;meridian-burst=20".to_owned());
+        let policy = Some("\"login\";q=600;w=60;meridian-burst=20".to_owned());
         let left = Remaining { requests: 7, refill_in: Duration::from_millis(90) };
         let want = [policy.clone(), Some("\"login\";a=7;w=1;r=7;t=1".to_owned())];
         assert_eq!(text(admitted_headers(limit, left)), want);
