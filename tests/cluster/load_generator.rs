@@ -27,7 +27,7 @@ fn trace() -> String {
 }
 
 async fn load(cluster: &Cluster, arguments: &[&str]) -> Report {
-    let mut all = vec!["load", "run", "--json", "--dir", cluster.dir().to_str().unwrap()];
+    let mut all = vec!["load", "--json", "--dir", cluster.dir().to_str().unwrap()];
     all.extend(arguments);
     let ended = Process::run(&all).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");

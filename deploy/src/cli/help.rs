@@ -36,7 +36,7 @@ const EQUIVALENTS: &[(&[&str], &str, &str)] = &[
     (&["tail"], "watch requests", "traffic tail"),
     (&["top"], "list the top URLs", "traffic top"),
     (&["deploy"], "deploy a static site", "publish DIR"),
-    (&["bench", "benchmark"], "run a load test", "load"),
+    (&["bench", "benchmark", "load run"], "run a load test", "load"),
     (&["dashboard", "ui"], "open the web console", "open --console"),
     (&["sites", "site ls"], "list the sites", "site list"),
     (&["site create"], "add a site", "site add NAME HOST --origin URL"),
@@ -243,8 +243,7 @@ mod tests {
         assert!(flatten(&help).starts_with(&about), "{path}: {help}");
         let (examples, _) = split_examples(&read_after_help(command));
         assert!(flatten(&help).ends_with(&flatten(&examples)), "{path}: {help}");
-        // `load` is the short form of `load run`.
-        assert!(examples.contains(path.trim_end_matches(" run")), "{path} has no example");
+        assert!(examples.contains(path), "{path} has no example");
         for line in examples.replace("\\\n    ", "").lines().filter(|line| line.starts_with("  ")) {
             let words = split_words(&line[line.find("meridian ").unwrap()..]);
             if let Err(error) = Cli::try_parse_from(words) {

@@ -60,12 +60,9 @@ Any HTTP cache, here nginx in front of a Meridian origin:
   meridian load --trace trace.csv --target http://127.0.0.1:8000 \\
     --origin-stats http://127.0.0.1:9070 --store 64MiB";
 
-/// `meridian load run|objects|plan|compare`.
+/// `meridian load objects|plan|compare`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LoadCommand {
-    /// Run a load test; the same as `meridian load` without a subcommand
-    #[command(after_help = RUN_HELP)]
-    Run(Box<LoadRunArgs>),
     /// Write a list of synthetic objects for `meridian up --trace`
     Objects(LoadObjectsArgs),
     /// Predict the hit ratio of an access log, and recommend a TTL and a cache size
@@ -74,7 +71,7 @@ pub(crate) enum LoadCommand {
     Compare(LoadCompareArgs),
 }
 
-/// `meridian load run`.
+/// `meridian load` without a subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct LoadRunArgs {
     /// Browse the site with this many visitors at a time, each with its own cookies and browser cache
@@ -324,7 +321,7 @@ pub(crate) struct LoadObjectsArgs {
     /// TTLs: `5m`, or several with weights, `30s=1,1h=4` [default: that of `up --ttl`, or 1d]
     #[arg(long, value_name = "LIFETIMES")]
     pub(crate) lifetimes: Option<TtlDistribution>,
-    /// Include the private paths for `load run --private`
+    /// Include the private paths for `load --private`
     #[arg(long)]
     pub(crate) private: bool,
 }
@@ -462,21 +459,13 @@ pub(crate) fn parse_region_shares(text: &str) -> Result<RegionShares, String> {
 mod tests {
     use clap::Parser;
 
-    use super::{LoadCommand, parse_percentage, parse_region_shares};
-    use crate::cli::{Cli, Command};
+    use super::{parse_percentage, parse_region_shares};
+    use crate::cli::Cli;
 
     #[test]
-    fn load_defaults_to_load_run() {
+    fn rejects_options_that_conflict() {
         let parse = |words: &[&str]| Cli::try_parse_from(["meridian"].iter().chain(words));
-        let Ok(Cli { command: Command::Load(short) }) = parse(&["load", "--requests", "7"]) else {
-            panic!();
-        };
-        let Ok(Cli { command: Command::Load(long) }) = parse(&["load", "run", "--requests", "7"])
-        else {
-            panic!();
-        };
-        let Some(LoadCommand::Run(run)) = long.command else { panic!() };
-        assert_eq!(short.run.requests, run.requests);
+        assert!(parse(&["load", "--requests", "7"]).is_ok());
         assert!(parse(&["load", "--trace", "t.csv", "--objects", "5"]).is_err());
         assert!(parse(&["load", "--sizes", "13KiB"]).is_err(), "sizes of what?");
         assert!(parse(&["up", "site", "--trace", "t.csv"]).is_err());

@@ -55,7 +55,6 @@ use crate::target::{EdgeAddress, Target};
 pub(crate) fn run_load(args: LoadArgs) -> Result<(), CommandError> {
     match args.command {
         None => run_test(&args.run),
-        Some(LoadCommand::Run(run)) => run_test(&run),
         Some(LoadCommand::Objects(objects)) => write_objects(&objects),
         Some(LoadCommand::Plan(args)) => print_plan(&args),
         Some(LoadCommand::Compare(args)) => {
