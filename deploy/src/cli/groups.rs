@@ -1,4 +1,4 @@
-//! The commands by task, as `meridian --help` and the command reference list them.
+//! The commands by task, as the help and the command reference list them.
 
 /// Commands for one kind of task.
 pub(crate) struct Group {
@@ -6,6 +6,14 @@ pub(crate) struct Group {
     /// Each command's name, and the page of the manual that covers it.
     pub(crate) commands: &'static [(&'static str, Option<&'static str>)],
 }
+
+/// The main uses with their commands: all that `meridian --help` shows.
+pub(crate) const MAIN_USES: &[(&str, &[&str])] = &[
+    ("Run a local CDN", &["up", "status", "explain", "purge"]),
+    ("Deploy it in several regions", &["init", "invite", "join"]),
+    ("Test hit ratios", &["load", "traffic"]),
+    ("Show what an outage does", &["demo", "outage"]),
+];
 
 /// All commands that are not hidden.
 pub(crate) const GROUPS: &[Group] = &[

@@ -7,10 +7,16 @@ use clap::{Command, CommandFactory};
 use meridian_config::places::places;
 
 use crate::cli::Cli;
-use crate::cli::groups::{GROUPS, find_page};
+use crate::cli::groups::{GROUPS, MAIN_USES, find_page};
 
 /// The heading that starts the examples in a command's help.
 const EXAMPLES: &str = "Examples:\n";
+
+/// The start of the main help, as a template of clap.
+const INTRODUCTION: &str = "{about}\n\n{usage-heading} {usage}\n\n";
+
+const MORE: &str =
+    "`meridian help --all` lists all commands; `meridian help WORDS` searches the manual.";
 
 const PLACES_PER_LINE: usize = 5;
 
@@ -56,10 +62,20 @@ pub(crate) fn build_command() -> Command {
         None => command,
     });
     let root = move_examples_last(root);
-    // clap cannot group subcommands. They stay visible to it, for completions and man pages.
+    let groups = MAIN_USES.iter().map(|(title, names)| list_commands(&root, title, names));
+    let template = format!("{INTRODUCTION}{}{MORE}", groups.collect::<String>());
+    root.help_template(template)
+}
+
+/// Makes the help of `root` list every command, its options and examples.
+pub(crate) fn show_all_commands(root: Command) -> Command {
+    let groups = GROUPS.iter().map(|group| {
+        let names: Vec<&str> = group.commands.iter().map(|(name, _)| *name).collect();
+        list_commands(&root, group.title, &names)
+    });
     let template = format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{}\n{{options}}{{after-help}}",
-        list_groups(&root),
+        "{INTRODUCTION}{}{}\n{{options}}{{after-help}}",
+        groups.collect::<String>(),
         style_heading(&root, "Options"),
     );
     root.help_template(template)
@@ -94,17 +110,15 @@ fn style_heading(root: &Command, title: &str) -> String {
     format!("{style}{title}:{style:#}")
 }
 
-fn list_groups(root: &Command) -> String {
+/// clap cannot group subcommands. They all stay visible to it, for completions and man pages.
+fn list_commands(root: &Command, title: &str, names: &[&str]) -> String {
     let style = root.get_styles().get_literal();
     let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
-    let groups = GROUPS.iter().map(|group| {
-        let lines = group.commands.iter().filter_map(|(name, _)| {
-            let about = root.find_subcommand(name)?.get_about()?;
-            Some(format!("  {style}{name:<width$}{style:#}  {about}\n"))
-        });
-        format!("{}\n{}\n", style_heading(root, group.title), lines.collect::<String>())
+    let lines = names.iter().filter_map(|name| {
+        let about = root.find_subcommand(name)?.get_about()?;
+        Some(format!("  {style}{name:<width$}{style:#}  {about}\n"))
     });
-    groups.collect()
+    format!("{}\n{}\n", style_heading(root, title), lines.collect::<String>())
 }
 
 fn append_help(command: Command, paragraph: &str) -> Command {
@@ -178,10 +192,11 @@ mod tests {
     use clap::{Command, Parser};
 
     use super::{
-        EQUIVALENTS, build_command, hoist_help, read_after_help, split_examples, suggest_command,
+        EQUIVALENTS, build_command, hoist_help, read_after_help, show_all_commands, split_examples,
+        suggest_command,
     };
     use crate::cli::Cli;
-    use crate::cli::groups::GROUPS;
+    use crate::cli::groups::{GROUPS, MAIN_USES};
 
     #[test]
     fn each_command_is_in_exactly_one_group() {
@@ -196,12 +211,12 @@ mod tests {
     }
 
     #[test]
-    fn the_main_help_begins_with_five_commands_for_newcomers() {
+    fn the_main_help_fits_one_screen() {
         let help = build_command().render_help().to_string();
-        let first = help.split("\n\n").nth(2).unwrap();
-        let words: Vec<&str> =
-            first.lines().filter_map(|line| line.split_whitespace().next()).collect();
-        assert_eq!(words, ["Start", "up", "status", "explain", "purge", "help"], "{help}");
+        for name in MAIN_USES.iter().flat_map(|(_, names)| *names) {
+            assert!(help.contains(&format!("\n  {name} ")), "no {name} in {help}");
+        }
+        assert!(help.lines().count() <= 24 && help.contains("help --all"), "{help}");
         assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
     }
 
@@ -258,7 +273,7 @@ mod tests {
 
     #[test]
     fn each_help_begins_with_the_purpose_and_ends_with_valid_examples() {
-        let mut root = build_command();
+        let mut root = show_all_commands(build_command());
         root.build();
         check_help(&mut root, "meridian");
     }

@@ -17,7 +17,7 @@ mod tests;
 use clap::Command;
 use serde::Serialize;
 
-use crate::cli::help::build_command;
+use crate::cli::help::{build_command, show_all_commands};
 use crate::cli::manual::HelpArgs;
 use crate::commands::manual::keys::{Key, REFERENCE, find_keys, parse_keys};
 use crate::commands::manual::page::{MANUAL, Manual, Page, strip_comments};
@@ -50,7 +50,12 @@ struct Topic {
 
 /// Prints the help for the words on the command line.
 pub(crate) fn print_help(args: &HelpArgs) -> Result<(), CommandError> {
-    let help = look_up(MANUAL, &escape_line(&args.words.join(" ")))?;
+    let help = if args.all {
+        let text = show_all_commands(build_command()).render_help().to_string();
+        Help::Command { command: String::new(), text }
+    } else {
+        look_up(MANUAL, &escape_line(&args.words.join(" ")))?
+    };
     let terminal = Terminal::detect(MANUAL, list_commands());
     if args.json {
         return write_result(&help, Format::Json, |_| String::new());
@@ -97,7 +102,7 @@ fn look_up(manual: Manual, query: &str) -> Result<Help, CommandError> {
         let lead = if similar.is_empty() { "" } else { "\nDid you mean:" };
         return Err(CommandError::Usage(format!(
             "no command, topic, key or page matches {query:?}{lead}{suggestions}\n\
-             `meridian help topics` lists the pages, and `meridian --help` the commands."
+             `meridian help topics` lists the pages, and `meridian help --all` the commands."
         )));
     }
     Ok(Help::Search { query: query.to_owned(), results })

@@ -127,7 +127,7 @@ async fn commands_work_and_name_a_missing_quorum() {
 
 #[tokio::test]
 async fn every_command_is_listed() {
-    let help = Process::run(&["--help"]).await.stdout;
+    let help = Process::run(&["help", "--all"]).await.stdout;
     let commands = help.lines().filter_map(|line| line.strip_prefix("  ")?.split_once("  "));
     let commands = commands.map(|(name, _)| name);
     let commands: Vec<_> =
