@@ -127,16 +127,6 @@ async fn demo_stale_purge() {
 }
 
 #[tokio::test]
-async fn demo_consistent_partition() {
-    holds("partition-cp").await;
-}
-
-#[tokio::test]
-async fn demo_available_partition() {
-    holds("partition-ap").await;
-}
-
-#[tokio::test]
 async fn demo_consistency_versus_availability() {
     let document = holds("partition").await;
     let claims = ["ap: a read at C is stale", "cp: one value remains", "ap: a conflict remains"];
@@ -165,7 +155,7 @@ async fn demo_replace() {
 }
 
 /// Runs a demo with its guarantee turned off, and expects that the claim about it fails.
-async fn fails(name: &str, claim: &str) {
+async fn fails(name: &str, claim: &str) -> Vec<String> {
     let ended = play(&[name, "--seconds", "1", "--json", "--broken"]).await;
     assert_eq!(ended.status.code(), Some(1), "{ended:?}");
     let failed = claims(&document(&ended), "FAILED");
@@ -173,6 +163,7 @@ async fn fails(name: &str, claim: &str) {
     assert_readable(&ended.stderr);
     assert!(ended.stderr.contains("--broken turned off"), "{ended:?}");
     assert!(failed.iter().all(|claim| ended.stderr.contains(claim)), "{ended:?}");
+    failed
 }
 
 #[tokio::test]
@@ -230,18 +221,9 @@ async fn broken_stale_purge_fails() {
 }
 
 #[tokio::test]
-async fn broken_partition_cp_fails() {
-    fails("partition-cp", "minority: a write is refused").await;
-}
-
-#[tokio::test]
-async fn broken_partition_ap_fails() {
-    fails("partition-ap", "cut: replicas that accept writes").await;
-}
-
-#[tokio::test]
 async fn broken_partition_fails() {
-    fails("partition", "cp: calls that the disconnected replica refuses").await;
+    let failed = fails("partition", "cp: calls that the disconnected replica refuses").await;
+    assert!(failed.iter().any(|claim| claim.starts_with("ap: calls that the")), "{failed:?}");
 }
 
 #[tokio::test]
@@ -374,7 +356,7 @@ async fn lists_demos_and_rejects_unknown_ones() {
     assert_eq!(list.status.code(), Some(0), "{list:?}");
     assert_eq!(find_bad_line(&list.stdout), None);
     let offered = ["outage", "slow-origin", "flapping", "retry-storm", "herd", "lost-reply"];
-    let control = ["stale-purge", "partition-cp", "partition-ap", "partition"];
+    let control = ["stale-purge", "partition"];
     let changes = ["release", "cold-region", "restart", "replace"];
     for name in offered.iter().chain(&control).chain(&changes) {
         assert!(list.stdout.lines().any(|line| line.starts_with(*name)), "{name}: {list:?}");

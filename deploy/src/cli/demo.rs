@@ -102,10 +102,6 @@ pub(crate) enum DemoName {
     LostReply,
     /// Purges race with fetches and a disconnected edge: no purged response is served
     StalePurge,
-    /// The replicas are partitioned: the minority rejects requests, the majority continues
-    PartitionCp,
-    /// The regions are partitioned: every replica responds, and no change is lost
-    PartitionAp,
     /// One replica is disconnected: cp refuses, and ap has stale reads and conflicts
     Partition,
     /// One file changes under load: no later request gets an old page

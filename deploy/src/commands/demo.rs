@@ -23,8 +23,6 @@ mod lost_reply;
 mod outage;
 mod own_site;
 mod partition;
-mod partition_ap;
-mod partition_cp;
 mod release;
 mod replace;
 mod replica;
@@ -121,8 +119,6 @@ async fn dispatch(
         DemoName::SlowOrigin => slow_origin::run(dir, report).await,
         DemoName::Herd => herd::run(dir, report).await,
         DemoName::LostReply => lost_reply::run(dir, report).await,
-        DemoName::PartitionCp => partition_cp::run(dir, report).await,
-        DemoName::PartitionAp => partition_ap::run(dir, report).await,
         DemoName::StalePurge => stale_purge::run(dir, report).await,
         DemoName::Restart => restart::run(dir, report).await,
         _ if dir.is_some() => {

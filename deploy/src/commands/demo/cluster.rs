@@ -134,13 +134,10 @@ impl DemoCluster {
         dir: Option<&Path>,
         options: &ClusterOptions,
     ) -> Result<Self, CommandError> {
-        let Some(dir) = dir else { return Self::start(options).await };
-        let cluster = Self::attach(dir)?;
-        if options.consistency == "ap" && cluster.info.consistency != "ap" {
-            let text = "the replicas of this cluster use cp mode: start it with --consistency ap";
-            return Err(CommandError::Usage(text.to_owned()));
+        match dir {
+            Some(dir) => Self::attach(dir),
+            None => Self::start(options).await,
         }
-        Ok(cluster)
     }
 
     /// Starts a cluster, and waits until its edges follow the control plane.

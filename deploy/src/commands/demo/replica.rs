@@ -3,14 +3,12 @@
 use std::time::{Duration, Instant};
 
 use meridian_control_wire::purge::{PurgeReceipt, PurgeSpec};
-use meridian_control_wire::register::Register;
 use meridian_control_wire::selector::Selector;
 use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::commands::demo::cluster::DemoCluster;
-use crate::commands::demo::report::Bound;
 use crate::commands::demo::wait::{connect, repeat_until, retry};
 use crate::error::CommandError;
 
@@ -21,7 +19,6 @@ pub(crate) const KEY: &str = "demo/partition";
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) name: String,
-    pub(crate) region: String,
     pub(crate) client: Client,
 }
 
@@ -31,15 +28,9 @@ pub(crate) fn connect_replicas(cluster: &DemoCluster) -> Result<Vec<Replica>, Co
     let replica = |entry: &crate::cluster::ControlEntry| {
         let client = connect(&entry.url, cluster.token.clone())?;
         let name = entry.name.to_string();
-        let region = entry.region.to_string();
-        Ok(Replica { name, region, client })
+        Ok(Replica { name, client })
     };
     cluster.info.controls.iter().map(replica).collect()
-}
-
-/// Requires a count equal to the number of replicas.
-pub(crate) fn expect_all(replicas: &[Replica]) -> Bound {
-    Bound::Exactly(replicas.len() as f64)
 }
 
 pub(crate) fn register_path() -> String {
@@ -58,7 +49,7 @@ pub(crate) async fn retry_timed<T>(
 
 /// Whether the replica has either applied or rejected a call. The outcome is unknown if the call
 /// was in flight when a partition began, or if the machine was too slow for `limits.call_timeout`.
-pub(crate) fn is_decided<T>(result: &CallResult<T>) -> bool {
+fn is_decided<T>(result: &CallResult<T>) -> bool {
     match result {
         Ok(_) => true,
         Err(ClientError::Rejected { code, .. }) => code.as_deref() != Some("outcome_unknown"),
@@ -70,26 +61,12 @@ pub(crate) async fn retry_until_decided<T>(call: impl AsyncFn() -> CallResult<T>
     repeat_until(async || call().await, is_decided).await
 }
 
-pub(crate) async fn write_register(replica: &Replica, value: &Value) -> CallResult<Value> {
-    replica.client.put(&register_path(), &json!({ "value": value })).await
-}
-
 /// Reads the register's ETag and writes with `If-Match`.
 pub(crate) async fn replace_value(replica: &Replica, value: &Value) -> CallResult<Value> {
     let found = replica.client.get_with_etag(&register_path()).await.ok();
     let tag = found.and_then(|(_, tag)| tag);
     let body = json!({ "value": value });
     Ok(replica.client.put_if(&register_path(), &body, tag.as_deref()).await?.0)
-}
-
-/// Reads the demo's register; `null` unless it has exactly one value.
-pub(crate) async fn read_register(replica: &Replica) -> CallResult<Value> {
-    match replica.client.get(&register_path()).await {
-        Ok(Register::Single(register)) => Ok(register.value),
-        Ok(Register::Conflict(_)) => Ok(Value::Null),
-        Err(error) if error.is_not_found() => Ok(Value::Null),
-        Err(error) => Err(error),
-    }
 }
 
 /// Purges the tag `key`, with `key` as the idempotency key.

@@ -65,20 +65,8 @@ pub(crate) fn select_story(name: DemoName) -> Story {
             lesson: "A purge covers fetches in flight, but reaches a cut-off edge only later.",
             next: "to wait for every edge, use `meridian purge URL --wait effective`",
         },
-        DemoName::PartitionCp => Story {
-            protection: "cp mode (the replicas use ap)",
-            columns: Some(["cp", "ap"]),
-            lesson: "In cp mode, a minority refuses on purpose, so writes never conflict.",
-            next: "to choose between cp and ap, see `meridian help control-plane`",
-        },
-        DemoName::PartitionAp => Story {
-            protection: "ap mode (the replicas use cp)",
-            columns: Some(["ap", "cp"]),
-            lesson: "In ap mode, every replica accepts writes, and you resolve conflicts later.",
-            next: "after a partition in ap mode, run `meridian config conflicts`",
-        },
         DemoName::Partition => Story {
-            protection: "cp mode: both clusters use ap",
+            protection: "the right modes: cp and ap are swapped",
             columns: None,
             lesson: "In a partition, cp pays with refusals, and ap with stale reads and conflicts.",
             next: "to choose between cp and ap, see `meridian help control-plane`",
