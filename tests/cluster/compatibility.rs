@@ -1,8 +1,7 @@
-//! What a released program stored opens with this one, and its clients and configuration files work.
+//! What a released program stored opens with this one.
 //!
-//! `tests/released/record` recorded a folder for the release: its data, what it answered about it,
-//! and its answers to `client.sh`, a client written for it. Answers may get more fields; what was
-//! recorded must still be there.
+//! `tests/released/record` recorded a release's data, and what it answered about it to `client.sh`.
+//! Answers may get more fields; what was recorded must still be there.
 
 mod disk;
 mod joined;
@@ -91,52 +90,39 @@ async fn unpack(archive: &Path) -> TempDir {
     home
 }
 
-/// What counts as the same.
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum Same {
-    /// Equal values.
-    Values,
-    /// Values of the same type; any of them may be null.
-    Types,
-}
-
 /// What is missing or different in `now`.
-fn lacks(at: &str, then: &Value, now: &Value, same: Same, found: &mut Vec<String>) {
+fn lacks(at: &str, then: &Value, now: &Value, found: &mut Vec<String>) {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => {
             for (key, then) in then {
                 let at = format!("{at}.{key}");
                 match now.get(key) {
-                    Some(now) => lacks(&at, then, now, same, found),
+                    Some(now) => lacks(&at, then, now, found),
                     None => found.push(format!("{at} is missing")),
                 }
             }
         }
         (Value::Array(then), Value::Array(now)) => {
-            if same == Same::Values && then.len() != now.len() {
+            if then.len() != now.len() {
                 found.push(format!("{at} had {} elements, now {}", then.len(), now.len()));
             }
             for (n, (then, now)) in then.iter().zip(now).enumerate() {
-                lacks(&format!("{at}[{n}]"), then, now, same, found);
+                lacks(&format!("{at}[{n}]"), then, now, found);
             }
         }
-        (then, now) if same == Same::Values && then != now => {
-            found.push(format!("{at} was {then}, now {now}"));
-        }
-        (Value::Null, _) | (_, Value::Null) => {}
-        (then, now) if std::mem::discriminant(then) != std::mem::discriminant(now) => {
+        (then, now) if then != now => {
             found.push(format!("{at} was {then}, now {now}"));
         }
         _ => {}
     }
 }
 
-fn compare(then: &Answers, now: &Answers, same: Same) {
+fn compare(then: &Answers, now: &Answers) {
     let names = |all: &Answers| all.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>();
     assert_eq!(names(then), names(now));
     let mut found = Vec::new();
     for ((name, then), (_, now)) in then.iter().zip(now) {
-        lacks(name, then, now, same, &mut found);
+        lacks(name, then, now, &mut found);
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
@@ -145,18 +131,15 @@ fn compare(then: &Answers, now: &Answers, same: Same) {
 fn comparisons_find_what_is_missing() {
     let then = json!({"a": [1, {"b": "x"}], "c": null});
     let rows = [
-        (json!({"a": [1, {"b": "x", "new": 1}], "c": null}), 0, 0),
-        (json!({"a": [2, {"b": "y"}], "c": 1}), 3, 0),
-        (json!({"a": [1], "c": null}), 1, 0),
-        (json!({"a": [1, {}], "c": null}), 1, 1),
-        (json!({"a": ["1", {"b": 1}]}), 3, 3),
+        (json!({"a": [1, {"b": "x", "new": 1}], "c": null}), 0),
+        (json!({"a": [2, {"b": "y"}], "c": 1}), 3),
+        (json!({"a": [1], "c": null}), 1),
+        (json!({"a": [1, {}], "c": null}), 1),
     ];
-    for (now, values, types) in rows {
-        for (same, want) in [(Same::Values, values), (Same::Types, types)] {
-            let mut found = Vec::new();
-            lacks("", &then, &now, same, &mut found);
-            assert_eq!(found.len(), want, "{same:?} {now}: {found:?}");
-        }
+    for (now, want) in rows {
+        let mut found = Vec::new();
+        lacks("", &then, &now, &mut found);
+        assert_eq!(found.len(), want, "{now}: {found:?}");
     }
 }
 
@@ -183,7 +166,7 @@ async fn opens(kind: &str) {
     let now = client(cluster.dir(), "contents").await;
     let mut then = recorded(&format!("{kind}.txt"));
     then.iter_mut().for_each(|(_, answer)| upgrade_sites(answer));
-    compare(&then, &now, Same::Values);
+    compare(&then, &now);
 }
 
 #[tokio::test]
@@ -311,7 +294,7 @@ async fn edges_get_the_purges_that_a_release_folded() {
         let _replica = started(home.path(), "control", &config, &at.to_string()).await;
         register_again(&dir, &format!("http://{at}/v1/edges")).await;
         let now = client(&dir, "changes").await;
-        compare(&recorded(&format!("{kind}-changes.txt")), &now, Same::Values);
+        compare(&recorded(&format!("{kind}-changes.txt")), &now);
     }
 }
 
@@ -337,54 +320,4 @@ async fn edges_start_with_the_sites_that_a_release_kept() {
     let explained = Client::get(&page).await.json();
     let rule = &explained["rules"][0]["name"];
     assert_eq!((&explained["site"], rule), (&json!("shop"), &json!("images")), "{explained}");
-}
-
-#[tokio::test]
-async fn clients_of_a_release_work() {
-    let cluster = Cluster::start(&["--regions", "fra,iad", "--replicas", "3"]).await;
-    let now = client(cluster.dir(), "fields").await;
-    let mut released = recorded("fields.txt");
-    if cfg!(feature = "portable") {
-        // Only Linux reports it.
-        for metrics in released.iter_mut().filter_map(|(_, value)| value.as_object_mut()) {
-            metrics.remove("process_resident_memory_bytes gauge");
-        }
-    }
-    compare(&released, &now, Same::Types);
-}
-
-#[tokio::test]
-async fn configuration_files_of_a_release_work_together() {
-    let home = tempfile::tempdir().unwrap();
-    // Tests use free ports. 5300 comes first, as a free port may begin with it.
-    let ports = [5300, 8070, 8080, 8081, 8085, 8090, 9070, 9080, 9081, 9085];
-    let ports = ports.map(|old| (format!("127.0.0.1:{old}"), reserve_port()));
-    let renamed = |text: String| {
-        let new = |text: String, (old, new): &(String, Socket)| {
-            text.replace(old, &bound_address(new).to_string())
-        };
-        ports.iter().fold(text, new)
-    };
-    for entry in fs::read_dir(released("examples")).unwrap() {
-        let file = entry.unwrap().path();
-        let text = renamed(fs::read_to_string(&file).unwrap());
-        fs::write(home.path().join(file.file_name().unwrap()), text).unwrap();
-    }
-    for secret in ["token", "node-secret"] {
-        fs::write(home.path().join(secret), "a-secret-for-this-test").unwrap();
-    }
-    let mut processes = Vec::new();
-    for (role, file, admin) in [
-        ("control", "control.toml", "127.0.0.1:8090"),
-        ("origin", "origin.toml", "127.0.0.1:9070"),
-        ("edge", "shield.toml", "127.0.0.1:9085"),
-        ("edge", "edge.toml", "127.0.0.1:9081"),
-        ("front", "front.toml", "127.0.0.1:9080"),
-    ] {
-        let (config, admin) = (home.path().join(file), renamed(admin.to_owned()));
-        processes.push(started(home.path(), role, &config, &admin).await);
-    }
-    let page = renamed("http://127.0.0.1:8081/".to_owned());
-    let page = Client::get_with(&page, &[("host", "shop.example")]).await;
-    assert!(page.status == 200 && page.text().contains("<html"), "{page:?}");
 }

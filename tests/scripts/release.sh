@@ -1,29 +1,17 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # it shares variables with tests/run
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
-release_parts=(tests tls acme etcd interop profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 from-68695bb8
-    from-64bfe810 from-12b1eaa3 from-a0efdb4d applications logins deployments swaps kubernetes kubernetes-upgrades kubernetes-options seed-{2..6} simulation-{1..4}
-    soak platforms)
-
-build_release() { # COMMIT
-    local source=$target/released/$1
-    mkdir -p "$source"
-    git archive "$1" | tar -x -C "$source"
-    (cd "$source" && cargo build --release --locked -p meridian --target-dir target)
-}
-
-upgrade_chart() {
-    build_release 68695bb8
-    tests/packaging/kubernetes/run --install --old-binary "$target/released/68695bb8/target/release/meridian" from-0.4.0
-}
+release_parts=(tests tls acme etcd interop profile-release profile-dist install from-a0efdb4d applications logins deployments swaps
+    kubernetes kubernetes-options seed-{2..6} simulation-{1..4} soak platforms)
 
 # Upgrades a running cluster of a released commit, under load.
 upgrade_release() { # COMMIT
-    local source=$target/released/$1 mode modes=(cp ap)
-    [[ $1 != 68695bb8 && $1 != 64bfe810 && $1 != 12b1eaa3 && $1 != a0efdb4d ]] || modes+=(tiers) # earlier releases have no region cache
-    build_release "$1"
+    local source=$target/released/$1 mode
+    mkdir -p "$source"
+    git archive "$1" | tar -x -C "$source"
+    (cd "$source" && cargo build --release --locked -p meridian --target-dir target)
     cargo build --locked --release -p meridian
-    for mode in "${modes[@]}"; do
+    for mode in cp ap tiers edges-first; do
         tests/packaging/upgrade/released "$source/target/release/meridian" "$target/release/meridian" "$mode"
     done
 }
@@ -178,11 +166,7 @@ run_release_part() { # PART
             step 'Kubernetes' tests/packaging/kubernetes/run --install install sites deployment image image-without-dns-cache \
                 origin-down empty-region lost-replica replica-down backup slow-downloads
             ;;
-        kubernetes-upgrades) step 'Kubernetes from 0.4.0' upgrade_chart ;;
-        kubernetes-options)
-            step 'Kubernetes options and migrations' tests/packaging/kubernetes/run --install volumes options \
-                from-0.3.0 from-manifests
-            ;;
+        kubernetes-options) step 'Kubernetes options' tests/packaging/kubernetes/run --install volumes options ;;
         seed-*)
             require_tests
             step "seed ${1#seed-}" test_seed "${1#seed-}"

@@ -62,14 +62,6 @@
 {{- end }}
 {{- end }}
 
-{{- /* Helm would change the Services and policies first, which cuts off the old pods, and then fail on the selector. */}}
-{{- range .Values.regions }}
-{{- $labels := lookup "apps/v1" "Deployment" $.Release.Namespace (print "edge-" .name) | dig "spec" "selector" "matchLabels" dict }}
-{{- if hasKey $labels "topology.kubernetes.io/region" }}
-{{- fail (printf "the Deployment edge-%s has an old selector, which cannot change: see \"Upgrade from chart 0.3.0\" in `meridian help start/kubernetes`" .name) }}
-{{- end }}
-{{- end }}
-
 {{- /* A rollout starts with control-3, whatever the state of the others. Its preStop hook cannot wait for long. */}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace "control" }}
 {{- $checksum := include "meridian.pod" (dict "root" . "role" "control" "values" .Values.control) | sha256sum }}

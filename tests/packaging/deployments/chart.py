@@ -161,7 +161,7 @@ def check_optional_objects(application, extended):
     assert extended["PrometheusRule", "meridian"]["spec"] == alerts
     for kind in ["ServiceMonitor", "PrometheusRule"]:
         assert extended[kind, "meridian"]["metadata"]["labels"] == {"release": "prometheus"}
-    # The API server overwrites these labels of a pod. The step from-0.3.0 of ../kubernetes shows the effect.
+    # The API server overwrites these labels of a pod.
     for name in ["edge-fra", "front", "control", "console"]:
         assert "topology.kubernetes.io" not in str(find_pod(application, name)["metadata"]["labels"]), name
 

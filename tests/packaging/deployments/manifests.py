@@ -19,7 +19,7 @@ APPLICATION = {
     "networkPolicy": {"origins": [{"ports": [{"port": 443}]}]},
     "front": {"replicas": 1, "config": 'site_timeout = "4m"\n[log]\nlevel = "info"'},
 }
-# What the manifests of earlier releases deployed.
+# The built-in origin, and a front door that redirects.
 RELEASED = {
     "origin": {"builtin": True},
     "front": {"mode": "redirect"},

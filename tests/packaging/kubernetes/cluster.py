@@ -14,9 +14,8 @@ from support import is_listening, wait_until
 HOME = Path.home()
 NODE = "10.244.0.1"
 KUBECONFIG = HOME / ".kube/config"
-# Two names of one image, and that of 0.4.0.
+# Two names of one image.
 IMAGES = ["registry.example/meridian:1", "registry.example/meridian:2"]
-OLD_IMAGE = "registry.example/meridian:0.4.0"
 CTR = ["ctr", "--namespace=k8s.io", "images"]
 servers = {}
 
@@ -93,10 +92,8 @@ def start_runtime():
     start_server("containerd", f"--config={config}")
     wait_for_command(*CTR, "list")
     run(*CTR, "import", build_pause_image())
-    for archive, names in [(HOME / "new.tar", IMAGES), (HOME / "old.tar", [OLD_IMAGE])]:
-        if archive.exists():
-            run(*CTR, "import", archive)
-            run(*CTR, "tag", "localhost/meridian:built", *names)
+    run(*CTR, "import", HOME / "new.tar")
+    run(*CTR, "tag", "localhost/meridian:built", *IMAGES)
 
 
 def build_pause_image():

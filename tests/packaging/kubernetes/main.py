@@ -5,10 +5,10 @@ import time
 import traceback
 
 import deployment
-import migrations
 import operations
 import options
 import release
+import volumes
 from cluster import start_cluster
 from commands import attempt
 
@@ -27,11 +27,8 @@ STEPS = {
     "replica-down": operations.check_rollout_without_replica,
     "backup": operations.check_backup,
     "slow-downloads": operations.check_slow_downloads,
-    "volumes": migrations.check_volumes,
+    "volumes": volumes.check_volumes,
     "options": options.check_options,
-    "from-0.4.0": operations.check_old_release,
-    "from-0.3.0": migrations.check_old_selector,
-    "from-manifests": migrations.check_manifests,
 }
 
 start_cluster()

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.request import Request, urlopen
 
 import release
-from cluster import IMAGES, NODE, OLD_IMAGE, list_objects, start_dns, write_file
+from cluster import IMAGES, NODE, list_objects, start_dns, write_file
 from commands import expect_failure, run
 from release import CONSOLE, CONTROL, EDGES, REGIONS, VALUES
 from support import TIME_SCALE, is_listening, wait_until
@@ -65,15 +65,6 @@ def check_sites():
         assert config == run("kubectl", "get", "configmap", "meridian", "--output=json")
         release.upgrade(values)
     assert pods == run("kubectl", "get", "pods", EDGES, "--output=name") and traffic.refetched_share == 0
-
-
-def check_old_release():
-    release.install(VALUES | {"image": OLD_IMAGE}, release.extract_chart("68695bb8"))
-    wait_until("a first purge", lambda: not purge_page("/"), pause=1, tolerate=AssertionError)
-    # A pod of 0.4.0 that stops cuts long downloads, and confirms no purge until its last one has ended.
-    with Traffic(download_seconds=2):
-        release.upgrade(VALUES)
-        release.wait_for_health()
 
 
 def check_image_upgrade(has_dns_cache):

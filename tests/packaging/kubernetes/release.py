@@ -11,8 +11,7 @@ from cluster import HOME, list_objects, wait_for_command, write_file
 from commands import attempt, create_certificate, run
 from support import TIME_SCALE, wait_until
 
-PAGES = ["start/kubernetes.md", "operate/chart-migrations.md"]
-MANUAL = "".join(Path("deploy/manual", page).read_text() for page in PAGES)
+MANUAL = Path("deploy/manual/start/kubernetes.md").read_text()
 CHART = Path("deploy/helm").resolve()
 EDGES = "--selector=app.kubernetes.io/component=edge"
 REGIONS = ["fra", "iad"]
@@ -48,17 +47,17 @@ def read_secret(name):
     return (HOME / "deploy/.meridian" / name).read_text()
 
 
-def find_commands(heading, block=0):
-    return re.findall(r"(?s)```sh\n(.*?)```", MANUAL.split(f"# {heading}\n")[1])[block]
+def find_commands(heading):
+    return re.findall(r"(?s)```sh\n(.*?)```", MANUAL.split(f"# {heading}\n")[1])[0]
 
 
 def run_shell(commands):
     return run("bash", "-euo", "pipefail", "-c", commands, cwd=HOME)
 
 
-def run_manual(heading, values, block=0):
+def run_manual(heading, values):
     write_file("values.yaml", format_values(values))
-    return run_shell(find_commands(heading, block))
+    return run_shell(find_commands(heading))
 
 
 def create_namespace():
@@ -72,19 +71,13 @@ def create_namespace():
     return helm
 
 
-def extract_chart(commit):
-    run("git", "archive", f"--output={HOME}/chart.tar", commit, "deploy/helm", "deploy/monitoring")
-    shutil.unpack_archive(HOME / "chart.tar", HOME / commit)
-    return HOME / commit / "deploy/helm"
+def upgrade(values):
+    run(*UPGRADE, CHART, "--wait", input=format_values(values))
 
 
-def upgrade(values, chart=CHART):
-    run(*UPGRADE, chart, "--wait", input=format_values(values))
-
-
-def install(values, chart=CHART):
+def install(values):
     create_namespace()
-    upgrade(values, chart)
+    upgrade(values)
     wait_for_pods()
 
 
