@@ -5,8 +5,7 @@
 //!
 //! While an edge runs, its heartbeats report the history to each replica; the register is written
 //! when it registers, leaves or becomes unhealthy. If an edge registers without a disk, the disk
-//! will be missing local purges when it comes back: the directory was in use, none was configured,
-//! or an earlier release ran.
+//! will be missing local purges when it comes back: the directory was in use, or none was configured.
 //!
 //! # Invariants
 //! - A history only grows, so that a repeated registration gets the same response.

@@ -7,7 +7,7 @@
 //! - One compare-and-set consumes an invitation and records the node. A certificate is only sent
 //!   after that.
 //! - The registers are encrypted with a key that only replicas have, so the configuration API can
-//!   neither read nor forge them. To earlier versions they are more secrets below `tls/`.
+//!   neither read nor forge them.
 
 pub mod backup;
 pub mod directory;
@@ -45,7 +45,7 @@ use crate::joins::roster::{JoinError, Roster};
 
 pub(crate) const ROSTER: &str = "tls/joins";
 
-/// The revocations are not in the roster, because earlier versions would drop them when they write it.
+/// The register with the revocations, which are not part of the roster.
 pub(crate) const REVOKED: &str = "tls/revoked";
 
 /// The content of one of the registers.

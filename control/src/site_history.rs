@@ -1,7 +1,7 @@
 //! The history of each site, in the register `site_history/<name>`.
 //!
-//! An ordinary register needs no new format: all engines and all releases replicate it and put it into snapshots, and
-//! edges never get it. It is a second write, so a crash or an older leader may leave a change out. The site's current
+//! An ordinary register needs no new format: all engines replicate it and put it into snapshots, and
+//! edges never get it. It is a second write, so a crash may leave a change out. The site's current
 //! value then becomes a revision without author and time.
 //!
 //! - [`revisions`] the content of the register

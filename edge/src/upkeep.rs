@@ -115,7 +115,7 @@ async fn acquire_disk(edge: Arc<Edge>) -> Option<Infallible> {
     let disk = edge.disk.as_ref()?;
     handover::wait_for(Step::Accepting).await;
     while disk.is_waiting() {
-        // An old process of 0.4.0 or earlier releases it only when it exits.
+        // An old process that fails to pass it on releases it when it exits.
         let has_exited = timeout(TICK_INTERVAL, handover::wait_for(Step::OldExited)).await.is_ok();
         try_acquire_disk(&edge).await;
         if has_exited {

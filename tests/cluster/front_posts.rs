@@ -77,7 +77,6 @@ async fn the_announced_time_starts_with_the_response() {
     assert!(count_connections(&nodes, &nodes.secret_file, 4).await < 4.0);
 }
 
-/// Older edges announce nothing either.
 #[tokio::test]
 async fn each_post_has_a_connection_if_the_edge_announces_nothing() {
     let nodes = start_nodes().await;

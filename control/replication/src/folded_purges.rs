@@ -5,7 +5,6 @@
 //!   that the list is incomplete: never too little.
 //! - The number of selectors never exceeds the limit.
 //! - A tag that was purged in one site stays limited to that site.
-//! - Earlier releases can read the rows, and then purge such a tag in all sites: see [`RowKey`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,9 +26,8 @@ pub(crate) struct PurgeTarget {
 
 /// The key of a target's row, as JSON.
 ///
-/// Earlier releases ignore `site`, and use the last of the rows that then look the same. That must
-/// be the newest one, so the key of a tag starts with its entry number. Rows that such a release
-/// adds have no number, and sort after all that have one.
+/// The key of a tag starts with its entry number. Rows that earlier releases stored have none, and
+/// sort after all that have one.
 #[derive(Serialize)]
 pub(crate) struct RowKey<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]

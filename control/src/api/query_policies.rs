@@ -57,7 +57,7 @@ pub(super) async fn get_policies(call: Call<'_>) -> Result<ApiResponse, ApiError
 }
 
 /// Refreshes the policies whenever they are wanted, until `stop`. Every edge has every site, so it
-/// stays with one healthy edge until that fails or is too old to have the endpoint.
+/// stays with one healthy edge until that fails.
 pub(crate) async fn refresh_policies(context: Arc<Context>, stop: CancellationToken) {
     let pool = Pool::new(Retry::SafeMethods);
     let mut failures = 0_usize;

@@ -26,7 +26,7 @@ pub(crate) type BoolFuture<'b> = Pin<Box<dyn Future<Output = bool> + Send + 'b>>
 /// Max size of a replica's status, which lists all certificates.
 const MAX_STATUS_SIZE: usize = 16 << 20;
 
-/// The part of a replica's status that is needed here. Earlier versions omit the field.
+/// The part of a replica's status that is needed here.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct PeerAcmeStatus {

@@ -18,7 +18,6 @@ pub(crate) struct Revisions {
     pub(crate) records: Vec<Record>,
     /// The highest revision number so far, even if that revision was too large to store.
     pub(crate) newest: u64,
-    /// Earlier releases ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reset: Option<SiteReset>,
 }

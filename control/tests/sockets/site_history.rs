@@ -83,7 +83,7 @@ async fn rollbacks_go_further_back_and_can_be_repeated() {
         roll_back(at, json!({"to": 5})).await;
         assert_eq!(replica.get(SITE).await.json()["value"], build_site(1));
 
-        // The state that an older release leaves: a site without a history.
+        // The state that a crash can leave: a site without a history.
         send(at, "DELETE", "/v1/config/site_history/shop").await;
         let mut site = build_site(2);
         site["function"] = json!({"code": format!("sha256:{}", "0".repeat(64))});

@@ -7,7 +7,7 @@
 //! - A placeholder does not depend on its secret, so it reveals nothing.
 //! - It is valid only at its own path, and only while the stored site has its secrets in the same
 //!   order. So it never resolves to the secret of another rule.
-//! - It looks like an encrypted value, which older nodes reject instead of using it as a secret.
+//! - It looks like an encrypted value, which nodes reject instead of using it as a secret.
 
 use std::convert::Infallible;
 

@@ -199,7 +199,7 @@ impl SharedSecrets {
     }
 
     /// Removes every value whose key is not in `keys`. Does nothing if the ticket keys are missing:
-    /// such a control plane is new, or of an earlier version, so its list is not reliable.
+    /// such a control plane is new, so its list is not reliable.
     pub fn retain_keys(&self, keys: &BTreeSet<String>) {
         if !keys.contains(TICKETS_KEY) {
             return;

@@ -72,7 +72,7 @@ pub struct RequestCounts {
     pub server_errors: u64,
     /// By the outcome in `Cache-Status`.
     pub by_outcome: BTreeMap<String, u64>,
-    /// Those that went upstream, by cause. Absent from earlier versions.
+    /// Those that went upstream, by cause.
     #[serde(default)]
     pub by_cause: BTreeMap<String, u64>,
 }
@@ -202,7 +202,7 @@ pub struct DiskHitRatioEstimate {
 pub struct OriginStatus {
     /// Its name.
     pub name: String,
-    /// `host:port`, or a path. Empty from earlier versions.
+    /// `host:port`, or a path.
     #[serde(default)]
     pub address: String,
     /// Another edge of this CDN, in place of an origin.

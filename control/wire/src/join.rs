@@ -16,8 +16,7 @@ use crate::secret::Secret;
 /// stays drained after a restart.
 pub const DRAINED_PREFIX: &str = "drained-edge/";
 
-/// The role in the token of an invitation for a shield. Earlier versions reject such a token, and
-/// so do not create an ordinary edge with it.
+/// The role in the token of an invitation for a shield.
 pub const SHIELD_ROLE: &str = "edge-shield";
 
 /// How long `GET /v1/replicas?wait=VERSION` waits for a change.

@@ -540,9 +540,7 @@ fn beat_ms<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        DiskHistory, Edges, FailClosed, IntentRequest, Ping, Registration, RegistrationResponse,
-    };
+    use super::{DiskHistory, Edges, IntentRequest, Ping, Registration, RegistrationResponse};
 
     const REGISTRATION: &str = r#"{"name":"fra-1","region":"fra","city":"Frankfurt",
         "location":[50.03,8.57],"url":"http://127.0.0.1:8083","admin":"http://127.0.0.1:8084"}"#;

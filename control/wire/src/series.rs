@@ -129,7 +129,7 @@ pub struct EdgeSeries {
 pub struct SeriesStep {
     /// Its start.
     pub at: u64,
-    /// Responses by kind, without `abandoned`, which earlier consoles would reject.
+    /// Responses by kind, without `abandoned`.
     pub results: BTreeMap<ResponseKind, u64>,
     /// Requests whose client left before there was a response.
     #[serde(default)]

@@ -6,7 +6,7 @@ import { formatSince, listProblems } from "./problems.js";
 import { setText } from "./traffic-common.js";
 
 /**
- * @typedef {object} Origin As one edge sees it. Edges of earlier versions report no address and no errors.
+ * @typedef {object} Origin As one edge sees it.
  * @property {string} name
  * @property {string} [address]
  * @property {boolean} shield

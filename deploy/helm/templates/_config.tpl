@@ -149,7 +149,7 @@ state = "/data"
 
 [shield]
 secret_file = "/run/secrets/node-secret"
-{{- /* After `helm upgrade --reuse-values` from chart 0.3.0, the key is absent. */}}
+{{- /* With `helm upgrade --reuse-values`, the key may be absent. */}}
 {{- if dig "regionCache" true .Values.edge }}
 {{- /* The default of peer_url has the host of admin_url: the pod. */}}
 region_cache = true

@@ -102,10 +102,10 @@ impl CacheStatus {
         let [before, member] = Member::parse_last_two(values("cache-status"));
         let mut claim = member.map_or(CacheClaim::Unknown, Member::claim);
         if claim == CacheClaim::Unknown {
-            let legacy = values("x-cache-status").next().or_else(|| values("x-cache").next());
-            let legacy = legacy.map(parse_x_cache);
-            let legacy = legacy.or_else(|| values("x-varnish").next().map(parse_x_varnish));
-            claim = legacy.unwrap_or(claim);
+            let vendor = values("x-cache-status").next().or_else(|| values("x-cache").next());
+            let vendor = vendor.map(parse_x_cache);
+            let vendor = vendor.or_else(|| values("x-varnish").next().map(parse_x_varnish));
+            claim = vendor.unwrap_or(claim);
         }
         let is_error = status.is_client_error() || status.is_server_error();
         let relayed = is_error

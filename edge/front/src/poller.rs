@@ -324,7 +324,7 @@ impl Poller {
     }
 
     /// Fetches the query policies of sites. On failure the previous ones stay in use, and without
-    /// any, as with older replicas, the whole query is hashed.
+    /// any, the whole query is hashed.
     async fn sync_query_policies(&mut self, front: &FrontState, address: &Address) {
         let now = sys::now();
         let is_recent = |last| now.saturating_duration_since(last) < POLICIES_INTERVAL;
@@ -338,7 +338,7 @@ impl Poller {
         let response =
             match self.send_request(front, address, request, MAX_POLICIES_SIZE, timeout).await {
                 Ok(response) if response.status() == StatusCode::OK => response,
-                Ok(_) => return, // unchanged, or an older replica
+                Ok(_) => return, // unchanged, or an error
                 Err(error) => return tracing::debug!(%error, "cannot request query policies"),
             };
         let Some(etag) = response.headers().get(ETAG).cloned() else {

@@ -2,7 +2,7 @@
 //!
 //! hyper sends only trailers that the head announces, and gRPC announces none. So a node asks for
 //! "packed" trailers in `TE`. The upstream node then announces the single trailer
-//! `meridian-trailer`, whose lines carry all the real ones. An older node ignores the request.
+//! `meridian-trailer`, whose lines carry all the real ones.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

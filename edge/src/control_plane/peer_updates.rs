@@ -6,8 +6,7 @@
 //! # Invariants
 //! - The lists come from the replica that answers the pings, so replicas that disagree on the
 //!   health of an edge do not make them alternate.
-//! - While no replica answers, the last lists stay, with a disk even after a restart. A replica of
-//!   an earlier version has none.
+//! - While no replica answers, the last lists stay, with a disk even after a restart.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -26,8 +25,7 @@ use crate::control_plane::replica_connection::{
 /// The time in which all edges register with a restored control plane.
 const RETURN_TIME: Duration = Duration::from_secs(10);
 
-/// The journal keeps the lists among the registers. No real key has a space, and earlier releases
-/// ignore this one.
+/// The journal keeps the lists among the registers. No real key has a space.
 pub(super) const PEERS_KEY: &str = " peers";
 
 /// The version of the lists that the edge uses.

@@ -74,7 +74,7 @@ const ACK_THROTTLE: (u64, u32) = (8, 4);
 /// Upper limit for the heartbeat interval that a replica announces.
 const MAX_HEARTBEAT: Duration = Duration::from_secs(60);
 /// The journal keeps the lineage among the registers, for a restart without the control plane. No
-/// real key has a space, and earlier releases ignore this one.
+/// real key has a space.
 const LINEAGE_KEY: &str = " lineage";
 
 /// The stream and its progress.

@@ -27,7 +27,7 @@ pub(super) const SITES_FILE: &str = "sites.json";
 
 const VERSION: u64 = 1;
 
-/// Up to this many sites, each change replaces the file, which earlier releases can read too.
+/// Up to this many sites, each change replaces the file.
 const FEW_SITES: usize = 100;
 
 /// Writes `sites.json` and `sites.log`.
@@ -248,7 +248,7 @@ mod tests {
         stored.save(&sites, Some(&all), None).unwrap();
         assert!(!log_path(&file).exists(), "the log stays shorter than the file");
 
-        // An earlier release replaces the file, and does not know the log.
+        // The file was replaced, but its log is left.
         fs::write(log_path(&file), log).unwrap();
         fs::write(&file, "{}").unwrap();
         assert_eq!(read_sites(&file, None).unwrap(), BTreeMap::new());

@@ -31,7 +31,7 @@ pub struct Contact {
     pub leaving_until: Option<Instant>,
     /// It has failed, so no client waits for it.
     pub skipped_until: Option<Instant>,
-    /// It has an older version, or handovers are off there. Ends when it answers a status.
+    /// Handovers are off there. Ends when it answers a status.
     pub is_unsupported: bool,
 }
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 use socket2::Socket;
 use tempfile::TempDir;
 
-use super::{Same, lacks, released, unpack, upgrade_sites};
+use super::{lacks, released, unpack, upgrade_sites};
 
 const V0_3: &str = "../00dd6080";
 const V0_7: &str = "../a0efdb4d";
@@ -73,7 +73,7 @@ impl Joined {
     /// What `command` no longer prints of `recorded`.
     async fn list_differences(&self, command: &str, recorded: &Value) -> Vec<String> {
         let mut found = Vec::new();
-        lacks("", recorded, &self.run_command(command).await, Same::Values, &mut found);
+        lacks("", recorded, &self.run_command(command).await, &mut found);
         found
     }
 

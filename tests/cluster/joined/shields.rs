@@ -28,7 +28,7 @@ async fn all_edges_use_an_invited_shield_without_an_edit() {
     let page = |text: &'static str| ok(text).header("cache-control", "max-age=600");
     origin.script_default(page("old"));
     let mut cluster = InitCluster::start().await;
-    // The file that 0.3.0 wrote.
+    // An edge outside the region cache uses the shield too.
     let earlier = cluster.node_mut("fra-1");
     let file = fs::read_to_string(earlier.config()).unwrap();
     assert!(file.contains("region_cache = true\n"), "{file}");

@@ -334,7 +334,7 @@ async fn a_shared_failure_is_no_hit() {
         assert!(crowd.join_all().await.iter().all(|reply| reply.status == want));
     }
     let totals = &read_traffic(edge.admin(), "").await["totals"];
-    assert_eq!([&totals["hits"], &totals["failed"]], [0, 10], "{totals}");
+    assert_eq!([&totals["hits"], &totals["causes"]["failed"]], [0, 10], "{totals}");
 }
 
 #[tokio::test]

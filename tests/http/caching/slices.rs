@@ -324,7 +324,7 @@ async fn stale_slices_replace_errors_where_allowed() {
     let reply = edge.get("/a").await;
     assert_eq!((reply.status.as_u16(), &reply.body), (200, &content), "{}", reply.cache_status());
     assert!(reply.cache_status().starts_with("fra-1; fwd=stale"), "{}", reply.cache_status());
-    assert_eq!(read_traffic(edge.admin(), "").await["totals"]["failed"], 1);
+    assert_eq!(read_traffic(edge.admin(), "").await["totals"]["causes"]["failed"], 1);
     let lost = File::at(&origin, "/b", content, "\"v1\"");
     lost.says("cache-control", "max-age=60, must-revalidate");
     lost.says("age", "60");

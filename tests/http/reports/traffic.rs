@@ -81,7 +81,7 @@ async fn planted_causes_are_counted_exactly() {
     let report = read_traffic(edge.admin(), "site=default").await;
     let expected = json!({
         "first": 8, "query": 27 + 29, "expired": 29, "purged": 29, "variant": 29,
-        "rule": 30, "method": 30, "not-stored": 90,
+        "rule": 30, "method": 30, "not-stored": 60, "failed": 30,
     });
     assert_eq!(report["totals"]["causes"], expected, "{report:#}");
     assert_eq!((&report["totals"]["hits"], &report["totals"]["local"]), (&json!(29), &json!(0)));

@@ -15,7 +15,7 @@
 //!    connections.
 //!
 //! From the start, the two also have a link for whatever else their role passes on, such as an edge's
-//! disk ([`take_predecessor_link`], [`wait_for_successor_link`]). Releases up to 0.4.0 have none.
+//! disk ([`take_predecessor_link`], [`wait_for_successor_link`]).
 //!
 //! # Invariants
 //! - In a process that replaces none, nothing here waits.

@@ -222,8 +222,7 @@ mod tests {
     #[test]
     fn answers_are_joined() {
         let mut answers = PeerReports::default();
-        for (name, held) in [("a", held(2, 9, 3, false)), ("b", held(3, 5, 5, false)), ("c", None)]
-        {
+        for (name, held) in [("a", held(2, 9, 3, false)), ("b", held(3, 5, 5, false))] {
             answers.insert(name.parse().unwrap(), held, false);
         }
         assert_eq!((answers.last, answers.committed), (id(3, 5), id(3, 5)));

@@ -223,7 +223,7 @@ async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     });
     let (name, node, certificate) = joining.await?;
     if !existing.names.contains(&name) {
-        // An earlier version, or a restore, may have left the drain of a removed edge.
+        // A restore may have left the drain of a removed edge.
         write_intent(context, name.as_str(), Intent::Active, "join").await?;
     }
     let joins = Arc::clone(joins);

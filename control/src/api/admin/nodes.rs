@@ -108,7 +108,7 @@ pub(in crate::api) async fn wait_for_membership(context: &Context, query: Option
 
 fn send_replicas(context: &Context, query: Option<&str>) -> Result<ApiResponse, ApiError> {
     let mut listed = Replicas { replicas: list_replicas(context)?, ..Replicas::default() };
-    // Earlier versions do not wait, and accept only a small response.
+    // Only nodes that watch the list need the revocations.
     if let Some(joins) = context.joins.as_ref().filter(|_| query_param(query, "wait").is_some()) {
         listed.revoked.clone_from(&joins.membership.borrow().revoked);
         listed.version = compute_version(&listed);

@@ -243,8 +243,8 @@ fn split_requests(url: &WeightedUrl, verdict: &Verdict) -> Vec<Part> {
         rest -= part.requests;
     }
     if verdict.by_query && verdict.survives {
-        // The verdict is for one of the path's queries. An older edge has not judged the others,
-        // but its past hits were for cached ones.
+        // The verdict is for one of the path's queries. If the edge has judged no others,
+        // its past hits were for cached ones.
         let unknown = if parts.is_empty() { url.misses.min(rest) } else { rest };
         parts.push(Part::unserved(unknown, UNRECORDED));
         rest -= unknown;

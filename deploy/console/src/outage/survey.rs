@@ -162,7 +162,7 @@ impl<A: EdgeApi> Survey<'_, A> {
         self.run_calls(calls.collect()).await
     }
 
-    /// The query policies of the first edge that reports them. Older edges do not, and then front
+    /// The query policies of the first edge that reports them. Without any, front
     /// doors also hash the whole query.
     async fn fetch_key_targets(&self) -> KeyTargets {
         for (index, edge) in self.edges.iter().enumerate() {

@@ -1,7 +1,6 @@
 //! The content of a backup file.
 //!
-//! Version 2 adds `certificates` and `cluster`. A backup without them has version 1, which all
-//! releases read.
+//! Version 2 adds `certificates` and `cluster`. A backup without them has version 1.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -145,8 +145,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Keeps the known revocations until their certificates expire: the response may come from an
-    /// earlier version, or from a cluster that was restored from an older backup.
+    /// Keeps the known revocations until their certificates expire: the response may come from a
+    /// cluster that was restored from an older backup.
     async fn update_revocations(&mut self, mut revoked: Revocations) -> Result<(), BoxError> {
         let oldest = sys::wall().saturating_sub(CERTIFICATE_LIFETIME).as_secs();
         for (name, known) in self.revoked.iter().filter(|(_, until)| **until >= oldest) {

@@ -47,7 +47,7 @@ pub(super) async fn list_site_names(target: &Target) -> Result<Vec<String>, Comm
 }
 
 async fn find_rejection(client: &Client, site: &SiteName) -> Result<Option<String>, CommandError> {
-    let mut problems = client.get::<EdgeStatus>("/v1/status").await?.problems.into_iter().flatten();
+    let mut problems = client.get::<EdgeStatus>("/v1/status").await?.problems.into_iter();
     Ok(problems
         .find(|problem| problem.code == "site_rejected" && problem.subject == site.as_str())
         .map(|problem| problem.message))

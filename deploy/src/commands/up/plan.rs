@@ -197,7 +197,7 @@ pub(crate) struct Layout {
     /// The address at which the front door proxies the site.
     pub(crate) site: SocketAddr,
     /// Its second address. One of the two has the fixed port, and one the port after those of the
-    /// nodes, which earlier releases printed.
+    /// nodes.
     site_alias: Option<SocketAddr>,
     https: Option<Https>,
     link_plan: LinkPlan,

@@ -71,7 +71,7 @@ pub fn find_real_ip(headers: &HeaderMap) -> Option<&HeaderValue> {
 }
 
 /// Removes `X-Real-IP` and the header `country` from a front door's request, unless it is marked as
-/// trusted. Front doors do not know the name of the latter, and older ones forward both.
+/// trusted. Front doors do not know the name of the latter.
 pub fn remove_untrusted_claims(headers: &mut HeaderMap, country: Option<&HeaderName>) {
     for name in [&X_REAL_IP].into_iter().chain(country) {
         if headers.contains_key(name) && !is_from_trusted_proxy(headers) {

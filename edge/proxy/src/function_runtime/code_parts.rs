@@ -1,7 +1,7 @@
 //! Code that is too large for one register: compressed parts, and an index that lists them.
 //!
 //! Each is an ordinary `code/HASH` register, so every kind of replica stores it, and purges are committed between two
-//! parts. A site names the index. That is a module which throws, so an older edge keeps its function and reports why.
+//! parts. A site names the index. That is a module which throws if it is run.
 //!
 //! # Invariants
 //! - A part belongs to one index, so the two can be removed together.

@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const BATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// Children poll, because a shield has no address for them.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The same for a shield of an older version, which logs each poll.
+/// The same for a server that does not accept such messages, and may log each one.
 const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(10);
 /// How long after its last announcement a shield does not stop.
 const LINGER_TIME: Duration = Duration::from_secs(1);

@@ -22,7 +22,7 @@ const MAX_HOST_LENGTH: usize = 253;
 /// The rank of a host that a site lists by name.
 const EXACT: usize = usize::MAX;
 
-/// Among the site entries of the journal. It names no site, so earlier releases just remove it.
+/// Among the site entries of the journal. It names no site.
 const ENTRY_PREFIX: &str = " purged host ";
 
 #[derive(Default)]

@@ -13,8 +13,7 @@ use tracing::info;
 
 use crate::control_plane::site_updates::old_journal;
 
-/// Marks entries that are a [`SiteDigest`]. It names no site, so earlier releases just remove it.
-/// They do not recognise the hashes either, and purge all sites.
+/// Marks entries that are a [`SiteDigest`]. It names no site.
 const CLASSIFIED_KEYS: &str = " classified keys";
 
 pub(super) fn list_entries<'s>(
