@@ -3,19 +3,11 @@
 //! All code that reads a hand-written or exported file starts here. Tables continue in
 //! [`crate::rows`].
 //!
-//! | file | is read as |
-//! | --- | --- |
-//! | with a byte order mark | UTF-8 or UTF-16, without the mark |
-//! | UTF-16 without a mark that begins with an ASCII character | UTF-16 |
-//! | XML that declares an encoding | that encoding |
-//! | gzipped, also in several parts | its content, by the same rules |
-//! | anything else | UTF-8 |
-//!
-//! [`read_all_text()`] also turns a lone carriage return into a line feed, removes the marks of
-//! joined files, and accepts ASCII with the no-break spaces of Windows-1252.
+//! A file is UTF-8, or UTF-16 with a byte order mark, and may be gzipped. [`read_all_text()`] also
+//! turns a lone carriage return into a line feed.
 //!
 //! # Invariants
-//! - Code pages are never guessed: the same byte is `è` in Windows-1252 and `č` in Windows-1250.
+//! - Encodings are never guessed: the same byte is `è` in Windows-1252 and `č` in Windows-1250.
 //!   Such text is rejected with its line and column.
 //! - No error quotes the file, which may contain secrets.
 
@@ -23,7 +15,6 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::path::Path;
 
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 
@@ -38,11 +29,8 @@ const BUFFER_SIZE: usize = 1 << 16;
 /// Max size of a byte order mark.
 const MAX_MARK_SIZE: u64 = 3;
 
-/// Max length of an XML declaration.
-const MAX_DECLARATION: usize = 256;
-
-/// The no-break space of all Windows and ISO 8859 code pages.
-const NO_BREAK_SPACE: u8 = 0xa0;
+/// The Ctrl-Z that `copy` appends on Windows.
+const END_OF_FILE: char = '\u{1a}';
 
 /// The first bytes of ZIP archives such as `.xlsx`, and of `.xls`.
 const ARCHIVES: [&[u8]; 2] = [b"PK\x03\x04", b"\xd0\xcf\x11\xe0"];
@@ -68,24 +56,21 @@ pub enum TextError {
     /// The file is a ZIP archive or a spreadsheet.
     #[error("is a spreadsheet or an archive: export it as text or CSV, in UTF-8")]
     Archive,
-    /// The file is no text in any encoding.
-    #[error("is a binary file, such as a database or an archive, but must be text")]
-    Binary,
-    /// The file is not UTF-8 and declares no other encoding.
+    /// The file has NUL bytes.
     #[error(
-        "line {line}: character {column} is not UTF-8, but perhaps Windows-1252: save the file as UTF-8"
+        "is binary, or has UTF-16 without a byte order mark at its start: save it as UTF-8 text"
+    )]
+    Binary,
+    /// The file is in a code page, or its encoding changes, as after `Add-Content` in PowerShell.
+    #[error(
+        "line {line}: character {column} is not UTF-8 text, but perhaps Windows-1252 or from a \
+         joined file: save the whole file as UTF-8"
     )]
     Encoding {
         /// The first invalid line, counted from 1.
         line: usize,
         /// The position in that line, counted from 1.
         column: usize,
-    },
-    /// The encoding changes within the file, as after `>>` in PowerShell.
-    #[error("line {line}: mixes UTF-16 with another encoding: save the whole file as UTF-8")]
-    MixedEncodings {
-        /// The first line that cannot be decoded, counted from 1.
-        line: usize,
     },
 }
 
@@ -134,80 +119,50 @@ fn decode_text<'a>(
     size: u64,
     limit: u64,
 ) -> Result<String, TextError> {
-    let (input, encoding) = decode_stream(reader).map_err(TextError::Read)?;
+    let mut input = decompress(reader).map_err(TextError::Read)?;
+    let start = input.fill_buf().map_err(TextError::Read)?;
+    let is_utf16 = matches!(start, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
     let size = size.saturating_sub(MAX_MARK_SIZE);
-    let bytes = read_bytes(input, if encoding == UTF_8 { size } else { size / 2 }, limit)?;
+    let bytes = read_bytes(transcode(input), if is_utf16 { size / 2 } else { size }, limit)?;
     if ARCHIVES.iter().any(|start| bytes.starts_with(start)) {
         return Err(TextError::Archive);
     }
-    if is_binary(&bytes) {
+    if bytes.contains(&0) {
         return Err(TextError::Binary);
     }
-    let text = match String::from_utf8(bytes) {
-        Ok(text) => text,
-        Err(error) => decode_spaces(error.as_bytes(), error.utf8_error().valid_up_to())?,
-    };
-    let text = normalize_lines(text);
-    if let Some(offset) = find_encoding_change(&text, encoding) {
-        let before = text.get(..offset).unwrap_or_default();
-        return Err(TextError::MixedEncodings { line: before.split('\n').count() });
+    let text = String::from_utf8(bytes)
+        .map_err(|error| locate_error(error.as_bytes(), error.utf8_error().valid_up_to()))?;
+    if let Some(offset) = find_damage(&text, is_utf16) {
+        return Err(locate_error(text.as_bytes(), offset));
     }
-    Ok(text)
+    Ok(normalize_lines(text))
 }
 
-/// Whether `bytes` are not UTF-8, and start with control characters that text does not have.
-fn is_binary(bytes: &[u8]) -> bool {
-    // Appended UTF-16 has such bytes too, for Cyrillic and other scripts.
-    let start = bytes.windows(2).take(1024).take_while(|pair| Encoding::for_bom(pair).is_none());
-    let controls = start.filter(|pair| matches!(pair, [1..=8 | 0x0e..=0x19, _] | [0, 0]));
-    controls.count() > 1 && str::from_utf8(bytes).is_err()
-}
-
-/// Decodes `bytes`, of which the first `valid` are UTF-8, if only no-break spaces are not ASCII.
-fn decode_spaces(bytes: &[u8], valid: usize) -> Result<String, TextError> {
-    if bytes.iter().all(|byte| byte.is_ascii() || *byte == NO_BREAK_SPACE) {
-        return Ok(bytes.iter().copied().map(char::from).collect());
+/// The offset of what joining files has left in `text`, and would pass for a part of its last value.
+fn find_damage(text: &str, is_utf16: bool) -> Option<usize> {
+    if !is_utf16 {
+        return text.find(END_OF_FILE);
     }
-    let (before, after) = bytes.split_at_checked(valid).unwrap_or((bytes, &[]));
-    let before = normalize_lines(String::from_utf8_lossy(before).into_owned());
-    let line = before.split('\n').count();
-    if Encoding::for_bom(after).is_some() {
-        return Err(TextError::MixedEncodings { line });
-    }
-    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
-    Err(TextError::Encoding { line, column })
-}
-
-/// Ends all lines with LF or CRLF. Removes the byte order marks of joined files, and the Ctrl-Z
-/// that `copy` appends on Windows.
-fn normalize_lines(mut text: String) -> String {
-    text.truncate(text.trim_end_matches('\u{1a}').len());
-    let has_lone_return = text.split('\r').skip(1).any(|rest| !rest.starts_with('\n'));
-    if has_lone_return {
-        text = text.replace("\r\r\n", "\n").replace("\r\n", "\n").replace('\r', "\n");
-    }
-    if text.contains('\u{feff}') {
-        text = text.split_inclusive('\n').map(|line| line.trim_start_matches('\u{feff}')).collect();
-    }
-    text
-}
-
-/// The offset at which `text` shows that a part of it was not in `encoding`.
-fn find_encoding_change(text: &str, encoding: &'static Encoding) -> Option<usize> {
-    if encoding != UTF_16LE && encoding != UTF_16BE {
-        // In UTF-16, every other byte of ASCII text is zero.
-        let mut zeros = text.match_indices('\0').map(|(offset, _)| offset);
-        return zeros.find(|offset| text.as_bytes().get(offset + 2) == Some(&0));
-    }
-    // Appended ASCII decodes to a line of characters that each consist of two ASCII bytes.
-    let is_pair = |c: char| {
-        let bytes = u16::try_from(u32::from(c)).map(u16::to_be_bytes);
-        bytes.is_ok_and(|bytes| bytes.iter().all(|byte| matches!(byte, b'\t'..=b'~')))
-    };
-    let last = text.rsplit('\n').next().unwrap_or_default();
-    let is_appended = last.chars().count() > 1 && last.chars().all(is_pair);
+    // Appended UTF-8 decodes to one line without any ASCII.
+    let last = text.rsplit(['\n', '\r']).next().unwrap_or_default();
+    let is_appended = !last.is_empty() && !last.contains(|c: char| c.is_ascii());
     let appended = is_appended.then_some(text.len() - last.len());
-    text.find(['\0', char::REPLACEMENT_CHARACTER]).or(appended)
+    text.find([END_OF_FILE, char::REPLACEMENT_CHARACTER]).or(appended)
+}
+
+fn locate_error(bytes: &[u8], offset: usize) -> TextError {
+    let before = String::from_utf8_lossy(bytes.get(..offset).unwrap_or_default());
+    let before = normalize_lines(before.into_owned());
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    TextError::Encoding { line: before.split('\n').count(), column }
+}
+
+/// Ends all lines with LF or CRLF.
+fn normalize_lines(text: String) -> String {
+    if text.split('\r').skip(1).all(|rest| rest.starts_with('\n')) {
+        return text;
+    }
+    text.replace("\r\r\n", "\n").replace("\r\n", "\n").replace('\r', "\n")
 }
 
 /// Whether `c` is white space or invisible, as in text that was copied from a web page.
@@ -232,37 +187,28 @@ pub fn list_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 pub fn typography_hint(text: &str, line: usize) -> String {
     let line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
     let suspect = line.chars().find(|c| match c {
-        '\u{a0}' | '\u{2000}'..='\u{200b}' | '\u{202f}' | '\u{3000}' => true, // spaces
-        '\u{2018}'..='\u{201f}' | '\u{ff02}' => true,                         // quotes
+        '\u{a0}' | '\u{2000}'..='\u{200b}' | '\u{202f}' | '\u{3000}' | '\u{feff}' => true, // spaces
+        '\u{2018}'..='\u{201f}' | '\u{ff02}' => true,                                      // quotes
         _ => false,
     });
     suspect.map_or_else(String::new, |c| {
-        let kind = if c.is_whitespace() || c == '\u{200b}' { "space" } else { "quote" };
+        let kind = if is_blank(c) { "space" } else { "quote" };
         format!("; {c:?} is not the {kind} of a keyboard: type it again")
     })
 }
 
-/// Decodes `reader` to UTF-8 as a stream of any length. Without a declared encoding, invalid UTF-8
-/// is passed through: the caller can report the line.
+/// Decodes `reader` to UTF-8 as a stream of any length. Invalid UTF-8 is passed through: the caller
+/// can report the line.
 ///
 /// # Errors
-/// If its start cannot be read, or declares an unknown encoding.
+/// If its start cannot be read.
 pub fn decode_utf8<'a>(reader: impl Read + Send + 'a) -> io::Result<Input<'a>> {
-    decode_stream(reader).map(|(input, _)| input)
+    decompress(reader).map(transcode)
 }
 
-fn decode_stream<'a>(reader: impl Read + Send + 'a) -> io::Result<(Input<'a>, &'static Encoding)> {
-    let mut input = decompress(reader)?;
-    let start = input.fill_buf()?;
-    let encoding = detect_encoding(start)?;
-    if encoding != UTF_8 {
-        let decoder = DecodeReaderBytesBuilder::new().encoding(Some(encoding)).build(input);
-        return Ok((Box::new(BufReader::with_capacity(BUFFER_SIZE, decoder)), encoding));
-    }
-    if start.starts_with(b"\xef\xbb\xbf") {
-        input.consume(3);
-    }
-    Ok((input, encoding))
+fn transcode(input: Input<'_>) -> Input<'_> {
+    let decoder = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input);
+    Box::new(BufReader::with_capacity(BUFFER_SIZE, decoder))
 }
 
 /// Decompresses `reader` if it is gzipped, without decoding it: for binary files.
@@ -275,37 +221,6 @@ pub fn decompress<'a>(reader: impl Read + Send + 'a) -> io::Result<Input<'a>> {
         return Ok(Box::new(input));
     }
     Ok(Box::new(BufReader::with_capacity(BUFFER_SIZE, MultiGzDecoder::new(input))))
-}
-
-/// The encoding of a file that begins with `start`.
-fn detect_encoding(start: &[u8]) -> io::Result<&'static Encoding> {
-    if let Some((encoding, _)) = Encoding::for_bom(start) {
-        return Ok(encoding);
-    }
-    match start {
-        [0, 0, ..] => {}
-        [0, ..] => return Ok(UTF_16BE),
-        [_, 0, ..] => return Ok(UTF_16LE),
-        _ => {}
-    }
-    let Some(label) = xml_encoding(start) else { return Ok(UTF_8) };
-    let encoding = Encoding::for_label(label.as_bytes()).ok_or_else(|| {
-        let rule = format!("line 1: the encoding {label:?} is unknown: save the file as UTF-8");
-        io::Error::new(ErrorKind::InvalidData, rule)
-    })?;
-    // A declaration that is readable as ASCII is not UTF-16, whatever it claims.
-    Ok(encoding.output_encoding())
-}
-
-/// The encoding that an XML declaration names.
-fn xml_encoding(start: &[u8]) -> Option<&str> {
-    let start = start.get(..MAX_DECLARATION).unwrap_or(start).strip_prefix(b"<?xml")?;
-    let length = start.iter().position(|byte| *byte == b'>')?;
-    let declaration = str::from_utf8(start.get(..length)?).ok()?;
-    let (_, value) = declaration.split_once("encoding")?;
-    let value = value.trim_start().strip_prefix('=')?.trim_start();
-    let quote = value.chars().next().filter(|quote| matches!(quote, '"' | '\''))?;
-    value.split(quote).nth(1)
 }
 
 #[cfg(test)]
@@ -336,8 +251,6 @@ mod tests {
             marked.as_bytes().to_vec(),
             wide(&marked, u16::to_le_bytes),
             wide(&marked, u16::to_be_bytes),
-            wide(plain, u16::to_le_bytes),
-            wide(plain, u16::to_be_bytes),
         ];
         for file in files {
             assert_eq!(read_all_text(file.as_slice(), 99).unwrap(), plain, "{file:x?}");
@@ -345,71 +258,39 @@ mod tests {
             assert_eq!(read_all_text(twice.as_slice(), 99).unwrap(), plain, "{file:x?} gzipped");
         }
         for short in ["", "a", "/a"] {
-            assert_eq!(read_all_text(short.as_bytes(), 99).unwrap(), short);
+            let marked = format!("\u{feff}{short}");
+            for file in [short.as_bytes(), marked.as_bytes(), &wide(&marked, u16::to_le_bytes)] {
+                assert_eq!(read_all_text(file, 99).unwrap(), short, "{file:x?}");
+            }
         }
     }
 
     #[test]
-    fn reads_files_that_several_programs_wrote() {
-        let rows: [(&[u8], &str); 6] = [
-            (b"a\rb\r", "a\nb\n"),
-            (b"a\rb\r\nc\r\r\nd\n", "a\nb\nc\nd\n"),
-            (b"\xef\xbb\xbfa\r\n\xef\xbb\xbfb\r\n\x1a", "a\r\nb\r\n"),
-            (b"a\xa0\n", "a\u{a0}\n"),
-            (b"ab\0c", "ab\0c"),
-            (b"\xff\xfea\0\n\0\xff\xfeb\0", "a\nb"),
-        ];
-        for (bytes, want) in rows {
-            assert_eq!(read_all_text(bytes, 99).unwrap(), want, "{bytes:x?}");
+    fn reads_any_line_ends() {
+        for (text, want) in [("a\rb\r", "a\nb\n"), ("a\rb\r\nc\r\r\nd\n", "a\nb\nc\nd\n")] {
+            assert_eq!(read_all_text(text.as_bytes(), 99).unwrap(), want, "{text:?}");
         }
         let lines: Vec<_> = list_lines("\u{200b}a b\u{a0}\r\n \u{feff}\n\u{202a}c").collect();
         assert_eq!(lines, [(1, "a b"), (3, "c")]);
     }
 
     #[test]
-    fn xml_is_read_in_its_declared_encoding() {
-        let rows: [(&str, &[u8], &str); 7] = [
-            ("encoding=\"ISO-8859-1\"", b"\xe9", "é"),
-            ("encoding = 'windows-1252' standalone=\"yes\"", b"\x80", "€"),
-            ("encoding=\"windows-1251\"", b"\xe9", "й"),
-            ("encoding=\"Shift_JIS\"", b"\x93\xfa", "日"),
-            ("encoding=\"UTF-8\"", "é".as_bytes(), "é"),
-            ("encoding=\"utf-16\"", "é".as_bytes(), "é"),
-            ("", "é".as_bytes(), "é"),
-        ];
-        for (attribute, letter, want) in rows {
-            let head = format!("<?xml version=\"1.0\" {attribute}?><a>");
-            let found = read_all_text([head.as_bytes(), letter].concat().as_slice(), 99).unwrap();
-            assert_eq!(found, format!("{head}{want}"));
-        }
-        let error =
-            read_all_text(&b"<?xml version='1.0' encoding='klingon'?>"[..], 99).unwrap_err();
-        assert!(error.to_string().contains("\"klingon\" is unknown"), "{error}");
-    }
-
-    #[test]
     fn errors_name_the_cause() {
-        let mixed = "line 2: mixes UTF-16 with another encoding: save the whole file as UTF-8";
-        let binary = "is a binary file, such as a database or an archive, but must be text";
-        let rows: [(&[u8], &str); 9] = [
-            (b"\0\0\x01\0\0\x02\xab\xcd\xefMaxMind.com", binary),
-            (b"\xfd7zXZ\0\0\x04\xe6", binary),
-            (
-                b"/a\r\n/caf\xe9\r\n/b",
-                "line 2: character 5 is not UTF-8, but perhaps Windows-1252: save the file as UTF-8",
-            ),
-            (b"/a\n\xff\xfe/\0b\0", mixed),
-            (b"/a\n/\0b\0\n\0", mixed),
-            (b"\xff\xfea\0\n\0/bc\n", mixed),
-            (b"\xff\xfea\0\n\0/b\n", mixed),
-            (
-                b"PK\x03\x04\x14",
-                "is a spreadsheet or an archive: export it as text or CSV, in UTF-8",
-            ),
+        let rows: [(&[u8], &str); 10] = [
+            (b"\xfd7zXZ\0\0\x04\xe6", "is binary"),
+            (b"/\0a\0\n\0", "UTF-16 without a byte order mark"),
+            (b"/a\n\xff\xfe/\0b\0", "UTF-16 without a byte order mark at its start"),
+            (b"/a\r\n/caf\xe9\r\n/b", "line 2: character 5 is not UTF-8"),
+            (b"\xef\xbb\xbf/a\r/b\xa0", "line 2: character 3 is not UTF-8"),
+            (b"secret\x1a", "line 1: character 7 is not UTF-8"),
+            (b"\xff\xfea\0\n\0/bc\n", "line 2: character 1 is not UTF-8"),
+            (b"\xff\xfea\0\n\0/b\n", "line 2: character 2 is not UTF-8"),
+            (b"PK\x03\x04\x14", "is a spreadsheet or an archive"),
             (&[b'a'; 33], "must be at most 32B"),
         ];
         for (bytes, want) in rows {
-            assert_eq!(read_all_text(bytes, 32).unwrap_err().to_string(), want);
+            let error = read_all_text(bytes, 32).unwrap_err().to_string();
+            assert!(error.contains(want), "{bytes:x?}: {error}");
         }
         assert_eq!(read_all_text(&[b'a'; 32][..], 32).unwrap().len(), 32);
         assert!(read_all_text(gzipped(&[b'a'; 33]).as_slice(), 32).is_err());

@@ -28,7 +28,8 @@ pub(crate) struct SaveText {
 
 impl SaveText {
     pub(crate) fn apply(&self, text: &str) -> Vec<u8> {
-        let text = format!("{}{}", self.mark, text.replace('\n', self.line_end));
+        let mark = if self.is_utf16 { "\u{feff}" } else { self.mark };
+        let text = format!("{mark}{}", text.replace('\n', self.line_end));
         if self.is_utf16 {
             text.encode_utf16().flat_map(u16::to_le_bytes).collect()
         } else {

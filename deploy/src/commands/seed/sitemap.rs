@@ -355,11 +355,9 @@ mod tests {
         let file = folder.path().join("sitemap.xml");
         let plain = set(&["http://h/caf\u{e9}?a=1&amp;b=2", "/c"]);
         let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
-        let latin = format!("<?xml version='1.0' encoding='ISO-8859-1'?>{plain}");
         let files = [
             plain.clone().into_bytes(),
             format!("\u{feff}{}", plain.replace('\n', "\r\n")).into_bytes(),
-            latin.chars().map(|letter| u8::try_from(u32::from(letter)).unwrap()).collect(),
             wide(&format!("\u{feff}<?xml version=\"1.0\" encoding=\"utf-16\"?>{plain}")),
             gzipped(plain.as_bytes()),
             set(&["<![CDATA[http://h/caf\u{e9}?a=1&b=2]]>", "\n  /c\n"]).into_bytes(),
