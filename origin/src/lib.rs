@@ -8,7 +8,7 @@
 //! - `settings`: what a changed configuration replaces
 //! - `content`: the served content; `directory`, `trace`, `sample`: its three kinds; `version`:
 //!   versions of a file; [`synthetic`]: bytes of a trace's objects; `representation`: the result of
-//!   a lookup, with its type ([`media`]) and [`charset`]; `listing`: lists of paths;
+//!   a lookup, with its type ([`media`]); `listing`: lists of paths;
 //!   [`secrets`], [`php`]: files that are left out; `live`: playlists of live streams; `open_file`,
 //!   `platform`: reading files
 //! - [`releases`]: published sites, which replace the content; [`manifest`]: the files of a release;
@@ -48,7 +48,6 @@ pub mod versioned_name;
 pub mod manifest;
 pub mod releases;
 
-pub mod charset;
 mod live;
 pub mod media;
 mod open_file;

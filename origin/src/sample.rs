@@ -8,7 +8,6 @@ use meridian_edge_semantics::validate::{EntityTag, Validators};
 use sha2::{Digest, Sha256};
 
 use crate::body::Source;
-use crate::charset::CharsetDetector;
 use crate::listing::{Listing, PageCollector};
 use crate::media::content_type;
 use crate::representation::{Lookup, Representation};
@@ -61,7 +60,7 @@ fn to_representation(path: &str, content: &'static [u8]) -> Representation {
     let tag = EntityTag::strong(&hex::encode(&Sha256::digest(content)));
     Representation {
         validators: Validators { etag: tag, ..Validators::default() },
-        content_type: content_type(path, &CharsetDetector::from_bytes(content)),
+        content_type: content_type(path, content, content.len() as u64),
         ttl: None,
         is_live: false,
         is_growing: false,

@@ -212,7 +212,7 @@ async fn sends_missing_content_directly_to_every_edge() {
             assert_eq!(reply.text(), text);
         }
         let reply = Client::get(&format!("{}/old.html", edge.url)).await;
-        assert_eq!(reply.header("content-type"), Some("text/html; charset=Big5"), "{reply:?}");
+        assert_eq!(reply.header("content-type"), Some("text/html"), "{reply:?}");
         assert_eq!(reply.body, old[..]);
     }
     assert_eq!(origin.count("/new.css"), 0);

@@ -18,7 +18,6 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::spawn_blocking;
 
-use crate::charset::CharsetDetector;
 use crate::live::is_live_playlist;
 use crate::media::content_type;
 use crate::metrics::Metrics;
@@ -137,7 +136,7 @@ fn examine(name: &str, start: &[u8], version: FileVersion) -> FileInfo {
     };
     FileInfo {
         tag: EntityTag::strong(&tag),
-        content_type: content_type(name, &CharsetDetector::from_start(start, version.length())),
+        content_type: content_type(name, start, version.length()),
         is_live: is_live_playlist(name, start),
         secret: find_secret(start),
     }

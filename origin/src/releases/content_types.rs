@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use http::header::HeaderValue;
 use parking_lot::Mutex;
 
-use crate::charset::CharsetDetector;
 use crate::media::{content_type, is_text};
 use crate::open_file::{OpenFile, ReadError};
 
@@ -21,14 +20,14 @@ impl ContentTypes {
         file: &OpenFile,
     ) -> Result<HeaderValue, ReadError> {
         if !is_text(path) {
-            return Ok(content_type(path, &CharsetDetector::default()));
+            return Ok(content_type(path, &[], 0));
         }
         let cache = || self.0.lock();
         if let Some(value) = cache().get(path) {
             return Ok(value.clone());
         }
         let start = file.read_blocking(0, file.examined_length())?;
-        let value = content_type(path, &CharsetDetector::from_start(&start, file.version.length()));
+        let value = content_type(path, &start, file.version.length());
         cache().insert(path.to_owned(), value.clone());
         Ok(value)
     }

@@ -20,7 +20,6 @@ use meridian_config::text::{TextError, read_bytes};
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::edge_admin::StoreView;
 use meridian_control_wire::seed::{SeedFailure, SeedProgress, Timestamp};
-use meridian_origin::charset::CharsetDetector;
 use meridian_origin::media::content_type;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
@@ -191,8 +190,8 @@ async fn upload_file(
         let key = if matches!(error, TextError::Read(_)) { "" } else { " (cache.capacity)" };
         CommandError::Failed(format!("{} {error}{key}", file.display()))
     })?;
-    let content_type = content_type(path, &CharsetDetector::from_bytes(&body));
     let size = body.len() as u64;
+    let content_type = content_type(path, &body, size);
     let body = bytes::Bytes::from(body);
     let header = |text: String| {
         HeaderValue::try_from(text).map_err(|error| CommandError::Failed(error.to_string()))
