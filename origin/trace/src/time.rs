@@ -2,8 +2,12 @@
 
 use std::ops::Range;
 
-const MONTHS: [&str; 12] =
-    ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+use chrono::format::{Parsed, StrftimeItems, parse};
+use chrono::{Datelike, NaiveDate, NaiveTime};
+
+/// `01/02/2024` is missing, because it is ambiguous.
+const DATE_FORMATS: [&str; 7] =
+    ["%d/%b/%Y", "%Y-%m-%d", "%Y/%m/%d", "%Y.%m.%d", "%d.%m.%Y", "%d %b %Y", "%d-%b-%Y"];
 
 /// The largest timestamp that is read as seconds (the year 5138). Larger numbers are milliseconds,
 /// microseconds or nanoseconds.
@@ -53,68 +57,29 @@ pub(crate) fn are_serial_days(values: impl Iterator<Item = String>, has_seconds:
 }
 
 /// Parses a time such as `10/Oct/2000:13:55:36 -0700`, `2000-10-10T13:55:36.5-07:00` or
-/// `10.10.2000 13:55`. Without a zone it is UTC. `01/02/2024` is ambiguous, and is rejected.
+/// `10.10.2000 13:55`. Without a zone it is UTC.
 pub(crate) fn parse_datetime(text: &str) -> Option<f64> {
-    let mut date = text.splitn(3, ['/', '-', '.', ' ']);
-    let first = date.next()?;
-    let month = date.next()?;
-    let rest = date.next()?;
-    let (last, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-    let rest = rest.trim_start_matches([':', 'T', ',', ' ']);
-    let month_index = MONTHS.iter().position(|name| *name == month);
-    let has_dots = text.get(first.len()..).is_some_and(|rest| rest.starts_with('.'));
-    let (year, day) = match month_index {
-        None if first.len() == 4 => (first, last),
-        None if !has_dots => return None,
-        _ => (last, first),
-    };
-    let month = match month_index {
-        Some(index) => u32::try_from(index).ok()? + 1,
-        None => month.parse().ok()?,
-    };
-    let year: i32 = year.parse().ok().filter(|year| *year > 999)?;
-    let day: u32 = day.parse().ok()?;
-    let (clock, zone) = rest.split_at(rest.find([' ', 'Z', '+', '-']).unwrap_or(rest.len()));
-    let mut clock = clock.split(':').map(|number| number.parse::<f64>().ok());
-    let hours = clock.next()??;
-    let minutes = clock.next()??;
-    let seconds = clock.next().unwrap_or(Some(0.0))?;
-    let is_valid = (1..=12).contains(&month)
-        && (1..=31).contains(&day)
-        && (0.0..24.0).contains(&hours)
-        && (0.0..60.0).contains(&minutes)
-        && (0.0..61.0).contains(&seconds);
-    if !is_valid {
-        return None;
-    }
-    let time = hours * 3_600.0 + minutes * 60.0 + seconds;
-    Some(days_since_epoch(year, month, day) * 86_400.0 + time - parse_utc_offset(zone.trim())?)
+    let (date, rest) = DATE_FORMATS.iter().find_map(|format| {
+        // `%Y` also matches a day of two digits.
+        NaiveDate::parse_and_remainder(text, format).ok().filter(|(date, _)| date.year() > 999)
+    })?;
+    let clock = rest.trim_start_matches([':', 'T', ',', ' ']);
+    let (time, zone) = ["%H:%M:%S%.f", "%H:%M"]
+        .iter()
+        .find_map(|format| NaiveTime::parse_and_remainder(clock, format).ok())?;
+    let local = date.and_time(time).and_utc();
+    let seconds = local.timestamp() - i64::from(parse_utc_offset(zone.trim())?);
+    Some(seconds as f64 + f64::from(local.timestamp_subsec_nanos()) / 1e9)
 }
 
-/// The UTC offset in seconds: `-0700`, `+05:30`, `Z`.
-fn parse_utc_offset(zone: &str) -> Option<f64> {
-    if ["", "Z", "UTC", "GMT"].contains(&zone) {
-        return Some(0.0);
+/// The UTC offset in seconds: `-0700`, `+05:30`, `+01`, `Z`.
+fn parse_utc_offset(zone: &str) -> Option<i32> {
+    if ["", "UTC", "GMT"].contains(&zone) {
+        return Some(0);
     }
-    let (sign, digits) = match zone.split_at_checked(1)? {
-        ("+", digits) => (1.0, digits),
-        ("-", digits) => (-1.0, digits),
-        _ => return None,
-    };
-    let (hours, minutes) = digits.split_at_checked(2)?;
-    let minutes = minutes.trim_start_matches(':');
-    let minutes = if minutes.is_empty() { 0.0 } else { minutes.parse().ok()? };
-    Some(sign * (hours.parse::<f64>().ok()? * 3_600.0 + minutes * 60.0))
-}
-
-/// Days from 1 January 1970 in the Gregorian calendar.
-fn days_since_epoch(year: i32, month: u32, day: u32) -> f64 {
-    // Count years from March, so that the leap day is at their end.
-    let year = f64::from(if month > 2 { year } else { year - 1 });
-    let months = f64::from((month + 9) % 12);
-    let leaps = (year / 4.0).floor() - (year / 100.0).floor() + (year / 400.0).floor();
-    let day_of_year = ((153.0 * months + 2.0) / 5.0).floor() + f64::from(day) - 1.0;
-    year * 365.0 + leaps + day_of_year - 719_468.0
+    let mut parsed = Parsed::new();
+    parse(&mut parsed, zone, StrftimeItems::new("%#z")).ok()?;
+    parsed.offset()
 }
 
 #[cfg(test)]
@@ -131,6 +96,8 @@ mod tests {
             ("2000/10/10 20:55:36.5", 971_211_336.5),
             ("10.10.2000 20:55", 971_211_300.0),
             ("10.10.2000, 20:55:36", 971_211_336.0),
+            ("2000-10-10 21:55:36+01", 971_211_336.0),
+            ("10-Oct-2000 20:55:36 UTC", 971_211_336.0),
             ("10 Oct 2000 20:55:36", 971_211_336.0),
             ("2000-10-10T20:55:36.000000Z", 971_211_336.0),
             ("29/Feb/2024:23:59:59 +0530", 1_709_231_399.0),
@@ -145,6 +112,7 @@ mod tests {
         let rows = [
             "10/Foo/2000:13:55:36 -0700",
             "01/02/2024 10:00:00",
+            "2024-02-31 10:00:00",
             "2024-13-01T10:00:00Z",
             "2024-01-01T10:00:00 CET",
             "2024-01-01",
