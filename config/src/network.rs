@@ -8,6 +8,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use crate::units::serde_as_text;
@@ -33,50 +34,23 @@ impl ProxyProtocol {
 
 /// An IP network in CIDR form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Network {
-    first: IpAddr,
-    length: u8,
-}
-
-/// An address as an integer, and its width in bits.
-fn to_bits(address: IpAddr) -> (u128, u8) {
-    match address.to_canonical() {
-        IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
-        IpAddr::V6(address) => (address.to_bits(), 128),
-    }
-}
-
-/// A mask of the bits after the first `length` of `bits` bits.
-const fn host_mask(bits: u8, length: u8) -> u128 {
-    match 1_u128.checked_shl((bits - length) as u32) {
-        Some(one) => one - 1,
-        None => u128::MAX,
-    }
-}
+pub struct Network(IpNetwork);
 
 impl Network {
     /// Whether the network contains `address`.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let (first, bits) = to_bits(self.first);
-        let (address, other_bits) = to_bits(address);
-        bits == other_bits && (first ^ address) & !host_mask(bits, self.length) == 0
+        self.0.contains(address.to_canonical())
     }
 
     /// The first and last address of the network.
     pub fn bounds(&self) -> (IpAddr, IpAddr) {
-        let (first, bits) = to_bits(self.first);
-        let last = first | host_mask(bits, self.length);
-        let last = match u32::try_from(last) {
-            Ok(last) if bits == 32 => IpAddr::from(last.to_be_bytes()),
-            _ => IpAddr::from(last.to_be_bytes()),
-        };
-        (self.first, last)
+        (self.0.network(), self.0.broadcast())
     }
 }
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.first, self.length)
+        write!(f, "{}", self.0)
     }
 }
 
@@ -86,19 +60,14 @@ impl FromStr for Network {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let rule = "must be a network such as \"10.0.0.0/8\" or \"2001:db8::/32\", or an address";
         let (address, length) = text.split_once('/').map_or((text, None), |(a, n)| (a, Some(n)));
-        let first: IpAddr = address.parse().map_err(|_not_one| rule.to_owned())?;
-        let (number, bits) = to_bits(first);
-        let length = match length {
-            Some(length) if length.bytes().all(|byte| byte.is_ascii_digit()) => {
-                length.parse().ok().filter(|length| *length <= bits).ok_or(rule)?
-            }
-            Some(_) => return Err(rule.to_owned()),
-            None => bits,
-        };
-        if number & host_mask(bits, length) != 0 {
+        let first = address.parse::<IpAddr>().map_err(|_not_one| rule)?.to_canonical();
+        let Some(length) = length else { return Ok(Self(first.into())) };
+        let length = length.parse().ok().filter(|_| !length.starts_with('+')).ok_or(rule)?;
+        let network = IpNetwork::new(first, length).map_err(|_too_long| rule)?;
+        if first != network.network() {
             return Err(format!("must have no host bits set after the first {length}"));
         }
-        Ok(Self { first: first.to_canonical(), length })
+        Ok(Self(network))
     }
 }
 
