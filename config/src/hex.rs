@@ -1,17 +1,15 @@
 //! Hexadecimal encoding of hashes, keys and ids.
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+
 /// Two lower-case digits for each byte.
 pub fn encode<'b>(bytes: impl IntoIterator<Item = &'b u8>) -> String {
-    let digit = |nibble: u8| char::from_digit(u32::from(nibble), 16).unwrap_or_default();
-    bytes.into_iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+    HEXLOWER.encode(&Vec::from_iter(bytes.into_iter().copied()))
 }
 
 /// `None` unless `text` is exactly `2 * N` digits, in either case.
 pub fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let nibble = |digit: u8| u8::try_from(char::from(digit).to_digit(16)?).ok();
-    let bytes = pairs.iter().map(|&[high, low]| Some(nibble(high)? << 4 | nibble(low)?));
-    bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use http::{HeaderName, HeaderValue, Method, header};
 use meridian_config::edge::s3_key::S3Key;
+use meridian_config::hex;
 
 use crate::request_headers::RequestHeaderLines;
 
@@ -83,9 +84,9 @@ impl Signer {
         let day = self.derive_key(time.split_once('T')?.0);
         let id = &self.key.id;
         let scope = &day.scope;
-        let hash = format_hex(digest(&SHA256, request.as_bytes()).as_ref());
+        let hash = hex::encode(digest(&SHA256, request.as_bytes()).as_ref());
         let text = format!("{ALGORITHM}\n{time}\n{scope}\n{hash}");
-        let signature = format_hex(hmac::sign(&day.key, text.as_bytes()).as_ref());
+        let signature = hex::encode(hmac::sign(&day.key, text.as_bytes()).as_ref());
         Some(format!(
             "{ALGORITHM} Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}"
         ))
@@ -104,11 +105,6 @@ impl Signer {
         self.last.store(Some(Arc::clone(&day)));
         day
     }
-}
-
-fn format_hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
 #[cfg(test)]
