@@ -30,6 +30,7 @@ use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
 use meridian_control_wire::uncounted::UNCOUNTED;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -636,15 +637,14 @@ fn body_or_null(response: &Response<Bytes>) -> &[u8] {
 
 /// `text` encoded as a value in a query string (RFC 3986 §3.4).
 pub(crate) fn encode_query(text: &str) -> String {
-    let mut value = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~/:".contains(&byte) {
-            value.push(char::from(byte));
-        } else {
-            value.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    value
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~')
+        .remove(b'/')
+        .remove(b':');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 #[cfg(test)]
