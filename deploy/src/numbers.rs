@@ -2,6 +2,8 @@
 
 use std::time::SystemTime;
 
+use bytesize::ByteSize;
+
 /// Formats a count with its noun: `1 edge`, `2 edges`.
 pub(crate) fn format_count(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
@@ -47,10 +49,7 @@ fn round_duration(word: &str) -> Option<String> {
 
 /// A rounded number of bytes.
 pub(crate) fn format_size(bytes: u64) -> String {
-    let bytes = bytes as f64;
-    let units = [("GiB", 1_073_741_824.0), ("MiB", 1_048_576.0), ("KiB", 1_024.0)];
-    let unit = units.iter().find(|(_, unit)| bytes >= *unit);
-    unit.map_or(format!("{bytes} B"), |(name, unit)| format!("{:.1} {name}", bytes / unit))
+    ByteSize::b(bytes).to_string()
 }
 
 #[cfg(test)]

@@ -3,6 +3,9 @@
 //! # Invariants
 //! - Both forms have the same order: the answer, what to do, the evidence, doubts, details.
 
+use textwrap::core::Word;
+use textwrap::{Options, WordSeparator, WordSplitter};
+
 use crate::columns::{Align, align_columns};
 use crate::page::plot::{Plot, render_chart, render_plots};
 use crate::page::{escape_html, render_paragraphs, render_shell, render_table};
@@ -120,26 +123,28 @@ impl Document {
     }
 }
 
-/// Breaks long lines at spaces, except inside a `command`.
+/// Breaks long lines at spaces, except inside a `command`, and indents their rest further.
 pub fn wrap_lines(lines: &[String], indent: &str) -> String {
-    let mut text = String::new();
-    for sentence in lines {
-        let mut is_quoted = false;
-        let words = sentence.split(|letter| {
-            is_quoted ^= letter == '`';
-            letter == ' ' && !is_quoted
-        });
-        let mut line = indent.to_owned();
-        for (index, word) in words.enumerate() {
-            if index > 0 && line.len() + word.len() > MAX_WIDTH {
-                text.extend([line.trim_end(), "\n"]);
-                line = format!("{indent}  ");
-            }
-            line.extend([word, " "]);
-        }
-        text.extend([line.trim_end(), "\n"]);
-    }
-    text
+    let hanging = format!("{indent}  ");
+    let options = wrap_at_spaces(MAX_WIDTH)
+        .word_separator(WordSeparator::Custom(split_words))
+        .initial_indent(indent)
+        .subsequent_indent(&hanging);
+    lines.iter().map(|line| textwrap::fill(line, &options) + "\n").collect()
+}
+
+/// Options that never break a word, which may be a URL or a flag.
+pub fn wrap_at_spaces<'a>(width: usize) -> Options<'a> {
+    Options::new(width).break_words(false).word_splitter(WordSplitter::NoHyphenation)
+}
+
+fn split_words(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
+    let mut is_quoted = false;
+    let words = line.split_inclusive(move |letter| {
+        is_quoted ^= letter == '`';
+        letter == ' ' && !is_quoted
+    });
+    Box::new(words.map(Word::from))
 }
 
 #[cfg(test)]

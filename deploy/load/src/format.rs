@@ -1,5 +1,7 @@
 //! Formats the numbers of reports.
 
+use bytesize::ByteSize;
+
 pub(crate) fn placeholder() -> String {
     "-".to_owned()
 }
@@ -42,15 +44,7 @@ pub(crate) fn format_duration(seconds: f64) -> String {
 }
 
 pub(crate) fn format_bytes(bytes: u64) -> String {
-    let mut size = bytes as f64;
-    let mut unit = "B";
-    for larger in ["KiB", "MiB", "GiB", "TiB"] {
-        if size >= 1024.0 {
-            size /= 1024.0;
-            unit = larger;
-        }
-    }
-    format!("{} {unit}", (size * 10.0).round() / 10.0)
+    ByteSize::b(bytes).to_string().replace(".0 ", " ")
 }
 
 #[cfg(test)]

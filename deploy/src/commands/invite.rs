@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 
+use meridian_console::outage::advice::quote_word;
 use meridian_control_wire::join::{InviteRequest, InviteResponse};
 
 use crate::cli::join::InviteArgs;
@@ -46,11 +47,4 @@ pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
             )
         },
     )
-}
-
-fn quote_word(word: &str) -> String {
-    if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-./:".contains(&byte)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }

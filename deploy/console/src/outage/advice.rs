@@ -198,14 +198,7 @@ pub(super) fn format_check(url: &str, options: &Options) -> String {
     format!("meridian outage{site}{flags}{after} --url {}", quote_word(url))
 }
 
-/// Quotes `word` for a shell. Backslashes stay outside the quotes, where fish treats them like
-/// other shells.
+/// Quotes `word` for a POSIX shell or fish.
 pub fn quote_word(word: &str) -> String {
-    if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+:@%".contains(&byte)) {
-        return word.to_owned();
-    }
-    let escape = |character: char| {
-        if "'\\".contains(character) { format!("'\\{character}'") } else { character.into() }
-    };
-    format!("'{}'", word.chars().map(escape).collect::<String>())
+    shlex::Quoter::new().allow_nul(true).quote(word).expect("only NUL can fail").into_owned()
 }

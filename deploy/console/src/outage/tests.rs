@@ -240,7 +240,7 @@ fn seed_commands_quote_urls_and_stay_on_the_site() {
     let command = build_advice(Fix::Seed, &urls, &needs, &options).unwrap();
     assert_eq!(
         command.split_once("\n# and 2 more").unwrap().0,
-        r"meridian seed /a '/$(b)'\'''\\';'"
+        r#"meridian seed /a '/$(b)'"'\\;""#
     );
     options.sitemap = Some("my map".to_owned());
     assert_eq!(

@@ -1,29 +1,14 @@
 //! Fits the output of demos into a terminal.
 
+use meridian_load::document::wrap_at_spaces;
+
 /// Max characters in a line.
 const WIDTH: usize = 100;
 
 /// Wraps the lines that are too long at spaces, and indents their rest.
 pub(super) fn wrap_text(text: &str) -> String {
-    text.split('\n').map(wrap_line).collect::<Vec<_>>().join("\n")
-}
-
-fn wrap_line(line: &str) -> String {
-    let mut lines = String::with_capacity(line.len() + 8);
-    let mut length = 0;
-    for (index, word) in line.split(' ').enumerate() {
-        let width = word.chars().count();
-        if length > 2 && length + 1 + width > WIDTH {
-            lines.push_str("\n  ");
-            length = 2;
-        } else if index > 0 {
-            lines.push(' ');
-            length += 1;
-        }
-        lines.push_str(word);
-        length += width;
-    }
-    lines
+    let options = wrap_at_spaces(WIDTH).subsequent_indent("  ");
+    text.split('\n').map(|line| textwrap::fill(line, &options)).collect::<Vec<_>>().join("\n")
 }
 
 /// Cuts the lines that are too long, such as those that end in a URL.

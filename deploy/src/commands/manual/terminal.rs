@@ -1,6 +1,7 @@
 //! Renders the Markdown of the manual as text for a terminal.
 
 use console::{Term, style};
+use meridian_load::document::wrap_at_spaces;
 
 use crate::commands::manual::inline::{NO_BREAK, render_inline};
 use crate::commands::manual::page::{Manual, is_fence, parse_heading};
@@ -128,20 +129,8 @@ impl Terminal {
     /// Starts the first line with `prefix`, and indents the others to match.
     fn wrap_text(&self, prefix: &str, text: &str) -> String {
         let indent = count_columns(prefix);
-        let mut wrapped = prefix.to_owned();
-        let mut column = indent;
-        for word in text.split(' ').filter(|word| !word.is_empty()) {
-            let length = count_columns(word);
-            if column > indent && column + 1 + length > self.width {
-                wrapped += &format!("\n{:indent$}", "");
-                column = indent;
-            } else if column > indent {
-                wrapped.push(' ');
-                column += 1;
-            }
-            wrapped += word;
-            column += length;
-        }
+        let lines = textwrap::wrap(text.trim(), wrap_at_spaces(self.width.saturating_sub(indent)));
+        let wrapped = format!("{prefix}{}", lines.join(&format!("\n{:indent$}", "")));
         format!("{}\n", wrapped.trim_end())
     }
 }

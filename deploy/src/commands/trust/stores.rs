@@ -17,6 +17,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use meridian_console::outage::advice::quote_word;
 use rustix::fs::{Access, access};
 
 use crate::local_authority::LocalAuthority;
@@ -265,6 +266,7 @@ impl TrustStore {
             return None;
         }
         let StoreKind::System { extension, update, arguments } = &self.kind else { return None };
+        let shell_quote = |path: &Path| quote_word(&path.to_string_lossy());
         let file = shell_quote(&authority.file);
         let entry = shell_quote(&self.entry_path(authority, extension));
         let first = match change {
@@ -311,19 +313,12 @@ fn run_program(program: &Path, arguments: &[OsString]) -> Result<(), String> {
     Err(format!("{}: {message}", program.display()))
 }
 
-/// Quotes a path for a shell.
-fn shell_quote(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%".contains(c);
-    if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
     use std::path::{Path, PathBuf};
 
-    use super::{Change, KEYCHAIN, SearchRoots, StoreKind, TrustStore, run_program, shell_quote};
+    use super::{Change, KEYCHAIN, SearchRoots, StoreKind, TrustStore, run_program};
     use crate::local_authority::LocalAuthority;
 
     #[test]
@@ -430,11 +425,5 @@ mod tests {
             store("true").apply(change, &authority).unwrap();
             assert_eq!(store("true").contains(&authority), !before, "{change:?}");
         }
-    }
-
-    #[test]
-    fn quotes_paths_for_shells() {
-        assert_eq!(shell_quote(Path::new("/a/b-c.pem")), "/a/b-c.pem");
-        assert_eq!(shell_quote(Path::new("/it's")), r"'/it'\''s'");
     }
 }
