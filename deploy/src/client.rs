@@ -29,6 +29,7 @@ use meridian_control_tls::connect::Connector;
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
+use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::uncounted::UNCOUNTED;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
@@ -36,10 +37,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use url::Url;
 
-use crate::client::base_address::BaseAddress;
 use crate::client::error::ClientError;
 
-pub(crate) mod base_address;
 pub(crate) mod command_trace;
 pub(crate) mod error;
 mod probe;
@@ -78,9 +77,11 @@ const NOT_PROBED: usize = usize::MAX;
 /// A client for one listener, or for the first of several that responds.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
-    base: BaseAddress,
+    base: BaseUrl,
+    /// The `Host` of the requests, if it is not that of `base`.
+    host: Option<String>,
     /// Listeners to try next, in this order.
-    fallbacks: Vec<BaseAddress>,
+    fallbacks: Vec<BaseUrl>,
     /// The position of the listener that is tried first; 0 is `base`. Shared by clones.
     responding: Arc<AtomicUsize>,
     token: Option<String>,
@@ -135,6 +136,7 @@ impl Client {
     pub(crate) fn new(url: &str, token: Option<String>) -> Result<Self, ClientError> {
         Ok(Self {
             base: parse_base(url)?,
+            host: None,
             fallbacks: Vec::new(),
             responding: Arc::new(AtomicUsize::new(NOT_PROBED)),
             token,
@@ -166,10 +168,10 @@ impl Client {
     /// verified with the CAs in the file `ca`, or with those of the system.
     pub(crate) fn for_site(url: &str, ca: Option<&Path>) -> Result<Self, ClientError> {
         let client = Self::new(url, None)?;
-        if !client.base.is_https {
+        if !client.base.is_https() {
             return Ok(client);
         }
-        let host = client.base.host_port.rsplit_once(':').map_or("", |(host, _port)| host);
+        let host = client.base.host();
         let roots = ca.map_or_else(roots::system_roots, roots::from_file);
         let connector = roots.and_then(|roots| for_origins(roots, None, false));
         let connector = connector.and_then(|config| Connector::new(config, host));
@@ -178,7 +180,7 @@ impl Client {
     }
 
     pub(crate) fn is_https(&self) -> bool {
-        self.base.is_https
+        self.base.is_https()
     }
 
     /// Whether `url` has the scheme and the `Host` of this client.
@@ -235,9 +237,12 @@ impl Client {
 
     /// Sets the `Host` of the requests.
     #[must_use]
-    pub(crate) fn with_host(mut self, host: &str) -> Self {
-        host.clone_into(&mut self.base.authority);
-        self
+    pub(crate) fn with_host(self, host: &str) -> Self {
+        Self { host: Some(host.to_owned()), ..self }
+    }
+
+    fn host(&self) -> &str {
+        self.host.as_deref().unwrap_or(self.base.authority())
     }
 
     /// `GET target`, as JSON.
@@ -486,7 +491,7 @@ impl Client {
         body: Bytes,
     ) -> Result<(StatusCode, HeaderMap, Bytes), ClientError> {
         let request = Request::builder().method(method).uri(target);
-        let request = request.header(HOST, &self.base.authority).body(body);
+        let request = request.header(HOST, self.host()).body(body);
         let mut request = request.map_err(|error| self.invalid_target(target, &error))?;
         request.headers_mut().extend(extra.clone());
         let (head, body) = self.send(target, request).await?.into_parts();
@@ -519,7 +524,7 @@ impl Client {
         if response.status() != StatusCode::UNAUTHORIZED {
             return None;
         }
-        read_named_token(self.base.address(), response.headers())
+        read_named_token(&self.base.address(), response.headers())
     }
 
     async fn send(
@@ -539,11 +544,11 @@ impl Client {
     }
 
     fn build_client(&self) -> Result<ApiClient, ClientError> {
-        let address = self.base.address();
+        let address = &self.base.address();
         let ca = match (&self.site_tls, &self.ca) {
             (Some(site_tls), _) => return Ok(ApiClient::with_connector(address, site_tls.clone())),
             (None, Some(ca)) => ca.clone(),
-            (None, None) if !self.base.is_https => return Ok(ApiClient::plain(address)),
+            (None, None) if !self.base.is_https() => return Ok(ApiClient::plain(address)),
             (None, None) => {
                 load_cluster_ca().map_err(|rule| self.url_error(rule))?.ok_or_else(|| {
                     self.url_error(format!(
@@ -586,7 +591,7 @@ impl Client {
         let mut builder = Request::builder()
             .method(&call.method)
             .uri(call.target)
-            .header(HOST, &self.base.authority)
+            .header(HOST, self.host())
             .header(ACCEPT, "application/json, application/problem+json, text/plain, */*")
             .header(USER_AGENT, concat!("meridian/", env!("CARGO_PKG_VERSION")))
             .bearer_auth(token);
@@ -618,13 +623,13 @@ impl Client {
     }
 
     fn url(&self, target: &str) -> String {
-        let scheme = if self.base.is_https { "https" } else { "http" };
-        format!("{scheme}://{}{target}", self.base.authority)
+        let scheme = if self.base.is_https() { "https" } else { "http" };
+        format!("{scheme}://{}{target}", self.host())
     }
 }
 
-fn parse_base(url: &str) -> Result<BaseAddress, ClientError> {
-    BaseAddress::parse(url).map_err(|rule| ClientError::Url { url: url.to_owned(), rule })
+fn parse_base(url: &str) -> Result<BaseUrl, ClientError> {
+    url.parse().map_err(|rule| ClientError::Url { url: url.to_owned(), rule })
 }
 
 fn get_header(response: &Response<Bytes>, name: impl AsHeaderName) -> Option<String> {

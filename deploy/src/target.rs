@@ -14,11 +14,11 @@ use meridian_config::units::{NodeName, Region};
 use meridian_control::joins::directory::NodeDirectory;
 use meridian_control_client::client::ClusterCa;
 use meridian_control_wire::Edges;
+use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::join::JoinRole;
 use tokio::time::timeout;
 
 use crate::cli::target::{DEFAULT_DIR, TargetArgs};
-use crate::client::base_address::BaseAddress;
 use crate::client::error::ClientError;
 use crate::client::{Client, TARGET_CA};
 use crate::cluster::{Cluster, ClusterError};
@@ -80,7 +80,8 @@ impl Target {
     /// `dir`, but only if `url` is a replica of that cluster.
     fn from_url(url: &str, dir: &Path) -> Result<Self, CommandError> {
         let control_url = url.to_owned();
-        let base = BaseAddress::parse(url)
+        let base = url
+            .parse::<BaseUrl>()
             .map_err(|rule| ClusterError::ControlUrl { url: url.to_owned(), rule })?;
         let mut tokens = Tokens::from_env();
         if !tokens.has_control_token()
@@ -216,9 +217,9 @@ pub(crate) fn is_replica_dir(dir: &Path) -> bool {
     NodeDirectory::new(dir).secret("join-key").exists()
 }
 
-fn has_replica(cluster: &Cluster, url: &BaseAddress) -> bool {
-    let address = |base: &BaseAddress| base.address().replace("localhost:", "127.0.0.1:");
+fn has_replica(cluster: &Cluster, url: &BaseUrl) -> bool {
+    let address = |base: &BaseUrl| base.address().replace("localhost:", "127.0.0.1:");
     let mut replicas =
-        cluster.controls.iter().filter_map(|replica| BaseAddress::parse(&replica.url).ok());
+        cluster.controls.iter().filter_map(|replica| replica.url.parse::<BaseUrl>().ok());
     replicas.any(|replica| address(&replica) == address(url))
 }

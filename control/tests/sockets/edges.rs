@@ -69,8 +69,8 @@ async fn explains_invalid_registrations() {
         ("name", json!("Fra 1"), "must be 1-63"),
         ("region", json!(""), "must be 1-63"),
         ("location", json!([91.0, 0.0]), "location"),
-        ("url", json!("http://a/\r\nSet-Cookie: x"), "scheme://host"),
-        ("admin", json!("http://a@b"), "scheme://host"),
+        ("url", json!("http://a/\r\nSet-Cookie: x"), "http://host[:port]"),
+        ("admin", json!("http://a@b"), "http://host[:port]"),
         ("city", json!("x".repeat(129)), "city"),
     ];
     for (field, value, want) in rows {

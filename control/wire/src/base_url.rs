@@ -7,17 +7,18 @@
 //!   ASCII, no slash after the authority, no `@`.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
+use http::Uri;
 use meridian_config::units::serde_as_text;
 use schemars::JsonSchema;
 
 /// Max length of a base URL, in bytes.
 pub const MAX_URL: usize = 512;
 
-const RULE: &str = "must be scheme://host or scheme://host:port, scheme http or https, \
-                    without user, path, query and fragment, at most 512 bytes";
+const RULE: &str = "must be http://host[:port] or https://host[:port], without a path, a query or a \
+                    user, and at most 512 bytes";
 
 /// `http://` or `https://`, and a host with an optional port; at most [`MAX_URL`] bytes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, JsonSchema)]
@@ -45,12 +46,7 @@ impl BaseUrl {
 
     /// The host as an IP address; `None` if it is a name.
     pub fn ip(&self) -> Option<IpAddr> {
-        let authority = self.authority();
-        let host = match authority.strip_prefix('[') {
-            Some(bracketed) => bracketed.split(']').next(),
-            None => authority.split(':').next(),
-        };
-        host?.parse().ok()
+        self.host().trim_matches(['[', ']']).parse().ok()
     }
 
     /// Its host; an IPv6 address has brackets.
@@ -58,6 +54,12 @@ impl BaseUrl {
         let authority = self.authority();
         let before_port = self.port().and_then(|_port| authority.rsplit_once(':'));
         before_port.map_or(authority, |(host, _port)| host)
+    }
+
+    /// `host:port` to connect to; without a port, that of the scheme.
+    pub fn address(&self) -> String {
+        let default = if self.is_https() { 443 } else { 80 };
+        format!("{}:{}", self.host(), self.port().unwrap_or(default))
     }
 
     /// Host and optional port (RFC 3986 §3.2), as in `Host`.
@@ -72,37 +74,28 @@ impl FromStr for BaseUrl {
 
     /// Parses a base URL, ignoring one trailing slash.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let text = text.strip_suffix('/').unwrap_or(text);
-        let authority = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
-        match authority {
-            Some(authority) if text.len() <= MAX_URL && is_authority(authority) => {
-                Ok(Self(text.to_owned()))
-            }
-            _ => Err(RULE.to_owned()),
+        let uri: Uri = text.parse().map_err(|_invalid| RULE)?;
+        let scheme =
+            uri.scheme_str().filter(|name| ["http", "https"].contains(name)).ok_or(RULE)?;
+        let host = uri.host().filter(|host| is_host(host)).ok_or(RULE)?;
+        let url = match uri.port_u16() {
+            Some(port @ 1..) => format!("{scheme}://{host}:{port}"),
+            _ => format!("{scheme}://{host}"),
+        };
+        // Anything else is a user, a path or a fragment, or a port that `Uri` has ignored.
+        let is_whole = url.eq_ignore_ascii_case(text.strip_suffix('/').unwrap_or(text));
+        if !is_whole || url.len() > MAX_URL {
+            return Err(RULE.to_owned());
         }
+        Ok(Self(url))
     }
 }
 
-/// Host and optional port, with no user before them.
-fn is_authority(text: &str) -> bool {
-    match text.strip_prefix('[') {
-        Some(rest) => rest.split_once(']').is_some_and(|(host, port)| {
-            host.parse::<std::net::Ipv6Addr>().is_ok() && is_port_or_nothing(port)
-        }),
-        None => {
-            let (host, port) = text.find(':').map_or((text, ""), |at| text.split_at(at));
-            !host.is_empty()
-                && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
-                && is_port_or_nothing(port)
-        }
+fn is_host(host: &str) -> bool {
+    if let Some(address) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        return address.parse::<Ipv6Addr>().is_ok();
     }
-}
-
-fn is_port_or_nothing(text: &str) -> bool {
-    text.is_empty()
-        || text.strip_prefix(':').is_some_and(|port| {
-            port.bytes().all(|b| b.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|n| n > 0)
-        })
+    !host.is_empty() && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
 }
 
 impl fmt::Display for BaseUrl {
@@ -142,7 +135,7 @@ mod tests {
             ("http://a:80:80", None),
             ("http://", None),
             ("http:///", None),
-            ("HTTP://a", None),
+            ("HTTP://a", Some("a")),
             ("ftp://a", None),
             ("a:80", None),
             ("http://a\r\nSet-Cookie: b", None),
@@ -161,6 +154,11 @@ mod tests {
         let host = |text: &str| text.parse::<BaseUrl>().unwrap().host().to_owned();
         assert_eq!([host("http://a:80"), host("http://a")], ["a", "a"]);
         assert_eq!([host("http://[::1]:80"), host("http://[::1]")], ["[::1]", "[::1]"]);
+        let address = |text: &str| text.parse::<BaseUrl>().unwrap().address();
+        assert_eq!(
+            ["http://a", "https://[::1]", "https://a:81"].map(address),
+            ["a:80", "[::1]:443", "a:81"]
+        );
         let long = |n: usize| format!("http://{}", "a".repeat(n - 7)).parse::<BaseUrl>();
         assert!(long(MAX_URL).is_ok());
         assert!(long(MAX_URL + 1).is_err());

@@ -562,8 +562,8 @@ mod tests {
             ("8.57", "-180.5", "location"),
             ("[50.03,8.57]", "[50.03]", "length 1"),
             ("Frankfurt", "Frank\\nfurt", "city"),
-            ("http://127.0.0.1:8083", "http://a/b", "scheme://host"),
-            ("http://127.0.0.1:8084", "gopher://a", "scheme://host"),
+            ("http://127.0.0.1:8083", "http://a/b", "http://host[:port]"),
+            ("http://127.0.0.1:8084", "gopher://a", "http://host[:port]"),
             (r#""admin":"#, r#""adnim":"#, "missing field `admin`"),
         ];
         for (from, to, want) in rows {

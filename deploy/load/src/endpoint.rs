@@ -4,11 +4,12 @@ use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
-use http::{HeaderValue, Uri};
+use http::HeaderValue;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::roots;
+use meridian_control_wire::base_url::BaseUrl;
 
 /// A listener, written `http://127.0.0.1:8081`, without a path.
 #[derive(Debug, Clone)]
@@ -71,20 +72,9 @@ impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let uri: Uri = text.parse().map_err(|error| format!("{text:?} is not a URL: {error}"))?;
-        let (is_https, port) = match uri.scheme_str() {
-            Some("http") => (false, 80),
-            Some("https") => (true, 443),
-            _ => return Err(format!("{text:?} must be http://host:port or https://host:port")),
-        };
-        if uri.path() != "/" || uri.query().is_some() {
-            return Err(format!("{text:?} must be http://host:port, without a path"));
-        }
-        let Some(host) = uri.host().filter(|host| !host.is_empty()) else {
-            return Err(format!("{text:?} has no host"));
-        };
-        let address = format!("{host}:{}", uri.port_u16().unwrap_or(port));
-        let tls = is_https.then(|| build_connector(&address, None)).transpose();
+        let base: BaseUrl = text.parse().map_err(|rule| format!("{text:?} {rule}"))?;
+        let address = base.address();
+        let tls = base.is_https().then(|| build_connector(&address, None)).transpose();
         Ok(Self {
             tls: tls.map_err(|error| format!("{text:?}: {error}"))?,
             address,
@@ -121,6 +111,7 @@ mod tests {
             ("https://edge", Some("edge:443")),
             ("http://edge/path", None),
             ("http://edge/?q", None),
+            ("http://edge:80800", None),
             ("edge:80", None),
             ("", None),
         ];

@@ -13,11 +13,11 @@ use meridian_console::{Settings, bind};
 use meridian_control::joins::directory::NodeDirectory;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::tokens::read_secret;
+use meridian_control_wire::base_url::BaseUrl;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::console::ConsoleArgs;
 use crate::cli::target::DEFAULT_DIR;
-use crate::client::base_address::BaseAddress;
 use crate::client::load_cluster_ca;
 use crate::cluster::{self, ClusterError};
 use crate::commands::run::{Signals, check_addr_free, on_stdin_closed, runtime};
@@ -191,7 +191,7 @@ fn describe_tokens(tokens: &Tokens) -> Cluster {
 fn describe_replicas(urls: &[String], tokens: &Tokens) -> Result<Cluster, CommandError> {
     let mut nodes = Vec::new();
     for (url, number) in urls.iter().zip(1..) {
-        BaseAddress::parse(url)
+        url.parse::<BaseUrl>()
             .map_err(|rule| ClusterError::ControlUrl { url: url.clone(), rule })?;
         let url = url.trim_end_matches('/').to_owned();
         nodes.push(Node {

@@ -18,11 +18,11 @@ use meridian_control::joins::directory::{generate_secret, hash_hex, write_text};
 use meridian_control_client::client::ClusterCa;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::authority::new_key;
+use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::join::{JoinRequest, JoinResponse, JoinRole, SHIELD_ROLE};
 
 use crate::cli::join::JoinArgs;
 use crate::client::Client;
-use crate::client::base_address::BaseAddress;
 use crate::client::retry::retry_call;
 use crate::commands::join::new_node::NewNode;
 use crate::commands::join::node_config::{Listeners, to_failure};
@@ -64,7 +64,7 @@ fn read_token(file: &Path) -> Result<Token, CommandError> {
 
 /// Joins a cluster in the role that the token names.
 pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
-    let base = BaseAddress::parse(&args.url).ok().filter(BaseAddress::is_https);
+    let base = args.url.parse().ok().filter(BaseUrl::is_https);
     let base = base
         .ok_or_else(|| CommandError::Usage(format!("{}: must be https://host:port", args.url)))?;
     let token = read_token(&args.token_file)?;
@@ -114,7 +114,7 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
 
 /// Fetches the CA certificate. Plain HTTP is enough: the certificate is public, and `fingerprint`
 /// authenticates it.
-async fn fetch_authority(base: &BaseAddress, fingerprint: &str) -> Result<String, CommandError> {
+async fn fetch_authority(base: &BaseUrl, fingerprint: &str) -> Result<String, CommandError> {
     let client = Client::new(&format!("http://{}", base.address()), None)?;
     let pem = retry_call(async || client.get_bytes("/v1/ca").await).await?;
     let found = hash_hex(&pem);

@@ -12,11 +12,10 @@ use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::roots;
+use meridian_control_wire::base_url::BaseUrl;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::client::base_address::BaseAddress;
 
 /// Timeout of the reachability check.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,7 +40,7 @@ impl WebServer {
     pub(crate) fn parse(url: &str) -> Result<Self, String> {
         let h2c = url.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("h2c"));
         let url = h2c.map_or_else(|| url.to_owned(), |(_, rest)| format!("http://{rest}"));
-        let base = BaseAddress::parse(&url).map_err(|rule| format!("the URL of a site {rule}"))?;
+        let base: BaseUrl = url.parse().map_err(|rule| format!("the URL of a site {rule}"))?;
         let mut server = Self { address: base.address().parse()?, tls: None, h2c: h2c.is_some() };
         if base.is_https() {
             server.enable_tls(OriginTls::default());
@@ -207,7 +206,7 @@ mod tests {
             ("H2C://localhost:50051", Ok(("localhost:50051", "h2c://localhost:50051"))),
             ("https://[::1]", Ok(("[::1]:443", "https://[::1]"))),
             ("https://a/index.html", Err("without a path")),
-            ("https://", Err("is not a URL")),
+            ("https://", Err("must be http://")),
             ("ftp://a", Err("must be http://")),
         ];
         for (url, want) in rows {
