@@ -29,9 +29,6 @@ const BUFFER_SIZE: usize = 1 << 16;
 /// Max size of a byte order mark.
 const MAX_MARK_SIZE: u64 = 3;
 
-/// The Ctrl-Z that `copy` appends on Windows.
-const END_OF_FILE: char = '\u{1a}';
-
 /// The first bytes of ZIP archives such as `.xlsx`, and of `.xls`.
 const ARCHIVES: [&[u8]; 2] = [b"PK\x03\x04", b"\xd0\xcf\x11\xe0"];
 
@@ -56,7 +53,7 @@ pub enum TextError {
     /// The file is a ZIP archive or a spreadsheet.
     #[error("is a spreadsheet or an archive: export it as text or CSV, in UTF-8")]
     Archive,
-    /// The file has NUL bytes.
+    /// The file has the NUL bytes of binary data or UTF-16.
     #[error(
         "is binary, or has UTF-16 without a byte order mark at its start: save it as UTF-8 text"
     )]
@@ -127,27 +124,24 @@ fn decode_text<'a>(
     if ARCHIVES.iter().any(|start| bytes.starts_with(start)) {
         return Err(TextError::Archive);
     }
-    if bytes.contains(&0) {
+    // In UTF-16, every other byte of ASCII is NUL. A single one may be part of a script.
+    if bytes.contains(&0) && bytes.windows(3).any(|three| matches!(three, [0, _, 0])) {
         return Err(TextError::Binary);
     }
     let text = String::from_utf8(bytes)
         .map_err(|error| locate_error(error.as_bytes(), error.utf8_error().valid_up_to()))?;
-    if let Some(offset) = find_damage(&text, is_utf16) {
+    if is_utf16 && let Some(offset) = find_appended_utf8(&text) {
         return Err(locate_error(text.as_bytes(), offset));
     }
     Ok(normalize_lines(text))
 }
 
-/// The offset of what joining files has left in `text`, and would pass for a part of its last value.
-fn find_damage(text: &str, is_utf16: bool) -> Option<usize> {
-    if !is_utf16 {
-        return text.find(END_OF_FILE);
-    }
-    // Appended UTF-8 decodes to one line without any ASCII.
+/// UTF-8 at the end of UTF-16 decodes to one line without any ASCII, which may pass for a value.
+fn find_appended_utf8(text: &str) -> Option<usize> {
     let last = text.rsplit(['\n', '\r']).next().unwrap_or_default();
     let is_appended = !last.is_empty() && !last.contains(|c: char| c.is_ascii());
     let appended = is_appended.then_some(text.len() - last.len());
-    text.find([END_OF_FILE, char::REPLACEMENT_CHARACTER]).or(appended)
+    text.find(['\0', char::REPLACEMENT_CHARACTER]).or(appended)
 }
 
 fn locate_error(bytes: &[u8], offset: usize) -> TextError {
@@ -157,8 +151,9 @@ fn locate_error(bytes: &[u8], offset: usize) -> TextError {
     TextError::Encoding { line: before.split('\n').count(), column }
 }
 
-/// Ends all lines with LF or CRLF.
-fn normalize_lines(text: String) -> String {
+/// Ends all lines with LF or CRLF, and removes the Ctrl-Z that `copy` appends on Windows.
+fn normalize_lines(mut text: String) -> String {
+    text.truncate(text.trim_end_matches('\u{1a}').len());
     if text.split('\r').skip(1).all(|rest| rest.starts_with('\n')) {
         return text;
     }
@@ -267,7 +262,7 @@ mod tests {
 
     #[test]
     fn reads_any_line_ends() {
-        for (text, want) in [("a\rb\r", "a\nb\n"), ("a\rb\r\nc\r\r\nd\n", "a\nb\nc\nd\n")] {
+        for (text, want) in [("a\rb\r\u{1a}", "a\nb\n"), ("a\rb\r\nc\r\r\nd\n", "a\nb\nc\nd\n")] {
             assert_eq!(read_all_text(text.as_bytes(), 99).unwrap(), want, "{text:?}");
         }
         let lines: Vec<_> = list_lines("\u{200b}a b\u{a0}\r\n \u{feff}\n\u{202a}c").collect();
@@ -276,13 +271,12 @@ mod tests {
 
     #[test]
     fn errors_name_the_cause() {
-        let rows: [(&[u8], &str); 10] = [
-            (b"\xfd7zXZ\0\0\x04\xe6", "is binary"),
+        let rows: [(&[u8], &str); 9] = [
+            (b"\0\0\x01\0\0\x02\xab\xcd\xefMaxMind.com", "is binary"),
             (b"/\0a\0\n\0", "UTF-16 without a byte order mark"),
             (b"/a\n\xff\xfe/\0b\0", "UTF-16 without a byte order mark at its start"),
             (b"/a\r\n/caf\xe9\r\n/b", "line 2: character 5 is not UTF-8"),
             (b"\xef\xbb\xbf/a\r/b\xa0", "line 2: character 3 is not UTF-8"),
-            (b"secret\x1a", "line 1: character 7 is not UTF-8"),
             (b"\xff\xfea\0\n\0/bc\n", "line 2: character 1 is not UTF-8"),
             (b"\xff\xfea\0\n\0/b\n", "line 2: character 2 is not UTF-8"),
             (b"PK\x03\x04\x14", "is a spreadsheet or an archive"),

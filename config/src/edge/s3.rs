@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::checks::check_path;
-use crate::edge::s3_key::{S3Key, has_names};
+use crate::edge::s3_key::S3Key;
 use crate::file::read_regular_file;
 use crate::origin_url::{OriginUrl, Transport, is_bucket_name};
 use crate::role::resolve;
@@ -37,8 +37,8 @@ pub struct S3 {
     /// The object for paths that end with `/`. Without it they get a 404.
     /// Example: `"index.html"`
     pub index: Option<String>,
-    /// A file with the access key ID, the secret key and optionally a session token, one per line.
-    /// Files that name the parts of one key work too: `.env`, AWS credentials, JSON and CSV.
+    /// A file with `ID:SECRET`, or with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
+    /// `AWS_SESSION_TOKEN` as `NAME=VALUE` lines.
     /// Example: `"media-key"`
     pub key_file: Option<PathBuf>,
     /// The key itself, in place of `key_file`. The control plane stores it encrypted.
@@ -106,11 +106,9 @@ impl S3 {
         self.key_file.iter_mut().for_each(|file| resolve(file, dir));
     }
 
-    /// Reads `key_file` into `key`, and clears `key_file`. Also rewrites a `key` with names, because
-    /// older edges know few of them.
+    /// Reads `key_file` into `key`, and clears `key_file`.
     pub(super) fn inline_key(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
-        let is_rewritten = self.key_file.is_some() || self.key.as_deref().is_some_and(has_names);
-        match is_rewritten.then(|| self.read_key()) {
+        match self.key_file.is_some().then(|| self.read_key()) {
             Some(Ok(key)) => (self.key, self.key_file) = (Some(key.to_text()), None),
             Some(Err(reason)) => errors.push(at.key("key_file").error(reason)),
             None => {}

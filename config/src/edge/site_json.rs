@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::decode::decode;
 use crate::document::Document;
 use crate::edge::Site;
+use crate::edge::s3_key::stored::migrate_bucket_keys;
 use crate::environment::expand_variables;
 use crate::load::parse_unchecked;
 use crate::site_rule::SiteRule;
@@ -166,6 +167,7 @@ fn parse_value(name: &str, value: &Value, source: Source) -> Result<Site, Violat
     if source == Source::Stored {
         // Earlier releases had no variables, and older edges still send such values literally.
         mark_rules(&mut value, false);
+        migrate_bucket_keys(&mut value);
         value = upgrade_site(value);
     } else {
         replace_null_lists(&mut value);

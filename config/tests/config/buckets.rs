@@ -12,8 +12,8 @@ use serde_json::json;
 
 use crate::secrets::save_text;
 
-/// How people and tools write a key. `<I>`, `<S>` and `<T>` are its ID, secret and token.
-const FORMS: [&str; 27] = [
+/// The documented forms of a key. `<I>`, `<S>` and `<T>` are its ID, secret and token.
+const FORMS: [&str; 13] = [
     "<I>:<S>",
     "<I>:<S>:<T>",
     "\"<I>:<S>\" ",
@@ -24,9 +24,15 @@ const FORMS: [&str; 27] = [
     "# the key of media\n<I>\n; rotated in May\n<S>\n#end",
     "#media\n<I>:<S>\n#old",
     "[default]\naws_secret_access_key = <S>\naws_access_key_id = <I>\nregion = auto",
-    "export AWS_ACCESS_KEY_ID='<I>'\nAWS_SECRET_ACCESS_KEY=\"<S>\" # new\nAWS_SESSION_TOKEN=",
+    "export AWS_ACCESS_KEY_ID='<I>'\nAWS_SECRET_ACCESS_KEY=\"<S>\"\nAWS_SESSION_TOKEN=",
     "SECRET_KEY=two words\nAWS_SESSION_TOKEN=<T>\nAWS_ACCESS_KEY_ID=<I>\nAWS_SECRET_ACCESS_KEY=<S>",
     "AWS_ACCESS_KEY_ID=<I>\nAWS_SECRET_ACCESS_KEY=<S>\nMINIO_ACCESS_KEY=a\nMINIO_SECRET_KEY=b",
+];
+
+/// Forms that only stored sites may have.
+const STORED_FORMS: [&str; 16] = [
+    "export AWS_ACCESS_KEY_ID='<I>'\nAWS_SECRET_ACCESS_KEY=\"<S>\" # new\nAWS_SESSION_TOKEN=",
+    "[a]\nregion = auto\n[b]\naws_access_key_id = <I>\naws_secret_access_key = <S>",
     "#AWS_ACCESS_KEY_ID=old\nR2_ACCOUNT_ID=1\nR2_ACCESS_KEY_ID=<I>\nR2_SECRET_ACCESS_KEY=<S>",
     "S3_SECRET_KEY=<S>\nS3_ACCESS_KEY=<I>\nS3_BUCKET=media",
     "STRIPE_KEY=a\nSTRIPE_SECRET=b\nS3_KEY=<I>\nS3_SECRET=<S>",
@@ -44,29 +50,26 @@ const FORMS: [&str; 27] = [
 ];
 
 /// Forms that are ambiguous or damaged, and what their error says.
-const REFUSED: [(&str, &str); 22] = [
+const REFUSED: [(&str, &str); 19] = [
     ("", "ID:SECRET"),
     ("<I>:", "ID:SECRET"),
     ("media:<I>:<S>", "too short for a session token"),
     ("media\n<I>\n<S>", "too short for a session token"),
     ("[default]\n<I>\n<S>", "too short for a session token"),
-    ("media\n<I>:<S>", "ID:SECRET and another line"),
-    ("<I>:<S>\n<I>:<S>", "ID:SECRET and another line"),
-    ("<I>:<S>\n<T>", "ID:SECRET and another line"),
-    ("<S>\n<I>", "the secret before the ID"),
-    ("https://<I>:<S>@host", "line 1 is a URL"),
-    ("<I>\nAWS_ENDPOINT_URL=https://host", "line 2 is a URL"),
-    ("# media\nUSER=<I>\nPASSWORD=<S>", "line 2 has no name"),
+    ("media\n<I>:<S>", "':' and several lines"),
+    ("<I>:<S>\n<I>:<S>", "':' and several lines"),
+    ("<I>:<S>\n<T>", "':' and several lines"),
+    ("https://<I>:<S>@host", "ID:SECRET"),
+    ("# media\nUSER=<I>\nPASSWORD=<S>", "in its ID"),
     ("<I>,\n<S>,", "in its ID"),
     ("<I>\n<S> (media)", "a space"),
-    ("R2_ACCESS_KEY_ID=<I>\nSECRET_KEY=<S>", "belong together"),
-    ("S3_KEY=<I>\nS3_SECRET=<S>\nR2_KEY=a\nR2_SECRET=b", "only one key"),
-    ("[a]\nkey=<I>\nsecret=<S>\n[b]\nkey=a\nsecret=b", "only one key"),
-    ("S3_KEY=<I>\nS3_SECRET=<S>\nAWS_SESSION_TOKEN=<T>", "another profile or prefix"),
-    ("S3_KEY=<I>\nS3_SECRET=${SECRET}", "a variable"),
-    ("S3_KEY=<I>\nS3_SECRET=<S>\nwrapped1", "line 3 has no name"),
-    ("kind: Secret\ndata:\n  accessKey: <I>\n  secretKey: <S>", "Kubernetes"),
-    (r#"{"accessKey":"<I>","secretKey":"<S>""#, "not valid JSON"),
+    ("AWS_ACCESS_KEY_ID=<I>\nSECRET_KEY=<S>", "must have an access key ID and a secret"),
+    ("AWS_ACCESS_KEY_ID=<I>\nAWS_SECRET_ACCESS_KEY=<S>\nAWS_ACCESS_KEY_ID=a", "only one key"),
+    ("[a]\naws_access_key_id=<I>\n[b]\naws_secret_access_key=<S>", "only one key"),
+    ("AWS_ACCESS_KEY_ID=<I>\nAWS_SECRET_ACCESS_KEY=${SECRET}", "a variable"),
+    ("AWS_ACCESS_KEY_ID=<I>\nAWS_SECRET_ACCESS_KEY=<S>\nwrapped1", "line 3 is not NAME=VALUE"),
+    ("AWS_ACCESS_KEY_ID=<I>\nAWS_SECRET_ACCESS_KEY='<S>';", "only the value"),
+    ("kind: Secret\ndata:\n  accessKey: <I>\n  secretKey: <S>", "ID:SECRET"),
 ];
 
 /// Keys in the forms of Amazon S3, R2 and Garage.
@@ -90,6 +93,23 @@ proptest! {
             let token = form.contains("<T>").then(|| token.clone().into());
             let want = S3Key { id: id.clone(), secret: secret.clone().into(), token };
             prop_assert_eq!(&text.parse(), &Ok(want), "{}", text);
+        }
+    }
+
+    #[test]
+    fn only_stored_sites_have_keys_in_former_forms((id, secret, token) in generate_key()) {
+        for form in STORED_FORMS {
+            let text = form.replace("<I>", &id).replace("<S>", &secret).replace("<T>", &token);
+            prop_assert!(text.parse::<S3Key>().is_err(), "{}", form);
+            let s3 = json!({"key": text});
+            let upstream = json!({"name": "a", "url": "s3://a", "s3": s3});
+            let site = json!({"default": true, "origins": ["a", "s3://b"], "s3": s3, "upstream": [upstream]});
+            let site = stored_site_from_json("shop", &site).unwrap();
+            let token = form.contains("<T>").then(|| token.clone().into());
+            let want = Ok(S3Key { id: id.clone(), secret: secret.clone().into(), token });
+            for s3 in [&site.s3, &site.upstream[0].s3] {
+                prop_assert_eq!(&s3.as_ref().unwrap().read_key(), &want, "{}", form);
+            }
         }
     }
 
@@ -124,13 +144,6 @@ fn reads_chosen_values_in_the_documented_order() {
         let key: S3Key = format!("{id}\n{secret}\n").parse().unwrap();
         assert_eq!((&*key.id, &*key.secret), (id, secret));
     }
-}
-
-#[test]
-fn sites_reach_older_edges_in_the_form_that_they_read() {
-    let text = "origin = 's3://media'\ns3.key = '{\"accessKey\":\"ID\",\"secretKey\":\"hidden\"}'";
-    let site = parse_site(text, Path::new("site.toml")).unwrap().site;
-    assert_eq!(site.s3.unwrap().key.as_deref(), Some("ID\nhidden\n"));
 }
 
 #[test]

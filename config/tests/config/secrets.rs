@@ -173,7 +173,7 @@ proptest! {
             "origin = 's3://a'\ns3.key = \"ID:{SECRET}\"\n[[rule]]\nsigned.keys = ['{SECRET}']\n\
              request_set = [\"X-Key: {SECRET}\"]\nbasic_auth.users.anna = '{HASH}'"
         );
-        let key = insert(format!("S3_KEY=ID\nS3_SECRET={SECRET}\n"));
+        let key = insert(format!("AWS_ACCESS_KEY_ID=ID\nAWS_SECRET_ACCESS_KEY={SECRET}\n"));
         let errors = [
             Some(list_errors(&insert(site))),
             load_with_file("origin = 's3://a'\ns3.key_file = 'secret'", &key).err(),

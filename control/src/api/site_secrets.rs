@@ -8,6 +8,7 @@
 
 use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::Site;
+use meridian_config::edge::s3_key::stored::migrate_bucket_keys;
 use meridian_config::edge::site_json::stored_site_from_json;
 use meridian_config::stored_site::{rename_old_keys, upgrade_site};
 use meridian_control_steering::api_error::ApiError;
@@ -48,7 +49,12 @@ impl ValidatedValue {
                 .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?;
         }
         let keyring = context.keyring.as_deref();
-let plaintext = decrypt_secrets ( keyring , site , & value ) . map_err ( | error | ApiError :: new ( ErrorCode :: InvalidValue , error . to_string ( ) ) ) ? ; let mut value = check_site ( context , key , & plaintext ) ? ;
+        let mut plaintext = decrypt_secrets(keyring, site, &value)
+            .map_err(|error| ApiError::new(ErrorCode::InvalidValue, error.to_string()))?
+            .into_owned();
+        // A restore or a rollback sends stored keys, which the client cannot decrypt.
+        migrate_bucket_keys(&mut plaintext);
+        let mut value = check_site(context, key, &plaintext)?;
         if let Some(keyring) = keyring {
             encrypt_secrets(keyring, site, &mut value);
         }

@@ -402,8 +402,7 @@ mod tests {
                     rule = [{ name = 'staff', basic_auth.htpasswd_file = 'users' }]";
         let ca = Authority::new("test", Scope::Everything, sys::wall()).unwrap().certificate;
         let user = format!("anna:$5$salt${}", "x".repeat(43));
-        let files =
-            [("key", "R2_KEY=ID\nR2_SECRET=hidden"), ("ca", &ca.repeat(2)), ("users", &user)];
+        let files = [("key", "ID:hidden"), ("ca", &ca.repeat(2)), ("users", &user)];
         fs::write(&site, text).unwrap();
         for (name, content) in files {
             fs::write(dir.path().join(name), content).unwrap();
