@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 
 use meridian_config::text::trim_blank;
 use meridian_config::units::Host;
+use percent_encoding::{AsciiSet, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -169,20 +170,11 @@ pub fn is_web_extension(extension: &str) -> bool {
     FILE_EXTENSIONS.contains(&extension)
 }
 
-/// Percent-encodes what browsers encode in every part of a URL. Control characters are left as they
-/// are, to be rejected later.
+/// Percent-encodes what browsers encode in every part of a URL. ASCII control characters are left
+/// as they are, to be rejected later.
 fn percent_encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() || c.is_ascii() && !matches!(c, ' ' | '"' | '<' | '>') {
-            encoded.push(c);
-            continue;
-        }
-        for byte in c.encode_utf8(&mut [0; 4]).bytes() {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
+    const ENCODED: &AsciiSet = &AsciiSet::EMPTY.add(b' ').add(b'"').add(b'<').add(b'>');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 #[cfg(test)]

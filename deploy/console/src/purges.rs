@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::nodes::Nodes;
+use crate::sites::loss::check_purge;
 use crate::sites::stored::call_control;
 
 /// The purge form.
@@ -38,12 +39,16 @@ pub(crate) struct TypedPurgeResult {
 pub(crate) async fn send_purge(
     nodes: &Nodes,
     typed: TypedPurge,
+    is_forced: bool,
 ) -> Result<TypedPurgeResult, Problem> {
     let TypedSelector { selectors, note } = read_typed_selector(typed.kind, &typed.text)
         .map_err(|rule| Problem::new(Code::BadRequest, rule))?;
-    let body = json!(PurgeSpec::new(selectors, typed.soft));
+    let spec = PurgeSpec::new(selectors, typed.soft);
+    if !is_forced {
+        check_purge(nodes, &spec).await?;
+    }
     let response =
-        call_control(nodes, Request::post("/v1/purges?ack=effective"), Some(body)).await?;
+        call_control(nodes, Request::post("/v1/purges?ack=effective"), Some(json!(spec))).await?;
     let receipt = PurgeReceipt::deserialize(response.unwrap_or_default().body)
         .map_err(|error| Problem::new(Code::Unreachable, error.to_string()))?;
     Ok(TypedPurgeResult { receipt, note })

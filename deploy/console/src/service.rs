@@ -149,9 +149,10 @@ impl Console {
             Operation::ShowSeries => json(ok, &self.series.fetch_view(&self.nodes, query).await?),
             Operation::ListEvents => json(ok, &self.events.fetch_events(&self.nodes, query).await?),
             Operation::ListPurges => json(ok, &self.events.fetch_purges(&self.nodes).await?),
-            Operation::Purge => {
-                json(ok, &purges::send_purge(&self.nodes, parse_json(&body)?).await?)
-            }
+            Operation::Purge => json(
+                ok,
+                &purges::send_purge(&self.nodes, parse_json(&body)?, is_forced(&head)).await?,
+            ),
             Operation::ShowTraffic => {
                 json(ok, &edge_traffic::fetch_report(&self.nodes, query).await?)
             }

@@ -11,7 +11,7 @@ use meridian_config::site_secrets::is_encrypted;
 use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::Region;
 use meridian_config::violation::redact_error;
-use meridian_control_tls :: encrypted_sites :: upgrade_encrypted_site ;
+use meridian_control_tls::encrypted_sites::upgrade_encrypted_site;
 use meridian_control_tls::site_tls::TLS_PREFIX;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::site_history::HISTORY_PREFIX;
