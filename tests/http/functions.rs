@@ -256,18 +256,19 @@ async fn a_request_stays_its_own_client_after_awaiting_the_promise_of_another() 
             )(edge);
         })
         .await;
-        let mut replies = Vec::new();
-        for address in ["192.0.2.1", "198.51.100.1", "192.0.2.2"] {
+        let mut replies = tokio::task::JoinSet::new();
+        for (address, want) in [("192.0.2.1", "200"), ("198.51.100.1", "403"), ("192.0.2.2", "200")]
+        {
             let url = edge.url().to_owned();
-            replies.push(tokio::spawn(async move {
-                Client::get_with(&url, &[("x-forwarded-for", address)]).await
-            }));
+            replies.spawn(async move {
+                (Client::get_with(&url, &[("x-forwarded-for", address)]).await, want)
+            });
             let is_waiting = async || (origin.count("/waiting") == replies.len()).then_some(());
             eventually("the request waits", WAIT_TIMEOUT, is_waiting).await;
         }
         gate.open();
-        for (reply, want) in replies.into_iter().zip(["200", "403", "200"]) {
-            assert_eq!(reply.await.unwrap().text(), want, "{wait}");
+        for (reply, want) in replies.join_all().await {
+            assert_eq!(reply.text(), want, "{wait}");
         }
         assert_eq!(origin.count("/config"), 1);
     }

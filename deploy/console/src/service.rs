@@ -151,7 +151,7 @@ impl Console {
             Operation::ListPurges => json(ok, &self.events.fetch_purges(&self.nodes).await?),
             Operation::Purge => json(
                 ok,
-                &purges::send_purge(&self.nodes, parse_json(&body)?, is_forced(&head)).await?,
+                &purges::send_purge(&self.nodes, parse_json(&body)?, is_forced(head)).await?,
             ),
             Operation::ShowTraffic => {
                 json(ok, &edge_traffic::fetch_report(&self.nodes, query).await?)

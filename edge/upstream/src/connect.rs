@@ -12,7 +12,6 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::sys::net;
 use meridian_edge_http::http1::edge_name::check_edge_name;
-use meridian_edge_http::http1::pool::RENEWAL_PAUSE;
 use tokio::net::UnixStream;
 use tokio::time::sleep;
 
@@ -63,19 +62,20 @@ pub(crate) enum AcquiredConnection {
     Http1(Box<Http1Connection>),
 }
 
-/// Waits until another request returns a connection that was opened `since` then, or until the
-/// pool allows a new one.
-pub(crate) async fn wait_for_renewal(
+/// Takes an idle HTTP/1.1 connection that was opened `since` then. `Pending`: the request must wait
+/// until another returns one, or the pool allows a new one.
+pub(crate) fn take_idle(
     upstream: &Upstream,
     core: usize,
+    needs_safe: bool,
     since: Option<Instant>,
-) -> Option<Box<Http1Connection>> {
-    loop {
-        sleep(RENEWAL_PAUSE / 4).await;
-        if let Poll::Ready(idle) = upstream.pools.take_since(core, since, upstream.clock.mono()) {
-            return idle;
-        }
+    now: Instant,
+) -> Poll<Option<Box<Http1Connection>>> {
+    if !needs_safe {
+        return upstream.pools.take_since(core, since, now);
     }
+    let idle = upstream.pools.take_safe(core, upstream.clock.mono()); // a batch can take long
+    Poll::Ready(idle.filter(|conn| since <= Some(conn.opened_at())))
 }
 
 /// Finds an HTTP/2 connection with a free stream that was opened `since` then, or opens one.

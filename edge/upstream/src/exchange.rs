@@ -18,14 +18,14 @@ use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::file_server::{FileFuture, FilePart};
 use meridian_edge_http::http1::client::OnInterim;
 use meridian_edge_http::http1::limits::{HeadLimits, ParseError};
-use meridian_edge_http::http1::pool::parse_keep_alive;
+use meridian_edge_http::http1::pool::{RENEWAL_PAUSE, parse_keep_alive};
 use meridian_edge_http::http2::client::state::CloseReason;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
 use crate::connect::{
     AcquiredConnection, AlpnOffer, acquire_connection, choose_offer, connect_http1, open_unshared,
-    wait_for_renewal,
+    take_idle,
 };
 use crate::directory::{FileBody, request_file};
 use crate::http1::{ExchangeError, Http1Connection};
@@ -291,19 +291,15 @@ pub async fn send_request(
     let needs_safe = !may_repeat && !upstream.always_reuse;
     let mut is_from_pool = false;
     if is_pooled && reusable.is_none() {
-        let since = request.purged_at;
-        let idle = if needs_safe {
-            let idle = upstream.pools.take_safe(core, upstream.clock.mono()); // a batch can take long
-            idle.filter(|conn| since <= Some(conn.opened_at()))
-        } else if let Poll::Ready(idle) = upstream.pools.take_since(core, since, now) {
-            idle
-        } else {
-            let idle = Box::pin(wait_for_renewal(upstream, core, since)).await;
+        let mut idle = take_idle(upstream, core, needs_safe, request.purged_at, now);
+        while idle.is_pending() {
+            Box::pin(sleep(RENEWAL_PAUSE / 4)).await;
             now = upstream.clock.mono();
-            idle
-        };
-        is_from_pool = idle.is_some();
-        reusable = idle.map(|conn| (conn, true));
+            idle = take_idle(upstream, core, needs_safe, request.purged_at, now);
+        }
+        if let Poll::Ready(Some(conn)) = idle {
+            (reusable, is_from_pool) = (Some((conn, true)), true);
+        }
     }
     loop {
         let (mut conn, was_idle) = match reusable.take() {
@@ -339,23 +335,14 @@ pub async fn send_request(
                 if is_pooled && needs_safe {
                     request_spares(upstream, core, &conn, now, tasks);
                 }
-                let upstream = Arc::clone(upstream);
-                let reusable = parse_keep_alive(response.headers());
+                let keep_alive = parse_keep_alive(response.headers());
                 // The origin may need the rest of the request, even after its response (RFC 9112
                 // §9.5).
                 let connection = UpstreamConnection::Http1(
                     conn.spawn_upload(tasks, upstream.limits.between_bytes),
                 );
-                let lease = ConnectionLease {
-                    upstream,
-                    core,
-                    connection,
-                    reuse,
-                    keep_alive: reusable,
-                    call: None,
-                    permit,
-                };
-                return Ok((response, lease));
+                let lease = ConnectionLease::new(upstream, core, connection, permit);
+                return Ok((response, ConnectionLease { reuse, keep_alive, ..lease }));
             }
             Err(ExchangeError::Closed(source)) => source,
             Err(exchange_error) => return Err(map_exchange_error(upstream, exchange_error).into()),

@@ -19,6 +19,9 @@ def post(target, size):
     return get(target) | {"method": "POST", "body": bytes(size)}
 
 
+# The protected paths of a snippet. Only Meridian sends their responses as `private`.
+PROTECTED = {"Allow the office, or a password": "/staff/", "Restrict a path to a network": "/admin/"}
+
 CASES = {
     "Serve static files next to an application": [
         get("/robots.txt"),

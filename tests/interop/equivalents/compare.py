@@ -10,7 +10,7 @@ import sys
 import tempfile
 
 import servers
-from cases import CASES, FILES, OFFICE
+from cases import CASES, FILES, OFFICE, PROTECTED
 from support import free_port
 
 PAGES = {"from-nginx.md": servers.prepare_nginx, "from-varnish.md": servers.prepare_varnish}
@@ -70,6 +70,9 @@ def main(program, wanted):
         for prepare, heading, theirs, ours in filter(lambda pair: wanted in pair[1], pairs):
             requests = CASES[heading]
             expected = observe(prepare, theirs, requests)
+            for request, seen in zip(requests, expected, strict=True):
+                if "cache-control" in seen and request["target"].startswith(PROTECTED.get(heading, ())):
+                    seen["cache-control"] = f"private, {seen['cache-control']}"
             faults = list(list_differences(requests, expected, observe(meridian, ours, requests)))
             if observe(meridian, "", requests) == expected:
                 faults.append("the requests get the same results without the snippet")

@@ -364,8 +364,7 @@ impl Purger {
 
     /// Makes the responses of `site` stale.
     pub fn expire_site(&self, site: &str) {
-        self.epochs.apply([Selector::Site(site)], PurgeStrength::Soft);
-        self.changed.notify_one();
+        self.raise_epochs([Selector::Site(site)], PurgeStrength::Soft);
     }
 
     /// Operations applied since the start.

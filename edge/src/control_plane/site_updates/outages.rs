@@ -44,7 +44,8 @@ pub(crate) async fn probe_outages(edge: &Edge, sites: &[Arc<Site>]) -> Vec<Strin
     let mut probes = JoinSet::new();
     for site in suspects.take(MAX_PROBED_SITES) {
         names.push(site.name.clone());
-        for origin in list_origins(site).cloned() {
+        for origin in list_origins(site) {
+            let origin = Arc::clone(origin);
             let name = site.name.clone();
             let host = find_origin_host(site);
             probes.spawn(async move {
