@@ -116,7 +116,7 @@ services:
   # Applies config/site.toml at each `up`, then exits. It waits for the front doors, which answer the CA's challenge.
   site:
     <<: *node
-    command: [site, put, app, /etc/meridian/site.toml]
+    command: [site, put, app, /etc/meridian/site.toml, --home=config/site.toml]
     restart: "no"
     healthcheck: {disable: true}
     environment:

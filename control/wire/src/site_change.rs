@@ -27,6 +27,18 @@ pub struct SitePreview {
     pub dropped: Option<DroppedPaths>,
 }
 
+/// Before a site's name, the register that `site put --home` writes. It has the name of the site's
+/// file, or `false` once the site has moved from there to the control plane.
+pub const HOME_PREFIX: &str = "site_home/";
+
+/// Why the site `name`, which lives in `place`, cannot be changed in the control plane.
+pub fn format_refusal(name: &str, place: &str) -> String {
+    format!(
+        "site {name} is defined in {place}, or move the site to the control plane with \
+         `meridian site move {name}`"
+    )
+}
+
 /// `GET /v1/sites/{name}/file`: a site as the configuration files of an edge define it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SiteInFile {
@@ -52,10 +64,7 @@ impl SiteInFile {
             }
             (None, None) => format!("the options of {edge}: change them"),
         };
-        Some(format!(
-            "site {name} is defined in {place}, or move the site to the control plane with \
-             `meridian site move {name}`"
-        ))
+        Some(format_refusal(name, &place))
     }
 }
 

@@ -22,7 +22,7 @@ use meridian_console::sites::secrets::Secrets;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::selector::Selector;
-use meridian_control_wire::site_change::SiteInFile;
+use meridian_control_wire::site_change::{HOME_PREFIX, SiteInFile};
 use meridian_control_wire::site_purge::pick_host;
 use meridian_control_wire::wait::PurgeWait;
 use meridian_edge::fingerprint::ALL_PATHS;
@@ -40,7 +40,7 @@ use crate::commands::config::{fetch_ap_etag, fetch_value, register_path, write_r
 use crate::commands::purge::{check_outcome, random_key, send_purge};
 use crate::commands::run::runtime;
 use crate::commands::site::confirm::{Confirmation, normalize_site};
-use crate::commands::site::home::{Home, list_file_sites};
+use crate::commands::site::home::{Home, list_file_sites, read_home};
 use crate::commands::site::loss::check_change;
 use crate::commands::site::preview::Preview;
 use crate::commands::site::site_file::{LoadedSite, export_site, format_key, read_site};
@@ -95,6 +95,18 @@ async fn move_site(args: &SiteMoveArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.write.target)?;
     let name = &args.name;
     let key = format_key(name);
+    if let Some(Value::String(file)) = read_home(&target, name.as_str()).await {
+        write_home(&target, name, &json!(false)).await?;
+        return write_result(
+            &json!({"site": name}),
+            Format::from_flag(args.write.target.json),
+            |_| {
+                format!(
+                    "site {name} now lives in the control plane: remove the command that applies {file}"
+                )
+            },
+        );
+    }
     if fetch_value(&target.control, &key).await?.is_some() {
         return Err(CommandError::Failed(format!(
             "site {name} is in the control plane already. To move it to a file, write the output of \
@@ -146,18 +158,40 @@ async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
     if args.dry_run {
         return preview::print_preview(&target, args, &value).await;
     }
-    let home = Home::check(&target, &key).await?;
+    let mut home = None;
+    match (&args.home, read_home(&target, args.name.as_str()).await) {
+        (Some(_), Some(Value::String(_))) => {}
+        (Some(file), Some(_moved)) => {
+            return Err(CommandError::Failed(format!(
+                "site {0} has moved from {file} to the control plane: remove this command. To use \
+             the file again, run `meridian site remove {0}` first",
+                args.name
+            )));
+        }
+        _ => home = Some(Home::check(&target, &key).await?),
+    }
     if !args.force {
         check_change(&target, &key, Some(&value), args.purge).await?;
+    }
+    if let Some(file) = &args.home {
+        write_home(&target, &args.name, &json!(file)).await?;
     }
     if !args.stages.is_empty() {
         let preview = Preview::fetch(&target, &args.name, &value, false).await?;
         print_notice(&preview.describe("drops"));
         check_origins(&target, &key, &value).await?;
-        home.store_initial(&value).await?;
+        if let Some(home) = &home {
+            home.store_initial(&value).await?;
+        }
         return rollout::start_rollout(&target, args, value).await;
     }
-    write_site(&target, Some(&home), &site, value, &args.write, args.purge).await
+    write_site(&target, home.as_ref(), &site, value, &args.write, args.purge).await
+}
+
+async fn write_home(target: &Target, name: &SiteName, home: &Value) -> Result<(), CommandError> {
+    let key = format!("{HOME_PREFIX}{name}");
+    let etag = fetch_ap_etag(&target.control, &key).await?;
+    write_register(&target.control, &key, home, etag.as_deref()).await.map(drop)
 }
 
 /// A file that omits `certificate` ends the renewals, which is easy to overlook.
@@ -299,6 +333,11 @@ async fn remove_site(args: &SiteEndArgs) -> Result<(), CommandError> {
         check_change(&target, &key, None, false).await?;
     }
     target.control.delete_if(&register_path(&key), etag.as_deref()).await?; // edges purge a removed site themselves
+    if read_home(&target, name.as_str()).await.is_some() {
+        let key = format!("{HOME_PREFIX}{name}");
+        let etag = fetch_ap_etag(&target.control, &key).await?;
+        target.control.delete_if(&register_path(&key), etag.as_deref()).await?;
+    }
     let is_in_file = !list_file_sites(&target, name.as_str()).await.is_empty();
     write_result(&json!({"removed": name}), Format::from_flag(args.target.json), |_| {
         if is_in_file {

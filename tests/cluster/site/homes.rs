@@ -80,6 +80,32 @@ async fn the_site_file_of_up_is_changed_only_there_until_it_moves() {
     wait_for_problem(&cluster, false).await;
 }
 
+#[tokio::test]
+async fn a_job_that_applies_a_file_overwrites_no_other_change() {
+    let origin = start_origin().await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("site.toml");
+    save(&file, &format!("origin = '{}'\n", origin.url()));
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    let job = ["site", "put", "default", file.to_str().unwrap(), "--home=config/site.toml"];
+    for _ in 0..2 {
+        cluster.run_ok(&job).await;
+    }
+
+    let home = "site default is defined in config/site.toml";
+    let reply = Console::of(&cluster).add_rules(DENY).await;
+    assert!(reply.status == 409 && reply.text().contains(home), "{reply:?}");
+    assert_refused(&cluster, &["config", "set", "site/default", "stale_max=2d"], home).await;
+    assert_refused(&cluster, &job[..4], home).await;
+
+    cluster.run_ok(&["site", "move", "default"]).await;
+    assert_eq!(Console::of(&cluster).add_rules(DENY).await.status, 200);
+    assert_refused(&cluster, &job, "has moved from config/site.toml").await;
+    wait_for_admin(&cluster, 403).await;
+    cluster.run_ok(&["site", "remove", "default"]).await;
+    cluster.run_ok(&job).await;
+}
+
 /// Starts a cluster whose edge has its site in a file of its own, and returns the text of that.
 async fn start_with_own_file(origin: &ScriptedOrigin) -> (Cluster, String) {
     let cluster = Cluster::start(&[&origin.url()]).await;

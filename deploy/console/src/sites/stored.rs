@@ -12,6 +12,7 @@ use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::problem::RuleViolation;
 use meridian_control_wire::register::{Register, Registers};
+use meridian_control_wire::site_change::{HOME_PREFIX, format_refusal};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -103,8 +104,11 @@ impl StoredSite {
         let read = |prefix: &str| {
             call_control(nodes, Request::get(format!("/v1/config/{prefix}{name}")), None)
         };
-        let (site, comments) = tokio::try_join!(read(SITE_PREFIX), read(COMMENTS_PREFIX))?;
-        let mut refusal = None;
+        let (site, comments, home) =
+            tokio::try_join!(read(SITE_PREFIX), read(COMMENTS_PREFIX), read(HOME_PREFIX))?;
+        let file = home.as_ref().and_then(|home| home.body.get("value")?.as_str());
+        let mut refusal =
+            file.map(|file| format_refusal(name.as_str(), &format!("{file}: edit that file")));
         let mut initial = None;
         let (source, site, site_etag) = match site {
             Some(ControlResponse { body, etag }) => {

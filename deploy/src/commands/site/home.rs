@@ -1,5 +1,5 @@
-//! A site has one home: the control plane if that has it, and otherwise a file. Commands change
-//! only sites of the control plane, and new ones.
+//! A site has one home: the file that `site put --home` has named, or else the control plane if that
+//! has it, or else a file of the edges. Commands change only sites of the control plane, and new ones.
 //!
 //! # Invariants
 //! - A site enters the control plane as edges run it, so that its first change can be rolled back.
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use meridian_config::edge::site_json::site_from_json;
 use meridian_console::sites::secrets::Secrets;
-use meridian_control_wire::site_change::SiteInFile;
+use meridian_control_wire::site_change::{HOME_PREFIX, SiteInFile, format_refusal};
 use serde_json::{Value, json};
 
 use crate::client::encode_query;
@@ -33,6 +33,12 @@ pub(super) async fn list_file_sites(target: &Target, name: &str) -> Vec<(String,
     run_calls(calls.into_iter()).await.into_iter().flatten().collect()
 }
 
+/// The register [`HOME_PREFIX`] of a site, if it has one that this token can read.
+pub(super) async fn read_home(target: &Target, name: &str) -> Option<Value> {
+    let path = format!("/v1/config/{}", encode_query(&format!("{HOME_PREFIX}{name}")));
+    Some(target.control.get::<Value>(&path).await.ok()?.get_mut("value")?.take())
+}
+
 /// Permission to write a register.
 #[derive(Debug)]
 pub(crate) struct Home<'h> {
@@ -49,7 +55,15 @@ impl<'h> Home<'h> {
         let mut home = Self { target, key: key.to_owned(), initial: None };
         let Some(name) = key.strip_prefix(SITE_PREFIX) else { return Ok(home) };
         match target.control.get::<Value>(&home.format_path()).await {
-            Ok(_) => return Ok(home),
+            Ok(_) => {
+                let Some(Value::String(file)) = read_home(target, name).await else {
+                    return Ok(home);
+                };
+                return Err(CommandError::Failed(format_refusal(
+                    name,
+                    &format!("{file}: edit that file"),
+                )));
+            }
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(error.into()),
         }
