@@ -222,8 +222,8 @@ async fn broken_stale_purge_fails() {
 
 #[tokio::test]
 async fn broken_partition_fails() {
-    let failed = fails("partition", "cp: calls that the disconnected replica refuses").await;
-    assert!(failed.iter().any(|claim| claim.starts_with("ap: calls that the")), "{failed:?}");
+    let failed = fails("partition", "cp: calls that C refuses").await;
+    assert!(failed.iter().any(|claim| claim.starts_with("ap: calls that C")), "{failed:?}");
 }
 
 #[tokio::test]

@@ -212,8 +212,7 @@ impl When {
         let is_written = |key: &&str| {
             empty.contains(key) || self.conditions().any(|condition| condition.name() == *key)
         };
-        let oldest = ["path", "host", "method", "header", "query", "status", "response_header"];
-        if oldest.iter().all(is_written) { &[] } else { empty }
+        if OLDEST_KEYS.iter().all(is_written) { &[] } else { empty }
     }
 
     /// Whether there is a condition on the path.
@@ -234,6 +233,10 @@ impl When {
             || regexes.any(|regex| regex.is_match(path.as_ref()))
     }
 }
+
+/// The keys that the serialized form has even if they are empty.
+pub(crate) const OLDEST_KEYS: [&str; 7] =
+    ["path", "host", "method", "header", "query", "status", "response_header"];
 
 /// The statuses matched by `404` or `5xx`, both ends included.
 pub fn status_range(text: &str) -> Option<(u16, u16)> {

@@ -115,6 +115,7 @@ fn disabled_lines_have_valid_values() {
         "cannot be combined with",
         "so redirect has no effect",
         "cannot combine conditions",
+        "the rule never applies",
         "needs spread = true",
         "has no effect without region_cache",
         "needs identity.strict = true",

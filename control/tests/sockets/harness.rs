@@ -491,7 +491,7 @@ impl Door {
             dns: None,
             identity: None,
             limits: Limits::default(),
-            token: Vec::new(),
+            token: vec![write_door_token()],
             log: Log::default(),
             telemetry: Traces::default(),
         }
@@ -537,6 +537,16 @@ impl Door {
         let what = format!("clients at {place} are sent to {url}");
         eventually(&what, async || (self.from(place).await == want).then_some(())).await;
     }
+}
+
+/// The operator's token for front doors, in a file that all tests share.
+fn write_door_token() -> Token {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let file = dir.join("door-token");
+    let draft = tempfile::NamedTempFile::new_in(dir).unwrap();
+    std::fs::write(&draft, OPERATOR).unwrap();
+    draft.persist(&file).unwrap();
+    Token { name: "anna".to_owned(), scopes: vec![Scope::Operate], sites: None, file }
 }
 
 /// The configuration of a prefix.

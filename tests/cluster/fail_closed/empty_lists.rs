@@ -99,7 +99,10 @@ async fn config_put_rejects_a_list_that_lost_its_last_entry() {
 async fn long_forms_of_earlier_releases_are_restored_and_can_be_edited() {
     let origin = start_origin().await;
     let cluster = Cluster::start(&SMALL).await;
-    let long_when = |path: &str| json!({"path": [path], "host": [], "method": [], "header": []});
+    let long_when = |path: &str| {
+        json!({"path": [path], "host": [], "method": [], "header": [], "query": [], "status": [],
+            "response_header": []})
+    };
     let passwords = |users| json!({"realm": "restricted", "users": users, "htpasswd": ""});
     let mut site = json!({"hosts": ["old.example"], "origins": [origin.url()], "rule": [
         {"when": long_when("/staff/*"), "passwords": passwords(json!({"anna": HASH}))},
@@ -112,8 +115,10 @@ async fn long_forms_of_earlier_releases_are_restored_and_can_be_edited() {
         &mut site,
     );
     let file = cluster.home().join("backup.json");
-    let backup =
-        json!({"meridian_backup": 1, "at": "", "drained": [], "config": {"site/old": site}});
+    let short = json!({"hosts": ["short.example"], "origins": [origin.url()],
+        "rule": [{"when": {"path": []}, "bypass": true}]});
+    let config = json!({"site/old": site, "site/short": short});
+    let backup = json!({"meridian_backup": 1, "at": "", "drained": [], "config": config});
     fs::write(&file, backup.to_string()).unwrap();
     cluster.run_ok(&["restore", file.to_str().unwrap()]).await;
     eventually("the edge has the site", WAIT_TIMEOUT, async || {

@@ -50,13 +50,12 @@ const SIGNATURE: &str = "sig=expires=9000000000~prefix=/\
                          ~mac=cd1e8f5044f0976f79e9769b0de223c5aaf2b98405801517cf7e12efb148fc9d";
 
 /// Request headers, the words of a site that make them likely, and their values.
-const HEADERS: [(&str, &[&str], &[&str]); 8] = [
+const HEADERS: [(&str, &[&str], &[&str]); 7] = [
     ("accept", &["webp"], &["image/webp,*/*", "text/html"]),
     ("accept-encoding", &["compression", "delta"], &["gzip"]),
     ("accept-language", &["language"], &["de", "en", "de-AT, en;q=0.5"]),
     ("authorization", &["authorization"], &[PASSWORD, "Bearer token"]),
     ("origin", &["cors"], &["https://app.test", "https://other.test"]),
-    ("remote-email", &[], &["root@forged.test"]),
     ("x-device", &["x-device"], &["phone", "tablet"]),
     ("x-forwarded-host", &[], &["forged.test"]),
 ];
@@ -252,6 +251,9 @@ fn generate_request(dice: &mut Dice, site: &Site, page: &Page) -> Request {
         request.set_header("x-forwarded-for", dice.pick(&["10.1.2.3", "10.9.9.9, 192.0.2.7"]));
         request.set_header("x-forwarded-proto", dice.pick(&["https", "https", "http"]));
         request.set_header("x-country", dice.pick(&["DE", "FR"]));
+        if !request.is_from_proxy {
+            request.set_header("remote-email", "root@forged.test");
+        }
     }
     request
 }

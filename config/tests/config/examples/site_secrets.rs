@@ -113,7 +113,8 @@ fn each_text_is_secret_or_public() {
     }
     let is_secret = |text: &&String| {
         SECRETS.iter().any(|place| {
-            let steps = place.path.split('.');
+            let path = place.path.replace("passwords", "basic_auth");
+            let steps = path.split('.');
             steps.clone().count() <= text.split('.').count()
                 && steps.zip(text.split('.')).all(|(step, name)| step == "*" || step == name)
         })

@@ -58,7 +58,7 @@ fn unknown_keys_suggest_known_ones() {
         CONTROL,
         &[
             ("prefixes = []", "unknown key; did you mean `prefix`?"),
-            ("log.xyz = 1", "unknown key; expected one of level, access"),
+            ("log.xyz = 1", "unknown key; expected one of level"),
         ],
     );
 }

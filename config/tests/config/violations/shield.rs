@@ -38,7 +38,7 @@ fn shields_are_other_edges_with_addresses() {
         ),
         (bounds.replace("0s", "11s"), "shield.catch_up = '11s': must be"),
         (
-            bounds.replace("16", "16, handover_timeout = '5s'"),
+            bounds.replace("'0s'", "'0s', handover_timeout = '5s'"),
             "shield.handover_timeout = '5s': has no effect",
         ),
     ];

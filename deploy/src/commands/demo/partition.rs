@@ -96,7 +96,7 @@ pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
     );
     report.set_answer(format_share(cp.count_refusals(), 4), &rest);
     for (mode, results, refusals) in [("cp", &cp, 4.0), ("ap", &ap, 0.0)] {
-        let claim = format!("{mode}: calls that the disconnected replica refuses");
+        let claim = format!("{mode}: calls that C refuses");
         report.check_count(&claim, results.count_refusals(), Bound::Exactly(refusals));
         report.check_text(&format!("{mode}: the majority continues"), &results.majority_read, "v2");
         report.check(&format!("{mode}: all nodes get each purge once"), results.has_purges_once);
@@ -107,10 +107,7 @@ pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
     report.check("ap: C reports how stale it may be", ap.available.reports_staleness);
     report.check("ap: C refuses a quorum read", ap.available.refuses_quorum_read);
     report.check("ap: the edge applies the purge at C", ap.available.reaches_edge);
-    report.check(
-        "ap: a quorum purge at C reports missing copies",
-        ap.available.reports_missing_copies,
-    );
+    report.check("ap: a quorum purge at C lacks copies", ap.available.reports_missing_copies);
     report.check_text("ap: a conflict remains", &ap.healed, "v2 and v3");
     report.check_text("ap: an operator resolves it", &ap.resolved, "v4");
     report.record_time("cp: from the cut until A accepts a write", Some(cp.write_delay));

@@ -20,6 +20,18 @@ const EFFECTIVE_KEYS: &str = " effective keys";
 /// Prefix of the journal entry of an `[[origin]]`. Entries of sites start with the site's name.
 const BUCKET_PREFIX: &str = " bucket ";
 
+/// The hashed JSON had old key names. They are replaced in the text, which keeps their order. Only
+/// in a rate limit is `headers` a boolean.
+const OLD_RULE_KEYS: [(&str, &str); 7] = [
+    (r#""ttl":"#, r#""edge_lifetime":"#),
+    (r#""browser_ttl":"#, r#""browser_lifetime":"#),
+    (r#""security_headers":"#, r#""security_fields":"#),
+    (r#""basic_auth":"#, r#""passwords":"#),
+    (r#""rate_limits":"#, r#""limits":"#),
+    (r#""headers":true"#, r#""fields":true"#),
+    (r#""headers":false"#, r#""fields":false"#),
+];
+
 /// The headers from which an edge decides who may get a response, and when.
 const CACHING_HEADERS: [&str; 8] = [
     "cache-control",
@@ -104,8 +116,12 @@ pub(super) fn list_entries<'s>(
         // An IP address may change with each start while the content stays the same.
         let is_name = |host: &&Address| !site.preserves_host() && !is_address(host.as_str());
         let host = site.default_host.as_ref().filter(is_name);
-        let text = serde_json::to_vec(&(&site.query, site.preserves_host(), host, rules));
+        let text = serde_json::to_string(&(&site.query, site.preserves_host(), host, rules));
         let mut text = text.unwrap_or_default();
+        for (new, old) in OLD_RULE_KEYS {
+            text = text.replace(new, old);
+        }
+        let mut text = text.into_bytes();
         text.extend(site.harmless_cookies.join(" ").bytes());
         text.extend(site.tag_headers.iter().flat_map(|name| format!("\n{name}").into_bytes()));
         text.extend(site.store_with_cookies.filter(|stores| !stores).map(|_| 0));
