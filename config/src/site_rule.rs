@@ -32,7 +32,7 @@ pub mod condition;
 pub mod cookies;
 pub mod cors;
 mod delta;
-pub mod empty_lists;
+pub(crate) mod empty_lists;
 pub mod error_pages;
 pub(crate) mod foreign_syntax;
 pub mod forward_auth;
@@ -329,8 +329,7 @@ pub(crate) fn read_rules<'de, D: Deserializer<'de>>(
             rule.name = format!("rule-{number}").parse().expect("it is a label");
         }
         mark_exceptions(rule);
-        // Set `variables` so that older edges, which do not know the key, reject the rule instead
-        // of sending the variables literally.
+        // A stored rule without `variables` is from a release that sent them literally.
         let mut lines = rule.request_set.iter().chain(&rule.response_set);
         if rule.variables.is_none() && lines.any(|line| header_template::has_variable(line)) {
             rule.variables = Some(true);

@@ -10,8 +10,7 @@ use std::sync::Mutex;
 
 use http::header::AUTHORIZATION;
 use http::{Method, Request};
-
-use crate::cluster::ClusterFile;
+use serde_json::Value;
 
 /// A header that makes the client send no token.
 pub const ANONYMOUS: (&str, &str) = ("authorization", "");
@@ -95,14 +94,18 @@ impl Source {
             Self::Cluster(dir) => {
                 let generated = dir.join("tokens").join(port);
                 let file = fs::read(dir.join("cluster.json")).unwrap_or_default();
-                let Ok(cluster) = serde_json::from_slice::<ClusterFile>(&file) else {
-                    return Some(generated);
+                let cluster: Value = serde_json::from_slice(&file).unwrap_or_default();
+                let has_port = |node: &Value| {
+                    method.is_safe()
+                        && node["url"].as_str().and_then(|url| url.rsplit(':').next()) == Some(port)
                 };
-                let has_port = |url: &str| method.is_safe() && url.rsplit(':').next() == Some(port);
-                if cluster.controls.iter().any(|replica| has_port(&replica.url)) {
-                    return Some(cluster.token_file);
+                if cluster["controls"]
+                    .as_array()
+                    .is_some_and(|replicas| replicas.iter().any(has_port))
+                {
+                    return cluster["token_file"].as_str().map(PathBuf::from);
                 }
-                if cluster.console.is_some_and(|console| has_port(&console.url)) {
+                if has_port(&cluster["console"]) {
                     return Some(dir.join("console-key"));
                 }
                 Some(generated)

@@ -165,7 +165,7 @@ fn parse_value(name: &str, value: &Value, source: Source) -> Result<Site, Violat
     })?;
     let mut value = value.clone();
     if source == Source::Stored {
-        // Earlier releases had no variables, and older edges still send such values literally.
+        // Earlier releases had no variables, so their values stay literal.
         mark_rules(&mut value, false);
         migrate_bucket_keys(&mut value);
         value = upgrade_site(value);
@@ -178,7 +178,7 @@ fn parse_value(name: &str, value: &Value, source: Source) -> Result<Site, Violat
     let mut errors = Vec::new();
     let mut name_error = None;
     remove_nulls(&mut fields);
-    // Stored sites without the key have never allowed WebSocket, and older edges read them that way.
+    // Stored sites without the key have never allowed WebSocket.
     fields.entry("upgrade").or_insert_with(|| Value::Array(Vec::new()));
     let declared = fields.entry("name").or_insert_with(|| Value::from(name.as_str())).clone();
     if declared.as_str() != Some(name.as_str()) {

@@ -12,8 +12,6 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::site_rule::when::OLDEST_KEYS;
-
 /// The keys of a rule that control access.
 const ACCESS_KEYS: [&str; 5] = ["basic_auth", "signed", "networks", "forward_auth", "respond"];
 const ALLOW_LISTS: [&str; 2] = ["allow", "allow_countries"];
@@ -22,23 +20,6 @@ const DENY_LISTS: [&str; 2] = ["deny", "deny_countries"];
 /// Rewrites the long forms in a stored `site`, and keeps their meaning.
 pub(crate) fn shorten_long_forms(site: &mut Value) {
     list_rules(site).for_each(shorten_rule);
-}
-
-/// Removes the empty lists that earlier releases accepted in the conditions of a stored `site`. They
-/// were no condition, so it keeps its meaning.
-pub fn remove_empty_conditions(site: &mut Value) {
-    let shorten = |conditions: Option<&mut Value>| {
-        if let Some(Value::Object(conditions)) = conditions
-            && !OLDEST_KEYS.iter().all(|key| conditions.contains_key(*key))
-        {
-            conditions.retain(|_, list| !is_empty_list(list));
-        }
-    };
-    shorten(site.pointer_mut("/function/when"));
-    for rule in list_rules(site) {
-        shorten(rule.get_mut("when"));
-        shorten(rule.get_mut("unless"));
-    }
 }
 
 /// Replaces `null` lists with empty ones. YAML yields `null` for a list without entries, which

@@ -235,7 +235,7 @@ impl When {
 }
 
 /// The keys that the serialized form has even if they are empty.
-pub(crate) const OLDEST_KEYS: [&str; 7] =
+const OLDEST_KEYS: [&str; 7] =
     ["path", "host", "method", "header", "query", "status", "response_header"];
 
 /// The statuses matched by `404` or `5xx`, both ends included.

@@ -1,4 +1,4 @@
-//! Site files: their defaults, the syntax of other servers, warnings, and what older edges get.
+//! Site files: their defaults, the syntax of other servers, warnings, and what is stored.
 
 use std::path::Path;
 

@@ -33,7 +33,7 @@ use crate::api::config::site_recorder::SiteRecorder;
 use crate::api::consistency::store_error;
 use crate::api::input::read_json;
 use crate::api::route::Call;
-use crate::api::site_secrets::{self, SecretsMode, ValidatedValue};
+use crate::api::site_secrets::{self, SecretsMode, ValidatedValue, is_restore};
 use crate::certificates::records::{is_backed_up, is_reserved_key};
 use crate::context::Context;
 use crate::joins::{REVOKED, ROSTER};
@@ -62,6 +62,7 @@ pub(super) async fn put_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     check_key(key)?;
     let condition = parse_cp_condition(request.headers())?;
     let trace = TraceContext::from_headers(request.headers());
+    let is_restored = is_restore(request.uri().query());
     let body: Result<NewValue, _> = read_json(context, request).await;
     if let Ok(NewValue { value }) = &body
         && is_own_secret(context, key, value)
@@ -70,7 +71,7 @@ pub(super) async fn put_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     }
     check_writable(key)?;
     let NewValue { value } = body?;
-    let ValidatedValue { value } = ValidatedValue::new(context, key, value).await?;
+    let ValidatedValue { value } = ValidatedValue::new(context, key, value, is_restored).await?;
     let recorder = SiteRecorder::begin(context, key).await?;
     check_write(context, &grant, key, &value).await?;
     let by = grant.name;

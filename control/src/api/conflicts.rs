@@ -99,7 +99,7 @@ pub(super) async fn resolve_conflict(call: Call<'_>) -> Result<ApiResponse, ApiE
         request_condition => to_precondition(request_condition)?,
     };
     let NewValue { value } = read_json(context, request).await?;
-    let value = Some(ValidatedValue::new(context, key, value).await?);
+    let value = Some(ValidatedValue::new(context, key, value, false).await?);
     let write = RegisterWrite { key, value, precondition, grant };
     let register = write_register(context, store, write, level).await?;
     Ok(build_response(context, store, key, &register))

@@ -57,6 +57,10 @@ const CONSISTENCY: Parameter = Parameter::header(
 );
 const IDEMPOTENCY_KEY: Parameter =
     Parameter::header("Idempotency-Key", "Requests with the same key take effect once");
+const RESTORE: Parameter = Parameter::query(
+    "restore",
+    "true: the value is from a backup, so a site is checked as a stored one",
+);
 const IF_MATCH: Parameter = Parameter::header("If-Match", "The ETag of the value to replace, or *");
 const IF_NONE_MATCH: Parameter =
     Parameter::header("If-None-Match", "*: only if there is no value yet");
@@ -117,12 +121,15 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(edges::remove_edge(call)),
     },
     Route {
-        endpoint: Endpoint::get("/v1/edges/{id}/explain", "Explains what an edge does with a URL")
-            .parameters(&[
-                URL.required(),
-                Parameter::query("header", "A request header, `Name: value`; may be repeated"),
-            ])
-            .returns::<Explanation>(),
+        endpoint: Endpoint::get(
+            "/v1/edges/{id}/explain",
+            "Explains what an edge does with a URL; needs mTLS",
+        )
+        .parameters(&[
+            URL.required(),
+            Parameter::query("header", "A request header, `Name: value`; may be repeated"),
+        ])
+        .returns::<Explanation>(),
         resource: "explain",
         data: RouteData::Health,
         served_by: ServedBy::Any,
@@ -277,7 +284,7 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         endpoint: Endpoint::change("PUT", "/v1/config/{key}", CONFIG, "Sets a value")
-            .parameters(&[IF_MATCH, IF_NONE_MATCH, CONSISTENCY])
+            .parameters(&[IF_MATCH, IF_NONE_MATCH, CONSISTENCY, RESTORE])
             .takes::<NewValue>()
             .returns::<Register>(),
         resource: "config",

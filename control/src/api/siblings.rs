@@ -33,7 +33,7 @@ use crate::api::config::site_recorder::SiteRecorder;
 use crate::api::consistency::{Level, store_error, wait_durable};
 use crate::api::input::read_json;
 use crate::api::route::Call;
-use crate::api::site_secrets::{self, SecretsMode, ValidatedValue};
+use crate::api::site_secrets::{self, SecretsMode, ValidatedValue, is_restore};
 use crate::context::Context;
 
 /// A change of a register.
@@ -69,8 +69,9 @@ pub(super) async fn put_value(store: &ApStore, call: Call<'_>) -> Result<ApiResp
     check_key(key)?;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
     let precondition = to_precondition(parse_condition(request.headers())?)?;
+    let is_restored = is_restore(request.uri().query());
     let NewValue { value } = read_json(context, request).await?;
-    let value = Some(ValidatedValue::new(context, key, value).await?);
+    let value = Some(ValidatedValue::new(context, key, value, is_restored).await?);
     let write = RegisterWrite { key, value, precondition, grant };
     let register = write_register(context, store, write, level).await?;
     Ok(build_response(context, store, key, &register))

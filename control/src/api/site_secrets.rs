@@ -21,7 +21,7 @@ use meridian_control_wire::site_history::HISTORY_PREFIX;
 use serde_json::{Value, json};
 
 use crate::api::consistency::store_error;
-use crate::api::validation::{check_site, check_value, invalid_site_error};
+use crate::api::validation::{check_site, check_size, check_value, invalid_site_error};
 use crate::context::Context;
 use crate::reencryption::SITE;
 use crate::site_history::revisions::Revisions;
@@ -38,6 +38,7 @@ impl ValidatedValue {
         context: &Context,
         key: &str,
         mut value: Value,
+        is_restored: bool,
     ) -> Result<Self, ApiError> {
         let Some(site) = key.strip_prefix(SITE) else {
             check_value(context, key, &value)?;
@@ -54,12 +55,24 @@ impl ValidatedValue {
             .into_owned();
         // A restore or a rollback sends stored keys, which the client cannot decrypt.
         migrate_bucket_keys(&mut plaintext);
-        let mut value = check_site(context, key, &plaintext)?;
+        let mut value = if is_restored {
+            // An earlier release may have accepted what a new site must not have.
+            check_size(context, &plaintext)?;
+            parse_site(context, site, &plaintext)?;
+            plaintext
+        } else {
+            check_site(context, key, &plaintext)?
+        };
         if let Some(keyring) = keyring {
             encrypt_secrets(keyring, site, &mut value);
         }
         Ok(Self { value })
     }
+}
+
+/// Whether a write with this `query` is part of a restore.
+pub(super) fn is_restore(query: Option<&str>) -> bool {
+    query == Some("restore=true")
 }
 
 /// Decrypts and parses a stored site, as edges do.

@@ -28,11 +28,7 @@ fn check_code(key: &str, hash: &str, value: &Value) -> Result<(), ApiError> {
 
 /// Checks the size of a value. Also validates a site as edges do, and the hash of function code.
 pub(super) fn check_value(context: &Context, key: &str, value: &Value) -> Result<(), ApiError> {
-    let max_size = context.config.journal.register_size;
-    if value.to_string().len() > max_size.to_usize() {
-        let detail = format!("the value exceeds journal.register_size = {max_size}");
-        return Err(ApiError::new(ErrorCode::TooLarge, detail));
-    }
+    check_size(context, value)?;
     if let Some(hash) = key.strip_prefix(CODE_PREFIX) {
         return check_code(key, hash, value);
     }
@@ -40,6 +36,15 @@ pub(super) fn check_value(context: &Context, key: &str, value: &Value) -> Result
     let site = site_from_json(name, value).map_err(|errors| invalid_site_error(key, errors))?;
     let challenge_error = site.check_challenge(context.config.acme.as_ref(), &KeyPath::root(key));
     challenge_error.map_or(Ok(()), |violation| Err(invalid_site_error(key, violation.into())))
+}
+
+pub(super) fn check_size(context: &Context, value: &Value) -> Result<(), ApiError> {
+    let max_size = context.config.journal.register_size;
+    if value.to_string().len() > max_size.to_usize() {
+        let detail = format!("the value exceeds journal.register_size = {max_size}");
+        return Err(ApiError::new(ErrorCode::TooLarge, detail));
+    }
+    Ok(())
 }
 
 /// Validates a site as the client wrote it, and returns the stored form.

@@ -217,6 +217,7 @@ async fn tells_edges_the_client_and_its_host() {
         "host: shop.example:81",
         port.as_str(),
         "meridian-secret: 0123456789abcdef",
+        "meridian-untrusted-proxy: yes",
         "via: 1.1 front-1",
         "x-forwarded-for: 127.0.0.1",
         "x-forwarded-host: shop.example:81",

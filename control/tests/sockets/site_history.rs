@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::harness::{
-    Answer, CONFIGURER, FakeEdge, Replica, ask, count, eventually, is_ordered_elsewhere,
+    Answer, CONFIGURER, FakeEdge, OPERATOR, Replica, ask, count, eventually, is_ordered_elsewhere,
 };
 use crate::secrets::modes;
 use crate::stream_client::Listening;
@@ -74,7 +74,8 @@ async fn rollbacks_go_further_back_and_can_be_repeated() {
         roll_back(at, json!({"to": 2})).await;
         assert_eq!(read_history(at).await, "4 ops 2d, 3 ops 3d, 2 ops 2d, 1 ops 1d -> 1");
         for _ in 0..2 {
-            let receipt = roll_back(at, json!({"to": 1, "from": 4})).await.json();
+            let receipt =
+                roll_back(at, json!({"to": 1, "from": 4, "keep_cached": false})).await.json();
             assert!(receipt["revision"] == 5 && receipt["purge"].is_object(), "{receipt}");
         }
         send(at, "DELETE", SITE).await;
@@ -157,7 +158,8 @@ async fn both_sides_of_a_partition_stay_in_the_history() {
     for at in [here, there] {
         await_history(at, "3 ops 3d, 2 ops 2d, 1 ops 1d -> 2").await;
     }
-    assert!(!send(here, "GET", "/v1/conflicts").await.ok_text().contains("site_history"));
+    let conflicts = ask(here, "GET", "/v1/conflicts").bearer(OPERATOR).send().await;
+    assert!(!conflicts.ok_text().contains("site_history"));
     assert_eq!(roll_back(here, json!({"to": 1})).await.status, 412);
     put_site(here, build_site(4)).await;
     await_history(there, "4 ops 4d, 3 ops 3d, 2 ops 2d, 1 ops 1d -> 3").await;

@@ -113,7 +113,7 @@ pub struct SnapItem {
     /// A soft purge.
     #[serde(default)]
     pub soft: bool,
-    /// The name of the site that it is limited to. Older edges may ignore it, and purge more.
+    /// The name of the site that it is limited to. Edges of 0.7.0 apply that only to tags, and so purge more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
     /// After a restore: the purges are at or before this entry of the log.

@@ -72,8 +72,7 @@ mod tests {
 
     #[test]
     fn observations_have_a_fixed_format() {
-        let golden =
-            r#"{"observer":"control-1","edges":{"fra-1":{"state":"healthy","heard_ms_ago":7}}}"#;
+        let golden = r#"{"observer":"control-1","edges":{"fra-1":{"state":"healthy","heard_ms_ago":7}},"problems":[]}"#;
         let read: Observations = serde_json::from_str(golden).unwrap();
         assert_eq!(serde_json::to_string(&read).unwrap(), golden);
     }

@@ -23,7 +23,7 @@ pub struct Operation {
     /// A soft purge: cached responses become stale instead of being dropped.
     #[serde(default)]
     pub soft: bool,
-    /// The name of the site that it is limited to. Older edges may ignore it, and purge more.
+    /// The name of the site that it is limited to. Edges of 0.7.0 apply that only to tags, and so purge more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
     /// When it was accepted, in milliseconds since 1970.

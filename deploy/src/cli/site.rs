@@ -255,7 +255,10 @@ pub(crate) struct SiteWriteArgs {
 #[command(after_help = "\
 A site is changed either in its file, or with commands and in the console. After this command, delete
 the site from the files. To move it back, write the output of `site get` to the files, reload, and
-run `site remove`.")]
+run `site remove`.
+
+Examples:
+  meridian site move shop")]
 pub(crate) struct SiteMoveArgs {
     /// The name of the site
     pub(crate) name: SiteName,

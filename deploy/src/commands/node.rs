@@ -4,7 +4,6 @@ mod majority;
 
 use std::time::Duration;
 
-use http::StatusCode;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::join::{JoinRole, NodeView, Nodes};
@@ -121,12 +120,7 @@ async fn move_cache(control: &Client, name: &NodeName) -> Result<(), CommandErro
     if !is_from_init || !is_edge {
         return Ok(());
     }
-    let edges = list_edges(control).await;
-    if let Err(ClientError::Rejected { status: StatusCode::FORBIDDEN, .. }) = edges {
-        warn_of_loss("the token lacks the scope read");
-        return Ok(());
-    }
-    if find_sender(&edges?, name).is_none() {
+    if find_sender(&list_edges(control).await?, name).is_none() {
         return Ok(());
     }
     put_intent(control, name, Intent::Drained).await?;

@@ -83,6 +83,7 @@ impl<'c> Changes<'c> {
     async fn apply(&self, control: &Client) -> Result<(), CommandError> {
         for (key, values) in &self.written {
             let (path, mut etag) = fetch_etag(control, key).await?;
+            let path = format!("{path}?restore=true");
             for value in values {
                 // Only the first write has the ETag; the others are added as siblings.
                 control.put_if(&path, &json!({ "value": value }), etag.take().as_deref()).await?;

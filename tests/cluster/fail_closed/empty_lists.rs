@@ -116,7 +116,8 @@ async fn long_forms_of_earlier_releases_are_restored_and_can_be_edited() {
     );
     let file = cluster.home().join("backup.json");
     let short = json!({"hosts": ["short.example"], "origins": [origin.url()],
-        "rule": [{"when": {"path": []}, "bypass": true}]});
+        "rule": [{"when": {"path": []}, "bypass": true},
+            {"when": {"host": ["short.example:8080"]}, "respond": {"status": 403}}]});
     let config = json!({"site/old": site, "site/short": short});
     let backup = json!({"meridian_backup": 1, "at": "", "drained": [], "config": config});
     fs::write(&file, backup.to_string()).unwrap();

@@ -124,20 +124,6 @@ async fn a_removal_says_why_the_cache_cannot_move() {
 }
 
 #[tokio::test]
-async fn a_removal_without_the_scope_read_warns() {
-    let cluster = InitCluster::start().await;
-    let replica = cluster.node("control-1");
-    let mut config: toml::Table = fs::read_to_string(replica.config()).unwrap().parse().unwrap();
-    config["token"][0]["scopes"].as_array_mut().unwrap().retain(|it| it.as_str() != Some("read"));
-    fs::write(replica.config(), config.to_string()).unwrap();
-    cluster.run_json(&["reload", replica.dir.to_str().unwrap()]).await;
-    let token = replica.read_secret("token");
-    let command = ["node", "remove", "fra-1", "--control", &replica.admin];
-    let removed = Process::run_with(&[("MERIDIAN_TOKEN", &token)], &command).await;
-    assert!(removed.status.success() && removed.stderr.contains("scope read"), "{removed:?}");
-}
-
-#[tokio::test]
 async fn a_forced_removal_does_not_wait_and_the_last_drain_warns() {
     let mut cluster = InitCluster::start().await;
     cluster.add("edge", "fra").await;

@@ -247,7 +247,7 @@ async fn an_edge_reports_its_files_and_breakers_until_they_are_fixed() {
         (good, &[]),
     ] {
         fs::write(&file, text).unwrap();
-        reload(edge.admin(), "").await;
+        reload(edge.admin(), &find_token(edge.admin(), &Method::POST).unwrap()).await;
         assert_eq!(check(&target).await, want);
     }
     for (state, want) in [("open", &["fra-1 breaker_open origin-1"][..]), ("auto", &[])] {

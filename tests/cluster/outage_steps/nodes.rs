@@ -71,6 +71,11 @@ impl Nodes {
     pub(super) async fn put_site(&self, rules: &str) {
         let file = self.home.path().join("site.toml");
         fs::write(&file, format_site(rules)).unwrap();
+        let stored =
+            self.replica.control().send(http::Method::GET, "/v1/config/site/pages", &[], "").await;
+        if self.setup.has_site_in_file && stored.unwrap().status == 404 {
+            self.replica.run(&["site", "move", "pages"]).await;
+        }
         self.replica.run(&["site", "put", "pages", file.to_str().unwrap()]).await;
     }
 

@@ -180,7 +180,7 @@ impl Network {
     }
 
     /// Has every pair of nodes speak that does so in a cluster, and returns what passed, by listener.
-    async fn traffic(&self) -> BTreeMap<&'static str, CapturedTraffic> {
+    async fn traffic(&self, is_secured: bool) -> BTreeMap<&'static str, CapturedTraffic> {
         let site = format!("http://{}/", bound_address(&self.others[1]));
         // A new URL each time: a response that was cached before the shield was up would stay a hit.
         let count = std::cell::Cell::new(0);
@@ -213,7 +213,9 @@ impl Network {
         for edge in ["iad-1", "fra-1"] {
             let url = format!("{control}/v1/edges/{edge}/explain?url=http://{SITE}/");
             eventually(format!("a replica reaches {edge}"), WAIT_TIMEOUT, async || {
-                (Client::get(&url).await.status == 200).then_some(())
+                // Without a certificate, the replica relays the edge's refusal.
+                let want = if is_secured { 200 } else { 401 };
+                (Client::get_with(&url, &fields).await.status == want).then_some(())
             })
             .await;
         }
@@ -265,7 +267,7 @@ fn found(seen: &BTreeMap<&str, CapturedTraffic>, home: &Path) -> Vec<String> {
 async fn nodes_with_certificates_say_nothing_in_clear_text() {
     let mut network = Network::new().await;
     let nodes = network.start(false);
-    let seen = network.traffic().await;
+    let seen = network.traffic(false).await;
     let open = found(&seen, network.home.path());
     assert_eq!(open.len(), SECRETS.len() + 1, "before, only these are seen: {open:?}");
     for (listener, seen) in &seen {
@@ -282,7 +284,7 @@ async fn nodes_with_certificates_say_nothing_in_clear_text() {
         listener.relay = Capture::in_front_of(bound_address(&listener.port)).await;
     }
     let _nodes = network.start(true);
-    let seen = network.traffic().await;
+    let seen = network.traffic(true).await;
     assert_eq!(found(&seen, network.home.path()), Vec::<String>::new());
     for (listener, seen) in &seen {
         let [secured, others] = seen.connections();

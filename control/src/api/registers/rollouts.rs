@@ -106,7 +106,7 @@ async fn start_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let key = format!("{SITE}{name}");
     let mut recorder = SiteRecorder::open(context, name).await?;
     let rollout = plan_rollout(context, &params, &grant.name)?;
-    let ValidatedValue { value } = ValidatedValue::new(context, &key, params.value).await?;
+    let ValidatedValue { value } = ValidatedValue::new(context, &key, params.value, false).await?;
     check_write(context, &grant, &key, &value).await?;
     let mut last = RolloutDriver::read(context, name).await?;
     if let Some(last) = &mut last {

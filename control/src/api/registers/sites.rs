@@ -201,7 +201,8 @@ async fn roll_back(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let (site, revision) = restore_revision(context, name, &grant, &params).await?;
     let mut purge = None;
     if !params.keep_cached {
-        let spec = PurgeSpec::new(vec![Selector::Host(pick_host(&site.hosts))], false);
+        let selectors = vec![Selector::Host(pick_host(&site.hosts))];
+        let spec = PurgeSpec { selectors, soft: false, site: Some(name.to_owned()) };
         let request = PurgeRequest { order: spec, by: grant.name, key: None };
         purge = Some(purges::submit_purge(context, request, options).await.map_err(|error| {
             let detail = format!(

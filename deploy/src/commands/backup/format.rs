@@ -7,7 +7,6 @@ use std::path::Path;
 use std::time::SystemTime;
 use std::{io, slice};
 
-use meridian_config::site_rule::empty_lists::remove_empty_conditions;
 use meridian_config::site_secrets::is_encrypted;
 use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::Region;
@@ -127,7 +126,6 @@ impl Backup {
         let sites = conflicts.chain(single).filter(|(key, _)| key.starts_with(SITE_PREFIX));
         for site in sites.flat_map(|(_, values)| values) {
             *site = upgrade_encrypted_site(site.take());
-            remove_empty_conditions(site);
         }
         self
     }

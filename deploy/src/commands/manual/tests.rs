@@ -193,7 +193,7 @@ fn a_command_wins_over_a_topic_and_points_to_it() {
     assert!(text.contains("meridian help operate/upgrade"), "{text}");
     assert_eq!(to_json(SAMPLE, "operate/upgrade")["kind"], "page");
     assert!(render(SAMPLE, "config get", 80).contains("Usage: meridian config get"));
-    assert!(render(SAMPLE, "", 80).contains("Start here:"));
+    assert!(render(SAMPLE, "", 80).contains("Run a local CDN:"));
     assert_eq!(to_json(SAMPLE, "purge by tag")["kind"], "search");
 }
 
@@ -282,7 +282,7 @@ fn finds_keys_in_the_real_reference() {
 
 #[test]
 fn describes_the_keys_of_a_repeated_table() {
-    let key = &to_json(MANUAL, "site.upstream.least_rate")["keys"][0];
+    let key = &to_json(MANUAL, "site.upstream.min_rate")["keys"][0];
     assert_eq!(key["key"], "site.upstream.min_rate");
     assert_eq!(key["files"], json!(["Site"]));
     let text = render(MANUAL, "site.function.when", 80);
