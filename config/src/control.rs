@@ -208,6 +208,13 @@ pub struct Journal {
     /// How long a repeated `Idempotency-Key` gets the original response.
     /// Range: 10ms to 365d.
     pub key_expiry: HumanDuration,
+    /// Repeats each purge of a whole site after this time, softly. Use it if a load balancer still
+    /// sends new connections to the old version of an application just after its deployment, as a
+    /// Kubernetes Service does for a second. The Helm chart sets it.
+    /// Range: 10ms to 10m.
+    /// Example: `"3s"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repeat_after: Option<HumanDuration>,
     /// Maximum number of remembered idempotency keys. Beyond it, the oldest expire early.
     /// Range: 1 to 100000000.
     pub max_keys: NonZeroU32,
@@ -238,10 +245,11 @@ impl Default for Journal {
             keep_size: ByteSize::mib(64), // a thousand register values of the max size
             max_folded: count(50_000), // about 10 MB of memory
             key_expiry: HumanDuration::secs(86_400), // a later retry counts as a new request
+            repeat_after: None,
             max_keys: count(1_000_000), // a day at eleven keys per second
             max_registers: count(60_000), // 10,000 sites with histories, certificates and functions
             register_size: ByteSize::kib(64), // a site with long lists takes a few KiB
-            site_revisions: count(20), // same as the number of versions kept per function
+            site_revisions: count(20),  // same as the number of versions kept per function
             page_cache: ByteSize::mib(16), // tables are read at startup and later only written
             min_free: ByteSize::mib(16), // room for a full write-ahead log and its checkpoint
         }

@@ -30,7 +30,7 @@ mod edges;
 mod exchange;
 mod forward;
 mod input;
-mod purges;
+pub(crate) mod purges;
 pub(crate) mod query_policies;
 mod regions;
 pub(crate) mod registers;

@@ -34,6 +34,7 @@ use crate::joins::Joins;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::policy_cache::PolicyCache;
+use crate::repeated_purges::RepeatedPurges;
 use crate::rollout_plan::StageMonitor;
 
 /// The state of a running replica.
@@ -72,6 +73,7 @@ pub(crate) struct Context {
     pub(crate) site_locks: [tokio::sync::Mutex<()>; 32],
     /// The current stage of each running rollout by site, while this replica is the leader.
     pub(crate) stages: Mutex<BTreeMap<String, StageMonitor>>,
+    pub(crate) repeated_purges: RepeatedPurges,
     pub(crate) started: Instant,
 }
 

@@ -10,6 +10,7 @@
 //! - [`disk_histories`] detects edge disks that were restored from older copies
 //! - [`certificates`] certificates for sites, ordered from a CA
 //! - [`reencryption`] encrypts the secrets of sites that were stored in clear text
+//! - [`repeated_purges`] the purges that wait to be repeated
 //! - [`site_history`] the revisions of sites
 //! - [`context`] the shared state of API resources
 //! - [`policy_cache`] the query policies of sites, for steering
@@ -39,6 +40,7 @@ mod metrics;
 mod observers;
 mod policy_cache;
 mod reencryption;
+mod repeated_purges;
 pub mod replica;
 mod rollout_plan;
 mod seeding;

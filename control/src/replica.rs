@@ -44,6 +44,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
+use crate::api::purges::repeat_purges;
 use crate::api::query_policies::refresh_policies;
 use crate::api::registers::rollouts::driver;
 use crate::api::replica_listener::ReplicaApi;
@@ -60,6 +61,7 @@ use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::observers::poll_replicas;
 use crate::policy_cache::PolicyCache;
+use crate::repeated_purges::RepeatedPurges;
 use crate::{certificates, membership, reencryption, seeding};
 
 /// Subdirectory of `data` for the `cp` data, if there is also `ap` data.
@@ -222,6 +224,7 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
         limits: Mutex::new(LimitRelay::new(sys::random_u64())),
         site_locks: Default::default(),
         stages: Mutex::default(),
+        repeated_purges: RepeatedPurges::default(),
         started: sys::now(),
     });
     Ok(BoundReplica {
@@ -379,6 +382,7 @@ impl BoundReplica {
         tasks.spawn(driver::run(Arc::clone(&context), stop.clone()));
         tasks.spawn(run_maintenance(Arc::clone(&context), stop.clone()));
         tasks.spawn(refresh_policies(Arc::clone(&context), stop.clone()));
+        tasks.spawn(repeat_purges(Arc::clone(&context), stop.clone()));
         tasks.spawn(poll_replicas(Arc::clone(&context), stop.clone()));
         if let Some(keyring) = &context.keyring {
             tasks.spawn(reencryption::run(Arc::clone(&context), Arc::clone(keyring), stop.clone()));

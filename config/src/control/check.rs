@@ -215,6 +215,9 @@ impl Journal {
         check_range(&key("max_folded"), self.max_folded, one, count(1_000_000), errors); // the selectors are kept in memory
         let max = HumanDuration::secs(365 * 86_400);
         check_timeout(&key("key_expiry"), self.key_expiry, max, errors);
+        if let Some(delay) = self.repeat_after {
+            check_timeout(&key("repeat_after"), delay, HumanDuration::secs(600), errors);
+        }
         check_range(&key("max_keys"), self.max_keys, one, count(100_000_000), errors);
         check_range(&key("max_registers"), self.max_registers, one, count(100_000), errors);
         check_range(&key("site_revisions"), self.site_revisions, count(2), count(1_000), errors);

@@ -11,6 +11,28 @@ use crate::harness::{
 use crate::stream_client::{Listening, ack};
 
 #[tokio::test]
+async fn repeats_only_purges_of_whole_sites_softly() {
+    for mode in crate::secrets::modes() {
+        let replica = Replica::start_with(|config| {
+            config.consistency = mode.parse().unwrap();
+            config.journal.repeat_after = Some("10ms".parse().unwrap());
+        })
+        .await;
+        for order in [json!({"tag": "a"}), json!({"all": true})] {
+            assert_eq!(replica.purge("/v1/purges", order).send().await.status, 202);
+        }
+        let purges = eventually("a purge is repeated", async || {
+            let purges = replica.get("/v1/purges").await.json()["purges"].take();
+            purges.get(2).is_some().then_some(purges)
+        })
+        .await;
+        assert_eq!(purges[2]["selectors"], json!([{"all": true}]), "{mode}: {purges}");
+        assert_eq!((&purges[2]["soft"], purges.get(3)), (&json!(true), None), "{mode}");
+        replica.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn accepts_lists_and_finds_purges() {
     let replica = Replica::start().await;
     let answer = replica.purge("/v1/purges", json!({"tag": "a", "soft": true})).send().await;

@@ -80,6 +80,9 @@ replicas = ["control-1", "control-2", "control-3"]
 [peers]
 {{ include "meridian.peers" 8080 }}
 
+[journal]
+repeat_after = "3s" # a Service leads to the old pods for a moment after a rollout
+
 [raft]
 secret = "/run/secrets/replica-secret"
 listen = "0.0.0.0:7080"

@@ -194,6 +194,7 @@ async function checkCluster (place) {
   claim('and first among the origins, with its error', await showsText(screen, '.origin-card', address) && await showsText(screen, '.origin-card', 'refused'), await screen.text())
 
   await screen.go('sites/charts')
+  await screen.see('(window.confirm = () => true, true)') // the origin is down, and a preset purges the site
   await edit(text => `preset = "spa"\n${text}`)
   await press('Save to all edges')
   await sees('a site with a preset is saved', 'Revision 2')
