@@ -97,15 +97,20 @@ impl Source {
                 let cluster: Value = serde_json::from_slice(&file).unwrap_or_default();
                 let has_port = |node: &Value| {
                     method.is_safe()
-                        && node["url"].as_str().and_then(|url| url.rsplit(':').next()) == Some(port)
+                        && node
+                            .get("url")
+                            .and_then(Value::as_str)
+                            .and_then(|url| url.rsplit(':').next())
+                            == Some(port)
                 };
-                if cluster["controls"]
-                    .as_array()
+                if cluster
+                    .get("controls")
+                    .and_then(Value::as_array)
                     .is_some_and(|replicas| replicas.iter().any(has_port))
                 {
-                    return cluster["token_file"].as_str().map(PathBuf::from);
+                    return cluster.get("token_file")?.as_str().map(PathBuf::from);
                 }
-                if has_port(&cluster["console"]) {
+                if cluster.get("console").is_some_and(has_port) {
                     return Some(dir.join("console-key"));
                 }
                 Some(generated)
