@@ -163,8 +163,8 @@ run_release_part() { # PART
             step 'Compose with swapped addresses' tests/packaging/deployments/run --install swaps
             ;;
         kubernetes)
-            step 'Kubernetes' tests/packaging/kubernetes/run --install install sites deployment image image-without-dns-cache \
-                origin-down empty-region lost-replica replica-down backup slow-downloads
+            step 'Kubernetes' tests/packaging/kubernetes/run --install install sites image image-without-dns-cache \
+                origin-down empty-region lost-replica replica-down backup slow-downloads deployment
             ;;
         kubernetes-options) step 'Kubernetes options' tests/packaging/kubernetes/run --install volumes options ;;
         seed-*)

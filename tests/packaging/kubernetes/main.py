@@ -18,7 +18,6 @@ from origin import start_origin
 STEPS = {
     "install": operations.check_install,
     "sites": operations.check_sites,
-    "deployment": deployment.check_deployment,
     "image": lambda: operations.check_image_upgrade(has_dns_cache=True),
     "image-without-dns-cache": lambda: operations.check_image_upgrade(has_dns_cache=False),
     "origin-down": operations.check_outage,
@@ -27,6 +26,7 @@ STEPS = {
     "replica-down": operations.check_rollout_without_replica,
     "backup": operations.check_backup,
     "slow-downloads": operations.check_slow_downloads,
+    "deployment": deployment.check_deployment,
     "volumes": volumes.check_volumes,
     "options": options.check_options,
 }
