@@ -10,10 +10,10 @@
 //! - [`disk_histories`] detects edge disks that were restored from older copies
 //! - [`certificates`] certificates for sites, ordered from a CA
 //! - [`reencryption`] encrypts the secrets of sites that were stored in clear text
-//! - [`repeated_purges`] the purges that wait to be repeated
 //! - [`site_history`] the revisions of sites
 //! - [`context`] the shared state of API resources
 //! - [`policy_cache`] the query policies of sites, for steering
+//! - [`repeated_purges`] the purges that wait to be repeated
 //! - [`rollout_plan`] decides whether a staged rollout continues
 //! - [`joins`] invitations, and certificates for nodes
 //! - [`edges`] the state of edges, and their change streams

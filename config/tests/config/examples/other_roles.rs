@@ -71,7 +71,7 @@ pub(crate) fn full_control() -> Control {
         ap: Ap { merge: [("a".to_owned(), MergeRule::Min)].into(), ..Ap::default() },
         etcd: Etcd { user: Some("meridian".into()), password: Some("s".into()), ..Etcd::default() },
         health: Health::default(),
-        journal: Journal::default(),
+        journal: Journal { repeat_after: Some("3s".parse().unwrap()), ..Journal::default() },
         stream: Stream::default(),
         seeds: Seeds::default(),
         encryption_key_file: Some("s".into()),
