@@ -61,7 +61,7 @@ async fn an_edge_in_its_web_root_serves_none_of_its_own_files() {
     fs::write(&file, edge).unwrap();
     fs::write(root.join("purger"), "a-token-of-scope-purge").unwrap();
     symlink("certs", root.join("link")).unwrap();
-    let mut edge = Process::start(home.path(), &["edge", "--config", file.to_str().unwrap()]);
+    let mut edge = Process::start(&root, &["edge", "--config", file.to_str().unwrap()]);
     let fetch = async |path: &str| Client::try_get(&format!("http://{listen}/{path}")).await;
     eventually("the edge serves", WAIT_TIMEOUT, async || {
         assert!(edge.is_running(), "{}", edge.stderr());
@@ -69,7 +69,8 @@ async fn an_edge_in_its_web_root_serves_none_of_its_own_files() {
     })
     .await;
     let keys = ["acme-state/encryption-key", "certs/encryption-key", "link/encryption-key"];
-    for path in ["purger", "requests.log"].into_iter().chain(keys) {
+    let generated = format!(".local/share/meridian/tokens/{}", admin.port());
+    for path in ["purger", "requests.log", &generated].into_iter().chain(keys) {
         assert!(root.join(path).is_file(), "{path}");
         assert_eq!(fetch(path).await.unwrap().status, 404, "{path}");
     }

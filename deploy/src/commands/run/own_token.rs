@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
 use meridian_config::origin::Origin;
+use meridian_config::own_paths;
 use meridian_config::shared::{Scope, Token};
 use meridian_control_node::generated_token::ensure_token;
 
@@ -52,7 +53,8 @@ impl OwnToken for Origin {
 /// its visitors, and accepts only the configured tokens. Blocks.
 pub(super) fn add_own_token(config: &mut impl OwnToken, port: u16) {
     let Some(tokens) = config.find_incomplete_tokens() else { return };
-    match find_dir().and_then(|dir| ensure_token(&dir, port)) {
+    match find_dir().inspect(|dir| own_paths::record(dir)).and_then(|dir| ensure_token(&dir, port))
+    {
         Ok(token) => tokens.push(token),
         Err(error) => tracing::warn!(
             %error,
