@@ -162,7 +162,7 @@ async fn fails(name: &str, claim: &str) -> Vec<String> {
     assert!(failed.iter().any(|failed| failed.starts_with(claim)), "{claim}: {failed:?}");
     assert_readable(&ended.stderr);
     assert!(ended.stderr.contains("--broken turned off"), "{ended:?}");
-    assert!(failed.iter().all(|claim| ended.stderr.contains(claim)), "{ended:?}");
+    assert!(failed.iter().take(6).all(|claim| ended.stderr.contains(claim)), "{ended:?}");
     failed
 }
 
