@@ -62,8 +62,8 @@ use meridian_control_wire::endpoint::RouteMatch;
 use meridian_control_wire::join::MEMBERSHIP_WAIT;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener::api::ApiHandler;
-use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::server::api::ApiHandler;
+use meridian_edge_http::server::connection::Connection;
 
 use crate::api::consistency::{Level, empty_barrier, local_barrier, store_error, write_barrier};
 use crate::api::consistency_cost::Measurement;

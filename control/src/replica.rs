@@ -37,9 +37,9 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::secret::Secret;
-use meridian_edge_http::listener::api::serve_api;
-use meridian_edge_http::listener::limits::Limits;
-use meridian_edge_http::start::{join_tasks, listen, listener_limits, with_progress_log};
+use meridian_edge_http::server::api::serve_api;
+use meridian_edge_http::server::service_listener::ListenerConfig;
+use meridian_edge_http::start::{configure_listener, join_tasks, listen, with_progress_log};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -345,10 +345,11 @@ impl BoundReplica {
         let mut tasks = Tasks::new();
         let api = Api(Arc::clone(&context));
         let stopped = stop.clone();
-        let limits = listener_limits(&context.config.limits);
+        let mut config = configure_listener(&context.config.limits);
         // Change streams have their own time limit for edges that do not read.
-        let send_timeout = limits.send_timeout.max(context.config.stream.send_timeout.get());
-        let limits = Limits { send_timeout, tls: context.identity.tls(), ..limits };
+        let limits = &mut config.limits;
+        limits.send_timeout = limits.send_timeout.max(context.config.stream.send_timeout.get());
+        let config = ListenerConfig { tls: context.identity.tls(), ..config };
         let broadcaster = Arc::clone(&context.broadcaster);
         let drained = CancellationToken::new();
         let running: Vec<EngineHandle> =
@@ -362,15 +363,15 @@ impl BoundReplica {
         // Replicas stay connected until this one has transferred the leadership.
         let raft_stop = CancellationToken::new();
         if let Some(listener) = raft_listener {
-            let limits = limits.clone();
+            let config = config.clone();
             let api = Arc::new(ReplicaApi(api.clone()));
-            tasks.spawn(serve_api(listener, limits, api, raft_stop.clone()));
+            tasks.spawn(serve_api(listener, config, api, raft_stop.clone()));
         }
         let api = Arc::new(api);
         let raft_guard = raft_stop.drop_guard();
         tasks.spawn(async move {
             let _raft_guard = raft_guard;
-            serve_api(listener, limits, api, stopped).await;
+            serve_api(listener, config, api, stopped).await;
             broadcaster.close_and_wait().await;
             // The listener and the streams have drained, so no more changes can arrive.
             for running in running {

@@ -34,10 +34,11 @@ mod status;
 mod tls_metrics;
 mod traffic;
 
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use meridian_config::network::ProxyProtocol;
 use meridian_config::shared::Scope;
 use meridian_control_node::generated_token::name_token_file;
 use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
@@ -46,9 +47,10 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::endpoint::{Access, Endpoint, RouteMatch};
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::interim::Interims;
+use meridian_edge_http::server::connection::Connection;
+use meridian_edge_http::server::handler::Handler;
+use meridian_edge_http::server::limits::Limits;
 use meridian_edge_proxy::downstream::body::Body;
-use meridian_edge_proxy::downstream::connection::Connection;
-use meridian_edge_proxy::downstream::serve::Handler;
 use meridian_edge_proxy::request::response_future::ResponseFuture;
 use meridian_edge_proxy::respond::problem;
 
@@ -56,19 +58,18 @@ use crate::admin::handlers::{Admin, AsyncCall, SyncCall, auth_error_response};
 use crate::admin::routes::{Handler as RouteHandler, ROUTES};
 
 impl Handler for Admin {
-    const IS_ADMIN: bool = true;
-
+    type Body = Body;
     type Future = ResponseFuture;
 
     fn call(
         &self,
         request: Request<ClientBody>,
         connection: &Arc<Connection>,
-        peer: SocketAddr,
         _interims: Option<&Arc<Interims>>,
     ) -> Self::Future {
         let busy = connection.begin_request();
-        let accepts_tokens = self.edge.certificate.accepts_tokens(connection.node(), peer.ip());
+        let accepts_tokens =
+            self.edge.certificate.accepts_tokens(connection.node(), connection.client_ip());
         let method = request.method();
         let path = request.uri().path();
         let mut response = if !accepts_tokens
@@ -94,7 +95,7 @@ impl Handler for Admin {
                     }
                     RouteHandler::Async(handler) => {
                         let name = name.to_owned();
-                        let rate = Arc::clone(&connection.rate);
+                        let rate = Arc::clone(connection.rate());
                         let future = handler(self.clone(), AsyncCall { request, name, rate });
                         return ResponseFuture::Pending(Box::pin(async move {
                             let mut response = future.await;
@@ -114,6 +115,18 @@ impl Handler for Admin {
         };
         response.body_mut().hold_request(busy);
         ResponseFuture::Ready(Some(response))
+    }
+
+    fn limits(&self) -> Arc<Limits> {
+        Arc::clone(&self.edge.settings().limits)
+    }
+
+    /// Probes and scrapers reach this listener without a load balancer.
+    fn find_proxy_protocol(&self, peer: IpAddr) -> ProxyProtocol {
+        match self.edge.settings().find_proxy_protocol(peer) {
+            ProxyProtocol::Required => ProxyProtocol::Optional,
+            mode => mode,
+        }
     }
 }
 

@@ -21,7 +21,6 @@ use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::request_body_file::BodyDisk;
 use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_base::message::via::{CdnLoop, Via};
-use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
 use meridian_edge_base::sys::default_limits::{derive_max_connections, derive_max_tunnels};
 use meridian_edge_base::sys::memory_file::MemoryFiles;
 use meridian_edge_base::sys::{net, open_files};
@@ -36,14 +35,15 @@ use meridian_edge_cache::store::compressor::{Compressor, lower_priority};
 use meridian_edge_cache::store::hit_estimate::{CacheSizes, HitEstimator};
 use meridian_edge_cache::store::memory::MemoryTracker;
 use meridian_edge_cache::store::not_stored::NotStoredLog;
+use meridian_edge_http::clock::{SharedClock, SystemClock};
 use meridian_edge_http::http3::misrouted::MisroutedQueues;
-use meridian_edge_http::listener::slots::ConnectionSlots;
+use meridian_edge_http::server::accept::Listener;
+use meridian_edge_http::server::connection::CoreLoad;
+use meridian_edge_http::server::slots::ConnectionSlots;
+use meridian_edge_http::server::tls::build_acceptor;
 use meridian_edge_proxy::collapse::Collapser;
-use meridian_edge_proxy::downstream::accept::{Listener, listen};
 use meridian_edge_proxy::downstream::access_log::AccessLog;
-use meridian_edge_proxy::downstream::connection::CoreLoad;
 use meridian_edge_proxy::downstream::counters::EdgeCounters;
-use meridian_edge_proxy::downstream::node_acceptor::NodeTlsAcceptor;
 use meridian_edge_proxy::downstream::tunnel::Tunnels;
 use meridian_edge_proxy::function_runtime::edge_functions::EdgeFunctions;
 use meridian_edge_proxy::handover::{leave, spawn_worker};
@@ -207,7 +207,8 @@ fn bind_tcp(
     if let Some(first) = first {
         return first.share().map_err(|source| RunError::Listen { address: *address, source });
     }
-    let socket = listen(*address)?;
+    let socket = ReservedListener::bind(*address)
+        .map_err(|source| RunError::Listen { address: *address, source })?;
     let bound =
         socket.address().map_err(|source| RunError::Listen { address: *address, source })?;
     *address = bound;
@@ -367,7 +368,7 @@ impl BoundEdge {
 
     async fn serve_until_stopped(mut self, signal: CancellationToken) -> Result<(), RunError> {
         let edge = self.edge;
-        let node_acceptor = NodeTlsAcceptor::new(&edge.certificate);
+        let node_acceptor = edge.certificate.tls().map(build_acceptor);
         let slots = client_slots(&edge, self.core_sockets.len(), self.memory.limit());
         self.memory.start(&edge);
         let Addresses { listen, tls, admin } = self.addresses;
@@ -381,13 +382,11 @@ impl BoundEdge {
             let load = edge.loads.get(index).map_or_else(Arc::<CoreLoad>::default, Arc::clone);
             let core = Core::new(&edge, index);
             let listener = Listener {
-                settings: Arc::clone(&edge.settings),
                 slots: Arc::clone(&slots),
                 clock: Arc::clone(&edge.clock),
                 load,
                 handler: ClientHandler(Arc::new(core)),
-                tls_acceptor: None,
-                node_acceptor: node_acceptor.clone(),
+                tls: node_acceptor.clone(),
             };
             let drain = Drain {
                 stop: stop.clone(),
@@ -408,12 +407,10 @@ impl BoundEdge {
         spawn_disk_writer(&edge, &stop, &serving, &mut tasks)?;
         tasks.spawn(flush_access_log(Arc::clone(&edge), stop.clone(), serving.clone()));
         let admin = Listener {
-            settings: Arc::clone(&edge.settings),
-            slots: ConnectionSlots::new(self.admin_connections, self.admin_connections, u64::MAX),
+            slots: ConnectionSlots::new(self.admin_connections, false, u64::MAX),
             clock: Arc::clone(&edge.clock),
             load: Arc::default(),
-            tls_acceptor: None,
-            node_acceptor,
+            tls: node_acceptor,
             handler: Admin::new(&edge, self.registry, self.reloader, signal),
         };
         let socket = self.admin;
@@ -424,10 +421,8 @@ impl BoundEdge {
         let admin_stop = drained.clone();
         let mut admin_task = Tasks::new();
         admin_task.spawn(async move {
-            admin
-                .run(socket, admin_stop)
-                .await
-                .map_err(|source| RunError::Listen { address, source })
+            let serving = async { admin.run(socket.open().await?, admin_stop).await };
+            serving.await.map_err(|source| RunError::Listen { address, source })
         });
         let may_register = CancellationToken::new();
         if let Some(registrar) = self.registrar {
@@ -490,8 +485,8 @@ fn client_slots(edge: &Edge, cores: usize, memory_limit: u64) -> Arc<ConnectionS
     // Each listener holds a permit while it waits for a client: with fewer, some would never accept one.
     let listeners = cores * if edge.tls.is_some() { 2 } else { 1 };
     // A default ends with the resources, so idle connections must then make room.
-    let wanted = edge.settings().accept.max_connections.map_or(usize::MAX, to_usize);
-    ConnectionSlots::new(max.clamp(listeners, Semaphore::MAX_PERMITS), wanted, memory_limit)
+    let closes_idle = edge.settings().accept.max_connections.is_none() || max < wanted;
+    ConnectionSlots::new(max.max(listeners), closes_idle, memory_limit)
 }
 
 /// Follows the control plane until `stop`, and unregisters when the last request has ended.

@@ -102,7 +102,7 @@ pub(crate) async fn run_maintenance(
 fn has_reloadable_files(edge: &Edge) -> bool {
     let settings = edge.settings();
     edge.tls.is_some()
-        || edge.certificate.server_config().is_some()
+        || edge.certificate.tls().is_some()
         || settings.geoip.has_file()
         || edge
             .list_upstreams()

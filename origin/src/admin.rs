@@ -20,10 +20,10 @@ use meridian_control_node::query::{Plus, parse_params};
 use meridian_control_node::reload::{Reloader, build_reload_response};
 use meridian_control_node::{metrics_format, upgrade};
 use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::TimeoutKind;
-use meridian_edge_http::listener::service::HttpService;
 use meridian_edge_http::loopback;
+use meridian_edge_http::server::connection::Connection;
+use meridian_edge_http::server::limits::TimeoutKind;
+use meridian_edge_http::server::service::HttpService;
 use prometheus_client::encoding::text::encode;
 use serde::Serialize;
 
@@ -75,11 +75,15 @@ impl HttpService for AdminService {
         response
     }
 
-    fn track_connection(&self) -> impl Send + 'static {
-        self.0.site.metrics.track_connection()
+    fn count_accepted(&self) {
+        self.0.site.metrics.count_accepted();
     }
 
-    fn record_timeout(&self, limit: TimeoutKind) {
+    fn count_connections(&self, change: i64) {
+        self.0.site.metrics.count_connections(change);
+    }
+
+    fn count_timeout(&self, limit: TimeoutKind) {
         self.0.site.metrics.record_timeout(limit);
     }
 }

@@ -239,7 +239,7 @@ impl http_body::Body for Body {
         let this = &mut *self;
         if this.cut_after == Some(0) {
             if let Some(tracker) = &this.tracker {
-                tracker.connection().close_when_flushed();
+                tracker.connection().abort_when_flushed();
             }
             return Poll::Pending; // this body is dropped with the connection
         }

@@ -81,8 +81,7 @@ use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys::{self, TcpListener, handover};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_edge_http::listener;
-use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_http::server::service_listener::{ListenerConfig, serve};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::Semaphore;
@@ -96,7 +95,7 @@ use crate::faults::Faults;
 use crate::metrics::Metrics;
 use crate::orders::OrderService;
 use crate::releases::Releases;
-use crate::request_limits::{connection_limits, to_usize};
+use crate::request_limits::{configure_listener, to_usize};
 use crate::serve::{DataService, OriginState};
 use crate::settings::{Settings, SharedSettings};
 
@@ -219,7 +218,7 @@ impl Origin {
         let Prepared { config, site } = self.prepared;
         let limits = &config.limits;
         let site = Arc::new(OriginState { stop: stop.clone(), ..site });
-        let conn_limits = Limits { tls: site.identity.tls(), ..connection_limits(limits) };
+        let listener = ListenerConfig { tls: site.identity.tls(), ..configure_listener(limits) };
         let admin = Admin {
             site: Arc::clone(&site),
             reloads: register_reload(self.reloads, &site),
@@ -232,14 +231,14 @@ impl Origin {
         let stop_admin = CancellationToken::new();
         let mut tasks = Tasks::new();
         tasks.spawn(handover::take_over(stop_admin.clone()));
-        let data = listener::serve(self.data, conn_limits.clone(), DataService(site), stop);
+        let data = serve(self.data, listener.clone(), DataService(site), stop);
         let stop_guard = stop_admin.clone().drop_guard();
         tasks.spawn(async move {
             data.await;
             drop(stop_guard); // also after a panic
         });
         let admin = AdminService(Arc::new(admin));
-        tasks.spawn(listener::serve(self.admin, conn_limits, admin, stop_admin));
+        tasks.spawn(serve(self.admin, listener, admin, stop_admin));
         tracing::info!(
             name = %config.name,
             listen = %self.addresses.data,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::StatusCode;
 use meridian_control_client::traces;
 use meridian_control_node::metrics::new_registry;
-use meridian_edge_http::listener::limits::TimeoutKind;
+use meridian_edge_http::server::limits::TimeoutKind;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -194,8 +194,10 @@ impl Metrics {
         for result in OrderResult::ALL {
             drop(metrics.orders.get_or_create(&ByResult { result }));
         }
-        for limit in TimeoutKind::ALL {
-            drop(metrics.timeouts.get_or_create(&ByLimit { limit: limit.label() }));
+        for limit in
+            [TimeoutKind::Head, TimeoutKind::Idle, TimeoutKind::Send, TimeoutKind::Handshake]
+        {
+            drop(metrics.timeouts.get_or_create(&ByLimit { limit: limit.as_str() }));
         }
         metrics.register_requests();
         metrics.register_connections();
@@ -296,7 +298,7 @@ impl Metrics {
     }
 
     pub(crate) fn record_timeout(&self, limit: TimeoutKind) {
-        self.timeouts.get_or_create(&ByLimit { limit: limit.label() }).inc();
+        self.timeouts.get_or_create(&ByLimit { limit: limit.as_str() }).inc();
     }
 
     pub(crate) fn record_hash(&self, bytes: u64) {
@@ -304,10 +306,12 @@ impl Metrics {
         self.hashed_bytes.inc_by(bytes);
     }
 
-    /// Counts an open connection until the guard is dropped.
-    pub(crate) fn track_connection(&self) -> GaugeGuard {
+    pub(crate) fn count_accepted(&self) {
         self.accepted.inc();
-        GaugeGuard::new(&self.connections)
+    }
+
+    pub(crate) fn count_connections(&self, change: i64) {
+        self.connections.inc_by(change);
     }
 
     /// Counts a request held by a fault until the guard is dropped.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{Method, StatusCode};
 use meridian_control_client::traces::span::Span;
-use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::server::connection::Connection;
 use tokio::time::Instant;
 
 use crate::counts::Counters;

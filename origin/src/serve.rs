@@ -15,9 +15,9 @@ use meridian_control_node::identity::Identity;
 use meridian_control_node::problem::{Code, Problem, ProblemBody, bare_response};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::TimeoutKind;
-use meridian_edge_http::listener::service::HttpService;
+use meridian_edge_http::server::connection::Connection;
+use meridian_edge_http::server::limits::TimeoutKind;
+use meridian_edge_http::server::service::HttpService;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -77,11 +77,15 @@ impl HttpService for DataService {
         self.0.serve(request, connection).await
     }
 
-    fn track_connection(&self) -> impl Send + 'static {
-        self.0.metrics.track_connection()
+    fn count_accepted(&self) {
+        self.0.metrics.count_accepted();
     }
 
-    fn record_timeout(&self, limit: TimeoutKind) {
+    fn count_connections(&self, change: i64) {
+        self.0.metrics.count_connections(change);
+    }
+
+    fn count_timeout(&self, limit: TimeoutKind) {
         self.0.metrics.record_timeout(limit);
     }
 }
@@ -168,7 +172,7 @@ impl OriginState {
             if fault.hang {
                 self.metrics.record_fault(FaultEffect::Hang);
                 self.stop.cancelled().await;
-                connection.close();
+                connection.abort();
                 return Err(ConnectionClosed);
             }
         }
@@ -180,7 +184,7 @@ impl OriginState {
         if fault.lose_reply {
             self.metrics.record_fault(FaultEffect::LoseReply);
             drop(self.respond(request, target).await);
-            connection.close();
+            connection.abort();
             return Err(ConnectionClosed);
         }
         if let Some(status) = fault.status {

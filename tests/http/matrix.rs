@@ -6,6 +6,7 @@
 //!
 //! - [`rows`] and [`default_rules`] the table; [`generated`] random rows; [`exchange`] what a row consists of
 //! - [`nodes`] the routes; [`origin`] the origin; [`client`] the clients
+//! - [`roles`] the rows about connections, at the listeners of all roles
 //! - [`http1`], [`http2`] and [`http3`] write and read messages, also malformed ones
 
 mod buckets;
@@ -23,6 +24,7 @@ mod http2;
 mod http3;
 mod nodes;
 mod origin;
+mod roles;
 mod rows;
 
 use std::sync::Arc;

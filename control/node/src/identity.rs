@@ -147,11 +147,6 @@ impl Identity {
         Some(Tls::new(move || inner.current().server))
     }
 
-    /// The TLS server configuration for an incoming handshake, with the current certificate.
-    pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
-        Some(self.0.as_ref()?.current().server)
-    }
-
     /// Reloads changed files, and warns if the certificate expires soon. Each handshake does so
     /// too, but nodes may stay connected for months. Reads files.
     pub fn refresh(&self) {

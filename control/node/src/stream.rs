@@ -1,4 +1,4 @@
-//! The byte stream of a connection, in plaintext or over TLS: for listeners, and for clients of
+//! The byte stream of a connection, in plaintext or over TLS: for clients of
 //! nodes, origins and other servers.
 //!
 //! # Invariants
@@ -14,17 +14,16 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use bytes::Bytes;
 use meridian_control_tls::authority::BACKDATE;
 use meridian_control_tls::certificate::parse_info;
 use meridian_control_tls::config::H2;
 use meridian_control_tls::connect::ClientTlsStream;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, CommonState, ServerConfig, ServerConnection};
+use rustls::{ClientConfig, CommonState, ServerConnection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::task::coop::unconstrained;
-use tokio_rustls::{TlsAcceptor, TlsConnector, server};
+use tokio_rustls::TlsConnector;
 
 use crate::stream::read_ahead::ReadAhead;
 use crate::sys::TcpStream;
@@ -37,14 +36,10 @@ const MAX_COALESCED: usize = 4096;
 pub enum Stream {
     /// Plaintext TCP.
     Plain(TcpStream),
-    /// TLS, accepted from a client.
-    TlsServer(Box<server::TlsStream<BufferedSocket>>),
     /// TLS, opened to a server.
     TlsClient(Box<ClientTlsStream<BufferedSocket>>),
     /// Plaintext, to a server at a Unix socket.
     Unix(UnixStream),
-    /// Closed after a failed handshake.
-    Closed,
 }
 
 /// The result of a TLS handshake.
@@ -56,21 +51,9 @@ pub struct Handshake {
     pub peer_names: Vec<String>,
     /// When the cluster's CA issued the peer's certificate, in seconds since 1970.
     pub peer_issued: u64,
-    /// Whether ALPN negotiated HTTP/2.
-    pub is_http2: bool,
 }
 
 impl Stream {
-    /// Completes the TLS handshake that a client has started with the bytes in `prefix`. The caller
-    /// enforces the timeout.
-    ///
-    /// # Errors
-    /// If the handshake fails. The client has been sent an alert.
-    pub async fn accept(self, prefix: Bytes, config: Arc<ServerConfig>) -> io::Result<Self> {
-        let stream = BufferedSocket { input: ReadAhead::new(prefix), stream: self.into_plain()? };
-        Ok(Self::TlsServer(Box::new(TlsAcceptor::from(config).accept(stream).await?)))
-    }
-
     /// Runs the client handshake with a server, which must have a certificate for `name`. The
     /// caller enforces the timeout.
     ///
@@ -99,18 +82,16 @@ impl Stream {
     pub fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Plain(stream) => Some(stream),
-            Self::TlsServer(stream) => Some(&stream.get_ref().0.stream),
             Self::TlsClient(stream) => Some(&stream.get_ref().0.stream),
-            Self::Unix(_) | Self::Closed => None,
+            Self::Unix(_) => None,
         }
     }
 
     /// Whether ALPN negotiated HTTP/2.
     pub fn is_http2(&self) -> bool {
         let alpn = match self {
-            Self::TlsServer(stream) => stream.get_ref().1.alpn_protocol(),
             Self::TlsClient(stream) => stream.get_ref().1.alpn_protocol(),
-            Self::Plain(_) | Self::Unix(_) | Self::Closed => None,
+            Self::Plain(_) | Self::Unix(_) => None,
         };
         alpn == Some(H2)
     }
@@ -129,9 +110,8 @@ impl Stream {
     /// The result of its TLS handshake; `None` in plaintext.
     pub fn handshake(&self) -> Option<Handshake> {
         match self {
-            Self::TlsServer(stream) => Some(Handshake::from_server(stream.get_ref().1)),
             Self::TlsClient(stream) => Some(Handshake::from_state(stream.get_ref().1)),
-            Self::Plain(_) | Self::Unix(_) | Self::Closed => None,
+            Self::Plain(_) | Self::Unix(_) => None,
         }
     }
 }
@@ -149,8 +129,7 @@ impl Handshake {
         let info = state.peer_certificates().and_then(|chain| parse_info(chain).ok());
         let peer_issued = info.as_ref().map_or(0, |info| (info.not_before + BACKDATE).as_secs());
         let peer_names = info.map(|info| info.names).unwrap_or_default();
-        let is_http2 = state.alpn_protocol() == Some(H2);
-        Self { server_name: None, peer_names, peer_issued, is_http2 }
+        Self { server_name: None, peer_names, peer_issued }
     }
 }
 
@@ -175,16 +154,7 @@ impl AsyncRead for Stream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buf),
             Self::Unix(stream) => Pin::new(stream).poll_read(context, buf),
-            Self::TlsServer(stream) => match Pin::new(stream).poll_read(context, buf) {
-                // The client closed without `close_notify`. HTTP framing detects truncated
-                // messages.
-                Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    Poll::Ready(Ok(()))
-                }
-                read => read,
-            },
             Self::TlsClient(stream) => Pin::new(stream).poll_read(context, buf),
-            Self::Closed => Poll::Ready(Ok(())),
         }
     }
 }
@@ -198,9 +168,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Unix(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::TlsServer(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::TlsClient(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Closed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
         }
     }
 
@@ -221,9 +189,7 @@ impl AsyncWrite for Stream {
             }
             Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::Unix(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            Self::TlsServer(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::TlsClient(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            Self::Closed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
         }
     }
 
@@ -231,9 +197,7 @@ impl AsyncWrite for Stream {
         match self {
             Self::Plain(stream) => stream.is_write_vectored(),
             Self::Unix(stream) => stream.is_write_vectored(),
-            Self::TlsServer(stream) => stream.is_write_vectored(),
             Self::TlsClient(stream) => stream.is_write_vectored(),
-            Self::Closed => false,
         }
     }
 
@@ -241,9 +205,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_flush(context),
             Self::Unix(stream) => Pin::new(stream).poll_flush(context),
-            Self::TlsServer(stream) => Pin::new(stream).poll_flush(context),
             Self::TlsClient(stream) => Pin::new(stream).poll_flush(context),
-            Self::Closed => Poll::Ready(Ok(())),
         }
     }
 
@@ -251,9 +213,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Unix(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::TlsServer(stream) => Pin::new(stream).poll_shutdown(context),
             Self::TlsClient(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Closed => Poll::Ready(Ok(())),
         }
     }
 }

@@ -16,7 +16,7 @@ use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::endpoint::{Access, Endpoint};
 use meridian_control_wire::problem::ErrorCode;
-use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::server::connection::Connection;
 
 use crate::api::consistency::store_error;
 use crate::api::forward::FORWARDED;

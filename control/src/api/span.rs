@@ -8,7 +8,7 @@ use meridian_control_client::traces::{mark_unsampled, tracer};
 use meridian_control_node::trace_context::TRACEPARENT;
 use meridian_control_wire::endpoint::{Access, RouteMatch};
 use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::server::connection::Connection;
 
 use crate::api::route::Route;
 use crate::context::Context;

@@ -64,8 +64,9 @@ use std::time::Duration;
 use meridian_config::units::Host;
 use meridian_control_client::client::ClusterCa;
 use meridian_control_node::sys::{self, TcpListener};
-use meridian_edge_http::listener::api::serve_api;
-use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_http::server::api::serve_api;
+use meridian_edge_http::server::limits::Limits;
+use meridian_edge_http::server::service_listener::ListenerConfig;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
@@ -92,21 +93,6 @@ use crate::watch::ClusterWatcher;
 
 /// Max open connections, enough for several tabs, phones and scripts.
 const MAX_CONNECTIONS: usize = 256;
-
-/// Max size of a request head.
-const MAX_HEAD_SIZE: usize = 64 << 10;
-
-/// Max headers of a request; browsers send about 20.
-const MAX_HEADERS: usize = 100;
-
-/// Max streams of one HTTP/2 connection.
-const MAX_STREAMS: u32 = 100;
-
-/// Timeout for reading a request head, and for a client that stops reading.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a connection stays open without a request.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time for requests in flight after shutdown begins.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -213,7 +199,7 @@ impl BoundConsole {
         tokio::join!(
             stop.run_until_cancelled(publishing),
             stop.run_until_cancelled(console.lab.run_cleanup()),
-            serve_api(self.listener, limits(), service, stop.clone()),
+            serve_api(self.listener, configure_listener(), service, stop.clone()),
         );
         tokio::join!(
             console.feed.join(),
@@ -225,19 +211,9 @@ impl BoundConsole {
 }
 
 /// Limits of the listener.
-fn limits() -> Limits {
-    Limits {
-        connections: MAX_CONNECTIONS,
-        head_size: MAX_HEAD_SIZE,
-        max_headers: MAX_HEADERS,
-        streams: MAX_STREAMS,
-        head_timeout: CLIENT_TIMEOUT,
-        idle_timeout: IDLE_TIMEOUT,
-        send_timeout: CLIENT_TIMEOUT,
-        lame_duck: Duration::ZERO,
-        drain_timeout: DRAIN_TIMEOUT,
-        tls: None,
-    }
+fn configure_listener() -> ListenerConfig {
+    let limits = Limits { drain_timeout: DRAIN_TIMEOUT, ..Limits::default() };
+    ListenerConfig { connections: MAX_CONNECTIONS, tls: None, limits }
 }
 
 /// The payload of a `second` event.

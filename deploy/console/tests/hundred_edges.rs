@@ -17,10 +17,10 @@ use meridian_control_node::response::{ApiResponse, Body, json};
 use meridian_control_node::sys::{self, TcpStream};
 use meridian_control_wire::cursor::Position;
 use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::Limits;
-use meridian_edge_http::listener::service::HttpService;
+use meridian_edge_http::server::connection::Connection;
+use meridian_edge_http::server::limits::Limits;
+use meridian_edge_http::server::service::HttpService;
+use meridian_edge_http::server::service_listener::{ListenerConfig, serve};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -109,18 +109,18 @@ impl HttpService for Edges {
     }
 }
 
-fn limits() -> Limits {
-    Limits {
+fn limits() -> ListenerConfig {
+    ListenerConfig {
         connections: 64,
-        head_size: 1 << 16,
-        max_headers: 100,
-        streams: 10,
-        head_timeout: CLIENT_TIMEOUT,
-        idle_timeout: CLIENT_TIMEOUT,
-        send_timeout: CLIENT_TIMEOUT,
-        lame_duck: Duration::ZERO,
-        drain_timeout: Duration::ZERO,
         tls: None,
+        limits: Limits {
+            head_size: 1 << 16,
+            streams: 10,
+            head_timeout: CLIENT_TIMEOUT,
+            idle_timeout: CLIENT_TIMEOUT,
+            send_timeout: CLIENT_TIMEOUT,
+            ..Limits::default()
+        },
     }
 }
 
@@ -183,8 +183,8 @@ async fn a_stream_of_a_hundred_edges_is_small_and_free_for_them() {
     let (address, stop) = (console.address(), CancellationToken::new());
     let serving = async {
         tokio::join!(
-            listener::serve(replicas, limits(), replica, stop.clone()),
-            listener::serve(admins, limits(), edges.clone(), stop.clone()),
+            serve(replicas, limits(), replica, stop.clone()),
+            serve(admins, limits(), edges.clone(), stop.clone()),
             console.serve(stop.clone()),
         )
     };

@@ -20,10 +20,11 @@ use meridian_control_node::response::{ApiResponse, json, text};
 use meridian_control_node::sys::TcpListener;
 use meridian_control_node::tokens::Tokens;
 use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener::api::{ApiHandler, serve_api};
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::Limits;
 use meridian_edge_http::loopback;
+use meridian_edge_http::server::api::{ApiHandler, serve_api};
+use meridian_edge_http::server::connection::Connection;
+use meridian_edge_http::server::limits::Limits;
+use meridian_edge_http::server::service_listener::ListenerConfig;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -39,14 +40,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A change request is a short JSON object.
 const MAX_BODY_SIZE: usize = 16 << 10;
 
-const MAX_HEADER_SIZE: usize = 64 << 10;
-
-/// Browsers send about 20 headers.
-const MAX_HEADERS: usize = 100;
-
-/// Per HTTP/2 connection; RFC 9113 §6.5.2 advises no less than 100.
-const MAX_STREAMS: u32 = 100;
-
 #[derive(Debug)]
 pub(crate) struct Api {
     pub(crate) table: Arc<LinkTable>,
@@ -56,19 +49,9 @@ pub(crate) struct Api {
 
 /// Serves the API on `listener` until the future is dropped.
 pub(crate) async fn serve(api: Arc<Api>, listener: TcpListener) {
-    let limits = Limits {
-        connections: MAX_CONNECTIONS,
-        head_size: MAX_HEADER_SIZE,
-        max_headers: MAX_HEADERS,
-        streams: MAX_STREAMS,
-        head_timeout: TIMEOUT,
-        idle_timeout: TIMEOUT,
-        send_timeout: TIMEOUT,
-        lame_duck: Duration::ZERO,
-        drain_timeout: Duration::ZERO,
-        tls: None,
-    };
-    serve_api(listener, limits, api, CancellationToken::new()).await;
+    let limits = Limits { idle_timeout: TIMEOUT, ..Limits::default() };
+    let config = ListenerConfig { connections: MAX_CONNECTIONS, tls: None, limits };
+    serve_api(listener, config, api, CancellationToken::new()).await;
 }
 
 impl ApiHandler for Api {

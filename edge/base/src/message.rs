@@ -5,7 +5,7 @@
 //! - [`header_edits`] headers that the edge changes in a response · [`withheld_headers`] client
 //!   headers that no origin gets
 //! - [`proxy_headers`] port, path prefix and client address from a trusted proxy
-//! - [`request_body`], [`request_body_file`], [`request_body_memory`], [`unsized_body`], [`min_rate`] request bodies
+//! - [`request_body`], [`request_body_file`], [`request_body_memory`], [`unsized_body`], [`upload_rate`] request bodies
 //! - [`secret_parameters`] credentials in queries
 //! - [`digest`] hashes that compare responses for reports · [`body_sample`] for the cache
 //! - [`header_value_cache`] formatted header values · [`header_kinds`] which headers a message has
@@ -19,7 +19,6 @@ pub mod header_kinds;
 pub mod header_value_cache;
 pub mod host;
 pub mod links;
-pub mod min_rate;
 pub mod proxy_headers;
 pub mod request_body;
 pub mod request_body_file;
@@ -28,6 +27,7 @@ pub mod secret_parameters;
 pub mod signed;
 pub mod unkeyed_input;
 pub mod unsized_body;
+pub mod upload_rate;
 pub mod via;
 pub mod withheld_headers;
 

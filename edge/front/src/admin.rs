@@ -18,8 +18,8 @@ use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::node_problem::{FrontStatus, Problems};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener::api::ApiHandler;
-use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::server::api::ApiHandler;
+use meridian_edge_http::server::connection::Connection;
 
 use crate::proxy::Proxy;
 use crate::state::FrontState;

@@ -20,7 +20,7 @@ use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::flow::WINDOW_BUDGET;
-use meridian_edge_http::listener::slots::ConnectionSlots;
+use meridian_edge_http::server::slots::ConnectionSlots;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -99,7 +99,7 @@ impl FrontMemory {
     /// Creates the permits of a client listener.
     pub(crate) fn create_slots(&self, max: usize) -> Arc<ConnectionSlots> {
         // Several listeners share the memory for unsent bytes.
-        let slots = ConnectionSlots::new(max, max, self.limit() / 4);
+        let slots = ConnectionSlots::new(max, true, self.limit() / 4);
         self.slots.lock().push(Arc::clone(&slots));
         slots
     }

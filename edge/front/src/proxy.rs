@@ -57,11 +57,11 @@ use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::connection_auth::is_single_client;
 use meridian_edge_http::error_page::accepts_html;
 use meridian_edge_http::header_pool::recycle_map;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::Limits;
-use meridian_edge_http::listener::service::HttpService;
-use meridian_edge_http::listener::slots::{ConnectionSlots, MIN_CONNECTIONS};
 use meridian_edge_http::rate_meter::MinRate;
+use meridian_edge_http::server::connection::Connection;
+use meridian_edge_http::server::service::HttpService;
+use meridian_edge_http::server::service_listener::ListenerConfig;
+use meridian_edge_http::server::slots::{ConnectionSlots, MIN_CONNECTIONS};
 use meridian_edge_http::start::find_max_connections;
 use meridian_edge_http::trailers::{remove_announcement, unpack};
 use tokio::io::copy_bidirectional;
@@ -166,15 +166,21 @@ impl Proxy {
         }
     }
 
-    /// The connection limits of the proxy listener.
-    pub(crate) fn limits(base: Limits) -> Limits {
+    /// The settings of the proxy listener.
+    pub(crate) fn configure_listener(mut config: ListenerConfig) -> ListenerConfig {
         let edge = Accept::default();
-        Limits {
-            idle_timeout: edge.idle_timeout.get(),
-            // As in nginx. TCP reports progress in steps that take a slow client half a minute.
-            send_timeout: Duration::from_secs(60),
-            ..base
-        }
+        let limits = &mut config.limits;
+        limits.idle_timeout = edge.idle_timeout.get();
+        // As in nginx. TCP reports progress in steps that take a slow client half a minute.
+        limits.send_timeout = Duration::from_secs(60);
+        limits.close_timeout = limits.send_timeout;
+        limits.min_rate =
+            Some(MinRate { bytes: edge.min_rate.get(), grace: edge.rate_grace.get() });
+        config
+    }
+
+    pub(crate) fn trusts_proxy(&self, address: IpAddr) -> bool {
+        self.0.front.config.trusted_proxies.contains(address)
     }
 }
 
@@ -192,21 +198,16 @@ impl HttpService for Proxy {
 
     type Body = ProxyBody;
 
-    fn trusts_proxy(&self, address: IpAddr) -> bool {
-        self.0.front.config.trusted_proxies.contains(address)
-    }
-
-    fn proxy_protocol(&self) -> ProxyProtocol {
-        self.0.front.config.proxy_protocol
+    fn find_proxy_protocol(&self, peer: IpAddr) -> ProxyProtocol {
+        if self.trusts_proxy(peer) {
+            self.0.front.config.proxy_protocol
+        } else {
+            ProxyProtocol::Off
+        }
     }
 
     fn create_slots(&self, max: usize) -> Arc<ConnectionSlots> {
         self.0.front.memory.create_slots(max)
-    }
-
-    fn min_rate(&self) -> Option<MinRate> {
-        let edge = Accept::default();
-        Some(MinRate { bytes: edge.min_rate.get(), grace: edge.rate_grace.get() })
     }
 
     fn find_detached_tasks(&self, request: &Request<ClientBody>) -> Option<&TaskTracker> {

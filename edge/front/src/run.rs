@@ -20,14 +20,15 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::error_page::accepts_html;
+use meridian_edge_http::http3::Server;
+use meridian_edge_http::http3::misrouted::MisroutedQueues;
 use meridian_edge_http::http3::shared::Http3Shared;
-use meridian_edge_http::listener::api::serve_api;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::Limits;
-use meridian_edge_http::listener::service::HttpService;
-use meridian_edge_http::listener::slots::ConnectionSlots;
-use meridian_edge_http::listener::{self, quic};
-use meridian_edge_http::start::{join_tasks, listen, listener_limits};
+use meridian_edge_http::server::api::serve_api;
+use meridian_edge_http::server::connection::Connection;
+use meridian_edge_http::server::service::HttpService;
+use meridian_edge_http::server::service_listener::{ListenerConfig, build_listener, serve};
+use meridian_edge_http::server::slots::ConnectionSlots;
+use meridian_edge_http::start::{configure_listener, join_tasks, listen};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -233,13 +234,15 @@ impl BoundFront {
         let ready_timeout = listeners.ready_timeout;
         let proxy = site.as_ref().map(|(_, site)| site.clone());
         let mut clients = Tasks::new();
-        let limits = listener_limits(&front.config.limits);
-        listeners.serve_clients(listener, https, site, limits.clone(), &stop, &mut clients);
+        let config = configure_listener(&front.config.limits);
+        let tls = front.tls.as_ref().map(|(tls, _)| tls.listener());
+        let for_clients = ListenerConfig { tls, ..config.clone() };
+        listeners.serve_clients(listener, https, site, for_clients, &stop, &mut clients);
         tasks.spawn(run_renewal(Arc::clone(&front), stop.clone()));
         let stopped = stop.clone();
-        let limits = Limits { tls: front.identity.tls(), ..limits };
+        let config = ListenerConfig { tls: front.identity.tls(), ..config };
         let service = AdminHandler { front: Arc::clone(&front), proxy };
-        tasks.spawn(serve_api(admin_listener, limits, Arc::new(service), stopped));
+        tasks.spawn(serve_api(admin_listener, config, Arc::new(service), stopped));
         if let Some(nameserver) = nameserver {
             let front = Arc::clone(&front);
             let stopped = stop.clone();
@@ -293,29 +296,29 @@ impl ClientListeners {
         listener: TcpListener,
         https: Option<HttpsSockets>,
         site: Option<(Vec<TcpListener>, Proxy)>,
-        limits: Limits,
+        config: ListenerConfig,
         stop: &CancellationToken,
         tasks: &mut Tasks,
     ) {
-        let site_limits = Proxy::limits(limits.clone());
+        let site_config = Proxy::configure_listener(config.clone());
         let proxy = site.as_ref().map(|(_, proxy)| proxy.clone());
         let redirector = RedirectService { front: Arc::clone(&self.front), proxy };
         match (https, &site) {
             (Some(https), Some((_, site))) => {
-                self.serve_https(https, site_limits.clone(), site, stop, tasks)
+                self.serve_https(https, site_config.clone(), site, stop, tasks)
             }
             (Some(https), None) => {
-                self.serve_https(https, limits.clone(), &redirector, stop, tasks)
+                self.serve_https(https, config.clone(), &redirector, stop, tasks)
             }
             (None, _) => {}
         }
-        tasks.spawn(self.clone().serve(listener, limits, redirector, stop.clone()));
+        tasks.spawn(self.clone().serve(listener, config, redirector, stop.clone()));
         if let Some((listeners, site)) = site {
             tasks.spawn(site.clone().close_idle(stop.clone()));
             tasks.spawn(site.clone().retry_failed(stop.clone()));
             for listener in listeners {
-                let limits = site_limits.clone();
-                tasks.spawn(self.clone().serve(listener, limits, site.clone(), stop.clone()));
+                let config = site_config.clone();
+                tasks.spawn(self.clone().serve(listener, config, site.clone(), stop.clone()));
             }
         }
     }
@@ -324,40 +327,41 @@ impl ClientListeners {
     fn serve_https(
         &self,
         https: HttpsSockets,
-        limits: Limits,
+        config: ListenerConfig,
         service: &impl HttpService,
         stop: &CancellationToken,
         tasks: &mut Tasks,
     ) {
         let front = &self.front;
         if let (Some(socket), Some(http3)) = (https.udp, &front.http3) {
-            let limits = front.limits_with_tls(limits.clone());
-            let name = front.config.name.to_string();
-            let http3 = Arc::clone(http3);
-            let service = service.clone();
+            let server = Server {
+                listener: build_listener(config.clone(), service.clone()),
+                http3: Arc::clone(http3),
+                core: 0,
+                misrouted: MisroutedQueues::new(0),
+                node: front.config.name.to_string(),
+            };
             let stop = stop.clone();
             tasks.spawn(async move {
-                if let Err(error) =
-                    quic::serve(socket, http3, limits, service, name, stop.clone()).await
-                {
+                if let Err(error) = server.run(socket, stop.clone()).await {
                     tracing::error!(%error, "HTTP/3 is not served; clients use TCP");
                     stop.cancelled().await;
                 }
             });
         }
-        tasks.spawn(self.clone().serve(https.listener, limits, service.clone(), stop.clone()));
+        tasks.spawn(self.clone().serve(https.listener, config, service.clone(), stop.clone()));
     }
 
     /// Serves clients, also over TLS if it is enabled.
     async fn serve(
         self,
         listener: TcpListener,
-        limits: Limits,
+        config: ListenerConfig,
         service: impl HttpService,
         stop: CancellationToken,
     ) {
         stop.run_until_cancelled(self.front.wait_until_ready(self.ready_timeout)).await;
-        listener::serve(listener, self.front.limits_with_tls(limits), service, stop).await;
+        serve(listener, config, service, stop).await;
     }
 }
 

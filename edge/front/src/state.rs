@@ -29,8 +29,7 @@ use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::{EdgeState, EdgeView, Edges, Intent};
 use meridian_edge_http::http3::shared::Http3Shared;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_http::server::connection::Connection;
 use meridian_edge_url::key_targets::KeyTargets;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
@@ -120,11 +119,6 @@ impl FrontState {
         {
             response.headers_mut().insert(header::ALT_SVC, http3.alt_svc.clone());
         }
-    }
-
-    /// Adds the TLS settings to the limits of a client listener, if HTTPS is enabled.
-    pub(crate) fn limits_with_tls(&self, limits: Limits) -> Limits {
-        Limits { tls: self.tls.as_ref().map(|(tls, _)| tls.listener()), ..limits }
     }
 
     /// Applies the report of a replica.

@@ -385,7 +385,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
                 self.protocol.meter.record_write(&[IoSlice::new(output)], written),
             ));
             output.drain(..written);
-            self.needs_flush = T::NEEDS_FLUSH;
+            self.needs_flush = T::IS_TLS;
         }
         if output.capacity() > 0 {
             SPARE_BUFFER.set(take(output));

@@ -1,5 +1,5 @@
 //! HTTP/3 (RFC 9114): client connections over QUIC, for edges and front doors. The request handler
-//! and the per-connection state come from the matching TCP listener: [`service`], [`connection`].
+//! and the limits are those of the matching TCP [`Listener`].
 //!
 //! Each core of an edge has an endpoint, and all of them share a port. A front door has one.
 //! - [`shared`] state shared by all cores, and the `Alt-Svc` header
@@ -16,7 +16,6 @@
 //! Absent on purpose: early data (0-RTT), since its requests can be replayed; tunnels and server
 //! push.
 
-pub mod connection;
 mod driver;
 mod error;
 mod field_section;
@@ -24,7 +23,7 @@ mod frames;
 mod keys;
 pub mod misrouted;
 mod request_body;
-pub mod service;
+
 pub mod shared;
 mod streams;
 mod windows;
@@ -36,6 +35,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use h3::error::Code;
+use meridian_config::network::ProxyProtocol;
+use meridian_control_node::stream::Handshake;
 use meridian_control_node::sys::enlarge_datagram_buffers;
 use meridian_control_node::sys::handover::{self, SocketOffer, Step};
 use meridian_edge_http2::window::CONNECTION_WINDOW;
@@ -47,17 +48,21 @@ use quinn::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use crate::http3::connection::Connection;
 use crate::http3::driver::ConnectionDriver;
 use crate::http3::keys::QuicKeys;
 use crate::http3::misrouted::{CoreIdGenerator, CoreSocket, MisroutedQueues};
-use crate::http3::service::{Accepted, Limits, Listener};
+
 use crate::http3::shared::{HandshakeOutcome, Http3Shared};
 use crate::http3::windows::{MAX_UNREAD, MIN_UNSENT};
+use crate::server::accept::{ConnectionEntry, Listener, OpenConnections, schedule_sweeps};
+use crate::server::activity::Phase;
+use crate::server::connection::{Connection, TlsSession};
+use crate::server::handler::Handler;
+use crate::server::limits::Limits;
 
 /// The initial congestion window: 32 packets, as in Caddy.
 const FIRST_FLIGHT: u64 = 32 * 1_280;
@@ -71,8 +76,6 @@ const MAX_INCOMING: usize = 4_096;
 /// Max interval of keep-alive pings. The lower idle timeout of both ends applies (RFC 9000 §10.1),
 /// and that of most clients is 30 s.
 const MAX_PING_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval of [`Listener::sweep`].
-const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// How long shutdown waits for handshakes in progress, and for the other clients to learn that
 /// their connections are closed.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
@@ -83,12 +86,9 @@ const TLS_ALERT_BASE: u64 = 0x100;
 const ACCESS_DENIED: u64 = 49;
 
 /// Serves HTTP/3 on one core.
-#[derive(Debug)]
-pub struct Server<L> {
-    /// The matching TCP listener.
-    pub listener: L,
-    /// The listener's limits.
-    pub limits: Limits,
+pub struct Server<H> {
+    /// The handler, the limits and the connection permits.
+    pub listener: Listener<H>,
     /// State shared by all cores.
     pub http3: Arc<Http3Shared>,
     /// The index of this core.
@@ -99,11 +99,14 @@ pub struct Server<L> {
     pub node: String,
 }
 
-/// The state of a new connection, and its handshake permit if its address is unvalidated.
-type Admitted<L> =
-    (Accepted<<L as Listener>::Handler, <L as Listener>::Entry>, Option<OwnedSemaphorePermit>);
+/// The permits of a new connection.
+struct Permits {
+    connection: OwnedSemaphorePermit,
+    /// Held during the handshake, if the client's address is unvalidated.
+    handshake: Option<OwnedSemaphorePermit>,
+}
 
-impl<L: Listener> Server<L> {
+impl<H: Handler> Server<H> {
     /// Accepts until `stop`. Then each connection closes after its current requests, and those left
     /// after `drain_timeout` are aborted. Two processes cannot share connections, so this starts
     /// only when the old process has exited.
@@ -119,12 +122,13 @@ impl<L: Listener> Server<L> {
         let max = self.http3.max_handshakes.min(Semaphore::MAX_PERMITS);
         let unvalidated = Arc::new(Semaphore::new(max));
         let mut tasks = JoinSet::new();
-        let mut sweep = interval(SWEEP_INTERVAL);
-        sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let open = OpenConnections::default();
+        let mut last_id = 0;
+        let mut sweeps = schedule_sweeps();
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
-                _ = sweep.tick() => self.listener.sweep(),
+                _ = sweeps.tick(), if !tasks.is_empty() => self.listener.sweep(&open),
                 Some(_) = tasks.join_next() => {}
                 incoming = endpoint.accept() => {
                     let Some(incoming) = incoming else {
@@ -132,8 +136,10 @@ impl<L: Listener> Server<L> {
                         break;
                     };
                     match self.admit(&incoming, &unvalidated) {
-                        Ok((accepted, permit)) => {
-                            tasks.spawn(self.serve(incoming, accepted, permit));
+                        Ok(permits) => {
+                            last_id += 1;
+                            let entry = self.listener.register(last_id, &open);
+                            tasks.spawn(self.serve(incoming, entry, permits));
                         }
                         Err(outcome) => self.reject(incoming, outcome),
                     }
@@ -141,8 +147,8 @@ impl<L: Listener> Server<L> {
             }
         }
         stop.cancelled().await;
-        self.listener.start_drain();
-        let drained = timeout(self.limits.drain_timeout, async {
+        open.lock().values().for_each(|connection| connection.close_gracefully());
+        let drained = timeout(self.listener.handler.limits().drain_timeout, async {
             loop {
                 tokio::select! {
                     ended = tasks.join_next() => if ended.is_none() { break },
@@ -174,7 +180,7 @@ impl<L: Listener> Server<L> {
         config.cid_generator(move || Box::new(ids));
         let mut server = ServerConfig::new(Arc::clone(&self.http3.crypto) as Arc<_>, keys);
         server
-            .transport_config(Arc::new(transport_config(&self.limits)))
+            .transport_config(Arc::new(transport_config(&self.listener.handler.limits())))
             .max_incoming(MAX_INCOMING)
             .incoming_buffer_size(INCOMING_BUFFER_SIZE)
             .incoming_buffer_size_total(16 * INCOMING_BUFFER_SIZE);
@@ -187,16 +193,21 @@ impl<L: Listener> Server<L> {
         &self,
         incoming: &Incoming,
         unvalidated: &Arc<Semaphore>,
-    ) -> Result<Admitted<L>, HandshakeOutcome> {
-        let permit = if incoming.remote_address_validated() {
+    ) -> Result<Permits, HandshakeOutcome> {
+        let handshake = if incoming.remote_address_validated() {
             None
         } else {
             let permit = Arc::clone(unvalidated).try_acquire_owned();
             Some(permit.map_err(|_none_left| HandshakeOutcome::Unvalidated)?)
         };
-        let accepted =
-            self.listener.accept(peer_address(incoming)).ok_or(HandshakeOutcome::Refused)?;
-        Ok((accepted, permit))
+        let Listener { handler, slots, .. } = &self.listener;
+        if handler.find_proxy_protocol(peer_address(incoming).ip()) == ProxyProtocol::Required {
+            return Err(HandshakeOutcome::Refused); // QUIC has no PROXY header
+        }
+        let connection = Arc::clone(&slots.permits).try_acquire_owned();
+        let connection = connection.map_err(|_none_left| HandshakeOutcome::Refused)?;
+        handler.count_accepted();
+        Ok(Permits { connection, handshake })
     }
 
     /// Sends a Retry to validate the client's address, or refuses the connection, in which case the
@@ -214,35 +225,44 @@ impl<L: Listener> Server<L> {
     fn serve(
         &self,
         incoming: Incoming,
-        accepted: Accepted<L::Handler, L::Entry>,
-        permit: Option<OwnedSemaphorePermit>,
+        entry: ConnectionEntry<H>,
+        permits: Permits,
     ) -> impl Future<Output = ()> + Send + 'static {
         let http3 = Arc::clone(&self.http3);
-        let limits = self.limits.clone();
         async move {
-            let Accepted { connection, handler, entry } = accepted;
-            let peer = peer_address(&incoming);
-            connection.on_handshake_start();
+            let Permits { connection: _permit, handshake: handshake_permit } = permits;
+            let ConnectionEntry { handler, connection, .. } = &entry;
+            // The client may migrate later, but its new address is not yet validated when its next
+            // request arrives, so this one applies until the end.
+            connection.set_client_address(peer_address(&incoming));
+            connection.activity.enter(Phase::Untimed);
             let handshake = tokio::select! {
                 biased;
                 handshake = complete_handshake(&http3, incoming) => handshake,
-                () = wait_for_shutdown(&*connection) => None,
+                () = wait_for_shutdown(connection) => None,
             };
-            drop(permit);
-            if let Some((quic, name)) = handshake {
-                connection.on_handshake_done(name.as_deref());
-                http3.connections.fetch_add(1, Ordering::Relaxed);
-                let state = Arc::clone(&connection);
-                let bad_heads = AtomicU32::new(0);
-                let driver = ConnectionDriver { handler, connection, peer, limits, bad_heads };
-                tokio::select! {
-                    biased;
-                    () = Arc::new(driver).run(quic) => {}
-                    () = state.wait_for_abort() => {}
-                }
-                http3.connections.fetch_sub(1, Ordering::Relaxed);
+            drop(handshake_permit);
+            let Some((quic, server_name)) = handshake else { return };
+            connection.mark_multiplexed();
+            connection.finish_handshake(TlsSession {
+                handshake: Handshake { server_name, ..Handshake::default() },
+                version: "1.3", // RFC 9001 §4.2
+                is_https_port: true,
+                client_chain: None,
+            });
+            http3.connections.fetch_add(1, Ordering::Relaxed);
+            let driver = Arc::new(ConnectionDriver {
+                handler: handler.clone(),
+                connection: Arc::clone(connection),
+                limits: handler.limits(),
+                bad_heads: AtomicU32::new(0),
+            });
+            tokio::select! {
+                biased;
+                () = driver.run(quic) => {}
+                () = connection.wait_for_abort() => {}
             }
-            drop(entry);
+            http3.connections.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -255,8 +275,8 @@ fn peer_address(incoming: &Incoming) -> SocketAddr {
 
 /// Ready when the node is stopping and the client has had a moment to finish its handshake: the
 /// client may consider it finished, and its first request may be in flight.
-async fn wait_for_shutdown(connection: &impl Connection) {
-    connection.wait_for_drain().await;
+async fn wait_for_shutdown(connection: &Connection) {
+    connection.wait_for_close().await;
     sleep(SHUTDOWN_GRACE).await;
 }
 

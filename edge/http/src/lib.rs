@@ -1,7 +1,7 @@
 //! The HTTP stack of all nodes. It knows nothing about caching.
 //!
 //! Servers:
-//! - [`listener`] accepts connections, detects their protocol, limits and drains them; [`start`] opens one
+//! - [`server`] the one server of all nodes, and how it serves a connection; [`start`] opens a listener
 //! - [`http2`] HTTP/2, on the codec in `edge/http2`; [`http2_frames`] limits control frames; [`http3`] HTTP/3
 //! - [`plain_request`] and [`plain_response`] the usual HTTP/1.1 exchange, without hyper
 //! - [`http1_framing`] where HTTP/1 requests end; [`ambiguous_request`] rejects request smuggling
@@ -10,7 +10,7 @@
 //! - [`loopback`] protects local listeners from requests of web pages
 //! - [`linger`] closes a connection without losing its last response; [`early_response`] announces that
 //! - [`close_delimited`] shows HTTP/1.0 clients that a body is incomplete
-//! - [`error_page`] what browsers get if a request fails
+//! - [`error_page`] what browsers get if a request fails; [`clock`] the time
 //!
 //! Proxying:
 //! - [`http1`] the HTTP/1.1 client, with its connection pool; [`overrides`] headers that replace a method
@@ -21,6 +21,7 @@
 pub mod ambiguous_request;
 pub mod batch;
 pub mod client_body;
+pub mod clock;
 pub mod close_delimited;
 pub mod connection_auth;
 pub mod early_response;
@@ -37,11 +38,12 @@ pub mod http2_frames;
 pub mod http3;
 pub mod interim;
 pub mod linger;
-pub mod listener;
+
 pub mod loopback;
 pub mod overrides;
 pub mod plain_request;
 pub mod plain_response;
 pub mod rate_meter;
+pub mod server;
 pub mod start;
 pub mod trailers;

@@ -43,8 +43,10 @@ impl RateMeter {
     pub fn end_wait(&self, now: u64) {
         if self.waiters.fetch_sub(1, Ordering::Relaxed) == 1 {
             let since = self.since.swap(0, Ordering::Relaxed);
-            let waited = (now + 1).saturating_sub(since);
-            self.waited.fetch_add(waited, Ordering::Relaxed);
+            // It is 0 if another thread has just ended a wait.
+            if since > 0 {
+                self.waited.fetch_add((now + 1).saturating_sub(since), Ordering::Relaxed);
+            }
         }
     }
 
@@ -85,8 +87,13 @@ impl RateMeter {
         let transferred = u128::from(self.transferred.load(Ordering::Relaxed));
         let is_below = transferred * 1_000 < u128::from(min.bytes) * u128::from(waited);
         // The rate was met: start a new period, so that this one cannot excuse a later stall.
-        if !is_below {
-            self.since.store(now + 1, Ordering::Relaxed);
+        // The exchange fails if another thread has just ended the wait.
+        if !is_below
+            && self
+                .since
+                .compare_exchange(since, now + 1, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
+        {
             self.waited.store(0, Ordering::Relaxed);
             self.transferred.store(0, Ordering::Relaxed);
         }

@@ -12,7 +12,8 @@ use meridian_control_node::sys::{self, TcpListener};
 use meridian_control_node::tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
-use crate::listener::limits::Limits;
+use crate::server::limits::Limits;
+use crate::server::service_listener::ListenerConfig;
 
 /// Interval between progress messages during a slow start. `meridian up` waits as long as they
 /// arrive.
@@ -71,18 +72,15 @@ pub fn find_max_connections(config: &config::Limits) -> usize {
     }
 }
 
-/// The connection limits of a listener.
-pub fn listener_limits(config: &config::Limits) -> Limits {
+/// The settings of a plaintext listener.
+pub fn configure_listener(config: &config::Limits) -> ListenerConfig {
     let timeout = config.header_timeout.get();
     let configured = find_max_connections(config);
-    Limits {
-        // Use at most a fifth of the open file limit: a front door has several listeners, and a
-        // connection to an edge for each client.
-        connections: open_files::clamp_to_limit(
-            "limits.max_connections",
-            configured,
-            open_files::limit() / 5,
-        ),
+    // Use at most a fifth of the open file limit: a front door has several listeners, and a connection
+    // to an edge for each client.
+    let connections =
+        open_files::clamp_to_limit("limits.max_connections", configured, open_files::limit() / 5);
+    let limits = Limits {
         head_size: config.max_header_size.to_usize(),
         max_headers: usize::from(config.max_headers.get()),
         streams: config.max_streams.get(),
@@ -91,8 +89,9 @@ pub fn listener_limits(config: &config::Limits) -> Limits {
         send_timeout: timeout,
         lame_duck: config.lame_duck.get(),
         drain_timeout: config.drain_timeout.get(),
-        tls: None,
-    }
+        ..Limits::default()
+    };
+    ListenerConfig { connections, tls: None, limits }
 }
 
 #[cfg(test)]

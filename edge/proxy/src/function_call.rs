@@ -27,7 +27,6 @@ pub(crate) mod subrequest;
 mod subrequest_plan;
 mod tee;
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use http::{Request, Response, StatusCode};
@@ -178,9 +177,9 @@ fn describe_client(
     http: http::Version,
     country: Option<Country>,
 ) -> String {
-    let (http, tls) = match state.peer.connection.is_from_node.load(Ordering::Relaxed) {
+    let (http, tls) = match state.peer.connection.is_from_node() {
         true => (headers.find_front_version().unwrap_or(http), None),
-        false => (http, state.peer.connection.tls_version()),
+        false => (http, state.peer.connection.tls().map(|tls| tls.version)),
     };
     format_request_cf(&function.colo, http, tls, country.as_ref().map(Country::as_str))
 }

@@ -18,7 +18,6 @@
 //! - [`fetch`] the origin's side of a miss: sends the request, and caches the response
 //! - [`respond`] builds responses from the cache, an arriving body or upstream, and errors
 //! - [`state`] global and per-core state
-//! - [`http3`] client connections over QUIC
 //! - [`downstream`] client connections
 //! - [`trials`] replays live requests against a proposed site
 //! - [`site`] the running sites, their purges, and other reloadable settings
@@ -34,7 +33,6 @@ pub mod fetch;
 pub mod function_call;
 pub mod function_runtime;
 pub mod handover;
-mod http3;
 pub mod listeners;
 mod miss;
 mod pass;

@@ -8,11 +8,10 @@ use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::sys::ReservedListener;
 use meridian_edge_http::http3::Server;
 use meridian_edge_http::http3::misrouted::MisroutedQueues;
+use meridian_edge_http::server::accept::Listener;
 use tokio_util::sync::CancellationToken;
 
-use crate::downstream::accept::Listener;
 use crate::downstream::tls_acceptor::ClientTlsAcceptor;
-use crate::http3::{self, QuicListener};
 use crate::request::handler::ClientHandler;
 
 pub struct CoreSockets {
@@ -46,15 +45,16 @@ pub fn serve_clients(
         let tls_listener = tls.zip(edge.tls.as_ref()).map(|(socket, tls)| {
             let edge = Arc::clone(edge);
             let acceptor = ClientTlsAcceptor::new(tls, move || edge.sites.load());
-            (socket, Listener { tls_acceptor: Some(Arc::new(acceptor)), ..listener.clone() })
+            (socket, Listener { tls: Some(Arc::new(acceptor)), ..listener.clone() })
         });
         let serve_tls = async {
             match tls_listener {
-                Some((socket, listener)) => listener.run(socket, stop.clone()).await,
+                Some((socket, listener)) => listener.run(socket.open().await?, stop.clone()).await,
                 None => Ok(()),
             }
         };
-        tokio::try_join!(listener.clone().run(plain, stop.clone()), serve_tls, serve_quic)?;
+        let serve_plain = async { listener.clone().run(plain.open().await?, stop.clone()).await };
+        tokio::try_join!(serve_plain, serve_tls, serve_quic)?;
         Ok(())
     })
 }
@@ -64,10 +64,10 @@ pub fn serve_clients(
 fn build_http3_server(
     listener: &Listener<ClientHandler>,
     misrouted: Arc<MisroutedQueues>,
-) -> Option<Server<QuicListener<ClientHandler>>> {
+) -> Option<Server<ClientHandler>> {
     let core = &listener.handler.0;
-    let shared = core.edge.tls.as_ref()?.http3.as_ref()?;
-    let edge = core.edge.name.clone();
+    let http3 = Arc::clone(core.edge.tls.as_ref()?.http3.as_ref()?);
+    let node = core.edge.name.clone();
     let core = u8::try_from(core.index).ok()?;
-    Some(http3::build_server(listener.clone(), shared, core, misrouted, edge))
+    Some(Server { listener: listener.clone(), http3, core, misrouted, node })
 }

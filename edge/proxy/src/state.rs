@@ -35,7 +35,7 @@ use meridian_edge_base::message::host::{normalize_authority, without_port};
 use meridian_edge_base::message::request_body_file::BodyDisk;
 use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_base::message::via::{CdnLoop, Via};
-use meridian_edge_base::sys::clock::{self, SharedClock};
+use meridian_edge_base::sys::boot;
 use meridian_edge_base::sys::memory_file::MemoryFiles;
 use meridian_edge_base::sys::meter::Meter;
 use meridian_edge_base::sys::process_metrics::Runtimes;
@@ -53,6 +53,8 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::memory::MemoryTracker;
 use meridian_edge_cache::store::not_stored::NotStoredLog;
 use meridian_edge_cache::store::ticket::Ticket;
+use meridian_edge_http::clock::SharedClock;
+use meridian_edge_http::server::connection::CoreLoad;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::peers::PeerTable;
 use meridian_edge_upstream::server::Upstream;
@@ -65,7 +67,6 @@ use tokio_util::task::TaskTracker;
 use crate::collapse::Collapser;
 use crate::downstream::access_log::AccessLog;
 use crate::downstream::body::Body;
-use crate::downstream::connection::CoreLoad;
 use crate::downstream::counters::EdgeCounters;
 use crate::downstream::record::RequestRecord;
 use crate::downstream::tunnel::Tunnels;
@@ -213,7 +214,7 @@ impl Edge {
 
     /// The current monotonic, wall-clock and since-boot time.
     pub fn timestamp(&self) -> Timestamp {
-        Timestamp { now: self.clock.now(), since_boot: clock::since_boot() }
+        Timestamp { now: self.clock.now(), since_boot: boot::since_boot() }
     }
 
     /// Upper bound of the purge lag: every purge acknowledged longer ago than this is applied.

@@ -14,7 +14,7 @@ use meridian_control_client::traces;
 use meridian_control_node::metrics::new_registry;
 use meridian_edge_base::sys::process_metrics;
 use meridian_edge_cache::store::deltas::DeltaStatus;
-use meridian_edge_proxy::downstream::connection::TimeoutKind;
+use meridian_edge_http::server::limits::TimeoutKind;
 use meridian_edge_proxy::downstream::counters::RecheckResult;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::outcome::Outcome;

@@ -13,15 +13,16 @@ use http::Response;
 use http_body_util::BodyExt as _;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::load::parse;
-use meridian_edge_base::sys::clock::{Clock, SystemClock};
 use meridian_edge_cache::purge::control_lag::{ControlLag, SyncPoint};
+use meridian_edge_http::clock::{Clock, SystemClock};
 use meridian_edge_http::http1::limits::HeadLimits;
 use meridian_edge_http::plain_request::parse_request;
+use meridian_edge_http::server::connection::Connection;
+use meridian_edge_http::server::direct_write::{DirectWrite, UnsentBody as _};
+use meridian_edge_http::server::handler::{FastPathResult, Handler as _, ResponseBody as _};
 use meridian_edge_proxy::access_rules::decision::ACCESS_CHECKS;
 use meridian_edge_proxy::downstream::body::Body;
-use meridian_edge_proxy::downstream::connection::Connection;
-use meridian_edge_proxy::downstream::http1_socket::FastPathResult;
-use meridian_edge_proxy::downstream::serve::Handler as _;
+use meridian_edge_proxy::downstream::unsent::Unsent;
 use meridian_edge_proxy::request::handler::ClientHandler;
 use meridian_edge_proxy::state::{Core, Edge};
 use meridian_edge_proxy::traffic::counters::LagAction;
@@ -271,6 +272,16 @@ impl Seen {
     }
 }
 
+/// All bytes of `output`, as if a socket had accepted them.
+fn send_all(output: DirectWrite<Unsent>) -> Vec<u8> {
+    let (mut sent, mut rest) = (output.head.into_inner(), output.rest);
+    while !rest.next_bytes().is_empty() {
+        sent.extend(rest.next_bytes());
+        rest.advance(rest.next_bytes().len());
+    }
+    sent
+}
+
 /// An edge that gets requests without a socket.
 struct TestEdge {
     clients: ClientHandler,
@@ -297,17 +308,17 @@ impl TestEdge {
         let own = edge.sites.load().by_name("s").unwrap().fingerprint.to_wire(&key);
         let head = head.replace("OWN", own.to_str().unwrap());
         let connection = Connection::new(Arc::clone(&edge.clock), Arc::default(), u32::MAX);
-        let address = ([192, 0, 2, 1], 1).into();
+        connection.set_client_address(([192, 0, 2, 1], 1).into());
         let answer = if is_fast {
-            match self.clients.try_fast_path(head.as_bytes(), &connection, address) {
-                FastPathResult::Ready(written) => Ok(written.send_all()),
+            match self.clients.try_fast_path(head.as_bytes(), &connection) {
+                FastPathResult::Ready(written) => Ok(send_all(written)),
                 FastPathResult::Pending(answer) => Err(answer),
                 FastPathResult::UseHyper => panic!("this request is not plain: {head}"),
             }
         } else {
             let limits = HeadLimits { headers: 64, bytes: 4096 };
             let request = parse_request(head.as_bytes(), limits).unwrap();
-            Err(self.clients.call(request, &connection, address, None).into_pending())
+            Err(self.clients.call(request, &connection, None).into_pending())
         };
         let (status, mut fields, body) = match answer {
             Ok(sent) => parsed(&sent),

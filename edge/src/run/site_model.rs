@@ -7,7 +7,7 @@ use http::header::{CACHE_CONTROL, ETAG, HOST};
 use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use meridian_config::edge::Site as SiteConfig;
 use meridian_edge_base::message::destination::Destination;
-use meridian_edge_base::sys::clock::{Clock as _, SystemClock};
+use meridian_edge_http::clock::{Clock as _, SystemClock};
 use meridian_edge_proxy::site::verdict::predict_head;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::freshness::LifetimeSource;

@@ -13,7 +13,7 @@ use meridian_edge_cache::store::memory::budget::{
     ConfiguredLimits, EffectiveLimits, MemoryBudget, MemoryUsage,
 };
 use meridian_edge_http::flow::WINDOW_BUDGET;
-use meridian_edge_http::listener::slots::ConnectionSlots;
+use meridian_edge_http::server::slots::ConnectionSlots;
 use meridian_edge_proxy::state::Edge;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

@@ -27,6 +27,18 @@ fn read_edge_socket(client: &TcpStream) -> Option<(String, u64)> {
     Some((fields.next()?.to_owned(), u64::from_str_radix(fields.next()?, 16).ok()?))
 }
 
+/// Shuts down the sending side, and waits until that has reached the edge's socket.
+#[cfg(target_os = "linux")]
+async fn half_close(client: &mut TcpStream) {
+    client.shutdown().await.unwrap();
+    meridian_tests::wait::eventually(
+        "the edge has the end of the request",
+        WAIT_TIMEOUT,
+        async || read_edge_socket(client).is_none_or(|(state, _)| state != "01").then_some(()),
+    )
+    .await;
+}
+
 /// The edge sees progress only when half of these bytes have gone, which must take less than
 /// `send_timeout`.
 #[cfg(target_os = "linux")]
@@ -54,18 +66,29 @@ async fn a_client_that_half_closes_gets_the_rest_of_its_file() {
     origin.script("/", ok("first").header("content-length", "9").then_wait_for(&gate, "rest"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let mut client = start_download(&edge, "first").await;
-    client.shutdown().await.unwrap();
-    meridian_tests::wait::eventually(
-        "the edge has the end of the request",
-        WAIT_TIMEOUT,
-        async || read_edge_socket(&client).is_none_or(|(state, _)| state != "01").then_some(()),
-    )
-    .await;
+    half_close(&mut client).await;
     assert_eq!(edge.metric("edge_upstream_in_flight").await, 1.0);
     gate.open();
     let mut rest = String::new();
     client.read_to_string(&mut rest).await.unwrap();
     assert_eq!(rest, "rest");
+}
+
+/// The cache hands over this body in one piece, so the response has ended while most of it is unsent.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_half_close_does_not_discard_the_unsent_end_of_a_response() {
+    const SIZE: usize = 1_000_000;
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/", ok(vec![7; SIZE]).header("cache-control", "public, max-age=3600"));
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    for _ in 0..4 {
+        let mut client = start_download(&edge, "\r\n\r\n").await;
+        half_close(&mut client).await;
+        let mut body = Vec::new();
+        client.read_to_end(&mut body).await.unwrap();
+        assert_eq!(body.len(), SIZE);
+    }
 }
 
 #[tokio::test]

@@ -14,8 +14,9 @@ use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_semantics::trailers::remove_forbidden;
 
 use crate::error::BodyError;
-use crate::message::min_rate::{ConnectionRate, UploadRate};
 use crate::message::request_body_memory::{BodyMemory, BodyReservation};
+use crate::message::upload_rate::UploadRate;
+use meridian_edge_http::server::rate::ConnectionRate;
 
 /// A request body.
 #[derive(Debug)]

@@ -107,7 +107,7 @@ impl MemoryFile {
         Self { chunks: self.chunks.into_iter().map(wrap).collect(), ..self }
     }
 
-    pub(crate) const fn file(&self) -> &File {
+    pub const fn file(&self) -> &File {
         &self.file
     }
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use meridian_edge_base::sys::clock::SystemClock;
 use meridian_edge_disk::{CacheDir, FileSystem, OsFileSystem};
+use meridian_edge_http::clock::SystemClock;
 use meridian_edge_semantics::policy::Policy;
 use parking_lot::Condvar;
 

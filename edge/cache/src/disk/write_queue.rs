@@ -274,7 +274,7 @@ mod tests {
     use std::cell::RefCell;
 
     use bytes::Bytes;
-    use meridian_edge_base::sys::clock::{Clock, SystemClock};
+    use meridian_edge_http::clock::{Clock, SystemClock};
 
     use super::*;
     use crate::disk::record::tests::stored;

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use meridian_edge_base::sys::clock::{Clock, SystemClock};
+use meridian_edge_http::clock::{Clock, SystemClock};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::policy::Policy;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use meridian_control_client::liveness::body::BodyWatch;
 use meridian_control_node::sys;
-use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::server::connection::Connection;
 
 use crate::proxy::edge_pool::{EdgeConnection, UpstreamEdge};
 
@@ -36,6 +36,9 @@ pub(super) enum Reuse {
     Close,
 }
 
+/// What a client connection keeps of its [`Dedicated`] edge connection.
+pub(super) type DedicatedSlot = parking_lot::Mutex<Option<Dedicated>>;
+
 /// The idle edge connection of an NTLM or Negotiate client. It closes with the client's connection.
 pub(super) struct Dedicated {
     pub(super) conn: EdgeConnection,
@@ -49,7 +52,9 @@ impl ActiveConnection {
         match reuse {
             Reuse::Pool => edge.pool.put(0, conn, Duration::MAX, sys::now()),
             Reuse::Announced(timeout) => edge.announced.put(0, conn, timeout, sys::now()),
-            Reuse::Dedicated(client) => client.attach(Dedicated { conn, edge }),
+            Reuse::Dedicated(client) => {
+                *client.attach::<DedicatedSlot>().lock() = Some(Dedicated { conn, edge })
+            }
             Reuse::Close => {}
         }
     }

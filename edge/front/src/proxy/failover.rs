@@ -27,12 +27,12 @@ use meridian_edge_http::connection_auth::{DEDICATED, has_connection_auth};
 use meridian_edge_http::http1::client::ClientError;
 use meridian_edge_http::http1::pool::parse_keep_alive;
 use meridian_edge_http::interim::Interims;
-use meridian_edge_http::listener::connection::Connection;
 use meridian_edge_http::overrides::overrides_method;
+use meridian_edge_http::server::connection::Connection;
 use meridian_edge_http::trailers::is_rpc_stream;
 use tokio_util::task::TaskTracker;
 
-use crate::proxy::edge_body::{ActiveConnection, Dedicated, EdgeBody, Reuse};
+use crate::proxy::edge_body::{ActiveConnection, Dedicated, DedicatedSlot, EdgeBody, Reuse};
 use crate::proxy::edge_pool::{EdgeConnection, EdgePool, UpstreamEdge, find_authority};
 use crate::proxy::upload::{BoxError, Upload};
 use crate::redirect::{SteeringInput, no_edge_error};
@@ -159,7 +159,8 @@ impl Failover {
         request: &ProxiedRequest<'_>,
         client: &Connection,
     ) -> Option<Dedicated> {
-        if let Some(mut existing) = client.detach::<Dedicated>()
+        if let Some(mut existing) =
+            client.find_attachment::<DedicatedSlot>().and_then(|slot| slot.lock().take())
             && existing.conn.is_open()
         {
             return Some(existing);

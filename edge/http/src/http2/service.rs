@@ -17,8 +17,8 @@ use crate::interim::Interims;
 
 /// The byte stream of a client connection.
 pub trait Transport: AsyncRead + AsyncWrite + Unpin {
-    /// Whether it buffers writes, and so needs a flush.
-    const NEEDS_FLUSH: bool = false;
+    /// Whether it encrypts. It then buffers writes, and needs a flush.
+    const IS_TLS: bool = false;
 
     /// The underlying TCP socket.
     fn tcp(&self) -> Option<&TcpStream>;

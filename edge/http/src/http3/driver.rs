@@ -7,7 +7,6 @@
 //!   may retry them.
 
 use std::future::{pending, poll_fn};
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
@@ -26,13 +25,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::client_body::ClientBody;
 use crate::head::complete_headers;
-use crate::http3::connection::Connection;
 use crate::http3::request_body;
-use crate::http3::service::{Handler, Limits};
 use crate::http3::streams::{Delivered, QuicAdapter, SendHalf, to_varint};
 use crate::http3::windows::{UploadWindow, Windows, watch_upload};
 use crate::interim::Interims;
-use crate::listener::limits::TimeoutKind;
+use crate::server::connection::Connection;
+use crate::server::handler::Handler;
+use crate::server::limits::{Limits, TimeoutKind};
 
 /// Max size of a head. h3 0.0.8 panics at 24,577 headers, and that many cannot fit into this size.
 const MAX_HEAD_SIZE: usize = 512 << 10;
@@ -56,11 +55,8 @@ const CONNECTION_HEADERS: [HeaderName; 5] = [
 /// A client connection and its request handler.
 pub(super) struct ConnectionDriver<H: Handler> {
     pub(super) handler: H,
-    pub(super) connection: Arc<H::Connection>,
-    /// The address validated in the handshake. The client may migrate later, but its new address is
-    /// not yet validated when its next request arrives, so this one applies until the end.
-    pub(super) peer: SocketAddr,
-    pub(super) limits: Limits,
+    pub(super) connection: Arc<Connection>,
+    pub(super) limits: Arc<Limits>,
     /// Requests whose head has not arrived yet, or was invalid.
     pub(super) bad_heads: AtomicU32,
 }
@@ -79,7 +75,7 @@ impl<H: Handler> ConnectionDriver<H> {
     pub(super) async fn run(self: Arc<Self>, quic: quinn::Connection) {
         let guard = CloseGuard(quic);
         // `request_body` applies the exact limit. Encoded headers may be slightly larger, and h3 adds 32 bytes for each.
-        let size = self.limits.headers.size;
+        let size = self.limits.head_size;
         let max_encoded = (size + size / 8).min(MAX_HEAD_SIZE);
         let max_decoded = (2 * size).min(MAX_HEAD_SIZE) as u64;
         let windows = Windows::new(guard.0.clone());
@@ -112,12 +108,12 @@ impl<H: Handler> ConnectionDriver<H> {
                             has_unsent |= matches!(ended, Ok(false));
                         }
                         if has_unsent && guard.0.close_reason() == Some(ConnectionError::TimedOut) {
-                            self.handler.record_timeout(TimeoutKind::Send);
+                            self.handler.count_timeout(TimeoutKind::Send);
                         }
                         return;
                     }
                 },
-                () = self.connection.wait_for_drain(), if !is_draining => {
+                () = self.connection.wait_for_close(), if !is_draining => {
                     is_draining = true;
                     let wait = (2 * guard.0.rtt()).min(MAX_DRAIN_WAIT);
                     drain_timer = Some(Box::pin(sleep(wait)));
@@ -145,13 +141,13 @@ impl<H: Handler> ConnectionDriver<H> {
     /// resolves once the client has received it or cancelled the request.
     async fn serve_request(
         self: Arc<Self>,
-        request: RequestResolver<QuicAdapter<H::Connection>, Bytes>,
+        request: RequestResolver<QuicAdapter, Bytes>,
         mut delivered: Delivered,
         windows: Arc<Windows>,
     ) -> bool {
         let max_bad_heads = self.limits.streams.saturating_add(MAX_BAD_HEADS);
         if self.bad_heads.fetch_add(1, Ordering::Relaxed) >= max_bad_heads {
-            self.connection.start_drain();
+            self.connection.close_gracefully();
         }
         let mut upload = Weak::new();
         let serving = async {
@@ -160,14 +156,14 @@ impl<H: Handler> ConnectionDriver<H> {
             let Ok(opened) =
                 timeout(limit, read_request(request, &self.limits, &interims, &windows)).await
             else {
-                self.handler.record_timeout(TimeoutKind::Head);
+                self.handler.count_timeout(TimeoutKind::Head);
                 return false;
             };
             let Some((request, window, mut stream)) = opened else { return false };
             upload = window;
             self.bad_heads.fetch_sub(1, Ordering::Relaxed);
             let responding = async {
-                let future = self.handler.call(request, &self.connection, self.peer, &interims);
+                let future = self.handler.call(request, &self.connection, Some(&interims));
                 let response = send_interims(&mut stream, &interims, future).await?;
                 send_response(stream, response).await
             };
@@ -196,7 +192,7 @@ impl<H: Handler> ConnectionDriver<H> {
     /// Keeps `upload` from blocking other requests, or sends them to a new connection.
     async fn guard_window(&self, upload: &Weak<UploadWindow>) {
         if !watch_upload(upload).await {
-            self.connection.start_drain();
+            self.connection.close_gracefully();
         }
     }
 }
@@ -207,18 +203,18 @@ async fn wait_for_timer(drain_timer: &mut Option<Pin<Box<tokio::time::Sleep>>>) 
     }
 }
 
-type OpenRequest<C> = (Request<ClientBody>, Weak<UploadWindow>, RequestStream<SendHalf<C>, Bytes>);
+type OpenRequest = (Request<ClientBody>, Weak<UploadWindow>, RequestStream<SendHalf, Bytes>);
 
 /// Reads the head of a request. `None`: it was rejected, or the client has disconnected.
-async fn read_request<C: Connection>(
-    request: RequestResolver<QuicAdapter<C>, Bytes>,
+async fn read_request(
+    request: RequestResolver<QuicAdapter, Bytes>,
     limits: &Limits,
     interims: &Arc<Interims>,
     windows: &Arc<Windows>,
-) -> Option<OpenRequest<C>> {
+) -> Option<OpenRequest> {
     let (head, stream) = request.resolve_request().await.ok()?;
     let (mut response, content) = stream.split();
-    match request_body::build_request(head, content, limits.headers, interims, windows).await {
+    match request_body::build_request(head, content, limits.headers(), interims, windows).await {
         Ok((request, upload)) => return Some((request, upload, response)),
         Err(RequestError::Malformed) => response.stop_stream(Code::H3_MESSAGE_ERROR),
         Err(RequestError::TooLarge) => {
@@ -231,8 +227,8 @@ async fn read_request<C: Connection>(
 }
 
 /// Sends interim responses until the handler returns the final one.
-async fn send_interims<C: Connection, T>(
-    stream: &mut RequestStream<SendHalf<C>, Bytes>,
+async fn send_interims<T>(
+    stream: &mut RequestStream<SendHalf, Bytes>,
     interims: &Interims,
     future: impl Future<Output = T>,
 ) -> Result<T, StreamError> {
@@ -262,8 +258,8 @@ async fn send_interims<C: Connection, T>(
 }
 
 /// Sends a response, and returns whether it is complete.
-async fn send_response<C: Connection, B: Body<Data = Bytes> + Unpin>(
-    mut stream: RequestStream<SendHalf<C>, Bytes>,
+async fn send_response<B: Body<Data = Bytes> + Unpin>(
+    mut stream: RequestStream<SendHalf, Bytes>,
     response: Response<B>,
 ) -> Result<bool, StreamError> {
     let (mut head, mut body) = response.into_parts();

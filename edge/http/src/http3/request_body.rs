@@ -14,15 +14,14 @@ use meridian_edge_http2::request::{HeaderLimits, RequestError, check_request};
 
 use crate::client_body::{ClientBody, ClientGone};
 use crate::flow::Read;
-use crate::http3::connection::Connection;
 use crate::http3::streams::RecvHalf;
 use crate::http3::windows::{UploadWindow, Windows};
 use crate::interim::Interims;
 
 /// Validates the head, and attaches the body.
-pub(super) async fn build_request<C: Connection>(
+pub(super) async fn build_request(
     mut head: Request<()>,
-    stream: RequestStream<RecvHalf<C>, Bytes>,
+    stream: RequestStream<RecvHalf, Bytes>,
     limits: HeaderLimits,
     interims: &Arc<Interims>,
     windows: &Arc<Windows>,
@@ -44,8 +43,8 @@ pub(super) async fn build_request<C: Connection>(
 }
 
 /// The body of a request, and its trailers.
-struct RequestBody<C: Connection> {
-    stream: RequestStream<RecvHalf<C>, Bytes>,
+struct RequestBody {
+    stream: RequestStream<RecvHalf, Bytes>,
     /// Declared bytes that have not been received yet.
     left: Option<u64>,
     /// The frame that was read to find out whether there is a body.
@@ -63,7 +62,7 @@ enum Part {
     End,
 }
 
-impl<C: Connection> RequestBody<C> {
+impl RequestBody {
     /// Reads until a frame arrives or the stream ends, and returns whether it has ended.
     fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         self.peeked = ready!(self.poll_next(context));
@@ -120,7 +119,7 @@ impl<C: Connection> RequestBody<C> {
     }
 }
 
-impl<C: Connection> Body for RequestBody<C> {
+impl Body for RequestBody {
     type Data = Bytes;
     type Error = ClientGone;
 

@@ -23,10 +23,11 @@ use meridian_edge_http2::priority::Priority;
 use parking_lot::Mutex;
 use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 
-use crate::http3::connection::Connection;
+use crate::http2_frames::IoProgress;
 use crate::http3::error::ProtocolError;
 use crate::http3::frames::FrameFilter;
 use crate::http3::windows::{MIN_UNSENT, Windows};
+use crate::server::connection::Connection;
 
 /// Size of a read.
 const READ_SIZE: usize = 64 << 10;
@@ -77,9 +78,9 @@ impl RequestTracker {
 type PendingStream<T> = Option<Pin<Box<dyn Future<Output = Result<T, ConnectionError>> + Send>>>;
 
 /// A QUIC connection, as h3 sees it.
-pub(super) struct QuicAdapter<C> {
+pub(super) struct QuicAdapter {
     quic: quinn::Connection,
-    connection: Arc<C>,
+    connection: Arc<Connection>,
     pub(super) requests: Arc<RequestTracker>,
     windows: Arc<Windows>,
     max_head: usize,
@@ -88,10 +89,10 @@ pub(super) struct QuicAdapter<C> {
     next_opened_uni: PendingStream<quinn::SendStream>,
 }
 
-impl<C: Connection> QuicAdapter<C> {
+impl QuicAdapter {
     pub(super) fn new(
         quic: quinn::Connection,
-        connection: &Arc<C>,
+        connection: &Arc<Connection>,
         windows: &Arc<Windows>,
         max_head: usize,
     ) -> Self {
@@ -107,28 +108,28 @@ impl<C: Connection> QuicAdapter<C> {
         }
     }
 
-    fn wrap_send(&self, stream: quinn::SendStream) -> SendHalf<C> {
+    fn wrap_send(&self, stream: quinn::SendStream) -> SendHalf {
         let windows = Arc::clone(&self.windows);
         let connection = Arc::clone(&self.connection);
         let state = SendState::NotStarted;
         SendHalf { stream, windows, connection, writing: None, written: 0, state }
     }
 
-    fn wrap_recv(&self, stream: quinn::RecvStream, frames: FrameFilter) -> RecvHalf<C> {
+    fn wrap_recv(&self, stream: quinn::RecvStream, frames: FrameFilter) -> RecvHalf {
         let quic = self.quic.clone();
         let connection = Arc::clone(&self.connection);
         RecvHalf { stream, frames, quic, connection, input: Bytes::new(), is_closed: false }
     }
 }
 
-impl<C: Connection> QuicConnection<Bytes> for QuicAdapter<C> {
-    type RecvStream = RecvHalf<C>;
+impl QuicConnection<Bytes> for QuicAdapter {
+    type RecvStream = RecvHalf;
     type OpenStreams = Self;
 
     fn poll_accept_recv(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<RecvHalf<C>, ConnectionErrorIncoming>> {
+    ) -> Poll<Result<RecvHalf, ConnectionErrorIncoming>> {
         let quic = &self.quic;
         let next = self.next_accepted_uni.get_or_insert_with(|| {
             let quic = quic.clone();
@@ -143,7 +144,7 @@ impl<C: Connection> QuicConnection<Bytes> for QuicAdapter<C> {
     fn poll_accept_bidi(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<RequestHalves<C>, ConnectionErrorIncoming>> {
+    ) -> Poll<Result<RequestHalves, ConnectionErrorIncoming>> {
         loop {
             let quic = &self.quic;
             let next = self.next_request.get_or_insert_with(|| {
@@ -175,22 +176,22 @@ impl<C: Connection> QuicConnection<Bytes> for QuicAdapter<C> {
     }
 }
 
-impl<C: Connection> OpenStreams<Bytes> for QuicAdapter<C> {
-    type BidiStream = RequestHalves<C>;
-    type SendStream = SendHalf<C>;
+impl OpenStreams<Bytes> for QuicAdapter {
+    type BidiStream = RequestHalves;
+    type SendStream = SendHalf;
 
     /// Always fails: servers open no bidirectional streams.
     fn poll_open_bidi(
         &mut self,
         _context: &mut Context<'_>,
-    ) -> Poll<Result<RequestHalves<C>, StreamErrorIncoming>> {
+    ) -> Poll<Result<RequestHalves, StreamErrorIncoming>> {
         Poll::Ready(Err(StreamErrorIncoming::Unknown("only clients send requests".into())))
     }
 
     fn poll_open_send(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<SendHalf<C>, StreamErrorIncoming>> {
+    ) -> Poll<Result<SendHalf, StreamErrorIncoming>> {
         let quic = &self.quic;
         let next = self.next_opened_uni.get_or_insert_with(|| {
             let quic = quic.clone();
@@ -208,23 +209,23 @@ impl<C: Connection> OpenStreams<Bytes> for QuicAdapter<C> {
 }
 
 /// The bidirectional stream of a request.
-pub(super) struct RequestHalves<C: Connection> {
-    send: SendHalf<C>,
-    recv: RecvHalf<C>,
+pub(super) struct RequestHalves {
+    send: SendHalf,
+    recv: RecvHalf,
 }
 
-impl<C: Connection> RequestHalves<C> {
+impl RequestHalves {
     fn reject(&mut self, code: Code) {
         SendStream::<Bytes>::reset(&mut self.send, code.value());
         self.recv.stop_sending(code.value());
     }
 }
 
-impl<C: Connection> BidiStream<Bytes> for RequestHalves<C> {
-    type SendStream = SendHalf<C>;
-    type RecvStream = RecvHalf<C>;
+impl BidiStream<Bytes> for RequestHalves {
+    type SendStream = SendHalf;
+    type RecvStream = RecvHalf;
 
-    fn split(mut self) -> (SendHalf<C>, RecvHalf<C>) {
+    fn split(mut self) -> (SendHalf, RecvHalf) {
         self.send.state = SendState::Responding;
         if let Some(priority) = self.recv.frames.priority {
             let rank = i32::from(Priority::DEFAULT.urgency) - i32::from(priority.urgency);
@@ -234,7 +235,7 @@ impl<C: Connection> BidiStream<Bytes> for RequestHalves<C> {
     }
 }
 
-impl<C: Connection> RecvStream for RequestHalves<C> {
+impl RecvStream for RequestHalves {
     type Buf = Bytes;
 
     fn poll_data(
@@ -264,7 +265,7 @@ impl<C: Connection> RecvStream for RequestHalves<C> {
     }
 }
 
-impl<C: Connection> SendStream<Bytes> for RequestHalves<C> {
+impl SendStream<Bytes> for RequestHalves {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
         self.send.poll_ready(context)
     }
@@ -287,11 +288,11 @@ impl<C: Connection> SendStream<Bytes> for RequestHalves<C> {
 }
 
 /// The receiving half of a stream.
-pub(super) struct RecvHalf<C: Connection> {
+pub(super) struct RecvHalf {
     stream: quinn::RecvStream,
     frames: FrameFilter,
     quic: quinn::Connection,
-    connection: Arc<C>,
+    connection: Arc<Connection>,
     /// Bytes that `frames` has not seen yet.
     input: Bytes,
     is_closed: bool,
@@ -303,7 +304,7 @@ enum RecvError {
     Quic(ReadError),
 }
 
-impl<C: Connection> RecvHalf<C> {
+impl RecvHalf {
     fn poll_bytes(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, RecvError>> {
         loop {
             if let Some(next) =
@@ -313,7 +314,7 @@ impl<C: Connection> RecvHalf<C> {
             }
             match ready!(pin!(self.stream.read_chunk(READ_SIZE, true)).poll(context)) {
                 Ok(Some(chunk)) => {
-                    self.connection.on_read();
+                    self.connection.activity.record_stream_read();
                     self.input = chunk.bytes;
                 }
                 Ok(None) => {
@@ -341,7 +342,7 @@ impl<C: Connection> RecvHalf<C> {
     }
 }
 
-impl<C: Connection> RecvStream for RecvHalf<C> {
+impl RecvStream for RecvHalf {
     type Buf = Bytes;
 
     fn poll_data(
@@ -366,17 +367,17 @@ impl<C: Connection> RecvStream for RecvHalf<C> {
     }
 }
 
-impl<C: Connection> Drop for RecvHalf<C> {
+impl Drop for RecvHalf {
     fn drop(&mut self) {
         self.stop_sending(Code::H3_NO_ERROR.value());
     }
 }
 
 /// The sending half of a stream.
-pub(super) struct SendHalf<C: Connection> {
+pub(super) struct SendHalf {
     stream: quinn::SendStream,
     windows: Arc<Windows>,
-    connection: Arc<C>,
+    connection: Arc<Connection>,
     writing: Option<WriteBuf<Bytes>>,
     /// Bytes written since the send window was last adjusted.
     written: u64,
@@ -394,12 +395,12 @@ enum SendState {
     Finished,
 }
 
-impl<C: Connection> SendHalf<C> {
+impl SendHalf {
     fn record_write(&mut self, bytes: usize) {
         if self.state == SendState::NotStarted {
             self.state = SendState::HandledByH3;
         }
-        self.connection.on_write(bytes);
+        self.connection.activity.record_write(Poll::Ready(IoProgress::from_len(bytes)));
         self.written += bytes as u64;
         if self.written >= u64::from(MIN_UNSENT / 2) {
             self.written = 0;
@@ -415,7 +416,7 @@ impl<C: Connection> SendHalf<C> {
     }
 }
 
-impl<C: Connection> SendStream<Bytes> for SendHalf<C> {
+impl SendStream<Bytes> for SendHalf {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamErrorIncoming>> {
         while let Some(data) = &mut self.writing {
             if !data.has_remaining() {
@@ -455,7 +456,7 @@ impl<C: Connection> SendStream<Bytes> for SendHalf<C> {
     }
 }
 
-impl<C: Connection> Drop for SendHalf<C> {
+impl Drop for SendHalf {
     fn drop(&mut self) {
         match self.state {
             SendState::NotStarted => self.reset(Code::H3_REQUEST_REJECTED.value()),

@@ -20,10 +20,8 @@ use tokio::runtime::Builder;
 
 use super::*;
 use crate::client_body::ClientBody;
-use crate::listener::connection::Connection as State;
-use crate::listener::limits::Limits as ListenerLimits;
-use crate::listener::quic::QuicListener;
-use crate::listener::service::HttpService;
+use crate::server::service::HttpService;
+use crate::server::service_listener::{ListenerConfig, build_listener};
 
 const CORES: u8 = 4;
 /// Time for an answer, which a lost connection does not give.
@@ -41,24 +39,8 @@ fn hello() -> Response<Full<Bytes>> {
 impl HttpService for Hello {
     type Body = Full<Bytes>;
 
-    async fn call(self, _: Request<ClientBody>, _: Arc<State>) -> Response<Full<Bytes>> {
+    async fn call(self, _: Request<ClientBody>, _: Arc<Connection>) -> Response<Full<Bytes>> {
         hello()
-    }
-}
-
-fn limits() -> ListenerLimits {
-    let limit = Duration::from_secs(60);
-    ListenerLimits {
-        connections: 9,
-        head_size: 9_999,
-        max_headers: 99,
-        streams: 99,
-        head_timeout: limit,
-        idle_timeout: limit,
-        send_timeout: limit,
-        lame_duck: Duration::ZERO,
-        drain_timeout: PATIENCE,
-        tls: None,
     }
 }
 
@@ -105,9 +87,15 @@ async fn answered_with(misrouted: &Arc<MisroutedQueues>) -> usize {
         address = socket.local_addr().unwrap();
         let (http3, misrouted, stop) = (Arc::clone(&http3), Arc::clone(misrouted), stop.clone());
         drop(thread::spawn(move || {
-            let listener = QuicListener::new(Hello, limits());
-            let limits = listener.http3_limits();
-            let one = Server { listener, limits, http3, core, misrouted, node: "e".to_owned() };
+            let limits = Limits {
+                send_timeout: Duration::from_secs(60),
+                head_timeout: Duration::from_secs(60),
+                drain_timeout: PATIENCE,
+                ..Limits::default()
+            };
+            let listener =
+                build_listener(ListenerConfig { connections: 9, tls: None, limits }, Hello);
+            let one = Server { listener, http3, core, misrouted, node: "e".to_owned() };
             let runtime = Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(one.run(socket, stop)).unwrap();
         }));
@@ -139,8 +127,9 @@ async fn without_ways_between_cores_a_move_loses_the_connection() {
 #[test]
 fn pings_come_within_the_idle_timeouts_of_both_ends() {
     for (send_timeout, interval) in [(3, "1s"), (30, "10s"), (300, "10s")] {
-        let limits = ListenerLimits { send_timeout: Duration::from_secs(send_timeout), ..limits() };
-        let transport = transport_config(&QuicListener::new(Hello, limits).http3_limits());
+        let limits =
+            Limits { send_timeout: Duration::from_secs(send_timeout), ..Limits::default() };
+        let transport = transport_config(&limits);
         let shown = format!("{transport:?}"); // it has no getters
         assert!(shown.contains(&format!("keep_alive_interval: Some({interval})")), "{shown}");
     }

@@ -2,7 +2,7 @@
 //!
 //! A response body is empty, bytes in memory, a [`SharedBody`](crate::collapse::shared_body) that is
 //! still arriving, [`Segments`] of both, or a forwarded upstream body. It marks its connection as
-//! busy until it is dropped ([`crate::downstream::connection::RequestGuard`]).
+//! busy until it is dropped ([`RequestGuard`]).
 //!
 //! Trailers follow a forwarded or arriving body if the client accepts them. hyper 1.12 sends them
 //! over HTTP/1.1 if the request has `TE: trailers`, the response is chunked, and its `Trailer`
@@ -20,18 +20,20 @@ use http::{HeaderName, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use meridian_edge_access::limit::in_flight::InFlightPermits;
 use meridian_edge_base::error::BodyError;
-use meridian_edge_base::message::min_rate::ClientWaitGuard;
 use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::header_lines::head_contains;
+use meridian_edge_cache::store::header_lines::{head_contains, iter_headers};
 use meridian_edge_function::stream::BodyStream;
 use meridian_edge_http::file_server::FilePart;
+use meridian_edge_http::server::connection::RequestGuard;
+use meridian_edge_http::server::handler::{self, ResponseBody};
+use meridian_edge_http::server::rate::ClientWaitGuard;
 use meridian_edge_semantics::ranges::{BodySegment, ByteRange};
 use meridian_edge_upstream::body::UpstreamBody;
 
 use crate::collapse::shared_body::SharedBodyReader;
-use crate::downstream::connection::RequestGuard;
 use crate::downstream::gzip_stream::GzipStream;
 use crate::downstream::record::RequestRecord;
+use crate::downstream::unsent::{Unsent, UnsentBytes};
 
 /// A response body.
 #[derive(Debug)]
@@ -46,13 +48,26 @@ pub struct Body {
     head: Option<Vec<u8>>,
 }
 
+/// A response that is not ready yet.
+pub type PendingResponse = handler::PendingResponse<Body>;
+
 /// Resources that the body releases on drop.
 #[derive(Debug)]
-enum BodyGuard {
+struct BodyGuard {
     /// Permits of concurrency limits.
-    Permits(InFlightPermits),
-    /// Marks the request as in flight on its connection, and also holds the concurrency permits.
-    Request(RequestGuard),
+    permits: InFlightPermits,
+    /// Marks the request as in flight on its connection.
+    request: Option<RequestGuard>,
+}
+
+impl Drop for BodyGuard {
+    fn drop(&mut self) {
+        if !self.permits.is_empty()
+            && let Some(request) = &self.request
+        {
+            request.hold_until_sent(std::mem::take(&mut self.permits));
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -102,7 +117,7 @@ pub(crate) enum Segment {
 
 impl Body {
     const fn new(kind: Kind) -> Self {
-        let guard = BodyGuard::Permits(InFlightPermits::NONE);
+        let guard = BodyGuard { permits: InFlightPermits::NONE, request: None };
         Self { kind, guard, client_wait: None, record: None, head: None }
     }
 
@@ -151,31 +166,6 @@ impl Body {
         self.head.as_mut()
     }
 
-    /// Takes the already serialized head, to append the headers of this response.
-    pub fn take_head(&mut self) -> Option<Vec<u8>> {
-        self.head.take()
-    }
-
-    /// The body's bytes, if they are contiguous in memory.
-    pub(crate) fn as_slice(&self) -> Option<&[u8]> {
-        match &self.kind {
-            Kind::Empty => Some(&[]),
-            Kind::Full(bytes) => Some(bytes),
-            Kind::Cached(stored) => stored.body().chunks().first().map(|bytes| &**bytes),
-            _ => None,
-        }
-    }
-
-    /// Takes the next bytes, if they are in a file that the kernel may send.
-    pub(crate) fn take_file_part(&mut self) -> Option<FilePart> {
-        let Kind::Upstream(body) = &mut self.kind else { return None };
-        let part = body.take_file_part()?;
-        if let Some(record) = &mut self.record {
-            record.bytes_sent += part.length();
-        }
-        Some(part)
-    }
-
     /// Whether the already serialized head has this header.
     pub(crate) fn has_in_head(&self, name: &HeaderName) -> bool {
         self.head.as_ref().is_some_and(|head| head_contains(head, name))
@@ -212,19 +202,12 @@ impl Body {
 
     /// Holds permits of concurrency limits until the response is sent.
     pub(crate) fn hold_permits(&mut self, permits: InFlightPermits) {
-        self.permits_mut().append(permits);
+        self.guard.permits.append(permits);
     }
 
     /// Takes the permits, for work that outlives the response.
     pub(crate) fn take_permits(&mut self) -> InFlightPermits {
-        std::mem::take(self.permits_mut())
-    }
-
-    fn permits_mut(&mut self) -> &mut InFlightPermits {
-        match &mut self.guard {
-            BodyGuard::Permits(permits) => permits,
-            BodyGuard::Request(request_guard) => &mut request_guard.permits,
-        }
+        std::mem::take(&mut self.guard.permits)
     }
 
     /// Limits a complete body to `range`. The bytes before it are read and discarded.
@@ -241,8 +224,7 @@ impl Body {
     }
 
     /// Marks the connection as busy until this body is dropped.
-    pub fn hold_request(&mut self, mut request_guard: RequestGuard) {
-        request_guard.permits = self.take_permits();
+    pub fn hold_request(&mut self, request_guard: RequestGuard) {
         // Waiting for the client is not tracked for in-memory bodies: they hold no scarce resource
         // meanwhile.
         self.client_wait = match &self.kind {
@@ -258,7 +240,7 @@ impl Body {
             | Kind::Range(_)
             | Kind::Compressed(_) => request_guard.begin_client_wait(),
         };
-        self.guard = BodyGuard::Request(request_guard);
+        self.guard.request = Some(request_guard);
     }
 
     /// Replaces the content with `body`, and keeps the request record.
@@ -270,6 +252,44 @@ impl Body {
     /// Attaches the record of the client request that this body responds to.
     pub(crate) fn attach_record(&mut self, request: RequestRecord, status: StatusCode) {
         self.record.get_or_insert_default().attach_request(request, status);
+    }
+}
+
+impl ResponseBody for Body {
+    type Unsent = Unsent;
+
+    fn take_head(&mut self) -> Option<Vec<u8>> {
+        self.head.take()
+    }
+
+    fn split_head(head: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+        iter_headers(head)
+    }
+
+    fn as_slice(&self) -> Option<&[u8]> {
+        match &self.kind {
+            Kind::Empty => Some(&[]),
+            Kind::Full(bytes) => Some(bytes),
+            Kind::Cached(stored) => stored.body().chunks().first().map(|bytes| &**bytes),
+            _ => None,
+        }
+    }
+
+    fn take_unsent(&mut self) -> Unsent {
+        let length = self.as_slice().map_or(0, <[u8]>::len) as u64;
+        let record = self.record.take().map(|record| *record).unwrap_or_default();
+        let mut unsent = Unsent::new(UnsentBytes::None, record, length);
+        unsent.permits = self.take_permits();
+        unsent
+    }
+
+    fn take_file_part(&mut self) -> Option<FilePart> {
+        let Kind::Upstream(body) = &mut self.kind else { return None };
+        let part = body.take_file_part()?;
+        if let Some(record) = &mut self.record {
+            record.bytes_sent += part.length();
+        }
+        Some(part)
     }
 }
 
@@ -295,10 +315,8 @@ impl HttpBody for Body {
         if let Poll::Ready(Some(Ok(_))) = &frame
             && !self.is_end_stream()
         {
-            self.client_wait = match &self.guard {
-                BodyGuard::Request(request_guard) => request_guard.begin_client_wait(),
-                BodyGuard::Permits(_) => None,
-            };
+            self.client_wait =
+                self.guard.request.as_ref().and_then(RequestGuard::begin_client_wait);
         }
         if let (Some(record), Poll::Ready(Some(Ok(frame)))) = (&mut self.record, &frame) {
             record.bytes_sent += frame.data_ref().map_or(0, |data| data.len() as u64);

@@ -31,7 +31,7 @@ use meridian_edge_upstream::shield_protocol::ChildEdge;
 use parking_lot::Mutex;
 
 use crate::downstream::function_subrequest::FunctionSubrequest;
-use crate::downstream::login::Login;
+use crate::downstream::login::{ConnectionLogins, Login};
 use crate::downstream::request_state::RequestState;
 use crate::function_runtime::cache_options::CacheOptions;
 use crate::function_runtime::cache_sources::CacheSources;
@@ -122,7 +122,8 @@ impl ClientRequest {
         let public_url = state.read_public_url(&headers);
         let kinds = HeaderKinds::classify(&headers);
         let takes_trailers = kinds.contains(HeaderKinds::HOP_BY_HOP) && accepts_trailers(&headers);
-        let login = state.peer.connection.logins.find_login(state.sender(), version, &headers);
+        let login =
+            ConnectionLogins::find_login(&state.peer.connection, state.sender(), version, &headers);
         if kinds.contains(HeaderKinds::HOP_BY_HOP) {
             remove_hop_by_hop(&mut headers);
         }

@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use meridian_edge_http::server::limits::TimeoutKind;
 use parking_lot::Mutex;
 
-use crate::downstream::connection::TimeoutKind;
 use crate::downstream::problem_tracker::ProblemTracker;
 use crate::downstream::uncounted::UncountedMarker;
 

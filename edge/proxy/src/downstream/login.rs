@@ -12,9 +12,10 @@ use std::sync::{Arc, OnceLock};
 
 use http::{HeaderMap, Version};
 use meridian_edge_http::connection_auth::{has_connection_auth, is_single_client};
+use meridian_edge_http::server::connection::Connection;
 use meridian_edge_upstream::pin_key::PinOwner;
 
-/// The logins of one client connection.
+/// The logins of one client connection, attached to it at the first one.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionLogins {
     client: OnceLock<Arc<PinOwner>>,
@@ -40,35 +41,37 @@ pub(crate) enum Login {
 }
 
 impl ConnectionLogins {
-    pub(crate) fn mark_dedicated(&self) {
-        self.is_dedicated.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether origin connections may be pinned to this one.
-    pub(crate) fn is_pinned(&self) -> bool {
-        self.client.get().is_some() || self.function.get().is_some()
+    pub(crate) fn mark_dedicated(connection: &Connection) {
+        connection.attach::<Self>().is_dedicated.store(true, Ordering::Relaxed);
     }
 
     /// Whether a request must bypass the cache. After a login, requests have no `Authorization` that would show it.
-    pub(crate) fn is_private(&self, sender: SenderKind, headers: &HeaderMap) -> bool {
-        (self.client.get().is_some() && !sender.is_function) || has_connection_auth(headers)
+    pub(crate) fn is_private(
+        connection: &Connection,
+        sender: SenderKind,
+        headers: &HeaderMap,
+    ) -> bool {
+        let logins = connection.find_attachment::<Self>();
+        (logins.is_some_and(|logins| logins.client.get().is_some()) && !sender.is_function)
+            || has_connection_auth(headers)
     }
 
     /// The login of a request, if it is private.
     pub(crate) fn find_login(
-        &self,
+        connection: &Connection,
         sender: SenderKind,
         version: Version,
         headers: &HeaderMap,
     ) -> Option<Login> {
-        if !self.is_private(sender, headers) {
+        if !Self::is_private(connection, sender, headers) {
             return None;
         }
+        let logins = connection.attach::<Self>();
         let is_direct = !sender.is_proxy && is_single_client(version, headers);
-        if !is_direct && !self.is_dedicated.load(Ordering::Relaxed) {
+        if !is_direct && !logins.is_dedicated.load(Ordering::Relaxed) {
             return Some(Login::Unpinned);
         }
-        let owner = if sender.is_function { &self.function } else { &self.client };
+        let owner = if sender.is_function { &logins.function } else { &logins.client };
         Some(Login::Pinned(Arc::clone(owner.get_or_init(Arc::default))))
     }
 }

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use http::{Response, StatusCode};
 use meridian_control_client::traces::span::Span;
 use meridian_control_wire::traffic::Cause;
-use meridian_edge_base::message::min_rate::ConnectionRate;
 use meridian_edge_base::sys::meter::Meter;
+use meridian_edge_http::server::rate::ConnectionRate;
 
 use crate::downstream::access_log::line::{PendingLine, RequestSummary};
 use crate::traffic::counters::SiteCounters;

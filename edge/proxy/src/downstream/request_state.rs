@@ -9,14 +9,14 @@ use meridian_edge_base::message::host;
 use meridian_edge_base::message::proxy_headers::{PublicUrl, is_from_trusted_proxy};
 use meridian_edge_http::forwarded::{UNTRUSTED_PROXY, is_forwarded};
 use meridian_edge_http::interim::Interims;
+use meridian_edge_http::server::connection::Connection;
 use meridian_edge_site::plan::Plan;
 use meridian_edge_site::rules::{RuleSet, VariableValues};
 use meridian_edge_site::visitor::Visitor;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 
-use crate::downstream::connection::Connection;
 use crate::downstream::function_subrequest::FunctionSubrequest;
-use crate::downstream::login::SenderKind;
+use crate::downstream::login::{ConnectionLogins, SenderKind};
 use crate::function_runtime::cache_sources::CacheSources;
 use crate::site::settings::EdgeSettings;
 use crate::traffic::counters::SiteCounters;
@@ -59,7 +59,7 @@ impl Peer<'_> {
     }
 
     pub(super) fn open_interims(&self) -> Arc<Interims> {
-        self.interims.as_deref().map_or_else(|| self.connection.interims.open(), Arc::clone)
+        self.interims.as_deref().map_or_else(|| self.connection.http1.interims.open(), Arc::clone)
     }
 }
 
@@ -148,7 +148,7 @@ impl<'c> RequestState<'c> {
 
     /// Whether the request belongs to an NTLM or Negotiate login, and must bypass the cache.
     pub(crate) fn is_logged_in(&self, headers: &HeaderMap) -> bool {
-        self.peer.connection.logins.is_private(self.sender(), headers)
+        ConnectionLogins::is_private(&self.peer.connection, self.sender(), headers)
     }
 
     pub(super) fn sender(&self) -> SenderKind {
@@ -168,7 +168,7 @@ impl<'c> RequestState<'c> {
         let proto = self.peer.trusted.then(|| headers.get(X_FORWARDED_PROTO)).flatten();
         let is_https = match proto {
             Some(proto) => proto.as_bytes().eq_ignore_ascii_case(b"https"),
-            None => self.peer.connection.sni().is_some(),
+            None => self.peer.connection.https().is_some(),
         };
         if is_https { "https" } else { "http" }
     }

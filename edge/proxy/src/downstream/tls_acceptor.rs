@@ -1,9 +1,6 @@
 //! TLS handshakes with clients, within the limits of `[tls]`.
 //!
 //! # Invariants
-//! - A client takes one of its core's permits when its `ClientHello` is complete, and releases it
-//!   after [`PERMIT_HOLD_TIME`]. So clients that send nothing, or stall halfway, do not block
-//!   others.
 //! - Each connection is counted once, by the outcome of its handshake.
 
 use std::io;
@@ -12,30 +9,27 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use bytes::BytesMut;
+use meridian_control_node::boxed::BoxFuture;
+use meridian_control_node::stream::Handshake;
 use meridian_control_node::sys::TcpStream;
 use meridian_control_tls::client_roots::ClientChain;
+use meridian_edge_http::server::connection::{Connection, TlsSession};
+use meridian_edge_http::server::tls::{HANDSHAKE_RECORD, TlsAcceptor, complete_handshake};
+use meridian_edge_http::server::tls_stream::{DownstreamTls, RawSocket};
 use rustls::ServerConfig;
 use rustls::server::Acceptor;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
-use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use tracing::debug;
 
-use crate::downstream::connection::Connection;
-use crate::downstream::tls_stream::{DownstreamTls, RawSocket};
 use crate::site::Sites;
 use crate::tls::{Tls, TlsHandshakeOutcome};
 
-/// How long a client may hold its permit while the edge waits for it: longer than a round trip.
-const PERMIT_HOLD_TIME: Duration = Duration::from_secs(1);
-
 /// Buffer size that fits the `ClientHello` of most clients.
 const CLIENT_HELLO_SIZE: usize = 2 << 10;
-
-/// The first byte of a handshake (RFC 8446 §5.1).
-pub(super) const HANDSHAKE_RECORD: u8 = 22;
 
 /// The response to clients that send plain HTTP to this port.
 const PLAINTEXT_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
@@ -65,30 +59,13 @@ impl ClientTlsAcceptor {
         }
     }
 
-    /// Runs the handshake of a client that has already sent the bytes `peeked`. `None`: it has
-    /// failed.
-    pub(super) async fn accept(
-        &self,
-        stream: TcpStream,
-        peeked: BytesMut,
-        connection: &Arc<Connection>,
-    ) -> Option<DownstreamTls> {
-        connection.begin_handshake();
-        let result = timeout(self.timeout, self.run_handshake(stream, peeked, connection)).await;
-        let result = result.unwrap_or(Err(TlsHandshakeOutcome::TimedOut));
-        self.tls.count_handshake(result.as_ref().map_or_else(|outcome| *outcome, classify_success));
-        let stream = result.ok()?;
-        connection.set_tls_version(stream.get_ref().1.protocol_version());
-        connection.finish_handshake(stream.get_ref().1.server_name());
-        Some(DownstreamTls::new(stream, Some(self.tls.track_connection())))
-    }
-
+    /// Also returns the site for which the handshake has requested a client certificate.
     async fn run_handshake(
         &self,
         mut stream: TcpStream,
         mut peeked: BytesMut,
         connection: &Arc<Connection>,
-    ) -> Result<TlsStream<RawSocket>, TlsHandshakeOutcome> {
+    ) -> Result<(TlsStream<RawSocket>, Option<String>), TlsHandshakeOutcome> {
         if peeked.is_empty() {
             peeked.reserve(CLIENT_HELLO_SIZE);
             if !matches!(stream.read_buf(&mut peeked).await, Ok(1..)) {
@@ -111,11 +88,7 @@ impl ClientTlsAcceptor {
         let stream = complete_handshake(hello, config, &self.permits).await.map_err(|error| {
             if has_certificate { classify_error(error) } else { TlsHandshakeOutcome::NoCertificate }
         })?;
-        if let Some(site) = site {
-            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-            connection.client_chain.get_or_init(|| Box::new(ClientChain::new(site, chain)));
-        }
-        Ok(stream)
+        Ok((stream, site))
     }
 
     /// The TLS config for the SNI `name`, plus the site's name if the config requests a client
@@ -138,20 +111,38 @@ impl ClientTlsAcceptor {
     }
 }
 
-/// Completes a handshake. The client holds one of `permits` until it has kept the edge waiting for
-/// [`PERMIT_HOLD_TIME`].
-pub(super) async fn complete_handshake(
-    hello: StartHandshake<RawSocket>,
-    config: Arc<ServerConfig>,
-    permits: &Semaphore,
-) -> io::Result<TlsStream<RawSocket>> {
-    let permit = permits.acquire().await.map_err(io::Error::other)?;
-    let mut finishing = hello.into_stream(config);
-    let finished = timeout(PERMIT_HOLD_TIME, &mut finishing).await;
-    drop(permit);
-    match finished {
-        Ok(finished) => finished,
-        Err(_elapsed) => finishing.await,
+impl TlsAcceptor for ClientTlsAcceptor {
+    fn is_https_port(&self) -> bool {
+        true
+    }
+
+    fn accept<'a>(
+        &'a self,
+        stream: TcpStream,
+        peeked: BytesMut,
+        connection: &'a Arc<Connection>,
+    ) -> BoxFuture<'a, io::Result<(DownstreamTls, TlsSession)>> {
+        Box::pin(async move {
+            let result =
+                timeout(self.timeout, self.run_handshake(stream, peeked, connection)).await;
+            let (stream, site) = match result.unwrap_or(Err(TlsHandshakeOutcome::TimedOut)) {
+                Ok(accepted) => accepted,
+                Err(outcome) => {
+                    self.tls.count_handshake(outcome);
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+            };
+            self.tls.count_handshake(classify_success(&stream));
+            let state = stream.get_ref().1;
+            let chain = || state.peer_certificates().unwrap_or_default().to_vec();
+            let client_chain = site.map(|site| ClientChain::new(site, chain()));
+            // It has no `peer_names`: a visitor's certificate must never pass for that of a node.
+            let server_name = state.server_name().map(str::to_owned);
+            let handshake = Handshake { server_name, ..Handshake::default() };
+            let stream = DownstreamTls::new(stream, self.tls.track_connection());
+            let version = stream.version();
+            Ok((stream, TlsSession { handshake, version, is_https_port: true, client_chain }))
+        })
     }
 }
 

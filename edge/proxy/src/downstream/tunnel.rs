@@ -29,7 +29,6 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use crate::downstream::record::RequestRecord;
@@ -170,17 +169,14 @@ impl Tunnel {
     }
 
     /// Copies bytes in both directions until the end.
-    pub(crate) async fn run(self, stop: &CancellationToken) {
+    pub(crate) async fn run(self) {
         let ends = self.0.lock().take();
         let Some(TunnelEnds { client, origin, _permit, tunnels, permits: _permits, record }) = ends
         else {
             return;
         };
         let traffic = TunnelTraffic { bytes: Default::default(), record };
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = relay(client, origin, &tunnels, &traffic) => {}
-        }
+        relay(client, origin, &tunnels, &traffic).await;
     }
 }
 

@@ -14,9 +14,8 @@ use meridian_edge_semantics::invalidate::invalidates;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use crate::downstream::body::Body;
+use crate::downstream::body::{Body, PendingResponse};
 use crate::downstream::client_request::ClientRequest;
-use crate::downstream::http1_socket::PendingResponse;
 use crate::state::request_context::RequestContext;
 
 /// Max wait for the response head after the client has left. The request keeps its slot at the

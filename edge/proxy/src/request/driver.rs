@@ -105,7 +105,7 @@ fn run_phases(session: &mut Session<'_, '_>, mut phase: Phase) -> Handled {
             Step::Hit(mut hit) => {
                 // The hit was serialized with the header edits, so only the permits are left to
                 // attach.
-                hit.written.hold(session.edits.access.take_permits());
+                hit.written.rest.permits = session.edits.access.take_permits();
                 return Handled::Hit(hit);
             }
         }

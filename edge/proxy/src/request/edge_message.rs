@@ -2,7 +2,6 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
@@ -37,7 +36,7 @@ pub(super) fn handle_if_message(
     let Some(child) = protocol.and_then(|it| it.authenticate_child(request.headers())) else {
         return ResponseFuture::ready(response);
     };
-    state.peer.connection.is_from_node.store(true, Ordering::Relaxed);
+    state.peer.connection.mark_from_node();
     match child.hop.kind {
         HopKind::Invalidation => {
             let headers = request.headers();

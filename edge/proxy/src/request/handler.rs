@@ -1,12 +1,12 @@
 //! Handles the requests of clients on one core, and holds resources until each response is sent.
 
 use std::borrow::Cow;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use http::{Method, Request, Response};
 use http_body::Body as _;
+use meridian_config::network::ProxyProtocol;
 use meridian_control_client::traces::span::Span;
 use meridian_control_node::boxed::pin_in_place;
 use meridian_control_tls::node_role::NodeRole;
@@ -15,19 +15,20 @@ use meridian_edge_base::message::proxy_headers::remove_untrusted_claims;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::client_body::{ClientBody, detect_body, needs_body_detection};
 use meridian_edge_http::header_pool::recycle_map;
-use meridian_edge_http::http1::limits::HeadLimits;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::plain_request::{has_condition_or_range, is_plain_http2, parse_request};
+use meridian_edge_http::server::connection::{Connection, RequestGuard};
+use meridian_edge_http::server::handler::FastPathResult;
+use meridian_edge_http::server::handler::Handler;
+use meridian_edge_http::server::http1_response::{is_small, write_small};
+use meridian_edge_http::server::limits::{Limits, TimeoutKind};
 
 use crate::access_rules::decision::client_address;
 use crate::downstream::access_log::line::{ClientInfo, PendingLine};
 use crate::downstream::body::Body;
-use crate::downstream::connection::{Connection, RequestGuard, TimeoutKind};
-use crate::downstream::http1_response::{is_small, write_small};
-use crate::downstream::http1_socket::FastPathResult;
+use crate::downstream::login::ConnectionLogins;
 use crate::downstream::record::RequestRecord;
 use crate::downstream::request_state::{Peer, RequestState};
-use crate::downstream::serve::Handler;
 use crate::downstream::tunnel::Tunnel;
 use crate::request::driver::{Handled, handle_request};
 use crate::request::response_future::ResponseFuture;
@@ -54,11 +55,11 @@ impl ClientHandler {
         else {
             return;
         };
-        peer.connection.is_from_node.store(true, Ordering::Relaxed);
+        peer.connection.mark_from_node();
         remove_untrusted_claims(request.headers_mut(), edge.settings().geoip.header());
         edge.probe_reported(request.headers());
         if client.is_dedicated {
-            peer.connection.logins.mark_dedicated();
+            ConnectionLogins::mark_dedicated(&peer.connection);
         }
         peer.address = SocketAddr::new(client.address, 0);
         peer.trusted = true;
@@ -77,11 +78,10 @@ impl ClientHandler {
         &self,
         request: &mut Request<ClientBody>,
         connection: &Arc<Connection>,
-        address: SocketAddr,
         interims: Option<&Arc<Interims>>,
         guard: RequestGuard,
     ) -> ResponseFuture {
-        let mut state = RequestState::new(connection, address);
+        let mut state = RequestState::new(connection, connection.client_address());
         state.peer.interims = interims.map(Cow::Borrowed);
         self.accept_front_door(request, &mut state.peer);
         let span = span::start_span(&self.0.edge, request, &state);
@@ -100,7 +100,7 @@ impl ClientHandler {
         span: Option<Span>,
     ) -> ResponseFuture {
         let line = Self::start_log_line(core, settings, request, state);
-        let mut record = RequestRecord::begin(&state.peer.connection.rate, line);
+        let mut record = RequestRecord::begin(state.peer.connection.rate(), line);
         let is_plain = span.is_none() && !core.is_rehearsal() && is_plain_http2(request);
         state.is_plain = is_plain && !has_condition_or_range(request.headers());
         record.span = span;
@@ -144,50 +144,41 @@ impl ClientHandler {
         let client_info = ClientInfo {
             client: client_address(core, request.headers(), state),
             scheme: state.scheme(request.headers()),
-            tls: state.peer.connection.tls_version(),
+            tls: state.peer.connection.tls().map(|tls| tls.version),
         };
         Some(PendingLine::begin(targets, request, &client_info, edge.clock.now().wall))
     }
 }
 
 impl Handler for ClientHandler {
+    type Body = Body;
     type Future = ResponseFuture;
 
     fn call(
         &self,
         mut request: Request<ClientBody>,
         connection: &Arc<Connection>,
-        address: SocketAddr,
         interims: Option<&Arc<Interims>>,
     ) -> ResponseFuture {
         let guard = connection.begin_request();
         if !needs_body_detection(&request) {
-            return self.start_request(&mut request, connection, address, interims, guard);
+            return self.start_request(&mut request, connection, interims, guard);
         }
         let this = self.clone();
         let connection = Arc::clone(connection);
         let interims = interims.cloned();
         ResponseFuture::Pending(Box::pin(async move {
             detect_body(&mut request).await;
-            this.start_request(&mut request, &connection, address, interims.as_ref(), guard).await
+            this.start_request(&mut request, &connection, interims.as_ref(), guard).await
         }))
     }
 
-    fn try_fast_path(
-        &self,
-        message: &[u8],
-        connection: &Arc<Connection>,
-        address: SocketAddr,
-    ) -> FastPathResult {
+    fn try_fast_path(&self, message: &[u8], connection: &Arc<Connection>) -> FastPathResult<Body> {
         let settings = self.0.edge.settings();
-        let limits = HeadLimits {
-            headers: settings.accept.max_headers.get().into(),
-            bytes: settings.accept.max_header_size.to_usize(),
-        };
-        let Some(mut request) = parse_request(message, limits) else {
+        let Some(mut request) = parse_request(message, settings.limits.head()) else {
             return FastPathResult::UseHyper;
         };
-        let mut state = RequestState::new(connection, address);
+        let mut state = RequestState::new(connection, connection.client_address());
         self.accept_front_door(&mut request, &mut state.peer);
         let span = span::start_span(&self.0.edge, &mut request, &state);
         let marked = self.core_for_marked(&mut request);
@@ -206,7 +197,7 @@ impl Handler for ClientHandler {
             Handled::Response(mut future) => {
                 // Started only now, which saves hits a clock read. The steps so far have taken
                 // microseconds.
-                let mut record = RequestRecord::begin(&connection.rate, line);
+                let mut record = RequestRecord::begin(connection.rate(), line);
                 if let ResponseFuture::Ready(Some(response)) = &mut future
                     && is_small(response, connection)
                 {
@@ -221,6 +212,14 @@ impl Handler for ClientHandler {
                 )
             }
         }
+    }
+
+    fn limits(&self) -> Arc<Limits> {
+        Arc::clone(&self.0.edge.settings().limits)
+    }
+
+    fn find_proxy_protocol(&self, peer: IpAddr) -> ProxyProtocol {
+        self.0.edge.settings().find_proxy_protocol(peer)
     }
 
     fn count_timeout(&self, limit: TimeoutKind) {
@@ -269,7 +268,7 @@ fn attach_guards(
             let connection = Arc::clone(&state.peer.connection);
             let waiting = state.waits_at.take().map(WaitingRequest::begin);
             ResponseFuture::Pending(pin_in_place(|| async move {
-                let mut response = connection.interims.await_response(pending).await;
+                let mut response = connection.http1.interims.await_response(pending).await;
                 if let Some(waiting) = waiting {
                     waiting.mark_answered();
                 }
@@ -277,7 +276,7 @@ fn attach_guards(
                 let tunnel = response.extensions_mut().remove::<Tunnel>();
                 if let Some(tunnel) = &tunnel {
                     tunnel.hold_permits(response.body_mut().take_permits());
-                    connection.set_tunnel(tunnel.clone());
+                    connection.upgrade_to_tunnel(tunnel.clone().run());
                 }
                 finish(&mut response);
                 if let Some(tunnel) = tunnel

@@ -10,21 +10,22 @@ use http::header::{self, HeaderName};
 use http::{Request, Response};
 use http_body::Body as _;
 use meridian_edge_base::message::host;
-use meridian_edge_base::sys::net::HAS_SENDFILE;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::HeaderLines;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http1::writer::{MAX_COPY, write_header};
+use meridian_edge_http::server::direct_write::DirectWrite;
+use meridian_edge_http::server::socket::HAS_SENDFILE;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::Decision;
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_site::origin_links::restore_query;
 
 use crate::downstream::body::Body;
-use crate::downstream::disk_body::DiskSendfile;
-use crate::downstream::http1_socket::{DirectWrite, UnsentBody};
+use crate::downstream::disk_file::DiskSendfile;
 use crate::downstream::request_state::RequestState;
+use crate::downstream::unsent::{Unsent, UnsentBytes};
 use crate::request::hit_extent::HitExtent;
 use crate::request::https;
 use crate::request::session::{CacheLookup, Hit};
@@ -65,7 +66,7 @@ pub(super) fn write_http1(core: &Core, lookup: &CacheLookup<'_>) -> Option<Hit> 
     core.record_for_estimate(lookup.key, || stored.weight());
     core.count_outcome(lookup.site, *outcome, extent.status());
     let record = core.new_record(lookup.site, *outcome);
-    let written = DirectWrite::new(buffer, rest).with_record(record, length);
+    let written = DirectWrite::new(buffer, Unsent::new(rest, record, length));
     Some(Hit { written, status: extent.status(), received_at: lookup.now.mono })
 }
 
@@ -75,25 +76,25 @@ fn split_body<'b>(
     lookup: &CacheLookup<'_>,
     body: &'b StoredBody,
     part: Range<u64>,
-) -> Option<(&'b [u8], UnsentBody)> {
+) -> Option<(&'b [u8], UnsentBytes)> {
     let indices = usize::try_from(part.start).ok()?..usize::try_from(part.end).ok()?;
     let rest = match body {
         StoredBody::One(bytes) if indices.len() <= MAX_COPY => {
-            return Some((bytes.get(indices)?, UnsentBody::default()));
+            return Some((bytes.get(indices)?, UnsentBytes::None));
         }
-        _ if part.is_empty() => UnsentBody::default(),
-        StoredBody::One(bytes) => UnsentBody::Bytes(bytes.slice(indices)),
+        _ if part.is_empty() => UnsentBytes::None,
+        StoredBody::One(bytes) => UnsentBytes::Memory(bytes.slice(indices)),
         StoredBody::Many { rope, .. } if rope.chunks().len() == 1 => {
-            UnsentBody::Bytes(rope.chunks().first()?.slice(indices))
+            UnsentBytes::Memory(rope.chunks().first()?.slice(indices))
         }
-        StoredBody::File { file, .. } => UnsentBody::File { file: Arc::clone(file), part },
+        StoredBody::File { file, .. } => UnsentBytes::File { file: Arc::clone(file), part },
         StoredBody::Disk(body)
             if HAS_SENDFILE
                 && part == (0..body.len())
-                && !lookup.state.peer.connection.is_tls()
+                && lookup.state.peer.connection.tls().is_none()
                 && body.can_sendfile(core.edge.clock.millis()) =>
         {
-            UnsentBody::Disk(DiskSendfile::new(body.file()?))
+            UnsentBytes::Disk(DiskSendfile::new(body.file()?))
         }
         StoredBody::Disk(_)
         | StoredBody::Many { .. }

@@ -50,14 +50,14 @@ fn check_client_certificate(
     state: &RequestState<'_>,
 ) -> Option<Response<Body>> {
     const CODE: &str = "client_certificate_required";
-    let chain = state.peer.connection.client_chain.get().filter(|chain| chain.site == site.name);
+    let chain = state.peer.connection.client_chain().filter(|chain| chain.site == site.name);
     let explain = |how: &str| format!("this site requires a client certificate: {how}");
     let detail = if state.subrequest.is_some() {
         explain("the function of another site cannot request it")
     } else if state.peer.trusted {
         // A certificate on this connection would be the proxy's.
         explain("connect to an edge directly, not through a front door or a proxy")
-    } else if state.peer.connection.sni().is_none() {
+    } else if state.peer.connection.https().is_none() {
         explain("use HTTPS")
     } else if let Some(chain) = chain {
         chain.check(roots, unix_time(edge.clock.now().wall)).err()?.to_string()
@@ -122,9 +122,10 @@ fn is_for_another_connection(
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
 ) -> bool {
-    let (Some(tls), Some(server_name)) = (&edge.tls, state.peer.connection.sni()) else {
+    let (Some(tls), Some(https)) = (&edge.tls, state.peer.connection.https()) else {
         return false;
     };
+    let server_name = https.handshake.server_name.as_deref();
     let host = host::host(request.uri(), request.headers());
     !state.peer.trusted && host.is_some_and(|host| !tls.names.covers(server_name, host))
 }
@@ -183,7 +184,7 @@ pub(crate) fn needs_alt_svc(edge: &Edge, state: &RequestState<'_>) -> bool {
     alt_svc(edge).is_some()
         && state.child.is_none()
         && !peer.trusted
-        && peer.connection.sni().is_some()
+        && peer.connection.https().is_some()
         // QUIC handshakes request no client certificate.
-        && peer.connection.client_chain.get().is_none()
+        && peer.connection.client_chain().is_none()
 }

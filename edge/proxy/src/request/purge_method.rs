@@ -170,7 +170,7 @@ fn authorize(
 
 /// Whether tokens are accepted over this client's connection.
 fn accepts_tokens(edge: &Edge, state: &RequestState<'_>) -> bool {
-    let is_https = state.peer.connection.sni().is_some();
+    let is_https = state.peer.connection.https().is_some();
     is_https
         || edge.certificate.accepts_tokens(state.peer.connection.node(), state.peer.address.ip())
 }

@@ -18,13 +18,13 @@ use meridian_edge_http::ambiguous_request::find_ambiguity;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http1::edge_name::EDGE_NAME;
 use meridian_edge_http::http1::writer::write_header;
+use meridian_edge_http::server::connection::Connection;
 use meridian_edge_http2::request::TooManyHeaders;
 use meridian_edge_semantics::hop_by_hop::max_forwards;
 use meridian_edge_semantics::lookup::list_lines;
 use meridian_edge_upstream::shield_protocol::is_internal;
 
 use crate::downstream::body::Body;
-use crate::downstream::connection::Connection;
 use crate::downstream::request_state::Peer;
 use crate::respond::{problem, with_proxy_status};
 use crate::site::settings::EdgeSettings;
@@ -72,7 +72,7 @@ fn reject_ambiguous<B: HttpBody>(
     request: &Request<B>,
     connection: &Connection,
 ) -> Option<Response<Body>> {
-    let found = find_ambiguity(request, connection.take_bare_lf())?;
+    let found = find_ambiguity(request, connection.http1.take_bare_lf())?;
     Some(close_after(
         request.version(),
         problem(request.method(), found.status, found.code, found.rule),

@@ -5,8 +5,7 @@ use std::task::{Context, Poll};
 
 use http::Response;
 
-use crate::downstream::body::Body;
-use crate::downstream::http1_socket::PendingResponse;
+use crate::downstream::body::{Body, PendingResponse};
 
 #[expect(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
 pub enum ResponseFuture {

@@ -46,7 +46,7 @@ pub(super) fn route_request<'s>(
         && core.edge.certificate.is_authorized(peer.connection.node(), &[NodeRole::Edge])
         && let Some(child) = protocol.authenticate_child(request.headers())
     {
-        peer.connection.is_from_node.store(true, Ordering::Relaxed);
+        peer.connection.mark_from_node();
         return route_edge_request(core, protocol, sites, request, state, child);
     }
     if core.edge.shield_protocol.is_some() && has_front_claim(request.headers()) {

@@ -11,6 +11,8 @@ use meridian_edge_base::message::header_edits::{AccessEffects, HeaderEdits};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::server::connection::Connection;
+use meridian_edge_http::server::direct_write::DirectWrite;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::time::Now;
@@ -20,9 +22,8 @@ use crate::access_rules::decision::PendingDecision;
 use crate::access_rules::progress::AccessProgress;
 use crate::downstream::access_log::line::PendingLine;
 use crate::downstream::body::Body;
-use crate::downstream::connection::Connection;
-use crate::downstream::http1_socket::DirectWrite;
 use crate::downstream::request_state::RequestState;
+use crate::downstream::unsent::Unsent;
 use crate::fetch::disk_read::{BodyPrefix, DiskLookup};
 use crate::request::response_edits::ResponseEdits;
 use crate::request::response_future::ResponseFuture;
@@ -169,7 +170,7 @@ pub(super) enum HitFormat {
 
 /// A hit that is written as HTTP/1.1.
 pub(super) struct Hit {
-    pub(super) written: DirectWrite,
+    pub(super) written: DirectWrite<Unsent>,
     pub(super) status: StatusCode,
     /// When its request was read.
     pub(super) received_at: Instant,
@@ -179,11 +180,14 @@ impl Hit {
     /// Converts the hit into output for the client at `connection`. `line`: the access log line, if
     /// the request is logged.
     pub(super) fn into_output(
-        self,
+        mut self,
         connection: &Arc<Connection>,
         line: Option<Box<PendingLine>>,
-    ) -> DirectWrite {
-        self.written.attach_client(connection, self.status, self.received_at, line)
+    ) -> DirectWrite<Unsent> {
+        if let Some(record) = &mut self.written.rest.record {
+            record.attach_client(connection.rate(), self.status, self.received_at, line);
+        }
+        self.written
     }
 }
 

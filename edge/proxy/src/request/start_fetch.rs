@@ -89,7 +89,7 @@ fn start_pass(session: &mut Session<'_, '_>, reason: Fwd, limits: AccessEffects)
         return session.reject(rejection);
     }
     let (context, body) = take_request(session, limits);
-    let body = RequestBody::new(body, limit, &session.state.peer.connection.rate);
+    let body = RequestBody::new(body, limit, session.state.peer.connection.rate());
     let unsafe_context = must_outlive_client(&context.client).then(|| context.clone());
     let fetch = || async move {
         let purpose = choose_purpose(&context.client);

@@ -192,7 +192,7 @@ impl Turn<'_> {
 
 #[cfg(test)]
 mod tests {
-    use meridian_edge_base::sys::clock::{Clock as _, SystemClock};
+    use meridian_edge_http::clock::{Clock as _, SystemClock};
 
     use super::*;
 

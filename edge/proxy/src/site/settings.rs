@@ -14,10 +14,13 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use meridian_config::edge::{Accept, Cache, Edge as EdgeConfig};
+use meridian_config::network::ProxyProtocol;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::tokens::Tokens;
 use meridian_edge_base::error::RunError;
-use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_http::clock::SharedClock;
+use meridian_edge_http::rate_meter::MinRate;
+use meridian_edge_http::server::limits::{Limits, StallTimeouts};
 use meridian_edge_upstream::server::{PreviousUpstreams, Upstream, UpstreamLimits};
 use meridian_edge_upstream::shields::Shields;
 
@@ -28,9 +31,9 @@ pub type SharedSettings = Arc<ArcSwap<EdgeSettings>>;
 
 #[derive(Clone)]
 pub struct EdgeSettings {
-    /// Shared with open connections.
     pub accept: Arc<Accept>,
-    pub(crate) stall_timeouts: StallTimeouts,
+    /// The part of `accept` that the server applies. Shared with open connections.
+    pub limits: Arc<Limits>,
     pub cache: Cache,
     /// Memory limit of pinned responses, in addition to the store.
     pub pin_capacity: u64,
@@ -43,22 +46,6 @@ pub struct EdgeSettings {
     pub tokens: Arc<Tokens>,
     /// Looks up the countries of clients.
     pub geoip: Arc<GeoIpResolver>,
-}
-
-/// Timeouts for a request in flight without a byte in either direction: longer than any upstream
-/// may take.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct StallTimeouts {
-    pub(crate) default: Duration,
-    /// The timeout while a streaming response is in flight.
-    pub(crate) streams: Duration,
-}
-
-impl StallTimeouts {
-    /// The longer limit of each kind.
-    fn max(self, other: Self) -> Self {
-        Self { default: self.default.max(other.default), streams: self.streams.max(other.streams) }
-    }
 }
 
 impl EdgeSettings {
@@ -100,7 +87,7 @@ impl EdgeSettings {
         };
         let next = Self::build(config, upstreams, geoip)?;
         // Requests in flight may still wait for an origin with longer limits.
-        Ok(Self { stall_timeouts: next.stall_timeouts.max(self.stall_timeouts), ..next })
+        Ok(next.raise_stall_timeouts(self.limits.stall_timeouts).unwrap_or(next))
     }
 
     fn build(
@@ -111,7 +98,7 @@ impl EdgeSettings {
         let max_label_values = config.metrics.clone().unwrap_or_default().max_label_values;
         Ok(Self {
             max_label_values: usize::try_from(max_label_values.get()).unwrap_or(usize::MAX),
-            stall_timeouts: compute_stall_timeouts(&config.accept, &upstreams),
+            limits: Arc::new(build_limits(&config.accept, &upstreams)),
             accept: Arc::new(config.accept.clone()),
             cache: config.cache.clone(),
             pin_capacity: config.seeding.pinned_capacity(config.cache.capacity).get(),
@@ -124,9 +111,22 @@ impl EdgeSettings {
 
     /// Raises the stall timeouts to cover the origins of sites. `None`: they are long enough.
     pub fn extend_stall_timeouts(&self, upstreams: &[Arc<Upstream>]) -> Option<Self> {
-        let stall_timeouts =
-            self.stall_timeouts.max(compute_stall_timeouts(&self.accept, upstreams));
-        (stall_timeouts != self.stall_timeouts).then(|| Self { stall_timeouts, ..self.clone() })
+        self.raise_stall_timeouts(Some(compute_stall_timeouts(&self.accept, upstreams)))
+    }
+
+    fn raise_stall_timeouts(&self, min: Option<StallTimeouts>) -> Option<Self> {
+        let (own, min) = self.limits.stall_timeouts.zip(min)?;
+        let raised = StallTimeouts {
+            default: own.default.max(min.default),
+            streams: own.streams.max(min.streams),
+        };
+        let limits = Limits { stall_timeouts: Some(raised), ..*self.limits };
+        (raised != own).then(|| Self { limits: Arc::new(limits), ..self.clone() })
+    }
+
+    /// Whether a connection from `peer` may or must begin with a PROXY header.
+    pub fn find_proxy_protocol(&self, peer: IpAddr) -> ProxyProtocol {
+        if self.is_trusted_proxy(peer) { self.accept.proxy_protocol } else { ProxyProtocol::Off }
     }
 
     /// Whether `peer` is one of `accept.trusted_proxies`.
@@ -135,6 +135,24 @@ impl EdgeSettings {
     }
 }
 
+fn build_limits(accept: &Accept, upstreams: &[Arc<Upstream>]) -> Limits {
+    Limits {
+        head_size: accept.max_header_size.to_usize(),
+        max_headers: accept.max_headers.get().into(),
+        streams: accept.max_streams.get(),
+        max_requests: accept.max_requests.get(),
+        head_timeout: accept.header_timeout.get(),
+        idle_timeout: accept.idle_timeout.get(),
+        send_timeout: accept.send_timeout.get(),
+        close_timeout: accept.send_timeout.get(),
+        stall_timeouts: Some(compute_stall_timeouts(accept, upstreams)),
+        min_rate: Some(MinRate { bytes: accept.min_rate.get(), grace: accept.rate_grace.get() }),
+        lame_duck: Duration::ZERO,
+        drain_timeout: accept.drain_timeout.get(),
+    }
+}
+
+/// Timeouts that are longer than any upstream may take.
 fn compute_stall_timeouts(accept: &Accept, upstreams: &[Arc<Upstream>]) -> StallTimeouts {
     let max = |between: fn(&UpstreamLimits) -> Duration| {
         let all_limits = upstreams.iter().map(|upstream| &upstream.limits);

@@ -2,7 +2,7 @@
 
 use http::HeaderValue;
 use meridian_config::edge::Site as SiteConfig;
-use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
+use meridian_edge_http::clock::{SharedClock, SystemClock};
 use meridian_edge_upstream::server::Upstream;
 
 use super::*;

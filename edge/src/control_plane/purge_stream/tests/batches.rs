@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use meridian_edge_base::sys::clock::Clock;
+use meridian_edge_http::clock::Clock;
 use meridian_edge_semantics::time::Now;
 use serde_json::Value;
 
