@@ -14,6 +14,7 @@
 //! - Another edge never follows a `Flight` that goes to a peer. Two edges that take each other for
 //!   the owner of a URL would wait for each other.
 
+pub(crate) mod fetch_result;
 pub(crate) mod flight;
 pub(crate) mod inline_fetch;
 pub(crate) mod shared_body;
@@ -28,14 +29,14 @@ use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
 use http::HeaderMap;
-use meridian_edge_cache::purge::epochs::{Epochs, RequiredEpoch, Stamp, Tags};
+use meridian_edge_base::error::FetchError;
+use meridian_edge_cache::purge::epochs::{Epochs, RequiredEpoch, Tags};
 use meridian_edge_cache::store::key::CacheKey;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
-use crate::collapse::flight::{
-    ArrivingResponse, FetchResult, Flight, Hop, WaiterGuard, cancelled_result,
-};
+use crate::collapse::fetch_result::{ArrivingResponse, FetchResult, SharedResponse};
+use crate::collapse::flight::{FetchStart, Flight, WaiterGuard};
 use crate::collapse::slice_runs::SliceRuns;
 
 /// Number of tables, each with its own lock.
@@ -45,27 +46,11 @@ const MAX_REMEMBERED: usize = 1_024;
 /// Limit per shard of remembered failures.
 const MAX_FAILED: usize = 1_024;
 
-/// The consumer of a fetch's body.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FetchPurpose {
-    /// Clients. After the last one disconnects, the fetch continues only if the rest is worth
-    /// caching.
-    Clients,
-    /// Like `Clients`, for further slices, which they reach only through the head of their file. If
-    /// those counted as purged after a site change, a long download would fetch each many times.
-    Slices,
-    /// A background fill: the store needs the complete body.
-    Background,
-    /// Like `Background`, to find out whether a guest gets what a client with cookies got. It goes
-    /// straight to the origin, and a refusal is no failure.
-    GuestCheck,
-    /// Like `Clients`, but sent as a guest in place of a user's request.
-    Renewal,
-}
-
 /// Which fetches a request may join.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct JoinFilter<'a> {
+    /// The purges that were applied before the request arrived. Older fetches must not match them.
+    pub(crate) required: RequiredEpoch,
     /// The IDs of fetches whose responses did not match.
     pub(crate) tried: &'a [u64],
     /// The URL's last response had no TTL, so the next one will not be shared either.
@@ -73,25 +58,24 @@ pub(crate) struct JoinFilter<'a> {
 }
 
 impl JoinFilter<'_> {
-    pub(crate) const ANY: Self = Self { tried: &[], needs_own_fetch: false };
+    /// Any fetch that reflects the `required` purges.
+    pub(crate) const fn new(required: RequiredEpoch) -> Self {
+        Self { required, tried: &[], needs_own_fetch: false }
+    }
 }
 
 /// The leader's handle to a `Flight`. Dropping it completes the `Flight` and removes it from the
 /// table.
 pub(crate) struct LeaderGuard {
     pub(crate) flight: Arc<Flight>,
-    pub(crate) purpose: FetchPurpose,
     /// Other requests do not wait for it, but may share its failure.
     pub(crate) is_parallel: bool,
-    key: CacheKey,
+    /// The key under which other requests find it.
+    pub(crate) key: CacheKey,
     collapse: Arc<Collapser>,
 }
 
 impl LeaderGuard {
-    pub(crate) fn key(&self) -> &CacheKey {
-        &self.key
-    }
-
     /// Registers the leader's own client as a waiter.
     pub(crate) fn add_waiter(&self) -> WaiterGuard {
         WaiterGuard::new(&self.flight)
@@ -99,14 +83,15 @@ impl LeaderGuard {
 
     /// Ends a fetch that is not needed. Followers may have joined, and a plain drop would fail them.
     pub(crate) fn finish_cached(self) {
-        self.flight.complete(FetchResult::AlreadyCached);
+        self.flight.complete(FetchResult::Retry);
     }
 }
 
 impl Drop for LeaderGuard {
     fn drop(&mut self) {
         if self.flight.result().is_none() {
-            self.flight.complete(cancelled_result());
+            let error = Arc::new(FetchError::ProxyInternalError);
+            self.flight.complete(FetchResult::Failed { error, shared_until: None });
         }
         self.collapse.remove(&self.key, &self.flight);
     }
@@ -187,79 +172,59 @@ impl Collapser {
         shard.expect("there is at least one shard").lock()
     }
 
-    /// Joins a fetch for `key` that matches `request`, or starts one. A fetch cannot be joined if a
-    /// purge was applied after it started and before this request arrived (`required`).
+    /// Joins a fetch for `key` that matches `request`, or else leads one that begins with `start`.
     pub(crate) fn join(
         self: &Arc<Self>,
         key: &CacheKey,
         request: &HeaderMap,
+        is_from_edge: bool,
         filter: JoinFilter<'_>,
-        required: RequiredEpoch,
-        hop: Hop,
         now: Instant,
+        start: impl FnOnce() -> FetchStart,
     ) -> CollapseRole {
         let mut shard = self.shard(key);
         shard.remove_expired(now);
         let is_uncacheable = shard.uncacheable.get(key).is_some_and(|until| now < *until);
-        let is_from_edge = matches!(hop, Hop::FromEdge);
         let is_joinable = |flight: &&Arc<Flight>| {
             // Such requests share only failures, which need no wait.
             if (is_uncacheable || filter.needs_own_fetch) && flight.failure_expiry().is_none() {
                 return false;
             }
             // The peer of that fetch may be the edge that is waiting for this request.
-            if is_from_edge && flight.owner().is_some() {
+            if is_from_edge && flight.start.owner.is_some() {
                 return false;
             }
             // The tags are not known yet, so a follower checks the purges again with the response.
             let tags = &Tags::default();
-            !filter.tried.contains(&flight.id())
-                && self.epochs.may_share(required, flight.stamp(), &key.resource(), tags)
+            !filter.tried.contains(&flight.id)
+                && self.epochs.may_share(filter.required, flight.stamp(), &key.resource(), tags)
                 && flight.is_joinable(request, now)
         };
         if let Some(flight) = shard.flights.get(key).and_then(|all| all.iter().find(is_joinable)) {
             return CollapseRole::Follower(WaiterGuard::new(flight));
         }
-        let flight = self.new_flight(self.epochs.stamp(), now);
-        flight.set_hop(hop);
         if is_uncacheable {
             drop(shard);
-            return CollapseRole::Uncollapsed(self.new_leader(key, &flight));
+            return CollapseRole::Uncollapsed(self.lead_unlisted(key, start()));
         }
-        if !filter.needs_own_fetch {
-            shard.flights.entry(key.clone()).or_default().push(Arc::clone(&flight));
+        let mut leader = self.lead_unlisted(key, start());
+        leader.is_parallel = filter.needs_own_fetch;
+        if !leader.is_parallel {
+            shard.flights.entry(key.clone()).or_default().push(Arc::clone(&leader.flight));
         }
         drop(shard);
-        let mut leader = self.new_leader(key, &flight);
-        leader.is_parallel = filter.needs_own_fetch;
         CollapseRole::Leader(leader)
     }
 
-    /// Leads a fetch that no other request may follow.
-    pub(crate) fn lead_uncollapsed(self: &Arc<Self>, key: &CacheKey, now: Instant) -> LeaderGuard {
-        self.lead_stamped(key, self.epochs.stamp(), now)
-    }
-
-    /// Like [`Self::lead_uncollapsed`], for a response that already has its stamp.
-    pub(crate) fn lead_stamped(
+    /// Leads a fetch that is not in the table, so that no other request can follow it.
+    pub(crate) fn lead_unlisted(
         self: &Arc<Self>,
         key: &CacheKey,
-        stamp: Stamp,
-        now: Instant,
+        start: FetchStart,
     ) -> LeaderGuard {
-        self.new_leader(key, &self.new_flight(stamp, now))
-    }
-
-    fn new_flight(&self, stamp: Stamp, now: Instant) -> Arc<Flight> {
-        Flight::new(self.next_id.fetch_add(1, Relaxed), stamp, now)
-    }
-
-    fn new_leader(self: &Arc<Self>, key: &CacheKey, flight: &Arc<Flight>) -> LeaderGuard {
         self.flight_count.fetch_add(1, Relaxed);
-        let flight = Arc::clone(flight);
-        let key = key.clone();
-        let collapse = Arc::clone(self);
-        LeaderGuard { flight, purpose: FetchPurpose::Clients, is_parallel: false, key, collapse }
+        let flight = Flight::new(self.next_id.fetch_add(1, Relaxed), start);
+        LeaderGuard { flight, is_parallel: false, key: key.clone(), collapse: Arc::clone(self) }
     }
 
     fn remove(&self, key: &CacheKey, flight: &Arc<Flight>) {
@@ -289,8 +254,8 @@ impl Collapser {
         request: &HeaderMap,
     ) -> Option<Arc<ArrivingResponse>> {
         let shard = self.shard(key);
-        shard.flights.get(key)?.iter().find_map(|flight| match &*flight.result() {
-            Some(FetchResult::Shared(partial)) => {
+        shard.flights.get(key)?.iter().find_map(|flight| match flight.result()? {
+            FetchResult::Shared(SharedResponse::Arriving(partial), _) => {
                 partial.head.vary.matches(request).then(|| Arc::clone(partial))
             }
             _ => None,
@@ -368,16 +333,13 @@ mod tests {
     }
 
     fn join(collapse: &Arc<Collapser>, tried: &[u64]) -> CollapseRole {
-        let key = CacheKey::from("s http  /k");
         let demand = collapse.epochs.required_epoch();
-        collapse.join(
-            &key,
-            &HeaderMap::new(),
-            JoinFilter { tried, ..JoinFilter::ANY },
-            demand,
-            Hop::Direct,
-            now(),
-        )
+        join_at(collapse, JoinFilter { tried, ..JoinFilter::new(demand) }, now())
+    }
+
+    fn join_at(collapse: &Arc<Collapser>, filter: JoinFilter<'_>, now: Instant) -> CollapseRole {
+        let start = || FetchStart::for_test(collapse.epochs.stamp(), now);
+        collapse.join(&CacheKey::from("s http  /k"), &HeaderMap::new(), false, filter, now, start)
     }
 
     fn collapse() -> Arc<Collapser> {
@@ -407,7 +369,7 @@ mod tests {
         let first = lead(join(&collapse, &[]));
         let follower = expect_follower(join(&collapse, &[]));
         drop(first);
-        assert!(matches!(follower.wait_for_result().await, FetchResult::Failed(_)));
+        assert!(matches!(follower.wait_for_result().await, FetchResult::Failed { .. }));
         assert_eq!(collapse.flight_count(), 0);
         lead(join(&collapse, &[]));
     }
@@ -417,38 +379,37 @@ mod tests {
         let collapse = collapse();
         let first = lead(join(&collapse, &[]));
         let follower = expect_follower(join(&collapse, &[]));
-        first.flight.complete(FetchResult::AlreadyCached);
+        first.flight.complete(FetchResult::Retry);
         drop(first);
-        assert!(matches!(follower.wait_for_result().await, FetchResult::AlreadyCached));
+        assert!(matches!(follower.wait_for_result().await, FetchResult::Retry));
     }
 
     #[tokio::test]
     async fn failures_are_remembered_for_a_while() {
         let collapse = collapse();
-        let key = CacheKey::from("s http  /k");
         let demand = collapse.epochs.required_epoch();
         let began = now();
         let at = |millis| began + Duration::from_millis(millis);
-        let ask =
-            |now| collapse.join(&key, &HeaderMap::new(), JoinFilter::ANY, demand, Hop::Direct, now);
-        let refused = || FetchResult::ServerError {
+        let ask = |now| join_at(&collapse, JoinFilter::new(demand), now);
+        let refused = |shared_until| FetchResult::ServerError {
+            response: Default::default(),
+            shared_until,
             cause: meridian_edge_semantics::fallback::FallbackCause::Unavailable,
             status: StatusCode::BAD_GATEWAY,
         };
         let first = lead(ask(began));
-        first.flight.set_failure_expiry(at(1_000));
-        first.flight.complete(refused());
+        first.flight.complete(refused(Some(at(1_000))));
         drop(first);
         for late in [0, 999] {
-            let result = expect_follower(ask(at(late))).wait_for_result().await;
+            let follower = expect_follower(ask(at(late)));
+            let result = follower.wait_for_result().await;
             assert!(matches!(result, FetchResult::ServerError { .. }), "{late}");
         }
         let second = lead(ask(at(1_000)));
-        second.flight.set_failure_expiry(at(2_000));
-        second.flight.complete(FetchResult::Private); // not a failure
+        second.flight.complete(FetchResult::ForLeader(Default::default())); // not a failure
         drop(second);
         let third = lead(ask(at(1_001)));
-        third.flight.complete(refused()); // not remembered
+        third.flight.complete(refused(None)); // not remembered
         drop(third);
         lead(ask(at(1_002)));
         assert_eq!(collapse.flight_count(), 0);
@@ -463,7 +424,7 @@ mod tests {
         let (own, follower) = (first.add_waiter(), expect_follower(join(&collapse, &[])));
         drop(own);
         assert!(first.flight.has_waiters());
-        let number = follower.id();
+        let number = follower.id;
         drop(follower);
         assert!(!first.flight.has_waiters());
         lead(join(&collapse, &[number])); // a flight without a matching answer is not joined again
@@ -483,6 +444,6 @@ mod tests {
             .apply([Selector::Prefix { site: Some("s"), path: "/k" }], PurgeStrength::Soft);
         let after = lead(join(&collapse, &[]));
         assert_eq!((before.flight.stamp(), after.flight.stamp()), (0, 2));
-        assert_eq!(expect_follower(join(&collapse, &[])).id(), after.flight.id());
+        assert_eq!(expect_follower(join(&collapse, &[])).id, after.flight.id);
     }
 }

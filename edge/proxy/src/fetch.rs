@@ -46,6 +46,7 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_cache::store::ticket::Ticket;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::content_kind::ContentKind;
@@ -57,12 +58,15 @@ use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
-use crate::collapse::flight::FetchResult;
-use crate::collapse::{FetchPurpose, LeaderGuard};
+use crate::collapse::LeaderGuard;
+use crate::collapse::fetch_result::{FetchResult, PrivateResponse, Provenance, SharedResponse};
+use crate::collapse::flight::FetchPurpose;
+use crate::fetch::apply::Judged;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::fallback_search::{classify_server_error, has_stale_fallback, lacks_fallback};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
+use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::{build_entry, check_size, prepare_head};
 use crate::respond::negotiate;
 use crate::state::request_context::RequestContext;
@@ -88,8 +92,11 @@ pub(crate) struct ReceivedHead<'t> {
 
 /// Fetches a complete response.
 pub(crate) async fn run(fetch: Fetch) {
-    // 1. Send the request. Without a response, the waiting requests already have the error.
-    let Some(received) = fetch.send_request(Purpose::for_complete).await else { return };
+    // 1. Send the request.
+    let received = match fetch.send_request(Purpose::for_complete).await {
+        Ok(received) => received,
+        Err(error) => return fetch.fail(error),
+    };
     // Under load, yields so that ready fetches take the next steps together.
     join_batch().await;
     fetch.handle_response(received).await;
@@ -106,7 +113,7 @@ impl Fetch {
         if fill.is_some_and(ShieldFill::is_last_resort) {
             return self.deliver_to_leader(reply, NotStoredReason::LAST_RESORT, &times);
         }
-        if leader.purpose == FetchPurpose::Renewal {
+        if leader.flight.start.purpose == FetchPurpose::Renewal {
             remove_unneeded_cookie(&mut reply.response);
         }
         if status == StatusCode::NOT_MODIFIED {
@@ -125,13 +132,13 @@ impl Fetch {
         let verdict = context.judge(source, &view(&reply.response), fill, &times);
 
         // 3. Apply that to the older responses, which may be outdated or withdrawn now.
-        let draft = match self.apply(verdict, fill) {
-            Ok(draft) => draft,
-            Err(uncacheable) => {
-                if let Some(copy) = uncacheable.last_resort.filter(|_| !is_age_unknown) {
-                    self.take_last_resort_copy(*copy, &mut reply.response, &times);
+        let (draft, provenance) = match self.apply(verdict, fill) {
+            Judged::Cacheable(draft, provenance) => (draft, provenance),
+            Judged::Uncacheable { reason, last_resort, provenance } => {
+                if let Some(copy) = last_resort.filter(|_| !is_age_unknown) {
+                    self.take_last_resort_copy(*copy, &provenance, &mut reply.response, &times);
                 }
-                let reason = NotStoredReason(uncacheable.reason.token());
+                let reason = NotStoredReason(reason.token());
                 return self.deliver_uncached(reply, reason, &times);
             }
         };
@@ -148,8 +155,7 @@ impl Fetch {
             && let Err(too_large) = check_size(&context.core, reply.response.body())
         {
             // The verdict assumed that this response replaces the older one, which is outdated now.
-            let ticket = leader.flight.ticket();
-            context.apply_uncached(key, ticket, Source::Pass, &view(&reply.response), fill, &times);
+            self.apply_unstored(&reply.response, fill, &times);
             return self.deliver_uncached(reply, too_large, &times);
         }
 
@@ -158,33 +164,30 @@ impl Fetch {
         let head = draft.finish(|| parts.headers);
         diagnosis::compare_stored(context, key, forward.reason, &head, &mut body);
         match sliced_length {
-            Some(length) => self.store_in_slices(head, length, body, &times),
-            None => self.store_body(&reply.upstream, head, body, &times).await,
+            Some(length) => {
+                let slices = 0..length.div_ceil(context.site.ranges.slice_size);
+                let all = SlicedBody { status: StatusCode::OK, slices, body };
+                self.store_sliced(head, provenance, length, all, &times);
+            }
+            None => self.store_body(&reply.upstream, head, provenance, body, &times).await,
         }
     }
 
-    /// Sends the request, with the validators of the cached response if there is one. `None`: it
-    /// got no response, and the fetch has failed.
+    /// Sends the request, with the validators of the cached response if there is one.
     pub(crate) async fn send_request<'t>(
         &'t self,
         purpose: impl Fn(Option<&'t CacheObject>) -> Purpose<'t> + Send + Sync,
-    ) -> Option<ReceivedHead<'t>> {
+    ) -> Result<ReceivedHead<'t>, FetchError> {
         let Self { context, key, forward, leader } = self;
         let core = &context.core;
-        // If a change has replaced and purged the site meanwhile, that purge must also cover this
-        // fetch, which still uses the old settings.
-        if leader.purpose != FetchPurpose::Slices {
-            leader.flight.backdate(context.site.retired.get());
-        }
-        leader.flight.set_ticket(|| core.issue_ticket(key));
-        leader.flight.set_leader(context.identity(), forward);
         diagnosis::record_removal(context, key, forward);
         // Read the clock after the `Flight` has taken its stamp.
         let sent = core.now();
         let mut validated = self.select_validated();
         // Tries the URL's owner, shields and origins in turn, within one deadline and their circuit
         // breakers. It retries a failure, unless the leader can get a stale response instead.
-        let options = SendOptions::for_flight(leader, has_stale_fallback(context, key, forward));
+        let options =
+            SendOptions::for_flight(&leader.flight, has_stale_fallback(context, key, forward));
         let send = |purpose| send_upstream(context, RequestBody::Empty, purpose, options);
         let mut reply = send(purpose(validated)).await;
         if let (Ok(reply_304), Some(stored)) = (&reply, validated)
@@ -199,16 +202,9 @@ impl Fetch {
             let is_missing = lacks_fallback(context, key, forward);
             Box::pin(sibling::load_fallbacks(context, key, is_missing)).await;
         }
-        match reply {
-            Ok(reply) => {
-                let times = reply.times(sent, core.now());
-                Some(ReceivedHead { reply, validated, times })
-            }
-            Err(error) => {
-                self.fail(error);
-                None
-            }
-        }
+        let reply = reply?;
+        let times = reply.times(sent, core.now());
+        Ok(ReceivedHead { reply, validated, times })
     }
 
     /// Gives a cacheable response to the waiting requests, and caches it when it is complete.
@@ -216,6 +212,7 @@ impl Fetch {
         &self,
         upstream: &Upstream,
         mut head: Storable,
+        provenance: Provenance,
         body: UpstreamBody,
         times: &ExchangeTimes,
     ) {
@@ -223,19 +220,19 @@ impl Fetch {
         core.edge.collapse.clear_uncacheable(key);
         let UpstreamBody::Complete(bytes) = body else {
             // Boxed, so that the future of a small response stays small.
-            return Box::pin(self.stream_body(upstream, head, body, times)).await;
+            return Box::pin(self.stream_body(upstream, head, provenance, body, times)).await;
         };
         let surrogate = prepare_head(site, head.edit(), times);
         let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head);
-        let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
+        let mark = PurgeMark::new(provenance.fill_stamp, tags);
         let entry = build_entry(site, key, head, &surrogate, StoredBody::One(bytes), mark);
-
-        leader.flight.complete(FetchResult::Complete(self.insert_complete(entry)));
+        let response = SharedResponse::Complete(self.insert_complete(entry, &provenance));
+        leader.flight.complete(FetchResult::Shared(response, provenance));
     }
 
-    fn insert_complete(&self, entry: NewEntry) -> CacheObject {
+    fn insert_complete(&self, entry: NewEntry, provenance: &Provenance) -> CacheObject {
         let RequestContext { core, site, client, .. } = &self.context;
-        if self.leader.flight.is_transient() {
+        if !provenance.is_stored() {
             return CacheObject::clone(&entry);
         }
         // Most URLs are not requested again, so a gzip stream is enough for now. But a disk record
@@ -248,18 +245,18 @@ impl Fetch {
             negotiate::precompress(core, site, &client.headers, Some(&entry));
         }
         core.record_for_estimate(self.key.as_str(), || entry.weight());
-        core.edge.store.commit(self.leader.flight.ticket(), entry, &client.headers)
+        core.edge.store.commit(self.ticket(), entry, &client.headers)
     }
 
     /// Ends the fetch without a response.
-    fn fail(&self, error: FetchError) {
+    pub(crate) fn fail(&self, error: FetchError) {
         // The fetch has yielded its permit. The origin has not failed, so followers try again.
         if let FetchError::Cancelled = error {
-            return self.leader.flight.complete(FetchResult::Cancelled);
+            return self.leader.flight.complete(FetchResult::Retry);
         }
         // Requests that come within `failure_ttl` get this result too, without another attempt.
-        self.remember_error(&error);
-        self.leader.flight.complete(FetchResult::Failed(error.into()));
+        let shared_until = self.share_error(&error);
+        self.leader.flight.complete(FetchResult::Failed { error: error.into(), shared_until });
     }
 
     /// Like `deliver_to_leader`, and lets traffic reports explain the origin's response.
@@ -287,18 +284,29 @@ impl Fetch {
         self.record_uncached(reason, &mut reply.response, times.received);
         if status.is_server_error() {
             // Clients with a cached response need not try again within `failure_ttl`.
-            self.remember_server_error(&reply.response);
+            let shared_until = self.share_server_error(&reply.response);
             let cause = classify_server_error(&reply.response);
-            leader.flight.set_private_response(reply.response);
-            leader.flight.complete(FetchResult::ServerError { cause, status });
-            // If all clients have left, the unread body must not hold its connection.
-            return leader.flight.release_failed_response();
+            let response = PrivateResponse::new(reply.response, Some(reason));
+            let result = FetchResult::ServerError { response, status, cause, shared_until };
+            return leader.flight.complete(result);
         }
         // Requests for this URL stop waiting for each other, unless it has a response for other clients.
         if !forward.is_for_others() {
             context.core.edge.collapse.mark_uncacheable(key, times.received.mono);
         }
-        leader.flight.complete_private(reply.response);
+        self.complete_private(reply.response, Some(reason));
+    }
+
+    pub(crate) fn complete_private(
+        &self,
+        response: Response<UpstreamBody>,
+        reason: Option<NotStoredReason>,
+    ) {
+        self.leader.flight.complete(FetchResult::ForLeader(PrivateResponse::new(response, reason)));
+    }
+
+    pub(crate) fn ticket(&self) -> &Ticket {
+        &self.leader.flight.start.ticket
     }
 
     /// Whether caching an error could hide a good response, including one on a disk that is slow or

@@ -125,17 +125,13 @@ impl CallSetup<'_> {
             cf: Some(describe_client(function, &headers, state, http, country)),
             options: FetchOptions::default(),
         };
-        let sources = state
-            .subrequest
-            .as_ref()
-            .and_then(|subrequest| subrequest.sources.clone())
-            .or_else(|| {
-                let stamp = version.as_ref()?.uses_cache_api.then(|| core.edge.epochs.stamp())?;
-                let retired = site.retired.get().filter(|retired| retired.epoch() < stamp.epoch());
-                let stamp =
-                    retired.map_or(stamp, |retired| core.edge.epochs.hold_stamp(retired.epoch()));
-                Some(Arc::new(CacheSources::new(stamp)))
-            });
+        let sources =
+            state.subrequest.as_ref().and_then(|subrequest| subrequest.sources.clone()).or_else(
+                || {
+                    let build = || Arc::new(CacheSources::new(site.take_stamp(&core.edge.epochs)));
+                    version.as_ref()?.uses_cache_api.then(build)
+                },
+            );
         // Headers that the function of another site has set stay in the key.
         let subrequest = FunctionSubrequest {
             scheme,

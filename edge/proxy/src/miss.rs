@@ -18,7 +18,6 @@ mod as_guest;
 mod recovery;
 mod response;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use http::Response;
@@ -32,12 +31,14 @@ use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::Forward;
 use tokio::time::timeout_at;
 
-use crate::collapse::flight::{ArrivingResponse, FetchResult, Flight, WaiterGuard};
+use crate::collapse::fetch_result::{ArrivingResponse, FetchResult, SharedResponse};
+use crate::collapse::flight::{FetchPurpose, Flight, WaiterGuard};
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::fetch::fallback_search::{Failure, has_stale_fallback};
 use crate::fetch::{self, Fetch};
+use crate::miss::response::Fetched;
 use crate::respond::control_lag_policy::ControlLagPolicy;
 use crate::respond::from_store::{LateLookup, forward_for_missing, repeat_lookup};
 use crate::state::request_context::RequestContext;
@@ -114,7 +115,7 @@ pub(crate) async fn serve_miss(mut miss: Miss<'_>) -> Response<Body> {
             }
         };
         // While the edge may be missing purges, an old fetch is as suspect as an old response.
-        if !miss.is_leader && !miss.lag_policy.allows(flight.started_at(), context.core.mono()) {
+        if !miss.is_leader && !miss.lag_policy.allows(flight.start.at, context.core.mono()) {
             miss.exclude(&flight);
             continue;
         }
@@ -145,50 +146,66 @@ impl<'a> Miss<'a> {
             return Some(stale);
         }
         // If the fetch goes through another edge of the region, that searches the others for a copy.
-        let may_search = flight.owner().is_none();
-        let result = self.wait_for_result(flight, inline).await;
-        if flight.is_fallback() && !self.shares_failure(flight) {
+        let may_search = flight.start.owner.is_none();
+        let result = match self.wait_for_result(flight, inline).await {
+            Ok(result) => result,
+            Err(timeout) => return Some(Box::pin(self.serve_failure(&timeout, may_search)).await),
+        };
+        if result.is_fallback() && !self.shares_failure(flight) {
             return None;
         }
         match result {
             // Cacheable: for each client that it matches, unless a purge came before that client.
-            FetchResult::Complete(stored) => self.serve_complete(flight, &stored),
-            FetchResult::Shared(arriving) if !self.is_leader && arriving.head.needs_own_fetch() => {
-                Box::pin(self.wait_until_cached(flight, &arriving)).await;
-                None
-            }
-            FetchResult::Shared(arriving) => self.serve_arriving(flight, &arriving),
-            FetchResult::Validated(stored) => self.serve_validated(flight, &stored).await,
-            FetchResult::Sliced { object, status } => {
-                Box::pin(self.serve_sliced(flight, &object, status)).await
+            FetchResult::Shared(response, provenance) => {
+                let fetched = Fetched { flight, provenance };
+                match response {
+                    SharedResponse::Complete(stored) => self.serve_complete(fetched, stored),
+                    SharedResponse::Arriving(arriving) => {
+                        if self.is_leader || !arriving.head.needs_own_fetch() {
+                            return self.serve_arriving(fetched, arriving);
+                        }
+                        Box::pin(self.wait_until_cached(flight, arriving)).await;
+                        None
+                    }
+                    SharedResponse::Validated(stored) => {
+                        self.serve_validated(fetched, stored).await
+                    }
+                    SharedResponse::Sliced(head, status) => {
+                        Box::pin(self.serve_sliced(fetched, head, *status)).await
+                    }
+                }
             }
 
             // Not cacheable: for the leader only.
-            FetchResult::Private | FetchResult::ValidatedForLeader(_) if !self.is_own_fetch() => {
+            FetchResult::ForLeader(_) | FetchResult::ValidatedForLeader(..)
+                if !self.is_own_fetch() =>
+            {
                 None
             }
-            FetchResult::Private => self.serve_private(flight),
-            FetchResult::ValidatedForLeader(own) => self.serve_validated(flight, &own).await,
+            FetchResult::ForLeader(response) => self.serve_private(response),
+            FetchResult::ValidatedForLeader(own, provenance) => {
+                self.serve_validated(Fetched { flight, provenance }, own).await
+            }
 
             // A 5xx. Each client gets a stale or last-resort copy if one may replace it.
-            FetchResult::ServerError { cause, status } => {
+            FetchResult::ServerError { response, status, cause, .. } => {
                 if !self.shares_failure(flight) {
                     return None;
                 }
-                let failure = Failure::from_status(status, cause);
+                let failure = Failure::from_status(*status, *cause);
                 if let Some(stale) = Box::pin(self.recover(failure, may_search)).await {
                     return Some(stale);
                 }
                 // The origin's error may be personal, and the next request may succeed.
-                self.is_own_fetch().then(|| self.serve_private(flight))?
+                self.is_own_fetch().then(|| self.serve_private(response))?
             }
             // No response. Each client gets a copy likewise, or else the edge's 502, 503 or 504.
-            FetchResult::Failed(error) => {
+            FetchResult::Failed { error, .. } => {
                 if error.is_client_error() && !self.is_leader {
                     return None; // the leader's own request was at fault
                 }
                 // A breaker may have refused that request only because its client has a stale response.
-                if matches!(*error, FetchError::DestinationUnavailable { .. })
+                if matches!(**error, FetchError::DestinationUnavailable { .. })
                     && !self.is_own_fetch()
                     && !has_stale_fallback(self.context, self.key, &self.forward)
                 {
@@ -198,42 +215,43 @@ impl<'a> Miss<'a> {
                 if came_after_failure && !(self.context.is_guest() || self.has_stale()) {
                     return None;
                 }
-                let failure = Failure::from_error(&error);
-                let stale = Box::pin(self.recover(failure, may_search)).await;
-                Some(stale.unwrap_or_else(|| self.serve_error(&error)))
+                Some(Box::pin(self.serve_failure(error, may_search)).await)
             }
 
-            FetchResult::AlreadyCached | FetchResult::Cancelled => {
-                match repeat_lookup(self.context, self.key) {
-                    LateLookup::Hit(response) => Some(response),
-                    _ => None,
-                }
-            }
+            FetchResult::Retry => match repeat_lookup(self.context, self.key) {
+                LateLookup::Hit(response) => Some(response),
+                _ => None,
+            },
         }
     }
 
+    /// A cached response in place of `error`, or else the edge's own error.
+    async fn serve_failure(&self, error: &FetchError, may_search: bool) -> Response<Body> {
+        let stale = self.recover(Failure::from_error(error), may_search).await;
+        stale.unwrap_or_else(|| self.serve_error(error))
+    }
+
     /// The result of `flight`, or a timeout at this client's deadline. The fetch then continues.
-    async fn wait_for_result(
+    async fn wait_for_result<'f>(
         &self,
-        flight: &Flight,
+        flight: &'f Flight,
         inline: Option<InlineFetch<'_>>,
-    ) -> FetchResult {
+    ) -> Result<&'f FetchResult, FetchError> {
         let context = self.context;
-        let result = match inline {
+        match inline {
             // A fetch that times out first saves this request a timer.
-            Some(inline) if context.outlasts_fetch(flight.started_at()) => {
+            Some(inline) if context.outlasts_fetch(flight.start.at) => {
                 Ok(inline.run_until_result(flight).await)
             }
             Some(inline) => context.with_deadline(inline.run_until_result(flight)).await,
             None => context.with_deadline(flight.wait_for_result()).await,
-        };
-        result.unwrap_or_else(|timeout| FetchResult::Failed(Arc::new(timeout)))
+        }
     }
 
     /// Waits for a download without a TTL, so that this client needs only a 304 of its own.
     async fn wait_until_cached(&self, flight: &Flight, arriving: &ArrivingResponse) {
         if arriving.is_worth_revalidating() && self.context.admits(&arriving.head) {
-            let until = flight.started_at() + MAX_DOWNLOAD_WAIT;
+            let until = flight.start.at + MAX_DOWNLOAD_WAIT;
             timeout_at(until.into(), arriving.body.wait_for_end()).await.ok();
         }
     }
@@ -247,7 +265,7 @@ impl<'a> Miss<'a> {
     /// either has credentials, it might not, as in an application's maintenance mode.
     fn shares_failure(&self, flight: &Flight) -> bool {
         self.is_own_fetch()
-            || flight.is_anonymous()
+            || flight.start.is_anonymous
                 && self.context.is_guest()
                 && !self.context.fallback_client().refuses_cache
     }
@@ -297,7 +315,8 @@ impl<'a> Miss<'a> {
         // The cached response is not for this client, so that of another's fetch would not be either.
         if self.forward.is_for_others() || self.has_seen_failure {
             self.is_leader = true;
-            return CollapseRole::Uncollapsed(self.context.lead_alone(self.key));
+            let leader = self.context.lead_alone(self.key, self.key, FetchPurpose::Clients);
+            return CollapseRole::Uncollapsed(leader);
         }
         self.join_or_lead_as(self.key)
     }
@@ -316,24 +335,30 @@ impl<'a> Miss<'a> {
         let cached = self.forward.validate.as_ref().or(self.forward.stale.as_ref());
         let needs_own_fetch =
             self.needs_own_fetch || cached.is_some_and(|cached| cached.head().needs_own_fetch());
-        let filter = JoinFilter { tried: &self.tried, needs_own_fetch };
-        let role = self.context.join_fetch(flight_key, filter, self.required);
+        let filter = JoinFilter { required: self.required, tried: &self.tried, needs_own_fetch };
+        let role = self.context.join_fetch(self.key, flight_key, FetchPurpose::Clients, filter);
         self.is_leader = !matches!(role, CollapseRole::Follower(_));
         role
     }
 
     /// Keeps this request from joining `flight` again.
     pub(crate) fn exclude(&mut self, flight: &Flight) {
-        self.tried.push(flight.id());
-        self.needs_own_fetch |= !self.is_leader && flight.needs_own_fetch();
-        self.has_seen_failure |= flight.is_fallback()
-            || match &*flight.result() {
-                Some(FetchResult::ServerError { .. }) => true,
-                Some(FetchResult::Failed(error)) => {
-                    matches!(**error, FetchError::DestinationUnavailable { .. })
-                }
-                _ => false,
-            };
+        self.tried.push(flight.id);
+        let Some(result) = flight.result() else { return };
+        self.has_seen_failure |= result.is_fallback();
+        match result {
+            FetchResult::Shared(response, _) => {
+                self.needs_own_fetch |= !self.is_leader && response.needs_own_fetch();
+            }
+            FetchResult::ServerError { .. } => self.has_seen_failure = true,
+            FetchResult::Failed { error, .. } => {
+                self.has_seen_failure |=
+                    matches!(**error, FetchError::DestinationUnavailable { .. });
+            }
+            FetchResult::ForLeader(_)
+            | FetchResult::ValidatedForLeader(..)
+            | FetchResult::Retry => {}
+        }
     }
 
     fn has_own_conditions(&self) -> bool {

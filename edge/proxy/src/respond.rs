@@ -39,7 +39,7 @@ use meridian_edge_semantics::validate::{
 };
 use meridian_edge_upstream::body::UpstreamBody;
 
-use crate::collapse::flight::ArrivingResponse;
+use crate::collapse::fetch_result::ArrivingResponse;
 use crate::collapse::shared_body::SharedBodyReader;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::{ClientRequest, Recipient};

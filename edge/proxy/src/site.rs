@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use foldhash::fast::FixedState;
 use meridian_config::host_pattern::list_parents;
 use meridian_control_tls::client_roots::ClientRoots;
-use meridian_edge_cache::purge::epochs::Stamp;
+use meridian_edge_cache::purge::epochs::{Epochs, Stamp};
 use meridian_edge_cache::store::key::{CacheKey, resource};
 use meridian_edge_site::compiled::CompiledSite;
 use meridian_edge_upstream::server::Upstream;
@@ -63,6 +63,14 @@ impl Site {
     /// Differs between the versions of a site that exist at the same time.
     pub(crate) fn version_id(&self) -> usize {
         std::ptr::from_ref(self).addr()
+    }
+
+    /// The purge stamp for work that begins now with these settings. If a change has replaced and
+    /// purged the site meanwhile, the stamp is from before that, so that the purge covers the work.
+    pub(crate) fn take_stamp(&self, epochs: &Arc<Epochs>) -> Stamp {
+        let stamp = epochs.stamp();
+        let retired = self.retired.get().filter(|retired| retired.epoch() < stamp.epoch());
+        retired.map_or(stamp, |retired| epochs.hold_stamp(retired.epoch()))
     }
 
     /// Whether requests may go to peers and shields. One outside a rollout would apply the old

@@ -13,7 +13,8 @@ use std::task::Poll;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use crate::collapse::flight::{FetchResult, Flight};
+use crate::collapse::fetch_result::FetchResult;
+use crate::collapse::flight::Flight;
 
 pub(crate) struct InlineFetch<'a> {
     /// `None` once the fetch has ended.
@@ -30,7 +31,7 @@ impl<'a> InlineFetch<'a> {
     }
 
     /// Runs the fetch until its `flight` has a result.
-    pub(crate) async fn run_until_result(mut self, flight: &Flight) -> FetchResult {
+    pub(crate) async fn run_until_result(mut self, flight: &Flight) -> &FetchResult {
         poll_fn(|context| {
             // Move the future out of `self`, so that a panic drops it instead of spawning it as a
             // task.
@@ -39,7 +40,7 @@ impl<'a> InlineFetch<'a> {
             {
                 self.future = Some(future);
             }
-            flight.result().clone().map_or(Poll::Pending, Poll::Ready)
+            flight.result().map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
@@ -65,26 +66,27 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+    use crate::collapse::flight::FetchStart;
 
     #[tokio::test]
     async fn needs_a_task_only_if_its_leader_leaves() {
         for leaves in [false, true] {
             let epochs = Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 0);
-            let flight = Flight::new(0, epochs.stamp(), SystemClock.mono());
+            let flight = Flight::new(0, FetchStart::for_test(epochs.stamp(), SystemClock.mono()));
             let (respond, response) = oneshot::channel();
             let landing = Arc::clone(&flight);
             let fetch = Box::pin(async move { landing.complete(response.await.unwrap()) });
             let tasks = TaskTracker::new();
             let mut leader = Box::pin(InlineFetch::new(fetch, &tasks).run_until_result(&flight));
             assert!(leader.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-            respond.send(FetchResult::Private).unwrap();
+            respond.send(FetchResult::ForLeader(Default::default())).unwrap();
             if leaves {
-                drop(leader)
+                drop(leader);
             } else {
-                drop(leader.await)
+                leader.await;
             }
             assert_eq!(tasks.len(), usize::from(leaves));
-            assert!(matches!(flight.wait_for_result().await, FetchResult::Private));
+            assert!(matches!(flight.wait_for_result().await, FetchResult::ForLeader(_)));
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Gets the verdict on an upstream response from `edge/semantics`, and applies it to the cache.
 
-use http::HeaderMap;
+use http::{HeaderMap, Response};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_cache::store::ticket::Ticket;
 use meridian_edge_cache::store::tombstones::Tombstone;
 use meridian_edge_cache::store::withdrawal::is_withdrawn_public;
@@ -14,32 +15,29 @@ use meridian_edge_semantics::verdict::{Draft, Source, Storable, UrlFinding, Verd
 use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
+use crate::collapse::fetch_result::{Provenance, Storage};
 use crate::fetch::Fetch;
 use crate::fetch::recheck::start_recheck;
 use crate::site::verdict::SiteRequest;
 use crate::state::RequestSource;
 use crate::state::request_context::{CookielessKey, RequestContext};
 
-/// Why a response may not be cached or shared, and its last-resort copy, if any.
-pub(crate) struct Uncacheable {
-    pub(crate) reason: NotStorable,
-    pub(crate) last_resort: Option<Box<Storable>>,
+/// A response whose verdict has been applied to the older ones.
+pub(crate) enum Judged {
+    Cacheable(Draft, Provenance),
+    /// It is for the leader alone, but the edge may keep a `last_resort` copy.
+    Uncacheable {
+        reason: NotStorable,
+        last_resort: Option<Box<Storable>>,
+        provenance: Provenance,
+    },
 }
 
 impl Fetch {
-    /// Outdates or withdraws older responses, and returns the head to cache. `fill`: set if the response came
-    /// through a shield.
-    pub(crate) fn apply(
-        &self,
-        mut verdict: Verdict,
-        fill: Option<ShieldFill>,
-    ) -> Result<Draft, Uncacheable> {
-        let Self { context, key, leader, .. } = self;
+    /// Outdates or withdraws older responses. `fill`: set if the response came through a shield.
+    pub(crate) fn apply(&self, mut verdict: Verdict, fill: Option<ShieldFill>) -> Judged {
+        let Self { context, key, forward, leader } = self;
         if let Some(fill) = fill {
-            leader.flight.set_fill_stamp(fill.stamp());
-            if fill.is_fallback {
-                leader.flight.mark_fallback();
-            }
             // The parent may know of a reason against sharing that the headers do not show.
             if fill.verdict != HopVerdict::Shared {
                 verdict.restrict_to_client();
@@ -49,40 +47,51 @@ impl Fetch {
             }
         }
         let replaced_for = verdict.new.is_ok().then_some(&context.client.headers);
-        context.apply_finding(key, leader.flight.ticket(), &verdict.old, fill, replaced_for);
-        if let Some(headers) = verdict.personal_headers {
-            leader.flight.set_personal_headers(headers);
-        }
+        context.apply_finding(key, self.ticket(), &verdict.old, fill, replaced_for);
+        let mut provenance = Provenance::new(leader.flight.stamp(), forward, fill);
+        provenance.personal_headers = verdict.personal_headers;
         match verdict.new {
             Ok(mut head) => {
                 if let Some(fill) = fill {
                     fill.limit_lifetime(&mut head);
-                    self.decide_copy(&mut head);
+                    provenance.storage = self.decide_copy(&mut head);
                 }
-                Ok(head)
+                Judged::Cacheable(head, provenance)
             }
             Err(reason) => {
                 if let Some(options) = context.client.cache_options() {
                     options.not_stored_reason.get_or_init(|| reason);
                 }
-                Err(Uncacheable { reason, last_resort: verdict.last_resort })
+                provenance.storage = Storage::Forbidden(NotStoredReason(reason.token()));
+                Judged::Uncacheable { reason, last_resort: verdict.last_resort, provenance }
             }
         }
     }
 
+    /// Outdates or withdraws older responses because of one that will not be cached.
+    pub(crate) fn apply_unstored<B>(
+        &self,
+        response: &Response<B>,
+        fill: Option<ShieldFill>,
+        times: &ExchangeTimes,
+    ) {
+        let view = ResponseView { status: response.status(), headers: response.headers() };
+        let verdict = self.context.judge(Source::Pass, &view, fill, times);
+        self.context.apply_finding(&self.key, self.ticket(), &verdict.old, fill, None);
+    }
+
     /// Decides whether this edge keeps a cacheable response, if that came from its owner.
-    fn decide_copy(&self, head: &mut Draft) {
-        let Self { context: RequestContext { core, site, client, .. }, key, forward, leader } =
-            self;
-        let Some(outcome) = *client.owner_outcome.lock() else { return };
+    fn decide_copy(&self, head: &mut Draft) -> Storage {
+        let Self { context: RequestContext { core, site, client, .. }, key, forward, .. } = self;
+        let Some(outcome) = *client.owner_outcome.lock() else { return Storage::Stored };
         let edge = &core.edge;
         // The operator wants pinned and seeded responses at this edge, even if another one owns them.
         if edge.store.is_pinned(key.as_str()) {
-            return;
+            return Storage::Stored;
         }
         head.mark_hot_copy();
         if core.source == RequestSource::Seeding {
-            return;
+            return Storage::Stored;
         }
         // One copy on disk is enough for a region: the owner's.
         head.keep_in_memory();
@@ -91,32 +100,17 @@ impl Fetch {
             || matches!(forward.reason, Fwd::Stale | Fwd::Request);
         // Deltas are made at the client's edge, from the versions that it has cached.
         if has_copy || site.rules.find_delta_pattern(client.all_targets()).is_some() {
-            return;
+            return Storage::Stored;
         }
         // A hit at the owner shows that the URL is requested repeatedly, so a copy may pay off.
         if outcome.is_hit() && edge.peers.admit_copy() {
-            return;
+            return Storage::Stored;
         }
-        leader.flight.set_transient(true);
+        Storage::AtOwner
     }
 }
 
 impl RequestContext {
-    /// Outdates or withdraws cached responses based on a response that will not be cached itself. With
-    /// [`Source::Get`], a cacheable response outdates nothing.
-    pub(crate) fn apply_uncached(
-        &self,
-        key: &CacheKey,
-        ticket: &Ticket,
-        source: Source<'_>,
-        response: &ResponseView<'_>,
-        fill: Option<ShieldFill>,
-        times: &ExchangeTimes,
-    ) {
-        let verdict = self.judge(source, response, fill, times);
-        self.apply_finding(key, ticket, &verdict.old, fill, None);
-    }
-
     /// Judges an upstream's response to this request, without side effects. `fill`: set if it came
     /// from a parent.
     #[inline]
@@ -139,7 +133,7 @@ impl RequestContext {
 
     /// Outdates or withdraws the cached responses of `key`. `replaced_for`: the request, if the new response is about to
     /// replace the variant that it selects.
-    pub(super) fn apply_finding(
+    pub(crate) fn apply_finding(
         &self,
         key: &CacheKey,
         ticket: &Ticket,

@@ -16,15 +16,17 @@ use meridian_edge_cache::store::header_lines::HeaderLines;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_http::http1::writer::has_content_length;
 use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_semantics::partial::ContentRange;
 use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::server::Upstream;
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::collapse::flight::{ArrivingResponse, FetchResult};
+use crate::collapse::LeaderGuard;
+use crate::collapse::fetch_result::{ArrivingResponse, FetchResult, Provenance, SharedResponse};
+use crate::collapse::flight::FetchPurpose;
 use crate::collapse::shared_body::{EndGuard, PushResult, SharedBody};
-use crate::collapse::{FetchPurpose, LeaderGuard};
 use crate::fetch::Fetch;
 use crate::fetch::fallback_search::has_stale_fallback;
 use crate::fetch::storing::{build_entry, prepare_head};
@@ -43,12 +45,14 @@ impl Fetch {
     pub(crate) async fn stream_body(
         &self,
         upstream: &Upstream,
-        mut head: Storable,
+        head: Storable,
+        provenance: Provenance,
         mut body: UpstreamBody,
         times: &ExchangeTimes,
     ) {
         let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
         let edge = &core.edge;
+        let max_body = edge.settings().cache.max_body.get();
         // Expect an end only with a TTL or a validator. Without either, the response is only cached
         // in case of an outage, and may be an endless stream: cameras and logs send `no-cache`.
         if let UpstreamBody::Arriving(transfer) = &mut body
@@ -57,43 +61,20 @@ impl Fetch {
         {
             transfer.expect_end(upstream, &head.headers);
         }
-        let surrogate = prepare_head(site, head.edit(), times);
-        let length = body.size_hint().exact();
-        let max_body = edge.settings().cache.max_body.get();
-        let shared = SharedBody::new(&edge.memory, max_body, length);
-        let _end_guard = EndGuard(&shared);
-        let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
-        let has_encodings = vary_if_compressible(site, head.status, head.edit().headers, length);
-        if has_encodings {
-            announce_dictionary(site, key, head.edit().headers);
-        }
-        let is_head_final = length.is_some_and(|length| has_content_length(&head.headers, length))
-            && !head.headers.contains_key(header::TRAILER);
-        let header_lines =
-            is_head_final.then(|| HeaderLines::from_maps(key.as_str(), &head.headers, &surrogate));
-        let partial = Arc::new(ArrivingResponse {
-            head,
-            tags,
-            surrogate,
-            body: Arc::clone(&shared),
-            length,
-            part: None,
-            has_encodings,
-            header_lines,
-        });
-        leader.flight.complete(FetchResult::Shared(Arc::clone(&partial)));
-
-        let result = pump_body(core, leader, body, &shared, length, upstream).await;
+        let partial = self.share_arriving(head, provenance.clone(), &body, None, times);
+        let shared = &partial.body;
+        let _end_guard = EndGuard(shared);
+        let result = pump_body(core, leader, body, shared, partial.length, upstream).await;
         match (result, shared.all_chunks()) {
             (Ok(()), Some(chunks)) => {
                 let body = StoredBody::from_chunks(&chunks, &edge.memory_files, &edge.memory).await;
                 if body.len() > MAX_COPIED_LEN {
                     shared.switch_to_stored(body.chunks());
                 }
-                let mark = PurgeMark::new(leader.flight.fill_stamp(), partial.tags.clone());
+                let mark = PurgeMark::new(provenance.fill_stamp, partial.tags.clone());
                 let entry =
                     build_entry(site, key, partial.head.clone(), &partial.surrogate, body, mark);
-                self.insert_complete(entry);
+                self.insert_complete(entry, &provenance);
             }
             // The next response will be too large as well; lack of memory is temporary.
             (Ok(()), None) if shared.received() > max_body => {
@@ -109,6 +90,48 @@ impl Fetch {
         shared.end(result);
     }
 
+    /// Gives the waiting requests a response whose `body` is yet to be received. `part`: set if it
+    /// is only a range.
+    pub(crate) fn share_arriving(
+        &self,
+        mut head: Storable,
+        provenance: Provenance,
+        body: &UpstreamBody,
+        part: Option<ContentRange>,
+        times: &ExchangeTimes,
+    ) -> Arc<ArrivingResponse> {
+        let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
+        let edge = &core.edge;
+        let surrogate = prepare_head(site, head.edit(), times);
+        let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
+        let length = body.size_hint().exact();
+        // Combined with others, a part may become a complete response, which can be compressed.
+        let file_length = part.map(|part| part.complete_length).or(length);
+        let varies = vary_if_compressible(site, head.status, head.edit().headers, file_length);
+        let has_encodings = varies && part.is_none();
+        if has_encodings {
+            announce_dictionary(site, key, head.edit().headers);
+        }
+        let is_head_final = part.is_none()
+            && length.is_some_and(|length| has_content_length(&head.headers, length))
+            && !head.headers.contains_key(header::TRAILER);
+        let header_lines =
+            is_head_final.then(|| HeaderLines::from_maps(key.as_str(), &head.headers, &surrogate));
+        let arriving = Arc::new(ArrivingResponse {
+            head,
+            tags,
+            surrogate,
+            body: SharedBody::new(&edge.memory, edge.settings().cache.max_body.get(), length),
+            length,
+            part,
+            has_encodings,
+            header_lines,
+        });
+        let response = SharedResponse::Arriving(Arc::clone(&arriving));
+        leader.flight.complete(FetchResult::Shared(response, provenance));
+        arriving
+    }
+
     /// Records that the body was incomplete. If a stale response may replace it, requests get the
     /// stale one for a while, since the next fetch would probably fail, too.
     fn record_incomplete(&self, upstream: &Upstream, source: BodyError) {
@@ -121,8 +144,7 @@ impl Fetch {
         {
             let upstream = upstream.name.clone();
             let error = FetchError::HttpResponseIncomplete { upstream, source };
-            self.remember_failure(Duration::MAX);
-            leader.flight.complete(FetchResult::Failed(Arc::new(error)));
+            leader.flight.break_off(Arc::new(error), self.share_failure(Duration::MAX));
         }
     }
 }
@@ -155,13 +177,13 @@ pub(crate) async fn pump_body(
                 has_spilled = true;
                 // No new request can join a spilled body, so stop collapsing: they must not queue
                 // behind each other.
-                core.edge.collapse.mark_uncacheable(leader.key(), core.mono());
+                core.edge.collapse.mark_uncacheable(&leader.key, core.mono());
             }
             if !wait_for_capacity(leader, shared).await {
                 return Err(BodyError::Abandoned);
             }
         }
-        if leader.purpose != FetchPurpose::Clients
+        if leader.flight.start.purpose != FetchPurpose::Clients
             || leader.flight.has_waiters()
             || shared.reader_count() > 0
         {

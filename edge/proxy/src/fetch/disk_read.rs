@@ -226,7 +226,7 @@ pub(crate) fn find_unread_prefix(
         RangeSelection::Multiple(ranges) if has_ranges => *ranges.first()?,
         _ => body.full_range(),
     };
-    // Whether the rest could be fetched from upstream, as in `disk_fallback::build_fallback`.
+    // Whether the rest could be fetched from upstream, as in `disk_resume::can_resume`.
     let has_other_source =
         ptr::eq(selected.body, stored.body()) && if_range(&stored.head().validators).is_some();
     let part = precheck_range(part, has_other_source);

@@ -1,6 +1,6 @@
 //! Lets a failed fetch answer further requests for its URL, for `failure_ttl`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::{HeaderMap, Response};
 use meridian_edge_base::error::FetchError;
@@ -14,38 +14,39 @@ use crate::state::request_context::RequestContext;
 /// and an edge add up, and errors must end within a second of a restart.
 const MAX_REFUSAL_TTL: Duration = Duration::from_millis(250);
 
-/// Call these before the fetch reports its failure.
+/// Each of these returns until when later requests share the failure, if they do.
 impl Fetch {
-    /// Remembers `error` if the next attempt would very likely fail the same way.
-    pub(super) fn remember_error(&self, error: &FetchError) {
-        if error.is_persistent() {
-            self.remember_failure(if is_refusal(error) { MAX_REFUSAL_TTL } else { Duration::MAX });
+    /// Shares `error` if the next attempt would very likely fail the same way.
+    pub(super) fn share_error(&self, error: &FetchError) -> Option<Instant> {
+        if !error.is_persistent() {
+            return None;
         }
+        self.share_failure(if is_refusal(error) { MAX_REFUSAL_TTL } else { Duration::MAX })
     }
 
-    /// Remembers a 5xx for the clients that get a cached response, unless it may concern only one
-    /// user.
-    pub(crate) fn remember_server_error<B>(&self, response: &Response<B>) {
-        if self.context.identity().is_anonymous() {
-            self.remember_failure(limit_for_response(response.headers()));
+    /// Shares a 5xx with the clients that get a cached response, unless it may concern only one user.
+    pub(crate) fn share_server_error<B>(&self, response: &Response<B>) -> Option<Instant> {
+        if !self.context.identity().is_anonymous() {
+            return None;
         }
+        self.share_failure(limit_for_response(response.headers()))
     }
 
-    pub(super) fn remember_failure(&self, max_ttl: Duration) {
+    pub(super) fn share_failure(&self, max_ttl: Duration) -> Option<Instant> {
         let Self { context: context @ RequestContext { core, site, .. }, leader, .. } = self;
         if site.resilience.failure_ttl.is_zero() {
-            return;
+            return None;
         }
         let collapse = &core.edge.collapse;
         let now = core.mono();
-        leader.flight.set_failure_expiry(now + site.resilience.failure_ttl.min(max_ttl));
         // Such a fetch is not in the table, where others would find its failure.
-        if (leader.is_parallel || collapse.is_uncacheable(leader.key(), now))
+        if (leader.is_parallel || collapse.is_uncacheable(&leader.key, now))
             && context.identity().is_anonymous()
             && !core.is_rehearsal()
         {
             collapse.share_failure(leader);
         }
+        Some(now + site.resilience.failure_ttl.min(max_ttl))
     }
 }
 

@@ -16,6 +16,7 @@ mod expected;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use http::header::{COOKIE, HeaderMap, HeaderValue, SET_COOKIE};
@@ -37,8 +38,9 @@ use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::shield_response::ShieldFill;
 use tracing::debug;
 
-use crate::collapse::flight::{FetchResult, Hop};
-use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
+use crate::collapse::fetch_result::{FetchResult, Provenance, Storage};
+use crate::collapse::flight::FetchPurpose;
+use crate::collapse::{CollapseRole, JoinFilter};
 use crate::fetch::diagnosis::{examine_asset, excuse_cookies, record_refused_check};
 use crate::fetch::guest_check::expected::{
     Expected, Part, describe_response, locate_body, predict_guest_head,
@@ -161,7 +163,7 @@ impl Check {
         let Some(turn) = folder.wait_for_turn().await else { return self.blame_cookies() };
         // Another check may have ended while the client was reading.
         if is_cached(visit, key, expected) {
-            return fetch.leader.flight.complete(FetchResult::Cancelled);
+            return fetch.leader.flight.complete(FetchResult::Retry);
         }
         let mut has_answer = false;
         let is_equal = fetch_and_compare(fetch, expected, hash, &mut has_answer).await.is_some();
@@ -171,7 +173,7 @@ impl Check {
         }
         debug!(%key, "not cached: a guest gets another response");
         self.blame_cookies();
-        core.edge.collapse.mark_uncacheable(fetch.leader.key(), core.mono());
+        core.edge.collapse.mark_uncacheable(&fetch.leader.key, core.mono());
         // An equal response may have expired or been purged meanwhile, which is no refusal.
         if has_answer && !is_equal {
             turn.record_refusal(core.mono());
@@ -189,16 +191,10 @@ impl Check {
         let Self { visit, key, expected, .. } = self;
         let core = &visit.core;
         let context = build_guest_context(visit, key, &expected.vary)?;
-        let role = core.edge.collapse.join(
-            &build_flight_key(key),
-            &context.client.headers,
-            JoinFilter::ANY,
-            core.edge.epochs.required_epoch(),
-            Hop::Direct,
-            core.mono(),
-        );
-        let CollapseRole::Leader(mut leader) = role else { return None };
-        leader.purpose = FetchPurpose::GuestCheck;
+        let filter = JoinFilter::new(core.edge.epochs.required_epoch());
+        let role =
+            context.join_fetch(key, &build_flight_key(key), FetchPurpose::GuestCheck, filter);
+        let CollapseRole::Leader(leader) = role else { return None };
         let forward = Forward { reason: Fwd::ForOthers, validate: None, stale: None, store: true };
         Some(Fetch { context, key: key.clone(), forward, leader })
     }
@@ -221,7 +217,7 @@ async fn fetch_and_compare(
         HeaderValue::try_from(format!("bytes={}-{}", bytes.start, bytes.end - 1)).ok()
     });
     let purpose = range.as_ref().map_or(Purpose::Store, |it| Purpose::Part(it, Condition::Always));
-    let received = fetch.send_request(|_| purpose).await?;
+    let received = fetch.send_request(|_| purpose).await.map_err(|error| fetch.fail(error)).ok()?;
     let status = received.reply.response.status();
     *has_answer = !matches!(status.as_u16(), 502..=504);
     if !matches!(status, StatusCode::OK | StatusCode::PARTIAL_CONTENT) {
@@ -254,26 +250,27 @@ async fn fetch_and_compare(
     let ReceivedHead { reply, times, .. } = received;
     let mut body = reply.response.into_body();
     check_size(core, &body).ok()?;
-    let flight = Arc::clone(&fetch.leader.flight);
-    flight.set_transient(true);
-    body.take_sample(build_sample(compared.clone(), expected.is_gzip, move |own| {
-        flight.set_transient(own != hash)
-    }));
+    let is_proven = Arc::new(AtomicBool::new(false));
+    let proof = Arc::clone(&is_proven);
+    let compare = move |own| proof.store(own == hash, Ordering::Relaxed);
+    body.take_sample(build_sample(compared.clone(), expected.is_gzip, compare));
+    let mut provenance = Provenance::new(fetch.leader.flight.stamp(), &fetch.forward, None);
+    provenance.storage = Storage::IfProven(Arc::clone(&is_proven));
     if status == StatusCode::OK {
-        fetch.store_body(&reply.upstream, head, body, &times).await;
+        fetch.store_body(&reply.upstream, head, provenance, body, &times).await;
     } else {
         let mut received = 0;
         while received < compared.end {
             let frame = body.frame().await?.ok()?;
             received += frame.data_ref().map_or(0, Bytes::len) as u64;
         }
-        if !fetch.leader.flight.is_transient() {
+        if provenance.is_stored() {
             let none =
                 SlicedBody { status, slices: 0..0, body: UpstreamBody::Complete(Bytes::new()) };
-            fetch.store_sliced(head, file_length?, none, &times);
+            fetch.store_sliced(head, provenance, file_length?, none, &times);
         }
     }
-    (!fetch.leader.flight.is_transient()).then_some(())
+    is_proven.load(Ordering::Relaxed).then_some(())
 }
 
 /// The head to cache if the bodies turn out equal.
@@ -307,14 +304,9 @@ fn judge_guest(
 
 /// Outdates or withdraws a cached copy, like the response to any guest.
 fn apply_to_older_copy(fetch: &Fetch, received: &ReceivedHead<'_>) {
-    let Fetch { context, key, leader, .. } = fetch;
-    if context.core.edge.store.variants(key.as_str()).is_empty() {
-        return;
+    if !fetch.context.core.edge.store.variants(fetch.key.as_str()).is_empty() {
+        fetch.apply_unstored(&received.reply.response, None, &received.times);
     }
-    let response = &received.reply.response;
-    let view = ResponseView { status: response.status(), headers: response.headers() };
-    let ticket = leader.flight.ticket();
-    context.apply_uncached(key, ticket, Source::Pass, &view, None, &received.times);
 }
 
 /// The request of `visit` as a guest, if only that can renew `cached` or add slices to it.

@@ -17,7 +17,6 @@ use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState};
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::body_copy::BodyCopy;
 use meridian_edge_cache::store::commit::MergeAction;
-use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::{CacheObject, MAX_LAST_RESORT_SIZE};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView};
@@ -25,7 +24,8 @@ use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 
-use crate::collapse::{FetchPurpose, LeaderGuard};
+use crate::collapse::fetch_result::Provenance;
+use crate::collapse::flight::FetchPurpose;
 use crate::downstream::body::Body;
 use crate::fetch::Fetch;
 use crate::fetch::storing::{build_entry, prepare_head};
@@ -40,6 +40,7 @@ impl Fetch {
     pub(super) fn take_last_resort_copy(
         &self,
         head: Storable,
+        provenance: &Provenance,
         response: &mut Response<UpstreamBody>,
         times: &ExchangeTimes,
     ) {
@@ -55,47 +56,48 @@ impl Fetch {
                 && times.received.mono.saturating_duration_since(head.arrived) < interval
                 && store.purge_state(key.as_str(), old) == PurgeState::Current
         };
-        let has_recent_copy = leader.purpose == FetchPurpose::Clients
+        let has_recent_copy = leader.flight.start.purpose == FetchPurpose::Clients
             && store.variants(key.as_str()).iter().any(is_recent);
         if !has_recent_copy && !is_event_stream(response.headers()) {
-            store_when_read(context, key, leader, head, response.body_mut(), times);
+            self.store_when_read(head, provenance, response.body_mut(), times);
         }
     }
-}
 
-/// Stores the response under `key` once all of `body` has been read.
-pub(crate) fn store_when_read(
-    context: &RequestContext,
-    key: &CacheKey,
-    leader: &LeaderGuard,
-    mut head: Storable,
-    body: &mut UpstreamBody,
-    times: &ExchangeTimes,
-) {
-    let edge = &context.core.edge;
-    let max = MAX_LAST_RESORT_SIZE.min(edge.settings().cache.max_body.get());
-    if body.size_hint().lower() > max {
-        return;
+    /// Stores the response once all of `body` has been read.
+    pub(crate) fn store_when_read(
+        &self,
+        mut head: Storable,
+        provenance: &Provenance,
+        body: &mut UpstreamBody,
+        times: &ExchangeTimes,
+    ) {
+        let Self { context, key, leader, .. } = self;
+        let edge = &context.core.edge;
+        let max = MAX_LAST_RESORT_SIZE.min(edge.settings().cache.max_body.get());
+        if body.size_hint().lower() > max {
+            return;
+        }
+        let surrogate = prepare_head(&context.site, head.edit(), times);
+        let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
+        let mark = PurgeMark::new(provenance.fill_stamp, tags);
+        // The body outlives its `Flight`, so hold the stamp: purges since the fetch started must not be
+        // forgotten.
+        let stamp = edge.epochs.hold_stamp(leader.flight.stamp());
+        let ticket = self.ticket().clone();
+        let context = context.clone();
+        let key = key.clone();
+        body.copy_to(BodyCopy::new(&edge.memory, max, move |body| {
+            let copy = build_entry(&context.site, &key, head, &surrogate, body, mark);
+            let arrived = copy.head().arrived;
+            let keep_newer = |old: &CacheObject| {
+                let is_better =
+                    old.head().arrived > arrived && !old.head().status.is_server_error();
+                if is_better { MergeAction::KeepOld } else { MergeAction::Replace }
+            };
+            context.core.edge.store.commit_with(&ticket, copy, &context.client.headers, keep_newer);
+            drop(stamp);
+        }));
     }
-    let surrogate = prepare_head(&context.site, head.edit(), times);
-    let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
-    let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
-    // The body outlives its `Flight`, so hold the stamp: purges since the fetch started must not be
-    // forgotten.
-    let stamp = edge.epochs.hold_stamp(leader.flight.stamp());
-    let ticket = leader.flight.ticket().clone();
-    let context = context.clone();
-    let key = key.clone();
-    body.copy_to(BodyCopy::new(&edge.memory, max, move |body| {
-        let copy = build_entry(&context.site, &key, head, &surrogate, body, mark);
-        let arrived = copy.head().arrived;
-        let keep_newer = |old: &CacheObject| {
-            let is_better = old.head().arrived > arrived && !old.head().status.is_server_error();
-            if is_better { MergeAction::KeepOld } else { MergeAction::Replace }
-        };
-        context.core.edge.store.commit_with(&ticket, copy, &context.client.headers, keep_newer);
-        drop(stamp);
-    }));
 }
 
 pub(crate) fn serve_copy(

@@ -15,7 +15,7 @@ use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::body::UpstreamBody;
 
-use crate::collapse::flight::FetchResult;
+use crate::collapse::fetch_result::{FetchResult, Provenance};
 use crate::fetch::Fetch;
 use crate::fetch::diagnosis::{judge_set_cookies, record_not_stored, refine_reason};
 use crate::fetch::guest_check::follow_uncached;
@@ -38,18 +38,18 @@ impl Fetch {
     /// Delivers a shield's response of unknown age to the leader only. The next one may have a known
     /// age, so later requests still share fetches.
     pub(super) fn deliver_unknown_age(&self, response: Response<UpstreamBody>, received: Now) {
-        let Self { context, key, leader, .. } = self;
+        let Self { context, key, .. } = self;
         let reason = NotStoredReason::UNKNOWN_AGE;
         context.core.edge.not_stored.record_reason(key, reason, received.mono);
         record_not_stored(context, reason);
-        let _first = leader.flight.not_stored.set(reason);
-        leader.flight.complete_private(response);
+        self.complete_private(response, Some(reason));
     }
 
     /// Gives a cached body with the uncacheable headers of a 304 to the leader only.
     pub(super) fn deliver_validated(
         &self,
         personal: CacheObject,
+        provenance: Provenance,
         reason: NotStoredReason,
         received: Now,
     ) {
@@ -58,7 +58,7 @@ impl Fetch {
         record_reason(self, reason, personal.head().status, &headers, received);
         record_not_stored(context, refine_reason(context, reason, &headers));
         context.core.edge.collapse.mark_uncacheable(key, received.mono);
-        leader.flight.complete(FetchResult::ValidatedForLeader(personal));
+        leader.flight.complete(FetchResult::ValidatedForLeader(personal, provenance));
     }
 }
 
@@ -69,7 +69,6 @@ fn record_reason(
     headers: &HeaderMap,
     received: Now,
 ) {
-    let _first = fetch.leader.flight.not_stored.set(reason);
     let had_cookies = fetch.context.client.headers.contains_key(header::COOKIE);
     let entry = NotStoredEntry {
         reason,

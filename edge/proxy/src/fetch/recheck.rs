@@ -22,7 +22,8 @@ use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 
-use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter, LeaderGuard};
+use crate::collapse::flight::FetchPurpose;
+use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::downstream::counters::RecheckResult;
 use crate::fetch::attempts::send_upstream;
 use crate::fetch::request_head::Purpose;
@@ -59,13 +60,9 @@ pub(super) fn start_recheck(rejected: &RequestContext, key: &CacheKey) {
 }
 
 fn lead_recheck(context: &RequestContext, key: &CacheKey) -> Option<LeaderGuard> {
-    let required = context.core.edge.epochs.required_epoch();
-    let CollapseRole::Leader(mut leader) =
-        context.join_fetch(&key.subkey("recheck"), JoinFilter::ANY, required)
-    else {
-        return None;
-    };
-    leader.purpose = FetchPurpose::Background;
+    let filter = JoinFilter::new(context.core.edge.epochs.required_epoch());
+    let role = context.join_fetch(key, &key.subkey("recheck"), FetchPurpose::Recheck, filter);
+    let CollapseRole::Leader(leader) = role else { return None };
     Some(leader)
 }
 
@@ -106,7 +103,7 @@ async fn recheck(
         let Some(leader) = first.take().or_else(|| lead_recheck(context, key)) else { break };
         let ticket = core.issue_ticket(key);
         let sent = core.now();
-        let options = SendOptions::for_flight(&leader, false);
+        let options = SendOptions::for_flight(&leader.flight, false);
         let received = send_upstream(context, RequestBody::Empty, Purpose::Store, options).await;
         // From here on, a new rejection either voids the ticket or starts its own recheck.
         drop(leader);

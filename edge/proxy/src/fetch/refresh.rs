@@ -19,7 +19,9 @@ use meridian_edge_semantics::decide::Decision;
 use meridian_edge_site::plan::Plan;
 use tokio::time::timeout;
 
-use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
+use crate::collapse::fetch_result::FetchResult;
+use crate::collapse::flight::FetchPurpose;
+use crate::collapse::{CollapseRole, JoinFilter};
 use crate::fetch;
 use crate::fetch::Fetch;
 use crate::fetch::guest_request::build_guest_context;
@@ -36,12 +38,12 @@ pub(crate) fn start_refresh(visit: &RequestContext, key: &CacheKey, stale: &Cach
     let Ok(permit) = Arc::clone(&core.edge.background).try_acquire_owned() else { return };
     let context = build_anonymous_context(visit, key, stale).or_else(|| build_own_context(visit));
     let Some(context) = context else { return };
-    let required = core.edge.epochs.required_epoch();
+    let filter = JoinFilter::new(core.edge.epochs.required_epoch());
     // Private responses to logged-in clients turn collapsing off, but must not stop the refresh of the public page.
     let is_uncollapsed = core.edge.collapse.is_uncacheable(key, core.mono());
     let flight_key = if is_uncollapsed { key.subkey("refresh") } else { key.clone() };
-    let role = context.join_fetch(&flight_key, JoinFilter::ANY, required);
-    let CollapseRole::Leader(mut leader) = role else { return };
+    let role = context.join_fetch(key, &flight_key, FetchPurpose::Background, filter);
+    let CollapseRole::Leader(leader) = role else { return };
     // The response may have been refreshed, withdrawn or purged since the last lookup.
     let forward = match context.decide_cache(key, core.now()) {
         Decision::Serve { revalidate, .. } => revalidate,
@@ -49,13 +51,14 @@ pub(crate) fn start_refresh(visit: &RequestContext, key: &CacheKey, stale: &Cach
         Decision::Unsatisfiable => None,
     };
     let Some(forward) = forward else { return leader.finish_cached() };
-    leader.purpose = FetchPurpose::Background;
     let flight = Arc::clone(&leader.flight);
     let fetching = fetch::run(Fetch { context, key: key.clone(), forward, leader });
     drop(core.tasks.spawn(async move {
         fetching.await;
         // A last-resort copy is taken while its response is read.
-        if let Some(response) = flight.take_private_response() {
+        if let Some(FetchResult::ForLeader(private)) = flight.result()
+            && let Some(response) = private.take()
+        {
             timeout(COPY_TIMEOUT, response.into_body().finish_copy()).await.ok();
         }
         drop(permit);

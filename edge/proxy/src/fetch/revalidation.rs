@@ -24,7 +24,8 @@ use meridian_edge_site::rules::RuleSet;
 use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
-use crate::collapse::flight::FetchResult;
+use crate::collapse::fetch_result::{FetchResult, SharedResponse};
+use crate::fetch::apply::Judged;
 use crate::fetch::source_rank::has_other_source;
 use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::{Fetch, diagnosis};
@@ -100,40 +101,35 @@ impl Fetch {
         let RequestContext { core, client, .. } = context;
         let update = merge_headers(context, stored, headers);
         let verdict = context.judge(Source::Update(&update), &update.view(), fill, times);
-        let head = match self.apply(verdict, fill) {
-            Ok(draft) => draft.finish(|| update.view().headers.clone()),
-            Err(uncacheable) => {
+        let (head, provenance) = match self.apply(verdict, fill) {
+            Judged::Cacheable(draft, provenance) => {
+                (draft.finish(|| update.view().headers.clone()), provenance)
+            }
+            Judged::Uncacheable { reason, provenance, .. } => {
                 let mut head = context.site_request().build_personal_head(&update.view(), times);
-                let parts = Renewal::prepare(
+                let stamp = provenance.fill_stamp;
+                let Renewal { surrogate, encodings, mark } = Renewal::prepare(
                     context,
                     key,
                     &mut head,
                     StoredHead::edit,
                     stored,
-                    self.leader.flight.fill_stamp(),
+                    stamp,
                     times,
                 );
-                let personal = CacheObject::new(
-                    key,
-                    &head,
-                    &parts.surrogate,
-                    stored.body().clone(),
-                    parts.mark,
-                );
-                let reason = NotStoredReason(uncacheable.reason.token());
-                return self.deliver_validated(
-                    personal.with_encodings(parts.encodings),
-                    reason,
-                    times.received,
-                );
+                let personal =
+                    CacheObject::new(key, &head, &surrogate, stored.body().clone(), mark)
+                        .with_encodings(encodings);
+                let reason = NotStoredReason(reason.token());
+                return self.deliver_validated(personal, provenance, reason, times.received);
             }
         };
         self.refresh_equal_variants(stored, headers, fill, times);
         diagnosis::record_unchanged(context, forward.reason, &head);
-        let entry = renew_entry(context, key, head, stored, leader.flight.fill_stamp(), times);
-        let renewed = core.edge.store.commit(leader.flight.ticket(), entry, &client.headers);
+        let entry = renew_entry(context, key, head, stored, provenance.fill_stamp, times);
+        let renewed = core.edge.store.commit(self.ticket(), entry, &client.headers);
         core.edge.collapse.clear_uncacheable(key);
-        leader.flight.complete(FetchResult::Validated(renewed));
+        leader.flight.complete(FetchResult::Shared(SharedResponse::Validated(renewed), provenance));
     }
 
     /// A 304 also confirms the other variants that fit the request and have its strong validator (RFC 9111 §4.3.4).
@@ -144,7 +140,7 @@ impl Fetch {
         fill: Option<ShieldFill>,
         times: &ExchangeTimes,
     ) {
-        let Self { context, key, leader, .. } = self;
+        let Self { context, key, .. } = self;
         let store = &context.core.edge.store;
         let request = &context.client.headers;
         let Some(tag) = Validators::from_headers(headers).etag else { return };
@@ -160,11 +156,10 @@ impl Fetch {
             }
             let update = merge_headers(context, &other, headers);
             let verdict = context.judge(Source::Update(&update), &update.view(), fill, times);
-            if let Ok(draft) = self.apply(verdict, fill) {
+            if let Judged::Cacheable(draft, provenance) = self.apply(verdict, fill) {
                 let head = draft.finish(|| update.view().headers.clone());
-                let entry =
-                    renew_entry(context, key, head, &other, leader.flight.fill_stamp(), times);
-                store.commit(leader.flight.ticket(), entry, request);
+                let entry = renew_entry(context, key, head, &other, provenance.fill_stamp, times);
+                store.commit(self.ticket(), entry, request);
             }
         }
     }

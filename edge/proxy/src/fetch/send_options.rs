@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use meridian_edge_cache::store::ticket::{NO_TICKET, Ticket};
 use meridian_edge_upstream::server::Upstream;
 
-use crate::collapse::{FetchPurpose, LeaderGuard};
+use crate::collapse::flight::{FetchPurpose, Flight};
 use crate::downstream::client_request::ClientRequest;
 
 /// How urgently the response is needed.
@@ -35,8 +35,8 @@ pub(crate) struct SendOptions<'a> {
     pub(crate) timeout: Duration,
     /// The peer that is tried first.
     pub(crate) owner: Option<&'a Arc<Upstream>>,
-    /// The leader, if the fetch is shared.
-    leader: Option<&'a LeaderGuard>,
+    /// Set if the fetch is shared.
+    flight: Option<&'a Flight>,
 }
 
 impl<'a> SendOptions<'a> {
@@ -44,32 +44,36 @@ impl<'a> SendOptions<'a> {
     pub(crate) fn for_client(client: &ClientRequest, has_fallback: bool) -> Self {
         let urgency = if has_fallback { Urgency::HasFallback } else { Urgency::Client };
         let timeout = client.child_timeout();
-        Self { urgency, since: client.received_at, timeout, owner: None, leader: None }
+        Self { urgency, since: client.received_at, timeout, owner: None, flight: None }
     }
 
     /// For a shared fetch, on behalf of all requests that wait for it.
-    pub(crate) fn for_flight(leader: &'a LeaderGuard, has_fallback: bool) -> Self {
-        let urgency = match leader.purpose {
-            FetchPurpose::Background | FetchPurpose::GuestCheck => Urgency::Background,
+    pub(crate) fn for_flight(flight: &'a Flight, has_fallback: bool) -> Self {
+        let urgency = match flight.start.purpose {
+            FetchPurpose::Background
+            | FetchPurpose::ForcedSeed
+            | FetchPurpose::GuestCheck
+            | FetchPurpose::Recheck => Urgency::Background,
             _ if has_fallback => Urgency::HasFallback,
             FetchPurpose::Clients | FetchPurpose::Slices | FetchPurpose::Renewal => Urgency::Client,
         };
+        let owner = flight.start.owner.as_ref();
         Self {
             urgency,
-            since: leader.flight.started_at(),
+            since: flight.start.at,
             timeout: Duration::MAX,
-            owner: leader.flight.owner(),
-            leader: Some(leader),
+            owner,
+            flight: Some(flight),
         }
     }
 
     pub(super) fn is_guest_check(&self) -> bool {
-        self.leader.is_some_and(|leader| leader.purpose == FetchPurpose::GuestCheck)
+        self.flight.is_some_and(|flight| flight.start.purpose == FetchPurpose::GuestCheck)
     }
 
     /// The ticket with which the response will be cached.
     pub(super) fn find_ticket(&self) -> &'a Ticket {
-        self.leader.map_or(&NO_TICKET, |leader| leader.flight.ticket())
+        self.flight.map_or(&NO_TICKET, |flight| &flight.start.ticket)
     }
 
     /// Waits until no client needs the response any more, and another request waits for a permit of
@@ -77,14 +81,14 @@ impl<'a> SendOptions<'a> {
     ///
     /// Cancel-safe.
     pub(crate) async fn wait_until_preempted(&self, upstream: &Upstream) {
-        let (Some(leader), Urgency::Client) = (self.leader, self.urgency) else {
+        let (Some(flight), Urgency::Client) = (self.flight, self.urgency) else {
             // An unshared request ends with its client, and a refresh is meant to outlive it.
             return pending().await;
         };
         loop {
-            leader.flight.wait_until_abandoned().await;
+            flight.wait_until_abandoned().await;
             upstream.bulkhead.wait_for_contention().await;
-            if !leader.flight.has_waiters() {
+            if !flight.has_waiters() {
                 return;
             }
         }

@@ -18,6 +18,7 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::ticket::NO_TICKET;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::partial::if_range;
 use meridian_edge_semantics::stored::StoredHead;
@@ -25,7 +26,7 @@ use meridian_edge_semantics::verdict::{Draft, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
 use tracing::debug;
 
-use crate::collapse::flight::FetchResult;
+use crate::collapse::fetch_result::{FetchResult, Provenance, SharedResponse};
 use crate::collapse::shared_body::{EndGuard, PushResult, SharedBody};
 use crate::collapse::slice_runs::SliceRun;
 use crate::fetch::Fetch;
@@ -37,14 +38,22 @@ pub(crate) struct SliceHead {
     head: Storable,
     surrogate: HeaderMap,
     tags: Tags,
+    fill_stamp: u64,
+    is_stored: bool,
 }
 
 impl SliceHead {
-    pub(crate) fn new(fetch: &Fetch, mut head: Storable, surrogate: HeaderMap) -> Self {
+    pub(crate) fn new(
+        fetch: &Fetch,
+        mut head: Storable,
+        surrogate: HeaderMap,
+        provenance: &Provenance,
+    ) -> Self {
         let epochs = &fetch.context.core.edge.epochs;
         let tags = hash_labels(epochs, || fetch.key.resource(), &surrogate, &head);
         strip_slice_head(head.edit());
-        Self { head, surrogate, tags }
+        let fill_stamp = provenance.fill_stamp;
+        Self { head, surrogate, tags, fill_stamp, is_stored: provenance.is_stored() }
     }
 }
 
@@ -86,23 +95,12 @@ impl Fetch {
             .then_some(length)
     }
 
-    /// Caches a complete response of `length` bytes in slices.
-    pub(super) fn store_in_slices(
-        &self,
-        head: Storable,
-        length: u64,
-        body: UpstreamBody,
-        times: &ExchangeTimes,
-    ) {
-        let slices = 0..length.div_ceil(self.context.site.ranges.slice_size);
-        self.store_sliced(head, length, SlicedBody { status: StatusCode::OK, slices, body }, times);
-    }
-
     /// Caches the head of a file of `length` bytes, publishes the result, and starts a `SliceRun`
     /// for the slices in `first`.
     pub(crate) fn store_sliced(
         &self,
         mut head: Storable,
+        provenance: Provenance,
         length: u64,
         first: SlicedBody,
         times: &ExchangeTimes,
@@ -113,9 +111,9 @@ impl Fetch {
         set_length(head.edit(), length);
         head.edit().headers.remove(TRAILER);
         head.edit().headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes")); // nginx omits it in a 206
-        let slice_head = SliceHead::new(self, head.clone(), surrogate.clone());
+        let slice_head = SliceHead::new(self, head.clone(), surrogate.clone(), &provenance);
         let size = site.ranges.slice_size;
-        let mark = PurgeMark::new(leader.flight.fill_stamp(), slice_head.tags.clone());
+        let mark = PurgeMark::new(provenance.fill_stamp, slice_head.tags.clone());
         let entry =
             NewEntry::new(key, head, &surrogate, StoredBody::Sliced { len: length, size }, mark);
         let run = SliceRun::new(
@@ -129,9 +127,10 @@ impl Fetch {
         // one.
         core.edge.collapse.runs.update(key, |runs| runs.push(Arc::clone(&run)));
         let task = RunTask { context: context.clone(), key: key.clone(), run };
-        let object = core.edge.store.commit(leader.flight.ticket(), entry, &client.headers);
+        let object = core.edge.store.commit(self.ticket(), entry, &client.headers);
         core.edge.collapse.clear_uncacheable(key);
-        leader.flight.complete(FetchResult::Sliced { object, status: first.status });
+        let response = SharedResponse::Sliced(object, first.status);
+        leader.flight.complete(FetchResult::Shared(response, provenance));
         drop(core.tasks.spawn(task.receive_slices(Some(slice_head), RunBody::new(first.body, 0))));
     }
 }
@@ -251,12 +250,13 @@ impl RunTask {
         drop(chunks);
         shared.switch_to_stored(body.chunks());
         let key = self.key.for_slice(self.run.slice_size, index);
-        let mark = PurgeMark::new(self.run.flight.fill_stamp(), head.tags.clone());
+        let mark = PurgeMark::new(head.fill_stamp, head.tags.clone());
         let slice = NewEntry::new(&key, head.head.clone(), &head.surrogate, body, mark);
         if let Some(disk) = core.edge.disk.as_ref().filter(|_| !head.head.memory_only) {
             // A file that arrives faster than the disk writes would be evicted before a retry.
             disk.wait_for_writer(|| disk.has_short_queue()).await;
         }
-        core.edge.store.commit(self.run.flight.store_ticket(), slice, &client.headers);
+        let ticket = if head.is_stored { &self.run.flight.start.ticket } else { &NO_TICKET };
+        core.edge.store.commit(ticket, slice, &client.headers);
     }
 }

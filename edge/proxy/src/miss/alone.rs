@@ -20,7 +20,6 @@ use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::verdict::Source;
 
-use crate::collapse::flight::Hop;
 use crate::downstream::body::Body;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::diagnosis::{record_not_stored, separate_data};
@@ -69,11 +68,9 @@ impl Miss<'_> {
         let Self { context, key, ref forward, .. } = self;
         let has_fallback = has_stale_fallback(context, key, forward);
         let pass = Pass::new(context, forward.reason, Some(key));
-        let hop = context.choose_hop(key);
+        let owner = context.choose_owner(key);
         let mut options = SendOptions::for_client(&context.client, has_fallback);
-        if let Hop::ToOwner(owner) = &hop {
-            options.owner = Some(owner);
-        }
+        options.owner = owner.as_ref();
         let purpose = choose_purpose(&context.client);
         let sending = pin!(send_upstream(context, RequestBody::Empty, purpose, options));
 

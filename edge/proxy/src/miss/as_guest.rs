@@ -6,7 +6,8 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_semantics::decide::Fwd;
 use tokio::time::timeout_at;
 
-use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
+use crate::collapse::flight::FetchPurpose;
+use crate::collapse::{CollapseRole, JoinFilter};
 use crate::downstream::body::Body;
 use crate::fetch::guest_check::build_guest_for;
 use crate::fetch::{self, Fetch};
@@ -52,23 +53,23 @@ impl Miss<'_> {
     /// Revalidates with the request of `guest`. `None`: the user has to send its own.
     pub(crate) async fn renew(&mut self, guest: RequestContext) -> Option<Response<Body>> {
         let Self { context, key, .. } = *self;
-        let role = guest.join_fetch(key, JoinFilter::ANY, self.required);
+        let role =
+            guest.join_fetch(key, key, FetchPurpose::Renewal, JoinFilter::new(self.required));
         self.is_leader = !matches!(role, CollapseRole::Follower(_));
         let flight = match role {
             CollapseRole::Follower(flight) => flight,
-            CollapseRole::Leader(mut leader) | CollapseRole::Uncollapsed(mut leader) => {
+            CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => {
                 if let Some(hit) = self.look_up_again() {
                     leader.finish_cached();
                     return Some(hit);
                 }
-                leader.purpose = FetchPurpose::Renewal;
                 let flight = leader.add_waiter();
                 let fetch = Fetch { context: guest.clone(), ..self.build_fetch(leader) };
                 drop(context.core.tasks.spawn(fetch::run(fetch)));
                 flight
             }
         };
-        if !self.is_leader && !self.lag_policy.allows(flight.started_at(), context.core.mono()) {
+        if !self.is_leader && !self.lag_policy.allows(flight.start.at, context.core.mono()) {
             self.exclude(&flight);
             return None;
         }

@@ -14,7 +14,8 @@ use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_upstream::stale_timeout::StaleTimeout;
 use tokio::time::timeout;
 
-use crate::collapse::flight::{FetchResult, Flight};
+use crate::collapse::fetch_result::{FetchResult, SharedResponse};
+use crate::collapse::flight::Flight;
 use crate::downstream::body::Body;
 use crate::fetch::fallback_search::{Failure, find_fallback, lacks_fallback};
 use crate::fetch::refresh::start_refresh;
@@ -67,7 +68,7 @@ impl Miss<'_> {
     pub(super) async fn replace_if_slow(&self, flight: &Flight) -> Option<Response<Body>> {
         let has_own_stale = self.find_complete_fallback(FallbackCause::Incomplete).is_some();
         let waiting = self.context.with_deadline(wait_for_first_bytes(flight, has_own_stale));
-        match self.wait_or_replace(flight.started_at(), waiting).await {
+        match self.wait_or_replace(flight.start.at, waiting).await {
             Ok(Ok(false)) => Box::pin(self.recover(Failure::INCOMPLETE, false)).await,
             Ok(_) => None,
             Err(stale) => Some(*stale),
@@ -200,7 +201,7 @@ impl Miss<'_> {
 /// `false`: the body broke off.
 async fn wait_for_first_bytes(flight: &Flight, has_own_stale: bool) -> bool {
     match flight.wait_for_result().await {
-        FetchResult::Shared(arriving) if has_own_stale => {
+        FetchResult::Shared(SharedResponse::Arriving(arriving), _) if has_own_stale => {
             arriving.body.wait_for_bytes(MIN_FIRST_BYTES).await
         }
         _ => true,

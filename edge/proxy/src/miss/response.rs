@@ -1,7 +1,7 @@
 //! Builds the response that one client of a miss gets: of the result of a fetch, of a cached
 //! response that replaces it, or of an error. `None` always means that it is not for this client.
 
-use http::{Response, StatusCode, header};
+use http::{HeaderMap, Response, StatusCode, header};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::Tags;
 use meridian_edge_cache::store::CacheObject;
@@ -11,7 +11,8 @@ use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::has_range_condition;
 
-use crate::collapse::flight::{ArrivingResponse, Flight};
+use crate::collapse::fetch_result::{ArrivingResponse, PrivateResponse, Provenance};
+use crate::collapse::flight::Flight;
 use crate::downstream::body::Body;
 use crate::fetch::fallback_search::{BREAKER_OPEN, Failure};
 use crate::fetch::last_resort;
@@ -23,25 +24,40 @@ use crate::slices::{self, HeadFetch};
 use crate::state::request_context::RequestContext;
 use crate::traffic::outcome::Outcome;
 
+/// The fetch that a response with a cached head comes from.
+#[derive(Clone, Copy)]
+pub(super) struct Fetched<'a> {
+    pub(super) flight: &'a Flight,
+    pub(super) provenance: &'a Provenance,
+}
+
+impl Fetched<'_> {
+    /// Whether the response reflects all purges before its fetch. One from a shield may not.
+    fn is_current(self) -> bool {
+        self.provenance.fill_stamp == self.flight.stamp()
+    }
+}
+
 impl Miss<'_> {
     pub(super) async fn serve_validated(
         &self,
-        flight: &Flight,
+        fetched: Fetched<'_>,
         stored: &CacheObject,
     ) -> Option<Response<Body>> {
         if !respond::can_satisfy(&self.context.view(), stored) {
-            return Box::pin(self.serve_sliced(flight, stored, StatusCode::NOT_MODIFIED)).await;
+            return Box::pin(self.serve_sliced(fetched, stored, StatusCode::NOT_MODIFIED)).await;
         }
-        if !self.may_share(flight, stored.head(), stored.mark().tags()) {
+        if !self.may_share(fetched, stored.head(), stored.mark().tags()) {
             return None;
         }
-        let is_stored = flight.not_stored.get().is_none(); // else the 304 is only for the leader
+        let private_reason = fetched.provenance.private_reason();
+        let is_stored = private_reason.is_none();
         let now = self.context.core.now();
         let status = CacheStatus {
             fwd_status: Some(StatusCode::NOT_MODIFIED),
             ttl: is_stored.then(|| stored.head().report_ttl(stored.head().current_age(now))),
             stored: is_stored, // also for followers: they got this response
-            detail: flight.not_stored.get().map(|reason| reason.0).or(self.lag_policy.detail()),
+            detail: private_reason.map(|reason| reason.0).or(self.lag_policy.detail()),
             ..self.cache_status()
         };
         let mut response = self.serve_cached(stored, now, &status);
@@ -50,17 +66,17 @@ impl Miss<'_> {
             shield_headers::mark_personal(&mut response);
         } else if !self.context.site.is_unconfirmed(stored) {
             // Otherwise the 304 came from a shield that could not confirm it either.
-            self.report_source(flight, stored.head(), stored.mark().tags(), &mut response);
+            self.report_source(fetched, stored.head(), stored.mark().tags(), &mut response);
         }
-        Some(self.add_personal_headers(flight, self.finish_response(response)))
+        Some(self.add_personal_headers(fetched, self.finish_response(response)))
     }
 
     pub(super) fn serve_arriving(
         &self,
-        flight: &Flight,
+        fetched: Fetched<'_>,
         arriving: &ArrivingResponse,
     ) -> Option<Response<Body>> {
-        if !self.may_share(flight, &arriving.head, &arriving.tags) {
+        if !self.may_share(fetched, &arriving.head, &arriving.tags) {
             return None;
         }
         let reader = arriving.body.new_reader()?;
@@ -74,7 +90,7 @@ impl Miss<'_> {
                 None => arriving.head.status,
             }),
             ttl: Some(arriving.head.report_ttl(arriving.head.current_age(now))),
-            stored: !flight.is_transient(), // also for followers: they got this response
+            stored: fetched.provenance.is_stored(), // also for followers: they got this response
             ..self.cache_status()
         };
         let age = arriving.head.current_age(now);
@@ -101,23 +117,19 @@ impl Miss<'_> {
         {
             gzip::compress_cacheable(&self.context.core, &self.context.site, &mut response);
         }
-        if let Some(child) = &client.child {
-            let ArrivingResponse { head, surrogate, .. } = arriving;
-            let core = &self.context.core;
-            shield_headers::add_for_fetched(core, child, flight, head, surrogate, &mut response);
-        }
-        self.report_source(flight, &arriving.head, &arriving.tags, &mut response);
-        Some(self.add_personal_headers(flight, self.finish_response(response)))
+        self.describe_for_child(fetched, &arriving.head, &arriving.surrogate, &mut response);
+        self.report_source(fetched, &arriving.head, &arriving.tags, &mut response);
+        Some(self.add_personal_headers(fetched, self.finish_response(response)))
     }
 
     pub(super) fn serve_complete(
         &self,
-        flight: &Flight,
+        fetched: Fetched<'_>,
         stored: &CacheObject,
     ) -> Option<Response<Body>> {
         let RequestContext { core, client, .. } = self.context;
         let head = stored.head();
-        if !self.may_share(flight, head, stored.mark().tags()) {
+        if !self.may_share(fetched, head, stored.mark().tags()) {
             return None;
         }
         if let Some(shadow) = &client.shadow {
@@ -128,7 +140,7 @@ impl Miss<'_> {
         let status = CacheStatus {
             fwd_status: Some(head.status),
             ttl,
-            stored: !flight.is_transient(),
+            stored: fetched.provenance.is_stored(),
             ..self.cache_status()
         };
         let needs_gzip = stored.encodings().is_some() && self.may_gzip(head.ttl_at(age));
@@ -136,31 +148,30 @@ impl Miss<'_> {
         if needs_gzip {
             gzip::compress_cacheable(core, &self.context.site, &mut response);
         }
-        if let Some(child) = &client.child {
-            let surrogate = stored.surrogate();
-            shield_headers::add_for_fetched(core, child, flight, head, &surrogate, &mut response);
+        if client.child.is_some() {
+            self.describe_for_child(fetched, head, &stored.surrogate(), &mut response);
         }
-        self.report_source(flight, head, stored.mark().tags(), &mut response);
-        Some(self.add_personal_headers(flight, self.finish_response(response)))
+        self.report_source(fetched, head, stored.mark().tags(), &mut response);
+        Some(self.add_personal_headers(fetched, self.finish_response(response)))
     }
 
     /// Serves a file in slices, whose `head` the fetch has received or revalidated. The caller's
     /// guard of `flight` keeps the first `SliceRun` alive until the client has joined it.
     pub(super) async fn serve_sliced(
         &self,
-        flight: &Flight,
+        fetched: Fetched<'_>,
         head: &CacheObject,
         status: StatusCode,
     ) -> Option<Response<Body>> {
         let tags = head.mark().tags();
-        if self.context.client.is_signed() || !self.may_share(flight, head.head(), tags) {
+        if self.context.client.is_signed() || !self.may_share(fetched, head.head(), tags) {
             return None;
         }
         let mut response = self.serve_slices(head, Some(status)).await?;
-        if flight.not_stored.get().is_none() {
-            self.report_source(flight, head.head(), tags, &mut response);
+        if fetched.provenance.private_reason().is_none() {
+            self.report_source(fetched, head.head(), tags, &mut response);
         }
-        Some(self.add_personal_headers(flight, response))
+        Some(self.add_personal_headers(fetched, response))
     }
 
     /// `status`: that of the fetch of `head`, unless it has failed.
@@ -175,13 +186,34 @@ impl Miss<'_> {
 
     fn add_personal_headers(
         &self,
-        flight: &Flight,
+        fetched: Fetched<'_>,
         mut response: Response<Body>,
     ) -> Response<Body> {
-        if self.is_own_fetch() {
-            flight.add_personal_headers(response.headers_mut());
+        if let Some(personal) = &fetched.provenance.personal_headers
+            && self.is_own_fetch()
+        {
+            response.headers_mut().extend(HeaderMap::clone(personal));
         }
         response
+    }
+
+    /// Lets a child edge cache the response, and reports which purges that reflects.
+    fn describe_for_child<F>(
+        &self,
+        fetched: Fetched<'_>,
+        head: &StoredHead<F>,
+        surrogate: &HeaderMap,
+        response: &mut Response<Body>,
+    ) {
+        let Some(child) = &self.context.client.child else { return };
+        // A request only shares a running fetch that started after every purge which matches the
+        // request and was known at its arrival.
+        let cursor = if fetched.is_current() {
+            child.cursor_header.clone()
+        } else {
+            shield_headers::find_cursor(&self.context.core, fetched.provenance.fill_stamp)
+        };
+        shield_headers::mark_shared(cursor, head, surrogate, response);
     }
 
     /// Whether this client gets a gzip stream of a compressible miss.
@@ -196,11 +228,12 @@ impl Miss<'_> {
     /// Whether the fetch started after every matching purge that was applied before this request
     /// arrived, and after every withdrawal, and whether the response is for this client. The
     /// head and tags of the response are known now.
-    fn may_share<F>(&self, flight: &Flight, head: &StoredHead<F>, tags: &Tags) -> bool {
+    fn may_share<F>(&self, fetched: Fetched<'_>, head: &StoredHead<F>, tags: &Tags) -> bool {
+        let Fetched { flight, provenance } = fetched;
+        let headers = &self.context.client.headers;
         // The head of a 304 for the leader alone has no `Vary`.
-        let is_private = flight.not_stored.get().is_some();
-        if !is_private && !flight.can_serve(&head.vary, &self.context.client.headers, &self.forward)
-        {
+        let is_private = provenance.private_reason().is_some();
+        if !is_private && !provenance.can_serve(&head.vary, headers, &self.forward) {
             return false;
         }
         let epochs = &self.context.core.edge.epochs;
@@ -208,7 +241,7 @@ impl Miss<'_> {
         // The leader arrived before its fetch started, so only a follower can be too late.
         if !self.is_leader {
             let is_purged = !epochs.may_share(self.required, flight.stamp(), &resource(), tags);
-            if is_purged || flight.ticket().is_void() {
+            if is_purged || flight.start.ticket.is_void() {
                 return false;
             }
         }
@@ -217,8 +250,8 @@ impl Miss<'_> {
         }
         // A response from a shield may be older than this edge's fetch. It may still be served if
         // only a soft purge has made it stale.
-        if flight.is_older_than_fetch() {
-            return flight.fill_stamp() >= epochs.newest(&resource(), tags).hard;
+        if (1..flight.stamp()).contains(&provenance.fill_stamp) {
+            return provenance.fill_stamp >= epochs.newest(&resource(), tags).hard;
         }
         true
     }
@@ -227,15 +260,15 @@ impl Miss<'_> {
     /// it from before a purge.
     fn report_source<F>(
         &self,
-        flight: &Flight,
+        fetched: Fetched<'_>,
         head: &StoredHead<F>,
         tags: &Tags,
         response: &mut Response<Body>,
     ) {
-        if flight.is_fallback() {
+        if fetched.provenance.is_fallback {
             shield_headers::mark_fallback(response);
         }
-        if self.context.client.cache_sources().is_some() && flight.fill_stamp() >= flight.stamp() {
+        if self.context.client.cache_sources().is_some() && fetched.is_current() {
             self.context.report_source(head, tags, response);
         }
     }
@@ -266,8 +299,8 @@ impl Miss<'_> {
     }
 
     /// The response for the leader alone, if the leader can use it.
-    pub(super) fn serve_private(&self, flight: &Flight) -> Option<Response<Body>> {
-        let response = flight.take_private_response()?;
+    pub(super) fn serve_private(&self, private: &PrivateResponse) -> Option<Response<Body>> {
+        let response = private.take()?;
         let is_full = response.status() == StatusCode::OK;
         if is_full && self.context.client.headers.contains_key(header::RANGE) {
             // The fetch was for the full response, which turned out not to be shareable. The range
@@ -280,7 +313,7 @@ impl Miss<'_> {
         if is_range_status && has_range_condition(request.method, request.headers) {
             return None; // the origin has not seen the client's conditions
         }
-        let reason = flight.not_stored.get().map(|reason| reason.0);
+        let reason = private.reason.map(|reason| reason.0);
         let code = Some(response.status());
         let detail = reason.or(self.lag_policy.detail());
         let status = CacheStatus { fwd_status: code, detail, ..self.cache_status() };

@@ -27,7 +27,8 @@ use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
-use crate::collapse::flight::FetchResult;
+use crate::collapse::fetch_result::{FetchResult, Provenance, SharedResponse};
+use crate::collapse::flight::{FetchPurpose, FetchStart};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::fetch::Fetch;
@@ -38,7 +39,7 @@ use crate::pass::invalidation::{Invalidation, Spared};
 use crate::pass::parent_invalidation::invalidate_at_parents;
 use crate::respond;
 use crate::respond::from_store::forward_for_missing;
-use crate::respond::shield_headers::add_for_fetched;
+use crate::respond::shield_headers::mark_shared;
 use crate::site::Site;
 use crate::site::verdict::SiteRequest;
 use crate::state::Core;
@@ -97,8 +98,15 @@ pub(crate) async fn apply(
     if site.retired.get().is_some() {
         return None; // it was requested with settings that have been replaced
     }
-    let leader = core.edge.collapse.lead_stamped(&key, stamp, core.mono());
-    leader.flight.set_ticket(|| client.ticket().clone());
+    let start = FetchStart {
+        purpose: FetchPurpose::Clients,
+        at: core.mono(),
+        stamp,
+        ticket: client.ticket().clone(),
+        owner: None,
+        is_anonymous: context.identity().is_anonymous(),
+    };
+    let leader = core.edge.collapse.lead_unlisted(&key, start);
     let fetch = Fetch { context: context.clone(), key, forward: forward_for_missing(None), leader };
     Some(CacheablePost { fetch, head, times })
 }
@@ -286,9 +294,11 @@ pub(crate) async fn serve_and_store(
     core.edge.collapse.clear_uncacheable(&fetch.key);
     drop(core.tasks.spawn(async move {
         let UpstreamResponse { response, upstream } = reply;
-        fetch.stream_body(&upstream, head, response.into_body(), &times).await;
+        let provenance = Provenance::new(fetch.leader.flight.stamp(), &fetch.forward, None);
+        fetch.stream_body(&upstream, head, provenance, response.into_body(), &times).await;
     }));
-    let FetchResult::Shared(arriving) = guard.wait_for_result().await else {
+    let FetchResult::Shared(SharedResponse::Arriving(arriving), _) = guard.wait_for_result().await
+    else {
         let error = FetchError::ProxyInternalError;
         return respond::upstream_error(core, client, &error, &status);
     };
@@ -302,9 +312,10 @@ pub(crate) async fn serve_and_store(
     let plain_get = RequestView { method: &Method::GET, headers: &HeaderMap::new() };
     let age = arriving.head.current_age(now);
     let mut response =
-        respond::from_arriving(client.recipient(), &plain_get, &arriving, reader, age, &status);
+        respond::from_arriving(client.recipient(), &plain_get, arriving, reader, age, &status);
     if let Some(child) = &client.child {
-        add_for_fetched(core, child, &guard, &arriving.head, &arriving.surrogate, &mut response);
+        let cursor = child.cursor_header.clone();
+        mark_shared(cursor, &arriving.head, &arriving.surrogate, &mut response);
     }
     response
 }
@@ -333,12 +344,8 @@ fn apply_to_variants(
     }
     let view = ResponseView { status: response.status(), headers: response.headers() };
     let source = if client.method == Method::GET { Source::Get } else { Source::Pass };
-    context.apply_uncached(
-        key,
-        client.ticket(),
-        source,
-        &view,
-        ShieldFill::from_response(response),
-        times,
-    );
+    let fill = ShieldFill::from_response(response);
+    // With `Source::Get`, a cacheable response outdates nothing.
+    let verdict = context.judge(source, &view, fill, times);
+    context.apply_finding(key, client.ticket(), &verdict.old, fill, None);
 }

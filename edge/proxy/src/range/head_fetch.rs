@@ -10,7 +10,7 @@ use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::ranges::{RangeSpec, requested_ranges};
 
 use crate::collapse::CollapseRole;
-use crate::collapse::flight::FetchResult;
+use crate::collapse::fetch_result::FetchResult;
 use crate::miss::{MAX_FETCHES, Miss};
 use crate::range::outcome::RangeOutcome;
 use crate::respond::from_store::{LateLookup, repeat_lookup};
@@ -69,7 +69,7 @@ pub(crate) async fn serve(
         if let Some(response) = miss.wait_and_respond(&flight, None).await {
             return RangeOutcome::done(response);
         }
-        let is_private = matches!(*flight.result(), Some(FetchResult::Private));
+        let is_private = matches!(flight.result(), Some(FetchResult::ForLeader(_)));
         if miss.is_leader && is_private && !is_uncacheable() {
             break;
         }

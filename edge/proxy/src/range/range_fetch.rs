@@ -7,10 +7,8 @@
 //! - A part is cached only if its headers agree on its range. Any other response goes only to the
 //!   client that requested it.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body::Body as _;
 use meridian_edge_cache::purge::epochs::PurgeMark;
 use meridian_edge_cache::purge::tags::{self, hash_labels};
@@ -19,22 +17,22 @@ use meridian_edge_cache::store::body::{Rope, StoredBody};
 use meridian_edge_cache::store::commit::{MergeAction, NewEntry};
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::ticket::NO_TICKET;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::groups;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits, complete_headers, may_combine};
 use meridian_edge_semantics::ranges::RangeSpec;
 use meridian_edge_semantics::validate::has_range_condition;
-use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::body::UpstreamBody;
-use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_response::ShieldFill;
 use tracing::debug;
 
 use crate::collapse::CollapseRole;
-use crate::collapse::flight::{ArrivingResponse, FetchResult};
-use crate::collapse::shared_body::{EndGuard, SharedBody};
+use crate::collapse::shared_body::EndGuard;
 use crate::fetch::Fetch;
+use crate::fetch::apply::Judged;
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::body::pump_body;
 use crate::fetch::guest_check::follow_uncached;
@@ -45,8 +43,7 @@ use crate::fetch::storing::{check_size, prepare_head, set_length};
 use crate::miss::{MAX_FETCHES, Miss};
 use crate::range::outcome::RangeOutcome;
 use crate::respond::from_store::{LateLookup, repeat_lookup};
-use crate::respond::negotiate::{init_encodings, vary_if_compressible};
-use crate::state::Core;
+use crate::respond::negotiate::init_encodings;
 use crate::state::request_context::RequestContext;
 
 /// Max separately cached ranges of a response: the start and index of a video, and some seeks.
@@ -103,119 +100,86 @@ impl RangeFetch {
     async fn run(self, spec: RangeSpec) {
         let Ok(range) = HeaderValue::from_str(&format!("bytes={spec}")) else { return };
         let received = self.0.send_request(|validated| Purpose::for_part(&range, validated));
-        let Some(received) = received.await else { return };
+        let received = match received.await {
+            Ok(received) => received,
+            Err(error) => return self.0.fail(error),
+        };
         match received.reply.response.status() {
             StatusCode::PARTIAL_CONTENT => {
                 self.receive_and_store(received.reply, &received.times).await;
             }
             // A 416 applies only to this range, so it is not stored.
-            StatusCode::RANGE_NOT_SATISFIABLE => self.deliver_to_leader(received.reply.response),
+            StatusCode::RANGE_NOT_SATISFIABLE => {
+                self.0.complete_private(received.reply.response, None)
+            }
             _ => self.0.handle_response(received).await,
         }
     }
 
-    /// Gives the response to the leader alone.
-    fn deliver_to_leader(&self, response: Response<UpstreamBody>) {
-        self.0.leader.flight.complete_private(response);
-    }
-
     async fn receive_and_store(&self, reply: UpstreamResponse, times: &ExchangeTimes) {
-        let Fetch { context, key, forward, .. } = &self.0;
-        let RequestContext { core, .. } = context;
+        let Fetch { context, key, forward, leader } = &self.0;
+        let RequestContext { core, client, .. } = context;
         let UpstreamResponse { mut response, upstream } = reply;
         let fill = ShieldFill::from_response(&response);
         let Some(content_range) = ContentRange::from_headers(response.headers()) else {
-            return self.deliver_to_leader(response);
+            return self.0.complete_private(response, None);
         };
         let headers = complete_headers(response.headers(), content_range.complete_length);
         let view = ResponseView { status: StatusCode::OK, headers: &headers };
         let verdict = context.judge(Source::Get, &view, fill, times);
-        let head = match self.0.apply(verdict, fill) {
-            Ok(_) if fill.is_some_and(|fill| !fill.may_be_stored()) => {
-                return self.deliver_to_leader(response);
+        let (head, provenance) = match self.0.apply(verdict, fill) {
+            Judged::Cacheable(..) if fill.is_some_and(|fill| !fill.may_be_stored()) => {
+                return self.0.complete_private(response, None);
             }
-            Ok(draft) => draft.finish(|| headers.clone()),
-            Err(_) => {
+            Judged::Cacheable(draft, provenance) => (draft.finish(|| headers.clone()), provenance),
+            Judged::Uncacheable { .. } => {
                 core.edge.collapse.mark_uncacheable(key, times.received.mono);
                 follow_uncached(context, key, forward, &mut response);
-                return self.deliver_to_leader(response);
+                return self.0.complete_private(response, None);
             }
         };
         if self.0.needs_slices(&head, content_range.complete_length) {
             // The range is not aligned to slices, so only its head is used.
             let body = UpstreamBody::Complete(Bytes::new());
             let none = SlicedBody { status: response.status(), slices: 0..0, body };
-            return self.0.store_sliced(head, content_range.complete_length, none, times);
+            return self.0.store_sliced(
+                head,
+                provenance,
+                content_range.complete_length,
+                none,
+                times,
+            );
         }
         let max_body = core.edge.settings().cache.max_body.get();
         if check_size(core, response.body()).is_err() || content_range.range.length() > max_body {
-            return self.deliver_to_leader(response);
+            return self.0.complete_private(response, None);
         }
         let body = response.into_body();
         if content_range.is_complete()
             && body.size_hint().exact() == Some(content_range.complete_length)
         {
-            self.0.store_body(&upstream, head, body, times).await;
-            return;
+            return self.0.store_body(&upstream, head, provenance, body, times).await;
         }
-        self.receive_part(content_range, head, &headers, body, times, &upstream).await;
-    }
-
-    async fn receive_part(
-        &self,
-        content_range: ContentRange,
-        mut head: Storable,
-        headers: &HeaderMap,
-        body: UpstreamBody,
-        times: &ExchangeTimes,
-        upstream: &Upstream,
-    ) {
-        let Fetch { context, key, leader, .. } = &self.0;
-        let RequestContext { core, site, client, .. } = context;
-        let edge = &core.edge;
-        let surrogate = prepare_head(site, head.edit(), times);
-        let length = body.size_hint().exact();
-        let max_body = edge.settings().cache.max_body.get();
-        let shared = SharedBody::new(&edge.memory, max_body, length);
-        let _end_guard = EndGuard(&shared);
-        let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
-        // Combined with other parts, this one may become a complete response, which can be
-        // compressed.
-        vary_if_compressible(
-            site,
-            head.status,
-            head.edit().headers,
-            Some(content_range.complete_length),
-        );
-        let shared_body = Arc::clone(&shared);
         let part = Some(content_range);
-        let surrogate_copy = surrogate.clone();
-        let arriving = ArrivingResponse {
-            head,
-            tags,
-            surrogate: surrogate_copy,
-            body: shared_body,
-            length,
-            part,
-            has_encodings: false,
-            header_lines: None,
-        };
-        let arriving = Arc::new(arriving);
-        leader.flight.complete(FetchResult::Shared(Arc::clone(&arriving)));
-
-        let result = pump_body(core, leader, body, &shared, length, upstream).await;
+        let arriving = self.0.share_arriving(head, provenance.clone(), &body, part, times);
+        let shared = &arriving.body;
+        let _end_guard = EndGuard(shared);
+        let result = pump_body(core, leader, body, shared, arriving.length, &upstream).await;
         match (result, shared.all_chunks(), self.received_range(content_range, shared.received())) {
             (Ok(()), Some(chunks), Some(content_range)) => {
-                let content = compact_chunks(core, &shared, &chunks).await;
-                let mark = PurgeMark::new(leader.flight.fill_stamp(), arriving.tags.clone());
+                let content = Rope::compact(&chunks).await.track(&core.edge.memory);
+                shared.switch_to_stored(content.chunks());
+                let mark = PurgeMark::new(provenance.fill_stamp, arriving.tags.clone());
                 let part = StoredBody::from_part(content_range, content.clone());
-                let entry = NewEntry::new(key, arriving.head.clone(), &surrogate, part, mark);
+                let entry =
+                    NewEntry::new(key, arriving.head.clone(), &arriving.surrogate, part, mark);
                 let new = CacheObject::clone(&entry);
                 let merge = |old: &CacheObject| {
-                    self.combine(old, &new, headers, content_range, content, times)
+                    self.combine(old, &new, &headers, content_range, content, times)
                         .unwrap_or(MergeAction::Replace)
                 };
-                edge.store.commit_with(leader.flight.store_ticket(), entry, &client.headers, merge);
+                let ticket = if provenance.is_stored() { self.0.ticket() } else { &NO_TICKET };
+                core.edge.store.commit_with(ticket, entry, &client.headers, merge);
             }
             (Ok(()), _, _) => {}
             (Err(error), _, _) => debug!(%error, %key, "part incomplete"),
@@ -287,11 +251,4 @@ impl RangeFetch {
             NewEntry::new(key, head, &surrogate, body, mark).with_encodings(encodings),
         ))
     }
-}
-
-/// Copies the chunks of a shared body for the cache; its readers continue with the copy.
-async fn compact_chunks(core: &Core, shared: &SharedBody, chunks: &[Bytes]) -> Rope {
-    let content = Rope::compact(chunks).await.track(&core.edge.memory);
-    shared.switch_to_stored(content.chunks());
-    content
 }

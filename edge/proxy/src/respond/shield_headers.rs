@@ -21,7 +21,6 @@ use meridian_edge_upstream::resilience::guard::PastOpenBreaker;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
-use crate::collapse::flight::Flight;
 use crate::downstream::client_request::Recipient;
 use crate::state::Core;
 use crate::state::owner::report_withdrawal;
@@ -73,25 +72,6 @@ pub(crate) fn add_for_cached<B>(
     }
 }
 
-/// Describes the response of a shared fetch.
-pub(crate) fn add_for_fetched<B, F>(
-    core: &Core,
-    child: &ChildEdge,
-    flight: &Flight,
-    head: &StoredHead<F>,
-    surrogate: &HeaderMap,
-    response: &mut Response<B>,
-) {
-    // A request only shares a running fetch that started after every purge which matches the
-    // request and was known at its arrival.
-    let cursor = if flight.fill_stamp() == flight.stamp() {
-        child.cursor_header.clone()
-    } else {
-        find_cursor(core, flight.fill_stamp())
-    };
-    mark_shared(cursor, head, surrogate, response);
-}
-
 /// Keeps another edge from caching or sharing a response.
 pub(crate) fn mark_personal<B>(response: &mut Response<B>) {
     if let Some(hop) = response.extensions_mut().get_mut::<HopResponse>() {
@@ -113,7 +93,8 @@ pub(crate) fn mark_substitute<B>(response: &mut Response<B>) {
     }
 }
 
-fn mark_shared<B, F>(
+/// Lets another edge cache a response that reflects the purges up to `fill_cursor`.
+pub(crate) fn mark_shared<B, F>(
     fill_cursor: Option<HeaderValue>,
     head: &StoredHead<F>,
     surrogate: &HeaderMap,
@@ -138,7 +119,7 @@ fn mark_shared<B, F>(
     });
 }
 
-fn find_cursor(core: &Core, stamp: u64) -> Option<HeaderValue> {
+pub(crate) fn find_cursor(core: &Core, stamp: u64) -> Option<HeaderValue> {
     HeaderValue::from_str(core.edge.cursors.cursor_for_stamp(stamp)?.as_str()).ok()
 }
 

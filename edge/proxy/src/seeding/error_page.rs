@@ -20,13 +20,16 @@ use meridian_edge_semantics::reusable::may_serve_fresh;
 use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
+use crate::collapse::fetch_result::Provenance;
+use crate::collapse::flight::FetchPurpose;
 use crate::downstream::client_request::ClientRequest;
+use crate::fetch::Fetch;
 use crate::fetch::attempts::send_upstream;
 use crate::fetch::disk_read::{self, DiskLookup};
-use crate::fetch::last_resort::store_when_read;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
 use crate::fetch::sibling;
+use crate::respond::from_store::forward_for_missing;
 use crate::seeding::prefetch::{
     Prefetcher, hash_body, permanent_failure, resolve_seed_url, transient_failure,
 };
@@ -142,10 +145,8 @@ impl PageRequest {
         let Self { core, site, target, client, key, .. } = self;
         let fetcher = Prefetcher { core, site, target, pin: None, force: false };
         let context = fetcher.build_context(client);
+        let leader = context.lead_alone(key, key, FetchPurpose::Clients);
         let sent = core.now();
-        let leader = core.edge.collapse.lead_uncollapsed(key, sent.mono);
-        leader.flight.set_ticket(|| core.issue_ticket(key));
-        leader.flight.backdate(site.retired.get());
         // Not at background priority: after a full purge, the origin has no free permit for
         // background fetches.
         let options = SendOptions::for_client(client, true);
@@ -157,11 +158,8 @@ impl PageRequest {
         if response.status != StatusCode::OK {
             return Err(transient_failure(format!("the origin answered {}", response.status)));
         }
-        if let Some(fill) = fill {
-            if !fill.may_be_stored() {
-                return Err(transient_failure("the shield has no current copy"));
-            }
-            leader.flight.set_fill_stamp(fill.stamp());
+        if fill.is_some_and(|fill| !fill.may_be_stored()) {
+            return Err(transient_failure("the shield has no current copy"));
         }
         // Clients get only the body and its type.
         response.headers.remove(header::SET_COOKIE);
@@ -172,7 +170,10 @@ impl PageRequest {
             permanent_failure(format!("the response was not cached: {reason}"))
         })?;
         let head = draft.finish(|| view.headers.clone());
-        store_when_read(&context, key, &leader, head, &mut body, &times);
+        let forward = forward_for_missing(None);
+        let provenance = Provenance::new(leader.flight.stamp(), &forward, fill);
+        let fetch = Fetch { context, key: key.clone(), forward, leader };
+        fetch.store_when_read(head, &provenance, &mut body, &times);
         let is_stored = fetcher.finish_copy(key, body, sent.mono).await;
         is_stored
             .then_some(())

@@ -34,8 +34,9 @@ use meridian_edge_upstream::body::UpstreamBody;
 use sha2::Digest as _;
 use tokio::time::{sleep, timeout};
 
-use crate::collapse::flight::{FetchResult, Hop};
-use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter};
+use crate::collapse::fetch_result::FetchResult;
+use crate::collapse::flight::FetchPurpose;
+use crate::collapse::{CollapseRole, JoinFilter};
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::request_state::RequestState;
 use crate::fetch;
@@ -357,16 +358,14 @@ impl Prefetcher<'_> {
         forward: Forward<CacheObject>,
     ) -> Result<bool, SeedOutcome> {
         let core = self.core;
-        let demand = core.edge.epochs.required_epoch();
+        let filter = JoinFilter::new(core.edge.epochs.required_epoch());
         let now = core.mono();
         let context = self.build_context(client);
-        // An owner would answer a forced fetch from its cache.
-        let hop = if self.force { Hop::Direct } else { context.choose_hop(key) };
-        let role = core.edge.collapse.join(key, &client.headers, JoinFilter::ANY, demand, hop, now);
-        let mut leader = match role {
+        let purpose = if self.force { FetchPurpose::ForcedSeed } else { FetchPurpose::Background };
+        let leader = match context.join_fetch(key, key, purpose, filter) {
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => leader,
             CollapseRole::Follower(guard) => {
-                drop(guard.wait_for_result().await);
+                guard.wait_for_result().await;
                 sleep(POLL_INTERVAL).await; // its body may still be arriving
                 return Ok(false);
             }
@@ -375,24 +374,21 @@ impl Prefetcher<'_> {
             leader.finish_cached(); // stored since the lookup
             return Ok(false);
         }
-        leader.purpose = FetchPurpose::Background;
         let guard = leader.add_waiter();
         fetch::run(Fetch { context, key: key.clone(), forward, leader }).await;
         match guard.wait_for_result().await {
-            FetchResult::Shared(_)
-            | FetchResult::Sliced { .. }
-            | FetchResult::Complete(_)
-            | FetchResult::Validated(_) => match self.find_not_stored_reason(key, now) {
+            FetchResult::Shared(..) => match self.find_not_stored_reason(key, now) {
                 None => Ok(true),
                 Some(reason) => Err(reason),
             },
-            FetchResult::AlreadyCached | FetchResult::Cancelled => Ok(false),
+            FetchResult::Retry => Ok(false),
             FetchResult::ServerError { status, .. } => {
                 Err(transient_failure(format!("the origin answered {status}")))
             }
-            FetchResult::Failed(error) => Err(transient_failure(error.to_string())),
-            FetchResult::Private | FetchResult::ValidatedForLeader(_) => {
-                if let Some(response) = guard.take_private_response()
+            FetchResult::Failed { error, .. } => Err(transient_failure(error.to_string())),
+            result @ (FetchResult::ForLeader(_) | FetchResult::ValidatedForLeader(..)) => {
+                if let FetchResult::ForLeader(private) = result
+                    && let Some(response) = private.take()
                     && self.finish_copy(key, response.into_body(), now).await
                 {
                     return Ok(true);

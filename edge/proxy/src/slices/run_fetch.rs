@@ -24,8 +24,9 @@ use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
-use crate::collapse::flight::FetchResult;
+use crate::collapse::fetch_result::{FetchResult, PrivateResponse, Provenance};
 use crate::collapse::slice_runs::{SliceError, SliceRun};
+use crate::fetch::apply::Judged;
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::slice_run::{RunBody, RunTask, SliceHead, SlicedBody};
 use crate::fetch::storing::prepare_head;
@@ -36,6 +37,7 @@ use crate::state::request_context::RequestContext;
 struct SliceResponse {
     /// The head of the file.
     head: Result<Storable, NotStorable>,
+    provenance: Provenance,
     /// The headers of the file, as received.
     headers: HeaderMap,
     content: ContentRange,
@@ -76,13 +78,19 @@ pub(crate) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
     let size = site.ranges.slice_size;
     let range = format_range(&slices, size, u64::MAX);
     let received = fetch.send_request(|validated| Purpose::for_part(&range, validated));
-    let Some(mut received) = received.await else { return };
+    let mut received = match received.await {
+        Ok(received) => received,
+        Err(error) => return fetch.fail(error),
+    };
     let status = received.reply.response.status();
     match status {
         StatusCode::PARTIAL_CONTENT => {}
         // The range begins beyond the end, or the file is empty.
         StatusCode::RANGE_NOT_SATISFIABLE => {
-            return fetch.leader.flight.complete(FetchResult::Private);
+            return fetch
+                .leader
+                .flight
+                .complete(FetchResult::ForLeader(PrivateResponse::default()));
         }
         _ => return fetch.handle_response(received).await,
     }
@@ -90,21 +98,21 @@ pub(crate) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
     let body = received.reply.response.into_body();
     let times = &received.times;
     match part {
-        Some(SliceResponse { head: Ok(head), content, .. })
+        Some(SliceResponse { head: Ok(head), provenance, content, .. })
             if content.is_complete() && !fetch.needs_slices(&head, content.complete_length) =>
         {
-            fetch.store_body(&received.reply.upstream, head, body, times).await;
+            fetch.store_body(&received.reply.upstream, head, provenance, body, times).await;
         }
         // Without a strong validator, later slices could belong to another version.
-        Some(SliceResponse { head: Ok(head), content, end, .. })
+        Some(SliceResponse { head: Ok(head), provenance, content, end, .. })
             if if_range(&head.validators).is_some() =>
         {
             let first = SlicedBody { status, slices: slices.start..end, body };
-            fetch.store_sliced(head, content.complete_length, first, times);
+            fetch.store_sliced(head, provenance, content.complete_length, first, times);
         }
         Some(_) | None => {
             core.edge.collapse.mark_uncacheable(&fetch.key, times.received.mono);
-            fetch.leader.flight.complete(FetchResult::Private);
+            fetch.leader.flight.complete(FetchResult::ForLeader(PrivateResponse::default()));
         }
     }
 }
@@ -135,12 +143,10 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask, is_for_guest: bool) {
             }
             RequestForm::WholeFile => Purpose::Store,
         };
-        let mut received = match check_failure(&fetch, fetch.send_request(|_| purpose).await) {
-            Ok(received) => received,
-            Err(error) if excluded.is_empty() => {
-                return run.close(error.map(SliceError::Failed).as_ref());
-            }
-            Err(_) => break,
+        let mut received = match fetch.send_request(|_| purpose).await {
+            Ok(received) if !received.reply.response.status().is_server_error() => received,
+            _ if !excluded.is_empty() => break, // the failure of another mirror must not be shared
+            failed => return fail_run(&fetch, &run, failed),
         };
         if is_for_guest {
             received.reply.response.headers_mut().remove(SET_COOKIE);
@@ -176,7 +182,7 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask, is_for_guest: bool) {
     if may_differ_by_client {
         run.restrict_to_leader();
     }
-    fetch.leader.flight.complete(FetchResult::Cancelled); // the failure of another mirror must not be shared
+    fetch.leader.flight.complete(FetchResult::Retry);
     core.edge.store.remove_partial(&fetch.key, &run.object);
     run.close(Some(&SliceError::Changed));
 }
@@ -236,29 +242,31 @@ async fn receive_run(
     let head = part.head.ok().filter(|_| is_shared && part.may_store).map(|mut head| {
         head.set_vary(run.object.head().vary.clone()); // a 206 may list fewer headers
         let surrogate = prepare_head(site, head.edit(), &received.times);
-        SliceHead::new(fetch, head, surrogate)
+        SliceHead::new(fetch, head, surrogate, &part.provenance)
     });
     run.set_end(part.end);
     let skip = run.remaining().start * run.slice_size - part.content.range.first;
     task.receive_slices(head, RunBody::new(received.reply.response.into_body(), skip)).await;
 }
 
-/// Turns a failed fetch or a 5xx into an error. `Err(None)`: the request was cancelled, because no
-/// client was waiting.
-fn check_failure<'a>(
-    fetch: &Fetch,
-    received: Option<ReceivedHead<'a>>,
-) -> Result<ReceivedHead<'a>, Option<Arc<FetchError>>> {
-    let received = received.ok_or_else(|| fetch.leader.flight.error())?;
-    let status = received.reply.response.status();
-    if status.is_server_error() {
-        let upstream = received.reply.upstream.name.clone();
-        let error = Arc::new(FetchError::SharedFailure { upstream, status });
-        fetch.remember_server_error(&received.reply.response);
-        fetch.leader.flight.complete(FetchResult::Failed(Arc::clone(&error)));
-        return Err(Some(error));
+/// Ends the fetch and its `run` after an error or a 5xx.
+fn fail_run(fetch: &Fetch, run: &SliceRun, failed: Result<ReceivedHead<'_>, FetchError>) {
+    let flight = &fetch.leader.flight;
+    match failed {
+        Ok(ReceivedHead { reply, .. }) => {
+            let upstream = reply.upstream.name.clone();
+            let error = FetchError::SharedFailure { upstream, status: reply.response.status() };
+            let shared_until = fetch.share_server_error(&reply.response);
+            flight.complete(FetchResult::Failed { error: error.into(), shared_until });
+        }
+        Err(error) => fetch.fail(error),
     }
-    Ok(received)
+    match flight.result() {
+        Some(FetchResult::Failed { error, .. }) => {
+            run.close(Some(&SliceError::Failed(Arc::clone(error))));
+        }
+        _ => run.close(None), // it was cancelled, because no client was waiting
+    }
 }
 
 /// `None` if the response lacks slice number `first`. Origins may shorten or ignore a range.
@@ -282,11 +290,8 @@ fn check_part(
             let range = ByteRange { first: 0, last: length?.checked_sub(1)? };
             ContentRange { range, complete_length: length? }
         }
-        status => {
-            let Fetch { context, key, leader, .. } = fetch;
-            let view = ResponseView { status, headers: response.headers() };
-            let ticket = leader.flight.ticket();
-            context.apply_uncached(key, ticket, Source::Pass, &view, fill, &received.times);
+        _ => {
+            fetch.apply_unstored(response, fill, &received.times);
             return None;
         }
     };
@@ -305,12 +310,13 @@ fn check_part(
     {
         fill.verdict = HopVerdict::Shared;
     }
-    let head = fetch
-        .apply(fetch.context.judge(Source::Get, &view, fill, &received.times), fill)
-        .map(|draft| draft.finish(|| headers.clone()))
-        .map_err(|uncacheable| uncacheable.reason);
+    let verdict = fetch.context.judge(Source::Get, &view, fill, &received.times);
+    let (head, provenance) = match fetch.apply(verdict, fill) {
+        Judged::Cacheable(draft, provenance) => (Ok(draft.finish(|| headers.clone())), provenance),
+        Judged::Uncacheable { reason, provenance, .. } => (Err(reason), provenance),
+    };
     if let UpstreamBody::Arriving(transfer) = response.body_mut() {
         transfer.expect_end(&received.reply.upstream, &headers);
     }
-    Some(SliceResponse { head, headers, content, end, may_store })
+    Some(SliceResponse { head, provenance, headers, content, end, may_store })
 }

@@ -20,10 +20,11 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::Receiver;
 use tokio::time::timeout;
 
-use crate::collapse::flight::WaiterGuard;
+use crate::collapse::fetch_result::FetchResult;
+use crate::collapse::flight::{FetchPurpose, WaiterGuard};
 use crate::collapse::shared_body::SharedBodyReader;
 use crate::collapse::slice_runs::{RunClient, SliceError, SliceResult, SliceRun};
-use crate::collapse::{CollapseRole, FetchPurpose, JoinFilter, LeaderGuard};
+use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::fetch::Fetch;
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::guest_check::build_guest_for;
@@ -202,7 +203,7 @@ impl SliceSource {
             self.prefetch_run(&run, index, end);
             match self.wait_for_slice(&run, index, receiver).await.transpose()? {
                 Some(reader) => return Ok(Slice::Arriving(reader)),
-                None => tried.push(run.flight.id()),
+                None => tried.push(run.flight.id),
             }
         }
         Err(SliceError::Failed(Arc::new(FetchError::ProxyInternalError)))
@@ -304,7 +305,7 @@ impl SliceSource {
         let mut started = None;
         let registered = context.core.edge.collapse.runs.update(key, |runs| {
             let usable = runs.iter().filter(|run| {
-                tried.len() < MAX_JOINS && !tried.contains(&run.flight.id()) && self.may_join(run)
+                tried.len() < MAX_JOINS && !tried.contains(&run.flight.id) && self.may_join(run)
             });
             let usable: Vec<_> = usable.map(|run| (run, run.remaining())).collect();
             let covering = usable
@@ -339,8 +340,7 @@ impl SliceSource {
             self.hold_run(&run);
             Ok(Some(register(&run)))
         });
-        if let Some((mut leader, run)) = started {
-            leader.purpose = FetchPurpose::Slices;
+        if let Some((leader, run)) = started {
             self.has_started_run.store(true, Relaxed);
             let guest = build_guest_for(context, key, &self.object);
             let is_for_guest = guest.is_some();
@@ -357,7 +357,7 @@ impl SliceSource {
         let RequestContext { core, client, .. } = &self.context;
         let tags = run.object.mark().tags();
         !core.is_rehearsal()
-            && (client.child.is_none() || run.flight.owner().is_none()) // see `crate::collapse`
+            && (client.child.is_none() || run.flight.start.owner.is_none()) // see `crate::collapse`
             && run.slice_size == self.size
             && self.has_same_content(&run.object)
             && run.is_open_to(&self.run_client)
@@ -372,15 +372,17 @@ impl SliceSource {
     /// Becomes the leader of a slice fetch, unless one has failed within `failure_ttl`. The
     /// `Collapser` only shares such failures here; slices are shared through `SliceRuns`.
     fn lead_fetch(&self, index: u64) -> Result<LeaderGuard, SliceError> {
-        let key = self.key.for_slice(self.size, index);
-        match self.context.join_fetch(&key, JoinFilter::ANY, self.required) {
+        let Self { context, key, .. } = self;
+        let slice_key = &key.for_slice(self.size, index);
+        let purpose = FetchPurpose::Slices;
+        match context.join_fetch(key, slice_key, purpose, JoinFilter::new(self.required)) {
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => Ok(leader),
-            CollapseRole::Follower(guard) => {
-                match guard.failure_expiry().and_then(|_| guard.error()) {
-                    Some(error) => Err(SliceError::Failed(error)),
-                    None => Ok(self.context.lead_alone(&key)),
+            CollapseRole::Follower(flight) => match flight.result() {
+                Some(FetchResult::Failed { error, shared_until: Some(_) }) => {
+                    Err(SliceError::Failed(Arc::clone(error)))
                 }
-            }
+                _ => Ok(context.lead_alone(key, slice_key, purpose)),
+            },
         }
     }
 

@@ -16,13 +16,11 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::tombstones::Tombstone;
 use meridian_edge_semantics::decide::Fwd;
-use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 use meridian_edge_upstream::owner_key::OwnerKey;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shields::Shields;
 
-use crate::collapse::flight::Hop;
 use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
 use crate::state::{Core, Edge};
@@ -55,17 +53,6 @@ pub fn rank_shields<'a>(edge: &Edge, shields: &'a Shields, key: &str) -> Vec<&'a
     let mut ranked = shields.rank_for(OwnerKey::from_cache_key(key), edge.clock.mono());
     ranked.retain(|shield| !edge.peers.backlogs.affects(&shield.name, key));
     ranked
-}
-
-/// The place in the region cache of a request that needs `key` from upstream.
-pub(crate) fn choose_hop(core: &Core, site: &Site, client: &ClientRequest, key: &CacheKey) -> Hop {
-    if client.child.is_some() {
-        return Hop::FromEdge;
-    }
-    if client.function_key.as_ref().is_some_and(|part| part.contains(BYPASSES_SHIELD)) {
-        return Hop::Direct; // the owner would not use its cache
-    }
-    find_owner(&core.edge, site, key.as_str()).map_or(Hop::Direct, Hop::ToOwner)
 }
 
 /// Reports to a peer how its request was served.

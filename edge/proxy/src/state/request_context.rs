@@ -9,9 +9,10 @@ use meridian_control_wire::traffic::{Cause, SERVED_STALE};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
-use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
+use meridian_edge_cache::purge::epochs::Tags;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
+use meridian_edge_cache::store::ticket::Ticket;
 use meridian_edge_semantics::audience::admits;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
 use meridian_edge_semantics::exchange::RequestView;
@@ -23,9 +24,11 @@ use meridian_edge_site::evaluate;
 use meridian_edge_site::identity::Requester;
 use meridian_edge_site::origin_links::{restore_query, rewrite_origin_links};
 use meridian_edge_site::plan::{Plan, PlanInput};
+use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
+use meridian_edge_upstream::server::Upstream;
 use tokio::time::timeout_at;
 
-use crate::collapse::flight::Hop;
+use crate::collapse::flight::{FetchPurpose, FetchStart};
 use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
@@ -169,31 +172,74 @@ impl RequestContext {
         response
     }
 
-    /// Joins or leads a fetch for `key`. No other request may share the failure of a rehearsal.
+    /// Follows a fetch that runs under `flight_key`, or leads one whose response is for `key`. The two
+    /// differ if only some requests for `key` may share the fetch, such as those for one range.
     pub(crate) fn join_fetch(
         &self,
         key: &CacheKey,
+        flight_key: &CacheKey,
+        purpose: FetchPurpose,
         filter: JoinFilter<'_>,
-        required: RequiredEpoch,
     ) -> CollapseRole {
-        let collapse = &self.core.edge.collapse;
-        let now = self.core.mono();
-        if self.core.is_rehearsal() {
-            return CollapseRole::Uncollapsed(self.lead_alone(key));
+        let Self { core, client, .. } = self;
+        // No other request may share the failure of a rehearsal.
+        if core.is_rehearsal() {
+            return CollapseRole::Uncollapsed(self.lead_alone(key, flight_key, purpose));
         }
-        let hop = self.choose_hop(key);
-        collapse.join(key, &self.client.headers, filter, required, hop, now)
+        let now = core.mono();
+        let start = self.prepare_start(key, flight_key, purpose, now);
+        let collapse = &core.edge.collapse;
+        collapse.join(flight_key, &client.headers, client.child.is_some(), filter, now, start)
     }
 
-    pub(crate) fn choose_hop(&self, key: &CacheKey) -> Hop {
-        owner::choose_hop(&self.core, &self.site, &self.client, key)
+    /// Like [`Self::join_fetch`], but always leads, and no other request may follow.
+    pub(crate) fn lead_alone(
+        &self,
+        key: &CacheKey,
+        flight_key: &CacheKey,
+        purpose: FetchPurpose,
+    ) -> LeaderGuard {
+        let start = self.prepare_start(key, flight_key, purpose, self.core.mono());
+        self.core.edge.collapse.lead_unlisted(flight_key, start())
     }
 
-    /// Leads a fetch for `key` that no other request may follow.
-    pub(crate) fn lead_alone(&self, key: &CacheKey) -> LeaderGuard {
-        let leader = self.core.edge.collapse.lead_uncollapsed(key, self.core.mono());
-        leader.flight.set_hop(self.choose_hop(key));
-        leader
+    /// Only a leader calls the result, under the lock of the running fetches. So the slower steps
+    /// come first, and a follower takes neither stamp nor ticket.
+    fn prepare_start(
+        &self,
+        key: &CacheKey,
+        flight_key: &CacheKey,
+        purpose: FetchPurpose,
+        at: Instant,
+    ) -> impl FnOnce() -> FetchStart {
+        let Self { core, site, .. } = self;
+        let is_anonymous = self.identity().is_anonymous();
+        let owner = match purpose {
+            FetchPurpose::ForcedSeed | FetchPurpose::GuestCheck => None,
+            _ => self.choose_owner(flight_key),
+        };
+        move || {
+            let stamp = match purpose {
+                FetchPurpose::Slices => core.edge.epochs.stamp(),
+                _ => site.take_stamp(&core.edge.epochs),
+            };
+            let ticket = match purpose {
+                FetchPurpose::Recheck => Ticket::none(),
+                _ => core.issue_ticket(key),
+            };
+            FetchStart { purpose, at, stamp, ticket, owner, is_anonymous }
+        }
+    }
+
+    /// The peer that this request asks first for `key`.
+    pub(crate) fn choose_owner(&self, key: &CacheKey) -> Option<Arc<Upstream>> {
+        let Self { core, site, client, .. } = self;
+        let bypasses_caches =
+            client.function_key.as_ref().is_some_and(|part| part.contains(BYPASSES_SHIELD));
+        if client.child.is_some() || bypasses_caches {
+            return None;
+        }
+        owner::find_owner(&core.edge, site, key.as_str())
     }
 
     /// The result of `waiting`, or an error at the client's deadline.
