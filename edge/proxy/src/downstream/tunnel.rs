@@ -9,7 +9,7 @@
 //! a tunnel might never end. Purges do not affect tunnels.
 //!
 //! Deliberately unsupported: `CONNECT` tunnels, since the client would choose their target; and
-//! WebSocket over HTTP/2 (RFC 8441), which hyper does not offer by default.
+//! WebSocket over HTTP/2 (RFC 8441), which `edge/http2` does not announce.
 
 use std::fmt;
 use std::pin::Pin;
