@@ -357,8 +357,8 @@ impl Upstream {
         // Browsers omit the default port, and applications compare `Host` with their own name.
         let default_port = tls.as_ref().map_or("", |_| ":443");
         let authority = authority.strip_suffix(default_port).unwrap_or(authority);
+        let is_shield = shield.is_some();
         let (liveness, certificate) = shield.unzip();
-        let is_shield = liveness.is_some();
         let deadline_header = config.deadline_header.as_ref().filter(|_| !is_shield);
         let invalid = |_| config_error("its deadline_header is not a valid header name");
         let deadline_header =

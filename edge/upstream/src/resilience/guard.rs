@@ -124,7 +124,7 @@ fn random_unit() -> f64 {
 }
 
 impl UpstreamGuard {
-    /// Creates the guard for an upstream. For a shield (`liveness`), every response is a success:
+    /// Creates the guard for an upstream. For a `shield`, every response is a success:
     /// errors and delays are caused by the origin behind it, which the shield itself handles.
     /// Otherwise an overloaded origin would look like a dead shield, and every edge would send its
     /// requests to that origin directly.
@@ -133,14 +133,14 @@ impl UpstreamGuard {
     pub(crate) fn new(
         name: &str,
         config: &Config,
-        liveness: Option<Liveness>,
+        shield: Option<Liveness>,
         now: Instant,
         previous: Option<&Self>,
     ) -> Arc<Self> {
         let retry = &config.retry;
         let breaker = &config.breaker;
         let health = &config.health;
-        let is_shield = liveness.is_some();
+        let is_shield = shield.is_some();
         let unless_shield = |statuses: &Vec<u16>| if is_shield { vec![] } else { statuses.clone() };
         let budget = budget::BudgetSettings {
             share: retry.budget_share.get(),
@@ -192,10 +192,15 @@ impl UpstreamGuard {
                 is_checked: health.path.is_some(),
             })),
             hang: Mutex::default(),
-            liveness,
+            liveness: shield,
             gradient: config.adaptive_limit.then(|| Mutex::new(GradientLimiter::new(max))),
             counters: previous.map(|previous| Arc::clone(&previous.counters)).unwrap_or_default(),
         })
+    }
+
+    /// Whether the upstream is another edge. Only those are probed for liveness.
+    const fn is_shield(&self) -> bool {
+        self.liveness.is_some()
     }
 
     /// Hashes the client and the parts of the URL, by which scoped breakers distinguish calls.
@@ -530,7 +535,7 @@ impl UpstreamCall {
             self.guard.latency.lock().record(elapsed, now);
         }
         let is_failure = self.guard.failure_statuses.contains(&status.as_u16());
-        if is_failure || status.is_server_error() && self.guard.liveness.is_none() {
+        if is_failure || status.is_server_error() && !self.guard.is_shield() {
             let message = format!("{} answered {status}", self.guard.name);
             self.guard.counters.last_failure.record(last_failure::STATUS, message, now);
         } else {
