@@ -1,6 +1,8 @@
 //! A client's request, split into the parts that forwarding it upstream needs.
 
+use std::mem;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -27,14 +29,10 @@ use meridian_edge_semantics::identity::Identity;
 use meridian_edge_site::plan::{KeyInput, Plan};
 use meridian_edge_site::rules::VariableValues;
 use meridian_edge_site::visitor::Visitor;
-use meridian_edge_upstream::shield_protocol::ChildEdge;
 use parking_lot::Mutex;
 
-use crate::downstream::function_subrequest::FunctionSubrequest;
 use crate::downstream::login::{ConnectionLogins, Login};
-use crate::downstream::request_state::RequestState;
-use crate::function_runtime::cache_options::CacheOptions;
-use crate::function_runtime::cache_sources::CacheSources;
+use crate::downstream::request_state::{Peer, RequestFacts, RequestState};
 use crate::site::Site;
 use crate::traffic::findings::MissDetail;
 use crate::traffic::outcome::Outcome;
@@ -42,24 +40,10 @@ use crate::trials::shadow::Shadow;
 
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
-/// Who gets a response.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Recipient<'a> {
-    /// Gets the head as the site's rules have edited it.
-    Client,
-    /// Gets the origin's head, judges it, and edits it for its own clients.
-    Edge(&'a ChildEdge),
-}
-
-impl<'a> Recipient<'a> {
-    pub(crate) fn from_state(state: &'a RequestState<'_>) -> Self {
-        state.child.as_deref().map_or(Self::Client, Self::Edge)
-    }
-}
-
 /// The head of a request.
 #[derive(Debug)]
 pub(crate) struct ClientRequest {
+    pub(crate) facts: RequestFacts,
     pub(crate) method: Method,
     /// Path and query, normalized as in the cache key.
     pub(crate) target: String,
@@ -82,19 +66,10 @@ pub(crate) struct ClientRequest {
     pub(crate) trusted: bool,
     /// Destination of interim responses, if any.
     pub(crate) interims: Option<Arc<Interims>>,
-    pub(crate) plan: Plan,
-    pub(crate) visitor: Visitor,
     pub(crate) received_at: Instant,
-    /// Set if another edge of this CDN sent the request.
-    pub(crate) child: Option<Arc<ChildEdge>>,
     /// Whether the request is plain ([`meridian_edge_http::plain_request`]), so that stored response heads
     /// can be sent unchanged.
     pub(crate) is_plain: bool,
-    /// The cache key component for headers that a function has set or changed. See
-    /// [`RequestState::function_key`].
-    pub(crate) function_key: Option<Arc<str>>,
-    /// Set if a function sent the request.
-    pub(crate) subrequest: Option<Arc<FunctionSubrequest>>,
     /// Set for an NTLM or Negotiate login. See [`RequestState::is_logged_in`].
     pub(crate) login: Option<Login>,
     /// The cause of the miss, if the fetch has found a more specific one than the outcome.
@@ -113,8 +88,17 @@ pub(crate) struct ClientRequest {
     pub(crate) ticket: OnceLock<Ticket>,
 }
 
+impl Deref for ClientRequest {
+    type Target = RequestFacts;
+
+    fn deref(&self) -> &RequestFacts {
+        &self.facts
+    }
+}
+
 impl ClientRequest {
-    pub(crate) fn new(head: Parts, state: &RequestState<'_>) -> Self {
+    /// Takes the facts out of `state`, so the phases are over for this request.
+    pub(crate) fn new(head: Parts, state: &mut RequestState<'_>) -> Self {
         let Parts { method, uri, version, mut headers, mut extensions, .. } = head;
         let authority = host::authority(&uri, &headers).map(str::to_owned);
         let scheme = state.scheme(&headers);
@@ -129,6 +113,7 @@ impl ClientRequest {
         }
         let destination = Destination::resolve(&uri);
         Self {
+            facts: mem::replace(&mut state.facts, RequestFacts::NONE),
             method,
             target: destination.format_target(),
             literal_target: destination.format_literal_target().map(Box::from),
@@ -142,13 +127,8 @@ impl ClientRequest {
             address: state.peer.address.ip(),
             trusted: state.peer.trusted,
             interims: None,
-            plan: state.plan.clone(),
-            visitor: state.visitor,
             received_at: state.peer.connection.now(),
-            child: state.child.clone(),
             is_plain: state.is_plain,
-            function_key: state.function_key().cloned(),
-            subrequest: state.subrequest.clone(),
             login,
             miss: Mutex::default(),
             owner_outcome: Mutex::default(),
@@ -164,7 +144,9 @@ impl ClientRequest {
     /// `headers`, and an address that no origin trusts.
     pub(crate) fn to_anonymous(&self, plan: Plan, headers: HeaderMap, now: Instant) -> Self {
         let address = Ipv4Addr::UNSPECIFIED.into();
+        let visitor = Visitor { address: self.visitor.address.map(|_| address), ..self.visitor };
         Self {
+            facts: RequestFacts { plan, visitor, ..RequestFacts::NONE },
             method: Method::GET,
             target: self.target.clone(),
             literal_target: None,
@@ -178,13 +160,8 @@ impl ClientRequest {
             address,
             trusted: false,
             interims: None,
-            plan,
-            visitor: Visitor { address: self.visitor.address.map(|_| address), ..self.visitor },
             received_at: now,
-            child: None,
             is_plain: false,
-            function_key: None,
-            subrequest: None,
             login: None,
             miss: Mutex::default(),
             owner_outcome: Mutex::default(),
@@ -198,15 +175,12 @@ impl ClientRequest {
 
     /// Builds a GET from the same client with these `headers`, for a fetch that outlives the request.
     pub(crate) fn to_background(&self, headers: HeaderMap, now: Instant) -> Self {
-        let mut request = self.to_anonymous(self.plan.clone(), headers, now);
+        let mut request = self.to_anonymous(Plan::EMPTY, headers, now);
+        request.facts.clone_from(&self.facts);
         request.literal_target.clone_from(&self.literal_target);
         request.version = self.version;
         request.address = self.address;
         request.trusted = self.trusted;
-        request.visitor = self.visitor;
-        request.child.clone_from(&self.child);
-        request.function_key.clone_from(&self.function_key);
-        request.subrequest.clone_from(&self.subrequest);
         request
     }
 
@@ -225,7 +199,7 @@ impl ClientRequest {
     /// The cache key inputs for this request, if it were for `destination`.
     pub(crate) fn describe_key<'a>(&'a self, destination: &'a Destination<'a>) -> KeyInput<'a> {
         KeyInput::for_host(self.scheme, self.authority.as_deref(), destination, &self.headers)
-            .with_parts(Some(&self.public_url), self.function_key.as_deref())
+            .with_parts(Some(&self.public_url), self.function_key().map(|key| &**key))
     }
 
     pub(crate) fn build_key(&self, site: &Site) -> Option<CacheKey> {
@@ -233,20 +207,16 @@ impl ClientRequest {
         Some(self.plan.build_key(site, &self.describe_key(&Destination::resolve(&uri))))
     }
 
-    pub(crate) fn recipient(&self) -> Recipient<'_> {
-        self.child.as_deref().map_or(Recipient::Client, Recipient::Edge)
-    }
-
     pub(crate) fn ticket(&self) -> &Ticket {
         self.ticket.get().unwrap_or(&NO_TICKET)
     }
 
     /// Forwards interim responses to the client, if `site` allows it and the client accepts them.
-    pub(crate) fn with_interims(mut self, site: &Site, state: &RequestState<'_>) -> Self {
+    pub(crate) fn with_interims(mut self, site: &Site, peer: &Peer<'_>) -> Self {
         let is_same_site =
-            state.subrequest.as_ref().is_none_or(|subrequest| subrequest.is_from_site(&site.name));
+            self.subrequest.as_ref().is_none_or(|subrequest| subrequest.is_from_site(&site.name));
         if site.forwards_interims && is_same_site && self.version >= Version::HTTP_11 {
-            self.interims = Some(state.peer.open_interims());
+            self.interims = Some(peer.open_interims());
         }
         self
     }
@@ -275,14 +245,6 @@ impl ClientRequest {
     pub(crate) fn is_revalidating_child(&self) -> bool {
         self.child.as_ref().is_some_and(|child| child.hop.is_shared)
             && !self.headers.contains_key(header::RANGE)
-    }
-
-    pub(crate) fn cache_options(&self) -> Option<&CacheOptions> {
-        self.subrequest.as_ref()?.options.as_deref()
-    }
-
-    pub(crate) fn cache_sources(&self) -> Option<&CacheSources> {
-        self.subrequest.as_ref()?.sources.as_deref()
     }
 
     pub(crate) fn has_http_auth(&self) -> bool {

@@ -2,7 +2,8 @@
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::ops::Deref;
+use std::sync::{Arc, LazyLock};
 
 use http::{HeaderMap, HeaderName, Uri};
 use meridian_edge_base::message::host;
@@ -10,13 +11,17 @@ use meridian_edge_base::message::proxy_headers::{PublicUrl, is_from_trusted_prox
 use meridian_edge_http::forwarded::{UNTRUSTED_PROXY, is_forwarded};
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::server::connection::Connection;
+use meridian_edge_site::compiled::CompiledSite;
+use meridian_edge_site::identity::Requester;
 use meridian_edge_site::plan::Plan;
 use meridian_edge_site::rules::{RuleSet, VariableValues};
 use meridian_edge_site::visitor::Visitor;
+use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::downstream::function_subrequest::FunctionSubrequest;
 use crate::downstream::login::{ConnectionLogins, SenderKind};
+use crate::function_runtime::cache_options::CacheOptions;
 use crate::function_runtime::cache_sources::CacheSources;
 use crate::site::settings::EdgeSettings;
 use crate::traffic::counters::SiteCounters;
@@ -63,26 +68,109 @@ impl Peer<'_> {
     }
 }
 
-/// The state of one client request, or of one subrequest of a function.
+/// Who gets a response.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Recipient<'a> {
+    /// Gets the head as the site's rules have edited it.
+    Client,
+    /// Gets the origin's head, judges it, and edits it for its own clients.
+    Edge(&'a ChildEdge),
+}
+
+/// Who sends a request, and which rules apply to it. It holds no connection, so it can move from the
+/// [`RequestState`] into a fetch that outlives its client.
 #[derive(Debug, Clone)]
-pub(crate) struct RequestState<'c> {
-    pub(crate) peer: Peer<'c>,
+pub(crate) struct RequestFacts {
     pub(crate) plan: Plan,
-    /// The rules whose rate limits count the request. Some do so only on a miss.
-    pub(crate) limited_by: RuleSet,
-    /// The rule whose auth service has yet to decide whether the request may go upstream.
-    pub(crate) miss_auth: Option<u16>,
     /// The client's address, country and request ID. Set only if the site's rules use them.
     pub(crate) visitor: Visitor,
     /// Set if the client is another edge of this CDN.
     pub(crate) child: Option<Arc<ChildEdge>>,
+    /// Set for a subrequest of a function.
+    pub(crate) subrequest: Option<Arc<FunctionSubrequest>>,
+    /// The edge's own request, which a shield must neither serve from its cache nor cache.
+    pub(crate) bypasses_shield: bool,
+}
+
+impl RequestFacts {
+    pub(crate) const NONE: Self = Self {
+        plan: Plan::EMPTY,
+        visitor: Visitor::UNKNOWN,
+        child: None,
+        subrequest: None,
+        bypasses_shield: false,
+    };
+
+    #[inline]
+    pub(crate) const fn is_from_edge(&self) -> bool {
+        self.child.is_some()
+    }
+
+    pub(crate) fn recipient(&self) -> Recipient<'_> {
+        self.child.as_deref().map_or(Recipient::Client, Recipient::Edge)
+    }
+
+    /// The cache key component for headers that a function has set or changed, on this edge or on
+    /// the child edge that sent the request.
+    pub(crate) fn function_key(&self) -> Option<&Arc<str>> {
+        static BYPASS: LazyLock<Arc<str>> = LazyLock::new(|| BYPASSES_SHIELD.to_string().into());
+        match (&self.subrequest, &self.child) {
+            (Some(subrequest), _) => subrequest.function_key.as_ref(),
+            (None, Some(child)) => child.hop.function_key.as_ref(),
+            (None, None) => self.bypasses_shield.then(|| &*BYPASS),
+        }
+    }
+
+    /// Whether the function of another edge has set headers. This edge does not know which.
+    pub(crate) fn has_remote_function(&self) -> bool {
+        self.is_from_edge() && self.function_key().is_some()
+    }
+
+    pub(crate) fn cache_options(&self) -> Option<&CacheOptions> {
+        self.subrequest.as_ref()?.options.as_deref()
+    }
+
+    pub(crate) fn cache_sources(&self) -> Option<&CacheSources> {
+        self.subrequest.as_ref()?.sources.as_deref()
+    }
+
+    /// The sender of this request, with these `headers` and the `matched` rules.
+    #[inline]
+    pub(crate) fn describe_requester<'a>(
+        &'a self,
+        site: &'a CompiledSite,
+        matched: RuleSet,
+        headers: &'a HeaderMap,
+    ) -> Requester<'a> {
+        let credentials = self.subrequest.as_ref().map_or(&[][..], |it| &it.credentials);
+        Requester::for_subrequest(site, matched, headers, credentials)
+    }
+}
+
+/// The state of one client request, or of one subrequest of a function, during its phases.
+#[derive(Debug, Clone)]
+pub(crate) struct RequestState<'c> {
+    pub(crate) peer: Peer<'c>,
+    /// Empty once the request has gone upstream.
+    pub(crate) facts: RequestFacts,
+    /// The rules whose rate limits count the request. Some do so only on a miss.
+    pub(crate) limited_by: RuleSet,
+    /// The rule whose auth service has yet to decide whether the request may go upstream.
+    pub(crate) miss_auth: Option<u16>,
     /// Whether the request is plain ([`meridian_edge_http::plain_request`]), and has no condition
     /// or range.
     pub(crate) is_plain: bool,
-    /// Set for a subrequest of a function.
-    pub(crate) subrequest: Option<Arc<FunctionSubrequest>>,
     /// The counters of its site, from the phase that makes a client wait until the handler takes them.
     pub(crate) waits_at: Option<Arc<SiteCounters>>,
+}
+
+impl Deref for RequestState<'_> {
+    type Target = RequestFacts;
+
+    #[inline]
+    fn deref(&self) -> &RequestFacts {
+        &self.facts
+    }
 }
 
 impl<'c> RequestState<'c> {
@@ -98,13 +186,10 @@ impl<'c> RequestState<'c> {
                 https_port: None,
                 interims: None,
             },
-            plan: Plan::EMPTY,
+            facts: RequestFacts::NONE,
             limited_by: RuleSet::NONE,
             miss_auth: None,
-            visitor: Visitor::UNKNOWN,
-            child: None,
             is_plain: false,
-            subrequest: None,
             waits_at: None,
         }
     }
@@ -120,30 +205,9 @@ impl<'c> RequestState<'c> {
             // Opened now: a function may fetch after its response, when the connection serves another request.
             interims: Some(Cow::Owned(self.peer.open_interims())),
         };
-        RequestState {
-            peer,
-            plan: self.plan.clone(),
-            limited_by: self.limited_by,
-            miss_auth: self.miss_auth,
-            visitor: self.visitor,
-            child: self.child.clone(),
-            is_plain: self.is_plain,
-            subrequest: self.subrequest.clone(),
-            waits_at: None,
-        }
-    }
-
-    /// The cache key component for headers that a function has set or changed, on this edge or on
-    /// the child edge that sent the request.
-    pub(crate) fn function_key(&self) -> Option<&Arc<str>> {
-        match (&self.subrequest, &self.child) {
-            (Some(subrequest), _) => subrequest.function_key.as_ref(),
-            (None, child) => child.as_ref().and_then(|child| child.hop.function_key.as_ref()),
-        }
-    }
-
-    pub(crate) fn cache_sources(&self) -> Option<&CacheSources> {
-        self.subrequest.as_ref()?.sources.as_deref()
+        let Self { limited_by, miss_auth, is_plain, .. } = *self;
+        let facts = self.facts.clone();
+        RequestState { peer, facts, limited_by, miss_auth, is_plain, waits_at: None }
     }
 
     /// Whether the request belongs to an NTLM or Negotiate login, and must bypass the cache.
@@ -153,7 +217,7 @@ impl<'c> RequestState<'c> {
 
     pub(super) fn sender(&self) -> SenderKind {
         SenderKind {
-            is_proxy: self.peer.trusted || self.child.is_some(),
+            is_proxy: self.peer.trusted || self.is_from_edge(),
             is_function: self.subrequest.is_some(),
         }
     }
