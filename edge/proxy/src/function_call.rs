@@ -224,8 +224,8 @@ async fn handle_failure(visit: &Invocation, failure: &FunctionError) -> Response
         && (visit.method.is_safe() || !visit.has_fetched())
         && let Some(request) = visit.original_request()
     {
-        let subrequest = Some(Arc::new(visit.subrequest.clone()));
-        let state = RequestState { subrequest, ..visit.state.clone() };
+        let mut state = visit.state.clone();
+        state.facts.subrequest = Some(Arc::new(visit.subrequest.clone()));
         let mut access = visit.access.clone();
         access.check = AccessCheck::Passed;
         return (visit.handler)(core, site, request, state, access).await;

@@ -1,8 +1,8 @@
 //! The caching proxy: takes a request from its client connection to its response.
 //!
 //! Start reading at `request/driver.rs`, which runs the phases of a request. A hit is answered in
-//! `request/hit.rs`, and a miss in `miss.rs` and `fetch.rs`. Rules and cache keys are in
-//! [`meridian_edge_site`].
+//! `request/hit.rs` or `from_cache.rs`, and a miss in `miss.rs` and `fetch.rs`. Rules and cache keys
+//! are in [`meridian_edge_site`].
 //!
 //! Each module only imports from those below it in this list, which `tests/repo/tidy` checks:
 //! - [`listeners`] serves the sockets of one core
@@ -14,6 +14,7 @@
 //! - [`range`] misses that fetch only a part of a response
 //! - [`miss`] the client's side of a miss: waits for a fetch, and responds
 //! - [`pass`] requests for one client, such as a POST, and what they invalidate
+//! - [`from_cache`] builds the response of a hit, also for a request that has waited
 //! - [`slices`] the bodies of large files
 //! - [`fetch`] the origin's side of a miss: sends the request, and caches the response
 //! - [`respond`] builds responses from the cache, an arriving body or upstream, and errors
@@ -30,6 +31,7 @@ pub mod access_rules;
 pub mod collapse;
 pub mod downstream;
 pub mod fetch;
+mod from_cache;
 pub mod function_call;
 pub mod function_runtime;
 pub mod handover;

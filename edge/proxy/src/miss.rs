@@ -38,9 +38,10 @@ use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::fetch::fallback_search::{Failure, has_stale_fallback};
 use crate::fetch::{self, Fetch};
+use crate::from_cache::{LateLookup, repeat_lookup};
 use crate::miss::response::Fetched;
 use crate::respond::control_lag_policy::ControlLagPolicy;
-use crate::respond::from_store::{LateLookup, forward_for_missing, repeat_lookup};
+use crate::respond::from_store::forward_for_missing;
 use crate::state::request_context::RequestContext;
 use crate::{respond, slices};
 
@@ -366,8 +367,17 @@ impl<'a> Miss<'a> {
         client.is_client_specific() && !client.is_revalidating_child()
     }
 
+    /// Returns a hit, or else takes over what the cache has by now.
+    pub(crate) fn look_up_again(&mut self) -> Option<Response<Body>> {
+        match repeat_lookup(self.context, self.key) {
+            LateLookup::Hit(response) => return Some(response),
+            missed => self.update_forward(missed),
+        }
+        None
+    }
+
     /// Takes over what a later lookup has found.
-    pub(crate) fn update_forward(&mut self, missed: LateLookup) {
+    fn update_forward(&mut self, missed: LateLookup) {
         match missed {
             LateLookup::Forward(forward) => self.forward = forward,
             LateLookup::SlicedHead(_) => self.forward = forward_for_missing(None),

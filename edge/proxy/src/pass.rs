@@ -23,7 +23,8 @@ use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::downstream::body::Body;
-use crate::downstream::client_request::{ClientRequest, Recipient};
+use crate::downstream::client_request::ClientRequest;
+use crate::downstream::request_state::Recipient;
 use crate::fetch::affinity;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::request_head::Purpose;

@@ -42,8 +42,9 @@ use meridian_edge_upstream::body::UpstreamBody;
 use crate::collapse::fetch_result::ArrivingResponse;
 use crate::collapse::shared_body::SharedBodyReader;
 use crate::downstream::body::Body;
-use crate::downstream::client_request::{ClientRequest, Recipient};
+use crate::downstream::client_request::ClientRequest;
 use crate::downstream::disk_body::{self, disk_ranges_body};
+use crate::downstream::request_state::Recipient;
 use crate::respond::error_page::error_page;
 use crate::respond::negotiate::Representation;
 use crate::respond::problem_body::format_problem;
@@ -527,7 +528,7 @@ pub(crate) fn from_upstream(
     let mut response = response.map(Body::upstream);
     // Not for a child edge, which may cache the response and compresses for its own client.
     if site.config.compression.uncacheable
-        && client.child.is_none()
+        && !client.is_from_edge()
         && !client.is_signed()
         && !gzip::must_keep_length(client, &response)
     {

@@ -35,7 +35,7 @@ use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::fetch::sibling;
 use crate::respond::control_lag_policy::must_revalidate;
-use crate::respond::from_store::{LateLookup, hit_outcome, repeat_lookup};
+use crate::respond::from_store::hit_outcome;
 use crate::respond::{self, shield_headers};
 use crate::slices::body::SliceStream;
 use crate::slices::source::{Slice, SliceSource};
@@ -225,15 +225,6 @@ pub(crate) fn list_keys(object: &CacheObject) -> impl Iterator<Item = CacheKey> 
         _ => (0, 0),
     };
     (0..count).map(move |index| key.for_slice(size, index))
-}
-
-/// Whether a request could be served without a fetch.
-pub(crate) fn is_fresh_and_complete(context: &RequestContext, key: &CacheKey) -> bool {
-    match repeat_lookup(context, key) {
-        LateLookup::Hit(_) => true,
-        LateLookup::SlicedHead(stored) => has_all_slices(&context.core.edge, &stored),
-        LateLookup::Forward(_) | LateLookup::Unsatisfiable => false,
-    }
 }
 
 fn requested_ranges(request: &RequestView<'_>, stored: &CacheObject) -> Vec<ByteRange> {

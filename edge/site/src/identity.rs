@@ -13,13 +13,18 @@ use crate::rules::RuleSet;
 /// A request, as far as it shows who sends it.
 #[derive(Clone, Copy)]
 pub struct Requester<'a> {
-    pub site: &'a CompiledSite,
-    pub matched: RuleSet,
+    pub(crate) site: &'a CompiledSite,
+    pub(crate) matched: RuleSet,
     /// The headers as `reader` gets them: for an upstream, after the site's rules.
-    pub headers: &'a HeaderMap,
-    pub reader: Reader,
+    pub(crate) headers: &'a HeaderMap,
+    reader: Reader,
     /// The credentials among the headers that the site's function has set.
-    pub function_credentials: &'a [HeaderName],
+    function_credentials: &'a [HeaderName],
+}
+
+/// The credentials of a request that its headers do not show.
+#[derive(Clone, Copy, Default)]
+pub struct HiddenCredentials {
     /// The function of another edge has set headers, and this edge does not know which.
     pub has_remote_function: bool,
     /// NTLM and Negotiate authenticate the connection, so later requests have no header.
@@ -28,7 +33,7 @@ pub struct Requester<'a> {
 
 /// What makes the response to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reader {
+enum Reader {
     /// The origins that the rules select.
     Upstream,
     /// The site's function. It sees the credentials, whatever the origin is.
@@ -39,19 +44,32 @@ impl<'a> Requester<'a> {
     /// For a request to an upstream that no function has changed.
     #[inline]
     pub fn new(site: &'a CompiledSite, matched: RuleSet, headers: &'a HeaderMap) -> Self {
-        Self {
-            site,
-            matched,
-            headers,
-            reader: Reader::Upstream,
-            function_credentials: &[],
-            has_remote_function: false,
-            has_connection_login: false,
-        }
+        Self::for_subrequest(site, matched, headers, &[])
     }
 
-    /// The only source of an [`Identity`] with credentials. `target`: the request's path and query.
+    /// For a request to an upstream in which the site's function has set `function_credentials`.
+    #[inline]
+    pub fn for_subrequest(
+        site: &'a CompiledSite,
+        matched: RuleSet,
+        headers: &'a HeaderMap,
+        function_credentials: &'a [HeaderName],
+    ) -> Self {
+        Self { site, matched, headers, reader: Reader::Upstream, function_credentials }
+    }
+
+    /// For a request that the site's function answers.
+    pub fn for_function(site: &'a CompiledSite, matched: RuleSet, headers: &'a HeaderMap) -> Self {
+        Self { reader: Reader::Function, ..Self::new(site, matched, headers) }
+    }
+
+    /// The identity that the headers and `target`, the request's path and query, show.
     pub fn identify(&self, target: &str) -> Identity {
+        self.identify_with(target, HiddenCredentials::default())
+    }
+
+    /// The only source of an [`Identity`] with credentials.
+    pub fn identify_with(&self, target: &str, hidden: HiddenCredentials) -> Identity {
         let mut identity = Identity::default();
         for name in self.headers.keys() {
             if self.site.auth.is_identity_header(name) {
@@ -62,10 +80,10 @@ impl<'a> Requester<'a> {
                 identity.extend(is_from_function.then_some(Credential::Keyed));
             } else if is_credential_header(name) {
                 identity.extend(self.classify_header(name));
-                identity.extend(self.has_remote_function.then_some(Credential::Keyed));
+                identity.extend(hidden.has_remote_function.then_some(Credential::Keyed));
             }
         }
-        if self.has_connection_login {
+        if hidden.has_connection_login {
             identity.extend([Credential::Unkeyed(AUTHORIZATION)]);
         }
         if self.has_token(target) {

@@ -21,6 +21,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
+use crate::access::fixtures::site;
 use crate::caching::purges::follow;
 use crate::control_plane::mock_replica::Replica;
 
@@ -435,6 +436,45 @@ async fn content_lost_from_disk_is_fetched_again() {
     let parts: Vec<_> =
         asked.iter().map(|seen| (seen.header("range"), seen.header("if-range"))).collect();
     assert_eq!(parts, [(Some("bytes=10485760-10685759"), Some("\"v1\""))]);
+}
+
+#[tokio::test]
+async fn a_hit_that_has_waited_gets_lost_content_from_the_origin() {
+    let auth = ScriptedOrigin::start().await;
+    auth.script_default(ok(""));
+    let url = auth.url();
+    let rule = format!(
+        "[[rule]]\nforward_auth = {{ url = '{url}/check', on = 'misses', timeout = '1m' }}"
+    );
+    let (origin, mut edge, folder) = start(site(&rule)).await;
+    let content = numbered((10 << 20) + 200_000);
+    let file = crate::caching::origin_file::File::at(&origin, "/a", content.clone(), "\"v1\"");
+    file.says("cache-control", "max-age=3600");
+    file.says("content-type", "image/png");
+    damage_end(&mut edge, &folder).await;
+    let purge = r#"{"selectors": [{"url": "/a"}], "soft": true}"#;
+    let purges = format!("{}/v1/purges", edge.admin());
+    assert!(Client::request(Method::POST, &purges, &[], purge.into()).await.status.is_success());
+
+    // One request finds the file stale, and waits for the auth service while another revalidates it.
+    let gate = Gate::closed();
+    auth.script_default(ok("").wait_for(&gate));
+    let checks = auth.count("/check");
+    let revalidate = async {
+        eventually("the first request waits", WAIT_TIMEOUT, async || {
+            (auth.count("/check") > checks).then_some(())
+        })
+        .await;
+        auth.script_default(ok(""));
+        let start = ask(&edge, Method::GET, "/a", &[("range", "bytes=0-9")]).await;
+        assert!(start.cache_status().contains("fwd-status=304"), "{}", start.cache_status());
+        gate.open();
+    };
+    let (late, ()) = tokio::join!(edge.get("/a"), revalidate);
+    assert!(late.cache_status().contains("hit"), "{}", late.cache_status());
+    assert!(late.body == content);
+    let last = origin.requests("/a").pop().unwrap();
+    assert_eq!(last.header("range"), Some("bytes=10485760-10685759"));
 }
 
 #[tokio::test]

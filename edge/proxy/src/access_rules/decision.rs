@@ -105,6 +105,6 @@ pub(crate) fn select_function<'s>(
         .as_ref()
         .is_some_and(|subrequest| subrequest.call_chain.contains(&site.name));
     let has_url = target.path().starts_with('/'); // unlike OPTIONS *
-    let may_run = state.child.is_none() && !has_run && has_url;
+    let may_run = !state.is_from_edge() && !has_run && has_url;
     if may_run { find_function(site, method, target, headers, &state.visitor) } else { None }
 }

@@ -19,7 +19,7 @@ use meridian_edge_site::visitor::Visitor;
 
 use crate::access_rules::progress::AccessProgress;
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Recipient;
+use crate::downstream::request_state::Recipient;
 use crate::respond;
 use crate::seeding::error_page::PageRequest;
 use crate::site::Site;

@@ -35,7 +35,7 @@ impl SignedLink {
     /// Removes the signature from a client's path and `Referer`. `None`: the path has none.
     #[inline(never)] // keeps this code out of the hit path of other sites
     pub(crate) fn take<B>(request: &mut Request<B>, state: &RequestState<'_>) -> Option<Box<Self>> {
-        if state.child.is_some() {
+        if state.is_from_edge() {
             return None;
         }
         if let Ok(Entry::Occupied(mut lines)) = request.headers_mut().try_entry(REFERER) {

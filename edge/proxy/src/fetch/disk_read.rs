@@ -23,7 +23,7 @@ use meridian_edge_semantics::validate::Precondition;
 use meridian_edge_site::rules::RuleSet;
 use tokio::time::{timeout, timeout_at};
 
-use crate::downstream::client_request::Recipient;
+use crate::downstream::request_state::Recipient;
 use crate::respond::{self, negotiate};
 use crate::site::Site;
 use crate::state::{Core, Edge};

@@ -8,7 +8,6 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_site::evaluate;
-use meridian_edge_site::identity::Requester;
 use meridian_edge_site::rules::RuleSet;
 use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::resilience::guard::PastOpenBreaker;
@@ -186,7 +185,7 @@ fn look_up(
         Lookup::VaryMiss => select_fallback(store, key, &store.variants(key), headers, now),
         found => found,
     };
-    let requester = Requester { matched, headers, ..context.requester() };
+    let requester = client.describe_requester(&context.site, matched, headers);
     match evaluate::decide_cache(&requester, &client.method, found, now) {
         Decision::Serve { stored, .. } => Some(stored),
         Decision::Forward(forward) => select_stale(&forward, failure).cloned(),

@@ -26,7 +26,7 @@ pub(super) fn build_guest_context(
     vary: &Vary,
 ) -> Option<RequestContext> {
     let RequestContext { core, site, client, .. } = visit;
-    if visit.identity().is_anonymous() || visit.requester().has_remote_function {
+    if visit.identity().is_anonymous() || client.has_remote_function() {
         return None;
     }
     let mut headers = select_headers(visit, vary)?;
@@ -36,7 +36,7 @@ pub(super) fn build_guest_context(
     plan.match_rules(site, &PlanInput::for_get(url, &headers, &client.visitor));
     let withheld = plan.edit_headers(site, &mut headers, Some(&client.variable_values()));
     let mut request = client.to_background(headers, core.mono());
-    request.plan = plan;
+    request.facts.plan = plan;
     if site.rules.bypasses(request.plan.rules())
         || !vary.matches(&request.headers)
         || request.build_key(site)? != *key
@@ -97,7 +97,7 @@ fn may_be_in_key(visit: &RequestContext, name: &HeaderName) -> bool {
         _ => false,
     };
     // The key has a hash of the headers that a function has set, and not their names.
-    client.function_key.is_some()
+    client.function_key().is_some()
         || site.rules.is_key_header(client.plan.rules(), name)
         || site.auth.is_identity_header(name)
         || site.config.rule.iter().flat_map(|rule| rule.conditions()).any(is_tested)

@@ -115,7 +115,7 @@ pub(crate) fn serve_copy(
     let mut response =
         respond::from_stored(core, site, client.recipient(), &request, copy, age, status);
     respond::forbid_caching(response.headers_mut());
-    if client.child.is_some() {
+    if client.is_from_edge() {
         response.extensions_mut().insert(HopResponse::uncacheable(HopVerdict::LastResort));
     }
     response

@@ -20,7 +20,6 @@ use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::is_credential_header;
 use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::body::UpstreamBody;
-use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 
 use crate::collapse::flight::FetchPurpose;
 use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
@@ -85,8 +84,7 @@ fn build_anonymous_context(rejected: &RequestContext, key: &CacheKey) -> Option<
     if anonymous.build_key(site)? != *key {
         return None;
     }
-    // A shield must neither serve this from its cache nor cache the body.
-    anonymous.function_key = Some(BYPASSES_SHIELD.to_string().into());
+    anonymous.facts.bypasses_shield = true;
     Some(RequestContext::new(core, site, anonymous, WithheldHeaders::default()))
 }
 

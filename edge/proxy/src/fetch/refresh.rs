@@ -79,7 +79,7 @@ fn build_anonymous_context(
 
 /// The request of `visit` as a GET. `None`: it cannot be repeated.
 fn build_own_context(visit: &RequestContext) -> Option<RequestContext> {
-    let RequestContext { core, site, client, withheld } = visit;
+    let RequestContext { site, client, .. } = visit;
     let is_changed = client.method != Method::GET
         || client.is_client_specific()
         || client.has_unkeyed_input(site);
@@ -87,8 +87,7 @@ fn build_own_context(visit: &RequestContext) -> Option<RequestContext> {
     if is_changed && client.is_signed() || !has_rules_of_get(visit) {
         return None;
     }
-    let request = client.to_background(client.headers.clone(), core.mono());
-    Some(RequestContext::new(core, site, request, withheld.clone()))
+    Some(visit.to_background())
 }
 
 /// Whether a GET would have gone upstream under the same rules as the client's request.

@@ -24,13 +24,13 @@ use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::Source;
-use meridian_edge_site::identity::{Reader, Requester};
+use meridian_edge_site::identity::Requester;
 use meridian_edge_site::plan::{KeyInput, Plan, PlanInput, match_rules_by_url};
 use meridian_edge_site::rules::{RuleSet, VariableValues};
 use meridian_edge_site::visitor::Visitor;
 
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Recipient;
+use crate::downstream::request_state::Recipient;
 use crate::fetch::storing::{build_entry, prepare_head};
 use crate::function_call::decode::decode_bytes;
 use crate::function_call::headers::hash_parts;
@@ -100,8 +100,7 @@ impl CacheSlot<'_> {
     }
 
     fn describe_requester(&self, matched: RuleSet) -> Requester<'_> {
-        let headers = self.client.headers;
-        Requester { reader: Reader::Function, ..Requester::new(self.site, matched, headers) }
+        Requester::for_function(self.site, matched, self.client.headers)
     }
 
     fn read_rules<T>(&self, matched: RuleSet, read: impl FnOnce(&UrlRules<'_>) -> T) -> T {

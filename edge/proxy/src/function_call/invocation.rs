@@ -265,8 +265,9 @@ impl Invocation {
             options,
             ..self.subrequest.clone()
         });
-        let mut state =
-            RequestState { subrequest: Some(Arc::clone(&subrequest)), plan, ..self.state.clone() };
+        let mut state = self.state.clone();
+        state.facts.subrequest = Some(Arc::clone(&subrequest));
+        state.facts.plan = plan;
         if is_external {
             state.peer.trusted = false;
             if let Some(client) = state.visitor.address {

@@ -21,7 +21,7 @@ use meridian_edge_semantics::validate::{
     Precondition, Validators, fails_range_condition, has_range_condition, not_modified_headers,
     precondition_at_cache,
 };
-use meridian_edge_site::identity::{Reader, Requester};
+use meridian_edge_site::identity::Requester;
 use meridian_edge_upstream::shield_protocol::{is_internal, remove_internal};
 
 use crate::downstream::body::Body;
@@ -131,8 +131,8 @@ fn may_reveal_secret(visit: &Invocation, response: &HeaderMap) -> bool {
     }
     let ttl = directives.s_maxage.max(directives.max_age);
     let is_shared = directives.public || ttl.is_some_and(|ttl| !ttl.is_zero());
-    let upstream = Requester::new(site, state.plan.rules(), &headers.visible);
-    let identity = Requester { reader: Reader::Function, ..upstream }.identify(target);
+    let identity =
+        Requester::for_function(site, state.plan.rules(), &headers.visible).identify(target);
     gzip::may_reveal_secret(site, &identity, is_shared)
 }
 

@@ -12,7 +12,6 @@ use crate::downstream::body::Body;
 use crate::fetch::guest_check::build_guest_for;
 use crate::fetch::{self, Fetch};
 use crate::miss::Miss;
-use crate::respond::from_store::{LateLookup, repeat_lookup};
 use crate::site::guest_checks::Pending;
 use crate::state::request_context::RequestContext;
 
@@ -21,14 +20,6 @@ impl Miss<'_> {
     pub(super) async fn wait_for_check(&mut self, mut check: Pending) -> Option<Response<Body>> {
         timeout_at(check.until.into(), check.ended.changed()).await.ok();
         self.look_up_again()
-    }
-
-    fn look_up_again(&mut self) -> Option<Response<Body>> {
-        match repeat_lookup(self.context, self.key) {
-            LateLookup::Hit(response) => return Some(response),
-            missed => self.update_forward(missed),
-        }
-        None
     }
 
     /// The request that renews the expired response which this user could have got.

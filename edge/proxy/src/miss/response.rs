@@ -148,7 +148,7 @@ impl Miss<'_> {
         if needs_gzip {
             gzip::compress_cacheable(core, &self.context.site, &mut response);
         }
-        if client.child.is_some() {
+        if client.is_from_edge() {
             self.describe_for_child(fetched, head, &stored.surrogate(), &mut response);
         }
         self.report_source(fetched, head, stored.mark().tags(), &mut response);
@@ -219,7 +219,7 @@ impl Miss<'_> {
     /// Whether this client gets a gzip stream of a compressible miss.
     fn may_gzip(&self, ttl: i64) -> bool {
         let RequestContext { site, client, .. } = self.context;
-        if client.child.is_some() || !negotiate::accepts_gzip_stream(site, &self.context.view()) {
+        if client.is_from_edge() || !negotiate::accepts_gzip_stream(site, &self.context.view()) {
             return false; // another edge caches the original, and compresses for its own client
         }
         !gzip::may_reveal_secret(site, self.context.identity(), ttl > 0)

@@ -123,11 +123,11 @@ async fn invalidate(
 ) -> Option<Stamp> {
     let RequestContext { core, site, client, .. } = context;
     let is_owner = |key: &CacheKey| find_owner(&core.edge, site, key.as_str()).is_none();
-    if client.child.is_some() || change.keys.iter().any(is_owner) {
+    if client.is_from_edge() || change.keys.iter().any(is_owner) {
         change.record_tombstones(&core.edge);
     }
     let has_parents = site.shielded
-        && client.child.is_none()
+        && !client.is_from_edge()
         && core.edge.peers.load().has_parents(&core.edge.settings().shields);
     if !has_parents {
         let stamp = change.apply(&core.edge, &site.name, spared.as_ref());

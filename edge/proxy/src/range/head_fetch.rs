@@ -11,9 +11,9 @@ use meridian_edge_semantics::ranges::{RangeSpec, requested_ranges};
 
 use crate::collapse::CollapseRole;
 use crate::collapse::fetch_result::FetchResult;
+use crate::from_cache::{LateLookup, repeat_lookup};
 use crate::miss::{MAX_FETCHES, Miss};
 use crate::range::outcome::RangeOutcome;
-use crate::respond::from_store::{LateLookup, repeat_lookup};
 use crate::slices::run_fetch::fetch_head;
 use crate::slices::source::choose_first_window;
 use crate::state::request_context::RequestContext;

@@ -42,7 +42,6 @@ use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::{check_size, prepare_head, set_length};
 use crate::miss::{MAX_FETCHES, Miss};
 use crate::range::outcome::RangeOutcome;
-use crate::respond::from_store::{LateLookup, repeat_lookup};
 use crate::respond::negotiate::init_encodings;
 use crate::state::request_context::RequestContext;
 
@@ -69,15 +68,12 @@ pub(crate) async fn serve(
             CollapseRole::Follower(flight) => flight,
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => {
                 // Another fetch may have ended since the lookup.
-                match repeat_lookup(context, key) {
-                    LateLookup::Hit(response) => {
-                        leader.finish_cached();
-                        return RangeOutcome::done(response);
-                    }
-                    missed => miss.update_forward(missed),
+                if let Some(hit) = miss.look_up_again() {
+                    leader.finish_cached();
+                    return RangeOutcome::done(hit);
                 }
                 let flight = leader.add_waiter();
-                drop(core.tasks.spawn(RangeFetch(miss.build_fetch(leader)).run(spec)));
+                drop(core.tasks.spawn(miss.build_fetch(leader).fetch_range(spec)));
                 flight
             }
         };
@@ -93,75 +89,66 @@ pub(crate) async fn serve(
     RangeOutcome::Pass
 }
 
-/// The task of one fetch.
-struct RangeFetch(Fetch);
-
-impl RangeFetch {
-    async fn run(self, spec: RangeSpec) {
+impl Fetch {
+    async fn fetch_range(self, spec: RangeSpec) {
         let Ok(range) = HeaderValue::from_str(&format!("bytes={spec}")) else { return };
-        let received = self.0.send_request(|validated| Purpose::for_part(&range, validated));
+        let received = self.send_request(|validated| Purpose::for_part(&range, validated));
         let received = match received.await {
             Ok(received) => received,
-            Err(error) => return self.0.fail(error),
+            Err(error) => return self.fail(error),
         };
         match received.reply.response.status() {
             StatusCode::PARTIAL_CONTENT => {
-                self.receive_and_store(received.reply, &received.times).await;
+                self.receive_part(received.reply, &received.times).await;
             }
             // A 416 applies only to this range, so it is not stored.
             StatusCode::RANGE_NOT_SATISFIABLE => {
-                self.0.complete_private(received.reply.response, None)
+                self.complete_private(received.reply.response, None)
             }
-            _ => self.0.handle_response(received).await,
+            _ => self.handle_response(received).await,
         }
     }
 
-    async fn receive_and_store(&self, reply: UpstreamResponse, times: &ExchangeTimes) {
-        let Fetch { context, key, forward, leader } = &self.0;
+    async fn receive_part(&self, reply: UpstreamResponse, times: &ExchangeTimes) {
+        let Fetch { context, key, forward, leader } = self;
         let RequestContext { core, client, .. } = context;
         let UpstreamResponse { mut response, upstream } = reply;
         let fill = ShieldFill::from_response(&response);
         let Some(content_range) = ContentRange::from_headers(response.headers()) else {
-            return self.0.complete_private(response, None);
+            return self.complete_private(response, None);
         };
         let headers = complete_headers(response.headers(), content_range.complete_length);
         let view = ResponseView { status: StatusCode::OK, headers: &headers };
         let verdict = context.judge(Source::Get, &view, fill, times);
-        let (head, provenance) = match self.0.apply(verdict, fill) {
+        let (head, provenance) = match self.apply(verdict, fill) {
             Judged::Cacheable(..) if fill.is_some_and(|fill| !fill.may_be_stored()) => {
-                return self.0.complete_private(response, None);
+                return self.complete_private(response, None);
             }
             Judged::Cacheable(draft, provenance) => (draft.finish(|| headers.clone()), provenance),
             Judged::Uncacheable { .. } => {
                 core.edge.collapse.mark_uncacheable(key, times.received.mono);
                 follow_uncached(context, key, forward, &mut response);
-                return self.0.complete_private(response, None);
+                return self.complete_private(response, None);
             }
         };
-        if self.0.needs_slices(&head, content_range.complete_length) {
+        if self.needs_slices(&head, content_range.complete_length) {
             // The range is not aligned to slices, so only its head is used.
             let body = UpstreamBody::Complete(Bytes::new());
             let none = SlicedBody { status: response.status(), slices: 0..0, body };
-            return self.0.store_sliced(
-                head,
-                provenance,
-                content_range.complete_length,
-                none,
-                times,
-            );
+            return self.store_sliced(head, provenance, content_range.complete_length, none, times);
         }
         let max_body = core.edge.settings().cache.max_body.get();
         if check_size(core, response.body()).is_err() || content_range.range.length() > max_body {
-            return self.0.complete_private(response, None);
+            return self.complete_private(response, None);
         }
         let body = response.into_body();
         if content_range.is_complete()
             && body.size_hint().exact() == Some(content_range.complete_length)
         {
-            return self.0.store_body(&upstream, head, provenance, body, times).await;
+            return self.store_body(&upstream, head, provenance, body, times).await;
         }
         let part = Some(content_range);
-        let arriving = self.0.share_arriving(head, provenance.clone(), &body, part, times);
+        let arriving = self.share_arriving(head, provenance.clone(), &body, part, times);
         let shared = &arriving.body;
         let _end_guard = EndGuard(shared);
         let result = pump_body(core, leader, body, shared, arriving.length, &upstream).await;
@@ -175,10 +162,10 @@ impl RangeFetch {
                     NewEntry::new(key, arriving.head.clone(), &arriving.surrogate, part, mark);
                 let new = CacheObject::clone(&entry);
                 let merge = |old: &CacheObject| {
-                    self.combine(old, &new, &headers, content_range, content, times)
+                    self.combine_parts(old, &new, &headers, content_range, content, times)
                         .unwrap_or(MergeAction::Replace)
                 };
-                let ticket = if provenance.is_stored() { self.0.ticket() } else { &NO_TICKET };
+                let ticket = if provenance.is_stored() { self.ticket() } else { &NO_TICKET };
                 core.edge.store.commit_with(ticket, entry, &client.headers, merge);
             }
             (Ok(()), _, _) => {}
@@ -197,13 +184,13 @@ impl RangeFetch {
             // A truncated part still begins at the stated position (RFC 9111 §3.3).
             let is_short = (1..content_range.range.length()).contains(&bytes);
             arrived.range.last = content_range.range.first.checked_add(bytes.checked_sub(1)?)?;
-            (is_short && self.0.context.site.ranges.store_short).then_some(())?;
+            (is_short && self.context.site.ranges.store_short).then_some(())?;
         }
         Some(arrived)
     }
 
     /// Combines `new` with the stored parts. `None` if `new` remains separate.
-    fn combine(
+    fn combine_parts(
         &self,
         old: &CacheObject,
         new: &CacheObject,
@@ -212,7 +199,7 @@ impl RangeFetch {
         content: Rope,
         times: &ExchangeTimes,
     ) -> Option<MergeAction> {
-        let Fetch { context, key, .. } = &self.0;
+        let Fetch { context, key, .. } = self;
         let RequestContext { core, site, .. } = context;
         let edge = &core.edge;
         if !may_combine(&old.head().validators, &new.head().validators) {

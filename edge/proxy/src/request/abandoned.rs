@@ -61,7 +61,7 @@ impl Drop for UnsafeRequest {
             && let Ok(runtime) = Handle::try_current()
         {
             let client = &self.context.client;
-            client.is_abandoned.store(client.child.is_none(), Ordering::Relaxed);
+            client.is_abandoned.store(!client.is_from_edge(), Ordering::Relaxed);
             let finishing = async move { drop(timeout(MAX_WAIT, pending).await) };
             drop(self.context.core.tasks.spawn_on(finishing, &runtime));
         }

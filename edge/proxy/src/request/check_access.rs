@@ -25,7 +25,7 @@ pub(super) fn check_access(session: &mut Session<'_, '_>) -> Step {
     }
     // A pre-serialized head cannot have a header removed or replaced.
     state.is_plain = state.is_plain && !edits.headers(site).may_overwrite();
-    state.plan = std::mem::take(&mut progress.plan);
+    state.facts.plan = std::mem::take(&mut progress.plan);
     state.limited_by = progress.access.passed.limits;
     state.miss_auth = progress.access.miss_auth;
     edits.links = LinkMap::for_request(site, request, state, progress);

@@ -17,7 +17,7 @@ use crate::state::Edge;
 /// Handles `PURGE` and related methods. Other requests that bypass the cache continue.
 pub(super) fn intercept_purge(session: &mut Session<'_, '_>, reason: Fwd) -> Step {
     let Session { core, site, request, state, .. } = session;
-    if state.child.is_none()
+    if !state.is_from_edge()
         && let Some(purging) = purge_method::handle_purge(core, site, request, state)
     {
         return Step::Respond(ResponseFuture::pending(purging));
@@ -33,7 +33,7 @@ pub(super) fn check_miss(session: &mut Session<'_, '_>, plan: FetchPlan) -> Step
     if is_miss && state.miss_auth.is_some() {
         return Step::Wait(Wait::MissAuth(plan));
     }
-    if let Some(rejection) = reject_unforwardable(&core.edge, request, state.child.is_some()) {
+    if let Some(rejection) = reject_unforwardable(&core.edge, request, state.is_from_edge()) {
         return session.reject(rejection);
     }
     if !is_miss {

@@ -101,7 +101,7 @@ fn build_response(
 /// client gets a 304, which is shorter than any delta.
 fn wants_delta(lookup: &CacheLookup<'_>, stored: &CacheObject) -> bool {
     let request = lookup.view();
-    lookup.state.child.is_none()
+    !lookup.state.is_from_edge()
         && lookup.state.subrequest.is_none()
         && accepts_delta(request.headers)
         && !request.headers.contains_key(header::RANGE)

@@ -66,7 +66,7 @@ pub(super) fn handle_request(
         Route::Rejected(response) => return Handled::Response(ResponseFuture::ready(*response)),
     };
     // A response to another edge has to be signed.
-    let hit_format = if state.child.is_some() { HitFormat::Response } else { hit_format };
+    let hit_format = if state.is_from_edge() { HitFormat::Response } else { hit_format };
     let progress = &mut None;
     let edits = &mut ResponseEdits::default();
     let mut session = Session { core, site, request, state, progress, edits, hit_format };

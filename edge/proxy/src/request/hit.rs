@@ -4,40 +4,31 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Instant;
 
+use http::Response;
 use http::header::{self, HeaderName};
-use http::{Request, Response};
-use http_body::Body as _;
-use meridian_edge_base::message::host;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::HeaderLines;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http1::writer::{MAX_COPY, write_header};
 use meridian_edge_http::server::direct_write::DirectWrite;
 use meridian_edge_http::server::socket::HAS_SENDFILE;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::Decision;
-use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_site::origin_links::restore_query;
 
 use crate::downstream::body::Body;
 use crate::downstream::disk_file::DiskSendfile;
-use crate::downstream::request_state::RequestState;
 use crate::downstream::unsent::{Unsent, UnsentBytes};
 use crate::request::hit_extent::HitExtent;
 use crate::request::https;
 use crate::request::session::{CacheLookup, Hit};
-use crate::respond::from_store::{self, CacheHit, hit_outcome};
+use crate::respond::from_store::hit_outcome;
 use crate::respond::negotiate::{self, Representation};
 use crate::respond::private::make_head_private;
-use crate::site::Site;
-use crate::slices::disk_resume;
 use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 
-/// Writes a hit as HTTP/1.1. `None`: it needs [`build_response`], or is no hit.
+/// Writes a hit as HTTP/1.1. `None`: it needs [`serve_hit`](crate::from_cache::serve_hit), or is no hit.
 pub(super) fn write_http1(core: &Core, lookup: &CacheLookup<'_>) -> Option<Hit> {
     let VerbatimHit { stored, selected, extent, age, status, outcome } =
         &find_verbatim_hit(core, lookup)?;
@@ -122,31 +113,6 @@ pub(super) fn write_http2(core: &Core, lookup: &CacheLookup<'_>) -> Option<Respo
     *response.status_mut() = found.extent.status();
     core.record_for_estimate(lookup.key, || found.stored.weight());
     Some(core.count_response(lookup.site, found.outcome, response))
-}
-
-/// Builds the response for any hit, including conditional, range and stale ones.
-pub(super) fn build_response(
-    core: &Arc<Core>,
-    site: &Arc<Site>,
-    request: &Request<ClientBody>,
-    state: &RequestState<'_>,
-    cached: &CacheHit<'_>,
-    now: Instant,
-) -> Response<Body> {
-    let view = RequestView { method: request.method(), headers: request.headers() };
-    let authority = host::authority(request.uri(), view.headers);
-    let mut response = from_store::serve_hit(core, site, &view, authority, cached, now);
-    if response.status().is_redirection() {
-        restore_query(site, state.plan.rules(), request.uri().query(), authority, &mut response);
-    }
-    if cached.stored.body().source().is_some()
-        && !response.body().is_end_stream()
-        && let Some(rest) =
-            disk_resume::build_fallback(core, site, cached.key, request, cached.stored, state)
-    {
-        response.body_mut().set_fallback(rest);
-    }
-    response
 }
 
 /// A hit whose client gets the cached head, and perhaps additional headers.

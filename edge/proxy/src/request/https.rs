@@ -32,7 +32,7 @@ pub(crate) fn check_request(
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
 ) -> Option<Response<Body>> {
-    if state.child.is_some() {
+    if state.is_from_edge() {
         return None; // the child edge has checked its client
     }
     check_connection(edge, site, request, state).or_else(|| {
@@ -159,7 +159,7 @@ pub(crate) fn needs_hsts(
     headers: &HeaderMap,
     state: &RequestState<'_>,
 ) -> bool {
-    if site.hsts.is_none() || state.child.is_some() || state.scheme(headers) != "https" {
+    if site.hsts.is_none() || state.is_from_edge() || state.scheme(headers) != "https" {
         return false;
     }
     let is_eligible = |host: &str| !is_below_localhost(host) && !is_address(host);
@@ -182,7 +182,7 @@ pub(crate) fn alt_svc(edge: &Edge) -> Option<&HeaderValue> {
 pub(crate) fn needs_alt_svc(edge: &Edge, state: &RequestState<'_>) -> bool {
     let peer = &state.peer;
     alt_svc(edge).is_some()
-        && state.child.is_none()
+        && !state.is_from_edge()
         && !peer.trusted
         && peer.connection.https().is_some()
         // QUIC handshakes request no client certificate.

@@ -8,10 +8,12 @@
 
 use std::mem;
 use std::num::NonZeroU16;
+use std::sync::Arc;
 
 use http::{HeaderMap, Method, Request, header};
 use http_body::Body as _;
 use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::host;
 use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::CacheObject;
@@ -22,17 +24,16 @@ use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::evaluate;
-use meridian_edge_site::identity::Requester;
 use meridian_edge_site::plan::KeyInput;
 use meridian_edge_site::rules::VariableValues;
 
-use crate::downstream::client_request::{ClientRequest, Recipient};
+use crate::downstream::client_request::ClientRequest;
 use crate::downstream::request_state::RequestState;
 use crate::downstream::tunnel::find_upgrade_protocol;
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::refresh::start_refresh;
 use crate::fetch::sibling;
-use crate::function_runtime::cache_sources::{STALE, SourceReport};
+use crate::from_cache::{CacheHit, HitRequest, serve_hit};
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{
     CacheLookup, DiskRead, FetchPlan, HitFormat, Phase, Session, Step, Wait,
@@ -40,10 +41,10 @@ use crate::request::session::{
 use crate::request::upgrade::{self, IgnoreReason};
 use crate::request::{delta, hit, trial};
 use crate::respond;
-use crate::respond::from_store::{CacheHit, forward_for_missing, only_if_cached_error};
+use crate::respond::from_store::{forward_for_missing, only_if_cached_error};
 use crate::site::Site;
-use crate::site::sources::report_vary;
 use crate::slices;
+use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
 #[inline]
@@ -91,14 +92,14 @@ pub(super) fn look_up(session: &mut Session<'_, '_>) -> Step {
                 disk_read::find_unread_prefix(
                     session.core,
                     session.site,
-                    Recipient::from_state(session.state),
+                    session.state.recipient(),
                     &request_view(session.request),
                     stored,
                 )
             }
             Decision::Forward(_) | Decision::Unsatisfiable => None,
         };
-        let is_from_edge = session.state.child.is_some();
+        let is_from_edge = session.state.is_from_edge();
         let may_be_moving = matches!(&decision, Decision::Forward(forward) if sibling::is_absent(forward))
             && sibling::may_be_moving(session.core, session.site, key, is_from_edge);
         if may_be_moving || prefix.is_some() || matches!(disk, DiskLookup::Pending(_)) {
@@ -125,7 +126,7 @@ pub(super) fn look_up_after_disk(
         (Lookup::UriMiss, Some(found)) => store.select(key, found, request.headers(), now),
         (lookup, _) => lookup,
     };
-    let client = describe_requester(site, state, request.headers());
+    let client = state.describe_requester(site, state.plan.rules(), request.headers());
     let decision = evaluate::decide_cache(&client, request.method(), lookup, now);
     trial::record_decision(request, &decision);
     state.cache_sources().inspect(|sources| sources.add_key(key));
@@ -140,7 +141,7 @@ fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> CacheLookup<'
     let store = &core.edge.store;
     let view = request_view(request);
     let now = core.now();
-    let client = describe_requester(site, state, view.headers);
+    let client = state.describe_requester(site, state.plan.rules(), view.headers);
     let decide = |found| evaluate::decide_cache(&client, view.method, found, now);
     let mut decision = decide(store.lookup(key, view.headers, now));
     let mut disk = DiskLookup::Miss;
@@ -185,22 +186,16 @@ fn follow_decision(
         Decision::Serve { stored, age, ttl, revalidate }
             if respond::can_satisfy(&view, &stored) =>
         {
-            let recipient = Recipient::from_state(state);
-            let cached =
-                CacheHit { key, stored: &stored, age, ttl, matched: state.plan.rules(), recipient };
-            let mut response = hit::build_response(core, site, request, state, &cached, now.mono);
-            if let Some(report) = report_hit(site, state, request.headers(), &cached) {
-                response.extensions_mut().insert(report);
-            }
+            let authority = host::authority(request.uri(), view.headers);
+            let sender = HitRequest { facts: state, view, authority, query: request.uri().query() };
+            let cached = CacheHit { key, stored: &stored, age, ttl, now: now.mono };
+            let response = serve_hit(core, site, &sender, &cached, || {
+                copy_request(core, site, request, state)
+            });
             if revalidate.is_some() {
                 let (head, _empty) = mem::take(*request).into_parts();
-                let withheld = WithheldHeaders::from_extensions(&head.extensions);
-                let client = ClientRequest::new(head, state);
-                start_refresh(
-                    &RequestContext::new(core, site, client, withheld),
-                    &key.into(),
-                    &stored,
-                );
+                let context = RequestContext::from_head(core, site, head, state);
+                start_refresh(&context, &key.into(), &stored);
             }
             return Step::Respond(ResponseFuture::ready(response));
         }
@@ -291,30 +286,19 @@ fn write_key(
     true
 }
 
-#[inline]
-fn describe_requester<'a>(
-    site: &'a Site,
-    state: &'a RequestState<'_>,
-    headers: &'a HeaderMap,
-) -> Requester<'a> {
-    let function_credentials =
-        state.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
-    Requester { function_credentials, ..Requester::new(site, state.plan.rules(), headers) }
-}
-
-/// Reports a hit to the Cache API of the function that has sent the request.
-fn report_hit(
-    site: &Site,
+/// A copy of a GET, for a fetch after its response has begun.
+fn copy_request(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    request: &Request<ClientBody>,
     state: &RequestState<'_>,
-    headers: &HeaderMap,
-    hit: &CacheHit<'_>,
-) -> Option<SourceReport> {
-    let sources = state.cache_sources()?;
-    sources.add_tags(&site.name, hit.stored.mark().tags());
-    if hit.ttl <= 0 {
-        return Some(SourceReport(Err(STALE)));
-    }
-    Some(report_vary(sources, site, state.plan.rules(), headers, &hit.stored.head().vary))
+) -> RequestContext {
+    let (mut head, ()) = Request::new(()).into_parts();
+    head.uri = request.uri().clone();
+    head.version = request.version();
+    head.headers = request.headers().clone();
+    let withheld = WithheldHeaders::from_extensions(request.extensions());
+    RequestContext::new(core, site, ClientRequest::new(head, &mut state.clone()), withheld)
 }
 
 /// Applies the rules to the headers of `request`.
@@ -351,11 +335,7 @@ fn may_use_cache(request: &Request<ClientBody>, state: &RequestState<'_>) -> boo
     request.body().is_end_stream()
         && !state.is_logged_in(request.headers())
         && !state.child.as_ref().is_some_and(|child| child.bypasses_cache())
-        && !state
-            .subrequest
-            .as_ref()
-            .and_then(|subrequest| subrequest.options.as_ref())
-            .is_some_and(|options| options.bypasses)
+        && !state.cache_options().is_some_and(|options| options.bypasses)
 }
 
 /// Whether a request has more than `max` ranges. `false` if it may be signed, as it must stay

@@ -37,7 +37,7 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
     edits.has_hsts = https::needs_hsts(site, request.uri(), request.headers(), state);
     edits.has_alt_svc = https::needs_alt_svc(edge, state);
 
-    if state.child.is_none() {
+    if !state.is_from_edge() {
         site.auth.remove_identity(request.headers_mut());
         if has_client_claim(request.headers()) && !state.peer.is_trusted_proxy(request.headers()) {
             site.auth.remove_claims(request.headers_mut());
@@ -55,7 +55,7 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
     // Also for functions: one may change the headers that `visitor` is derived from, and then fetch
     // from a site that needs it.
     if site.rules.uses_visitor() || site.function.is_some() {
-        state.visitor = find_visitor(core, request.headers(), state);
+        state.facts.visitor = find_visitor(core, request.headers(), state);
     }
 
     // Most sites have no rules, and their hits resolve the URL only for the key.
@@ -67,13 +67,13 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
             method: request.method(),
             url: &destination,
             headers,
-            visitor: &state.visitor,
+            visitor: &state.facts.visitor,
         };
-        state.plan.match_rules(site, &input);
+        state.facts.plan.match_rules(site, &input);
         needs_check |= !access_rules::is_unaffected(site, &state.plan, &destination, headers);
     }
     // Another edge has checked its client, and a purge has its own authorization.
-    if !needs_check || state.child.is_some() || purge_method::is_purge(edge, site, request) {
+    if !needs_check || state.is_from_edge() || purge_method::is_purge(edge, site, request) {
         return Step::Next(Phase::RunFunction);
     }
     begin_access_check(session, link);
@@ -111,9 +111,9 @@ pub(super) fn prepare_subrequest(
         method: request.method(),
         url: &destination,
         headers: request.headers(),
-        visitor: &state.visitor,
+        visitor: &state.facts.visitor,
     };
-    state.plan.match_rules(site, &input);
+    state.facts.plan.match_rules(site, &input);
     **progress = Some(if is_own_site {
         AccessProgress::for_subrequest(state.plan.clone(), access)
     } else {

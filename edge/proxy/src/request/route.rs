@@ -121,8 +121,8 @@ pub(super) fn accept_edge<'s>(
     }
     state.peer.trusted = true;
     state.is_plain = false;
-    state.plan = Plan::from_hop(child.hop.client_targets.clone());
-    state.child = Some(Arc::new(child));
+    state.facts.plan = Plan::from_hop(child.hop.client_targets.clone());
+    state.facts.child = Some(Arc::new(child));
     Ok(site)
 }
 

@@ -111,6 +111,6 @@ fn take_request(
     edits.add_forwarding(limits);
     let (head, body) = mem::take(*request).into_parts();
     let withheld = WithheldHeaders::from_extensions(&head.extensions);
-    let client = ClientRequest::new(head, state).with_interims(site, state);
+    let client = ClientRequest::new(head, state).with_interims(site, &state.peer);
     (RequestContext::new(core, site, client, withheld), body)
 }

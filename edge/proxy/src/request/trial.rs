@@ -25,7 +25,7 @@ pub(super) fn attach_shadow(
     let now = core.now();
     let queue = core.edge.trials.find_queue(&site.name, now.mono);
     let Some(queue) =
-        queue.filter(|_| state.child.is_none() && core.source == RequestSource::Client)
+        queue.filter(|_| !state.is_from_edge() && core.source == RequestSource::Client)
     else {
         return;
     };

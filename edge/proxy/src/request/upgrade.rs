@@ -5,12 +5,10 @@ use std::mem;
 use http::{HeaderValue, Request, StatusCode};
 use meridian_edge_base::message::header_edits::{AccessEffects, HeaderAction};
 use meridian_edge_base::message::request_body::RequestBody;
-use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_semantics::proxy_status::{PROXY_STATUS, ProxyStatus};
 
-use crate::downstream::client_request::ClientRequest;
 use crate::downstream::tunnel::{OriginEnd, find_upgrade_protocol};
 use crate::fetch::request_head::Purpose;
 use crate::pass::forward_request;
@@ -75,8 +73,7 @@ pub(super) fn open_tunnel(
     let mut request = mem::take(*request);
     let client_end = hyper::upgrade::on(&mut request);
     let (head, _empty) = request.into_parts();
-    let withheld = WithheldHeaders::from_extensions(&head.extensions);
-    let context = RequestContext::new(core, site, ClientRequest::new(head, state), withheld);
+    let context = RequestContext::from_head(core, site, head, state);
     Step::Respond(ResponseFuture::pending(async move {
         let purpose = Purpose::Upgrade(&protocol);
         let mut response =

@@ -11,7 +11,6 @@ use meridian_edge_upstream::shield_protocol::ShieldProtocol;
 use crate::access_rules::decision::{AccessDecision, PendingDecision};
 use crate::access_rules::forward_auth;
 use crate::downstream::body::Body;
-use crate::downstream::client_request::Recipient;
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::sibling;
 use crate::request::route::{accept_edge, catch_up};
@@ -100,13 +99,9 @@ async fn wait_for_disk(suspended: &mut Suspended, read: DiskRead) -> Phase {
     let prefix = found.as_ref().and_then(|found| {
         let view = RequestView { method: request.method(), headers: request.headers() };
         match core.edge.store.select(key.as_str(), found, view.headers, core.now()) {
-            Lookup::Found(stored) => disk_read::find_unread_prefix(
-                core,
-                site,
-                Recipient::from_state(state),
-                &view,
-                &stored,
-            ),
+            Lookup::Found(stored) => {
+                disk_read::find_unread_prefix(core, site, state.recipient(), &view, &stored)
+            }
             Lookup::UriMiss | Lookup::VaryMiss => None,
         }
     });

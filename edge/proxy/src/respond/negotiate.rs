@@ -26,7 +26,7 @@ use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::stored::{HeadMut, StoredHead};
 use meridian_edge_semantics::validate::{EntityTag, is_named_by_if_match};
 
-use crate::downstream::client_request::Recipient;
+use crate::downstream::request_state::Recipient;
 use crate::site::Site;
 use crate::state::Core;
 

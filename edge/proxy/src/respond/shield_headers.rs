@@ -21,7 +21,7 @@ use meridian_edge_upstream::resilience::guard::PastOpenBreaker;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
-use crate::downstream::client_request::Recipient;
+use crate::downstream::request_state::Recipient;
 use crate::state::Core;
 use crate::state::owner::report_withdrawal;
 

@@ -15,7 +15,6 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_site::plan::match_rules;
 use meridian_edge_site::visitor::Visitor;
-use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use tokio::time::timeout;
 
 use crate::fetch::attempts::send_upstream;
@@ -44,7 +43,7 @@ pub async fn download_page(core: &Arc<Core>, url: String) -> Option<Bytes> {
     }
     // A seed has the loopback address, which the origin may trust.
     let mut client = seed.to_anonymous(seed.plan.clone(), seed.headers.clone(), core.mono());
-    client.function_key = Some(BYPASSES_SHIELD.to_string().into());
+    client.facts.bypasses_shield = true;
     let context = fetcher.build_context(&Arc::new(client));
     let download = async {
         let options = SendOptions::for_client(&context.client, true);

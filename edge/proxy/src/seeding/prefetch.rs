@@ -27,7 +27,6 @@ use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_http::server::connection::Connection;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_site::evaluate;
-use meridian_edge_site::identity::Requester;
 use meridian_edge_site::plan::{Plan, PlanInput};
 use meridian_edge_site::signatures::without_signature;
 use meridian_edge_upstream::body::UpstreamBody;
@@ -41,6 +40,7 @@ use crate::downstream::client_request::ClientRequest;
 use crate::downstream::request_state::RequestState;
 use crate::fetch;
 use crate::fetch::Fetch;
+use crate::from_cache;
 use crate::range::head_fetch;
 use crate::range::outcome::RangeOutcome;
 use crate::respond::negotiate::precompress;
@@ -239,7 +239,7 @@ impl Prefetcher<'_> {
         let (client, key) = self.prepare_request(headers)?;
         let started_at = core.mono();
         while core.mono().saturating_duration_since(started_at) < FETCH_TIMEOUT {
-            let forward = match self.decision(&key, &client) {
+            let forward = match self.build_context(&client).decide_cache(&key, core.now()) {
                 Decision::Serve { stored, revalidate: None, .. } if !force => {
                     return check_usable(stored, false);
                 }
@@ -278,12 +278,7 @@ impl Prefetcher<'_> {
         let Self { core, site, .. } = *self;
         let (client, key) = self.prepare_request(headers)?;
         let core = core.with_source(RequestSource::Seeding);
-        let context = &RequestContext {
-            core,
-            site: Arc::clone(site),
-            client,
-            withheld: WithheldHeaders::default(),
-        };
+        let context = &RequestContext { core, ..self.build_context(&client) };
         if site.ranges.fill != RangeFill::Slices && !slices::is_auto_sliced(context, &key) {
             return Err(None);
         }
@@ -291,7 +286,7 @@ impl Prefetcher<'_> {
         if self.force {
             store.invalidate(key.as_str());
         }
-        let was_cached = slices::is_fresh_and_complete(context, &key);
+        let was_cached = from_cache::is_fresh_and_complete(context, &key);
         let forward = Forward { reason: Fwd::UriMiss, validate: None, stale: None, store: true };
         let response = match head_fetch::serve(context, &key, &forward).await {
             RangeOutcome::Done(response) => *response,
@@ -370,7 +365,13 @@ impl Prefetcher<'_> {
                 return Ok(false);
             }
         };
-        if !self.force && self.is_cached(key, client) {
+        let is_cached = || {
+            matches!(
+                context.decide_cache(key, core.now()),
+                Decision::Serve { revalidate: None, .. }
+            )
+        };
+        if !self.force && is_cached() {
             leader.finish_cached(); // stored since the lookup
             return Ok(false);
         }
@@ -424,18 +425,6 @@ impl Prefetcher<'_> {
                 .any(|variant| variant.head().arrived >= since)
     }
 
-    fn is_cached(&self, key: &CacheKey, client: &ClientRequest) -> bool {
-        matches!(self.decision(key, client), Decision::Serve { revalidate: None, .. })
-    }
-
-    /// The cache decision for a request now.
-    fn decision(&self, key: &CacheKey, client: &ClientRequest) -> Decision<CacheObject> {
-        let requester = Requester::new(self.site, client.plan.rules(), &client.headers);
-        let now = self.core.now();
-        let found = self.core.edge.store.lookup(key.as_str(), &client.headers, now);
-        evaluate::decide_cache(&requester, &client.method, found, now)
-    }
-
     /// Why a response that arrived after `since` was not cached, if known.
     fn find_not_stored_reason(&self, key: &CacheKey, since: Instant) -> Option<SeedOutcome> {
         let last = self.core.edge.not_stored.last(key).filter(|entry| entry.at >= since)?;
@@ -472,8 +461,8 @@ impl Prefetcher<'_> {
         let (mut head, ()) =
             request.map_err(|error| permanent_failure(error.to_string()))?.into_parts();
         head.headers = effective.headers;
-        state.plan = effective.plan;
-        Ok(ClientRequest::new(head, &state))
+        state.facts.plan = effective.plan;
+        Ok(ClientRequest::new(head, &mut state))
     }
 }
 

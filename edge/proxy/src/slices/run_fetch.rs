@@ -201,7 +201,7 @@ fn may_continue(
             && !varies_beyond_cors(vary, &cached.vary, &client.headers)
     };
     // Another edge would cache the bytes, so it has to request them with their own head.
-    let must_restart = client.child.is_some() || !run.leader.has_begun.load(Relaxed);
+    let must_restart = client.is_from_edge() || !run.leader.has_begun.load(Relaxed);
     if must_restart && !part.is_shared(run, &client.headers) {
         return false;
     }

@@ -224,7 +224,7 @@ impl SliceSource {
         if let Some(body) = self.find_local(key, index).await {
             return Some(body);
         }
-        if sibling::may_be_moving(core, site, key.as_str(), client.child.is_some()) {
+        if sibling::may_be_moving(core, site, key.as_str(), client.is_from_edge()) {
             Box::pin(sibling::search(core, site, key, false)).await;
         }
         self.peek_slice(key, index)
@@ -357,7 +357,7 @@ impl SliceSource {
         let RequestContext { core, client, .. } = &self.context;
         let tags = run.object.mark().tags();
         !core.is_rehearsal()
-            && (client.child.is_none() || run.flight.start.owner.is_none()) // see `crate::collapse`
+            && (!client.is_from_edge() || run.flight.start.owner.is_none()) // see `crate::collapse`
             && run.slice_size == self.size
             && self.has_same_content(&run.object)
             && run.is_open_to(&self.run_client)

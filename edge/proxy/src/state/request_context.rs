@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use http::Response;
+use http::request::Parts;
 use meridian_control_wire::traffic::{Cause, SERVED_STALE};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::destination::Destination;
@@ -21,7 +22,7 @@ use meridian_edge_semantics::identity::{Credentials, Identity};
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::evaluate;
-use meridian_edge_site::identity::Requester;
+use meridian_edge_site::identity::{HiddenCredentials, Requester};
 use meridian_edge_site::origin_links::{restore_query, rewrite_origin_links};
 use meridian_edge_site::plan::{Plan, PlanInput};
 use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
@@ -32,6 +33,7 @@ use crate::collapse::flight::{FetchPurpose, FetchStart};
 use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
+use crate::downstream::request_state::RequestState;
 use crate::site::Site;
 use crate::site::verdict::SiteRequest;
 use crate::state::miss_count::{choose_cause, count_miss};
@@ -69,6 +71,24 @@ impl RequestContext {
         Self { core: Arc::clone(core), site: Arc::clone(site), client: Arc::new(client), withheld }
     }
 
+    /// Ends the phases of the request with this `head`. Its client gets no interim responses.
+    pub(crate) fn from_head(
+        core: &Arc<Core>,
+        site: &Arc<Site>,
+        head: Parts,
+        state: &mut RequestState<'_>,
+    ) -> Self {
+        let withheld = WithheldHeaders::from_extensions(&head.extensions);
+        Self::new(core, site, ClientRequest::new(head, state), withheld)
+    }
+
+    /// The client's request as a GET, for a fetch that outlives its response.
+    pub(crate) fn to_background(&self) -> Self {
+        let Self { core, site, client, withheld } = self;
+        let request = client.to_background(client.headers.clone(), core.mono());
+        Self::new(core, site, request, withheld.clone())
+    }
+
     /// Rewrites the origin's links to itself to the client's scheme and host. Other edges do that
     /// for their own clients.
     pub(crate) fn rewrite_links<B>(&self, response: &mut Response<B>) {
@@ -79,42 +99,24 @@ impl RequestContext {
     /// query parameters.
     pub(crate) fn rewrite_shared_links<B>(&self, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
-        let is_redirect = response.status().is_redirection();
-        let sent = is_redirect
-            .then(|| strip_unkeyed(&client.target, site.query_policy(client.plan.rules())));
-        self.rewrite_links_for(sent.flatten().as_deref().unwrap_or(&client.target), response);
-        if is_redirect {
-            self.restore_query(response);
+        if !response.status().is_redirection() {
+            return self.rewrite_links(response);
         }
-    }
-
-    /// Adds the dropped parameters to a redirect. A shield does that, too: the other edge sends
-    /// them only if it does not share the response.
-    pub(crate) fn restore_query<B>(&self, response: &mut Response<B>) {
-        let Self { site, client, .. } = self;
-        restore_query(
-            site,
-            client.plan.rules(),
-            client.query(),
-            client.authority.as_deref(),
-            response,
-        );
+        let matched = client.plan.rules();
+        let sent = strip_unkeyed(&client.target, site.query_policy(matched));
+        self.rewrite_links_for(sent.as_deref().unwrap_or(&client.target), response);
+        // A shield adds the dropped parameters too: the other edge sends them only if it does not
+        // share the response.
+        restore_query(site, matched, client.query(), client.authority.as_deref(), response);
     }
 
     /// `sent`: the target that the origin got.
     fn rewrite_links_for<B>(&self, sent: &str, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
-        if client.child.is_none() {
-            let scheme = client.scheme;
+        if !client.is_from_edge() {
             let authority = client.authority.as_deref();
-            rewrite_origin_links(
-                site,
-                &client.method,
-                sent,
-                scheme,
-                authority,
-                response.headers_mut(),
-            );
+            let headers = response.headers_mut();
+            rewrite_origin_links(site, &client.method, sent, client.scheme, authority, headers);
         }
     }
 
@@ -133,7 +135,7 @@ impl RequestContext {
             _ => outcome,
         };
         let mut response = core.count_response(site, outcome, response);
-        if client.child.is_some() && response.status().is_server_error() {
+        if client.is_from_edge() && response.status().is_server_error() {
             owner::report_withdrawal(
                 core,
                 &self.list_fallback_keys(),
@@ -189,7 +191,7 @@ impl RequestContext {
         let now = core.mono();
         let start = self.prepare_start(key, flight_key, purpose, now);
         let collapse = &core.edge.collapse;
-        collapse.join(flight_key, &client.headers, client.child.is_some(), filter, now, start)
+        collapse.join(flight_key, &client.headers, client.is_from_edge(), filter, now, start)
     }
 
     /// Like [`Self::join_fetch`], but always leads, and no other request may follow.
@@ -235,8 +237,8 @@ impl RequestContext {
     pub(crate) fn choose_owner(&self, key: &CacheKey) -> Option<Arc<Upstream>> {
         let Self { core, site, client, .. } = self;
         let bypasses_caches =
-            client.function_key.as_ref().is_some_and(|part| part.contains(BYPASSES_SHIELD));
-        if client.child.is_some() || bypasses_caches {
+            client.function_key().is_some_and(|part| part.contains(BYPASSES_SHIELD));
+        if client.is_from_edge() || bypasses_caches {
             return None;
         }
         owner::find_owner(&core.edge, site, key.as_str())
@@ -267,7 +269,7 @@ impl RequestContext {
         let Self { core, site, client, .. } = self;
         let [first, others @ ..] = site.origins_for(client.plan.rules()) else { return false };
         others.iter().all(|other| other.limits.total <= first.limits.total)
-            && client.child.is_none()
+            && !client.is_from_edge()
             && core.edge.settings().shields.is_empty()
             && started_at <= client.received_at + GRACE
     }
@@ -301,14 +303,7 @@ impl RequestContext {
 
     pub(crate) fn requester(&self) -> Requester<'_> {
         let Self { site, client, .. } = self;
-        let function_credentials =
-            client.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
-        Requester {
-            function_credentials,
-            has_remote_function: client.child.is_some() && client.function_key.is_some(),
-            has_connection_login: client.login.is_some(),
-            ..Requester::new(site, client.plan.rules(), &client.headers)
-        }
+        client.describe_requester(site, client.plan.rules(), &client.headers)
     }
 
     /// Looks up `key` in memory, and decides what this request gets.
@@ -334,7 +329,14 @@ impl RequestContext {
 
     /// The client's identity, computed on first use.
     pub(crate) fn identity(&self) -> &Identity {
-        self.client.identity.get_or_init(|| self.requester().identify(&self.client.target))
+        let client = &self.client;
+        client.identity.get_or_init(|| {
+            let hidden = HiddenCredentials {
+                has_remote_function: client.has_remote_function(),
+                has_connection_login: client.login.is_some(),
+            };
+            self.requester().identify_with(&client.target, hidden)
+        })
     }
 
     /// The request as input for the verdict on its response.

@@ -48,7 +48,7 @@ impl Attempts<'_> {
             is_shared: purpose.is_shared(),
             has_fallback: !self.is_needed(),
             client_targets: client.plan.client_targets().cloned(),
-            function_key: client.function_key.clone(),
+            function_key: client.function_key().cloned(),
             visitor: client.visitor.format(),
             client: Some(client.address),
         };

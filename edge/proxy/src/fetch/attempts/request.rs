@@ -90,7 +90,7 @@ impl<'a> Attempts<'a> {
     /// See [`ProxyIdentity::forwarded_host`].
     fn find_forwarded_host(&self) -> Option<&'a str> {
         let Self { core, site, client, purpose, .. } = *self;
-        if client.child.is_some() && !client.headers.contains_key("x-forwarded-host") {
+        if client.is_from_edge() && !client.headers.contains_key("x-forwarded-host") {
             return None; // the child has decided against it
         }
         let host = client.effective_host()?;
@@ -101,7 +101,7 @@ impl<'a> Attempts<'a> {
             return None;
         }
         // Only the child knows its ports.
-        Some(if client.child.is_some() { host } else { core.edge.strip_unknown_port(host) })
+        Some(if client.is_from_edge() { host } else { core.edge.strip_unknown_port(host) })
     }
 
     /// The client's target, without unkeyed query parameters if the response is shared: it must not

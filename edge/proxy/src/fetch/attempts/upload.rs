@@ -30,9 +30,7 @@ pub(super) async fn buffer_body(
         origins.filter(|origin| !origin.has_only_files()).map(|origin| origin.buffer_uploads)
     };
     // A child edge has waited already.
-    if client.child.is_some()
-        || is_stream(&client.headers)
-        || settings().all(|it| it == Some(false))
+    if client.is_from_edge() || is_stream(&client.headers) || settings().all(|it| it == Some(false))
     {
         return Ok(body);
     }

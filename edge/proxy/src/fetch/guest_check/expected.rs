@@ -168,10 +168,10 @@ fn is_public<F>(head: &StoredHead<F>, headers: &HeaderMap) -> bool {
 
 fn has_function(visit: &RequestContext) -> bool {
     let RequestContext { site, client, .. } = visit;
-    if client.subrequest.is_some() || client.function_key.is_some() {
+    if client.subrequest.is_some() || client.function_key().is_some() {
         return true;
     }
-    if client.child.is_none() || site.function.is_none() {
+    if !client.is_from_edge() || site.function.is_none() {
         return false;
     }
     // The function of a child may have passed the request on unchanged.
