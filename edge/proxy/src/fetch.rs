@@ -52,8 +52,9 @@ use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::validate::Validators;
-use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_semantics::verdict::{Draft, Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_response::ShieldFill;
@@ -61,12 +62,10 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 use crate::collapse::LeaderGuard;
 use crate::collapse::fetch_result::{FetchResult, PrivateResponse, Provenance, SharedResponse};
 use crate::collapse::flight::FetchPurpose;
-use crate::fetch::apply::Judged;
 use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::fallback_search::{classify_server_error, has_stale_fallback, lacks_fallback};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
-use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::{build_entry, check_size, prepare_head};
 use crate::respond::negotiate;
 use crate::state::request_context::RequestContext;
@@ -88,6 +87,17 @@ pub(crate) struct ReceivedHead<'t> {
     /// The stored response whose validators were sent.
     pub(crate) validated: Option<&'t CacheObject>,
     pub(crate) times: ExchangeTimes,
+}
+
+/// A response whose verdict has been applied to the older ones.
+pub(crate) enum Judged {
+    Cacheable(Draft, Provenance),
+    /// It is for the leader alone, but the edge may keep a `last_resort` copy.
+    Uncacheable {
+        reason: NotStorable,
+        last_resort: Option<Box<Storable>>,
+        provenance: Provenance,
+    },
 }
 
 /// Fetches a complete response.
@@ -164,11 +174,7 @@ impl Fetch {
         let head = draft.finish(|| parts.headers);
         diagnosis::compare_stored(context, key, forward.reason, &head, &mut body);
         match sliced_length {
-            Some(length) => {
-                let slices = 0..length.div_ceil(context.site.ranges.slice_size);
-                let all = SlicedBody { status: StatusCode::OK, slices, body };
-                self.store_sliced(head, provenance, length, all, &times);
-            }
+            Some(length) => self.store_in_slices(head, provenance, length, body, &times),
             None => self.store_body(&reply.upstream, head, provenance, body, &times).await,
         }
     }

@@ -31,7 +31,7 @@ use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::decide::Forward;
 use tokio::time::timeout_at;
 
-use crate::collapse::fetch_result::{ArrivingResponse, FetchResult, SharedResponse};
+use crate::collapse::fetch_result::{ArrivingResponse, FetchResult, Provenance, SharedResponse};
 use crate::collapse::flight::{FetchPurpose, Flight, WaiterGuard};
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::collapse::{CollapseRole, JoinFilter, LeaderGuard};
@@ -39,7 +39,6 @@ use crate::downstream::body::Body;
 use crate::fetch::fallback_search::{Failure, has_stale_fallback};
 use crate::fetch::{self, Fetch};
 use crate::from_cache::{LateLookup, repeat_lookup};
-use crate::miss::response::Fetched;
 use crate::respond::control_lag_policy::ControlLagPolicy;
 use crate::respond::from_store::forward_for_missing;
 use crate::state::request_context::RequestContext;
@@ -72,6 +71,20 @@ pub(crate) struct Miss<'a> {
     has_seen_failure: bool,
     /// The guest's request that it waits for. That response may not be for this client.
     renewal: Option<RequestContext>,
+}
+
+/// The fetch that a response with a cached head comes from.
+#[derive(Clone, Copy)]
+struct Fetched<'a> {
+    flight: &'a Flight,
+    provenance: &'a Provenance,
+}
+
+impl Fetched<'_> {
+    /// Whether the response reflects all purges before its fetch. One from a shield may not.
+    fn is_current(self) -> bool {
+        self.provenance.fill_stamp == self.flight.stamp()
+    }
 }
 
 /// Serves a GET with a fetch of the complete response.

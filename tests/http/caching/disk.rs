@@ -73,7 +73,7 @@ async fn keep(edge: &EdgeProcess, paths: &[&str]) {
 /// Waits until the edge knows again what is on its disk, and that its origin is unhealthy.
 async fn known(edge: &EdgeProcess, urls: usize) {
     eventually("the lists are read", WAIT_TIMEOUT, async || {
-        let is_unhealthy = edge.metric("edge_upstream_up").await == 0.0;
+        let is_unhealthy = edge.metric(r#"edge_upstream_up{upstream="origin-1"}"#).await == 0.0;
         (is_unhealthy && edge.metric(URLS).await >= urls as f64).then_some(())
     })
     .await;

@@ -10,28 +10,16 @@ use meridian_edge_cache::store::withdrawal::is_withdrawn_public;
 use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::Identity;
-use meridian_edge_semantics::storable::NotStorable;
-use meridian_edge_semantics::verdict::{Draft, Source, Storable, UrlFinding, Verdict};
+use meridian_edge_semantics::verdict::{Draft, Source, UrlFinding, Verdict};
 use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::fetch_result::{Provenance, Storage};
-use crate::fetch::Fetch;
 use crate::fetch::recheck::start_recheck;
+use crate::fetch::{Fetch, Judged};
 use crate::site::verdict::SiteRequest;
 use crate::state::RequestSource;
 use crate::state::request_context::{CookielessKey, RequestContext};
-
-/// A response whose verdict has been applied to the older ones.
-pub(crate) enum Judged {
-    Cacheable(Draft, Provenance),
-    /// It is for the leader alone, but the edge may keep a `last_resort` copy.
-    Uncacheable {
-        reason: NotStorable,
-        last_resort: Option<Box<Storable>>,
-        provenance: Provenance,
-    },
-}
 
 impl Fetch {
     /// Outdates or withdraws older responses. `fill`: set if the response came through a shield.

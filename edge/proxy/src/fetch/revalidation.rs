@@ -25,10 +25,9 @@ use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::fetch_result::{FetchResult, SharedResponse};
-use crate::fetch::apply::Judged;
 use crate::fetch::source_rank::has_other_source;
 use crate::fetch::storing::{prepare_head, set_length};
-use crate::fetch::{Fetch, diagnosis};
+use crate::fetch::{Fetch, Judged, diagnosis};
 use crate::respond::negotiate::init_encodings;
 use crate::site::verdict::SiteRequest;
 use crate::state::request_context::RequestContext;

@@ -95,6 +95,20 @@ impl Fetch {
             .then_some(length)
     }
 
+    /// Caches a complete response of `length` bytes in slices.
+    pub(super) fn store_in_slices(
+        &self,
+        head: Storable,
+        provenance: Provenance,
+        length: u64,
+        body: UpstreamBody,
+        times: &ExchangeTimes,
+    ) {
+        let slices = 0..length.div_ceil(self.context.site.ranges.slice_size);
+        let all = SlicedBody { status: StatusCode::OK, slices, body };
+        self.store_sliced(head, provenance, length, all, times);
+    }
+
     /// Caches the head of a file of `length` bytes, publishes the result, and starts a `SliceRun`
     /// for the slices in `first`.
     pub(crate) fn store_sliced(

@@ -11,32 +11,17 @@ use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::has_range_condition;
 
-use crate::collapse::fetch_result::{ArrivingResponse, PrivateResponse, Provenance};
-use crate::collapse::flight::Flight;
+use crate::collapse::fetch_result::{ArrivingResponse, PrivateResponse};
 use crate::downstream::body::Body;
 use crate::fetch::fallback_search::{BREAKER_OPEN, Failure};
 use crate::fetch::last_resort;
-use crate::miss::Miss;
+use crate::miss::{Fetched, Miss};
 use crate::pass::prepare_uncached;
 use crate::respond::{self, gzip, negotiate, shield_headers};
 use crate::site::fallback_check::Fallback;
 use crate::slices::{self, HeadFetch};
 use crate::state::request_context::RequestContext;
 use crate::traffic::outcome::Outcome;
-
-/// The fetch that a response with a cached head comes from.
-#[derive(Clone, Copy)]
-pub(super) struct Fetched<'a> {
-    pub(super) flight: &'a Flight,
-    pub(super) provenance: &'a Provenance,
-}
-
-impl Fetched<'_> {
-    /// Whether the response reflects all purges before its fetch. One from a shield may not.
-    fn is_current(self) -> bool {
-        self.provenance.fill_stamp == self.flight.stamp()
-    }
-}
 
 impl Miss<'_> {
     pub(super) async fn serve_validated(

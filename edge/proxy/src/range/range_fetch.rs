@@ -31,8 +31,6 @@ use tracing::debug;
 
 use crate::collapse::CollapseRole;
 use crate::collapse::shared_body::EndGuard;
-use crate::fetch::Fetch;
-use crate::fetch::apply::Judged;
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::body::pump_body;
 use crate::fetch::guest_check::follow_uncached;
@@ -40,6 +38,7 @@ use crate::fetch::request_head::Purpose;
 use crate::fetch::revalidation::merge_headers;
 use crate::fetch::slice_run::SlicedBody;
 use crate::fetch::storing::{check_size, prepare_head, set_length};
+use crate::fetch::{Fetch, Judged};
 use crate::miss::{MAX_FETCHES, Miss};
 use crate::range::outcome::RangeOutcome;
 use crate::respond::negotiate::init_encodings;

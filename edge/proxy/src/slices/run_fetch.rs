@@ -26,11 +26,10 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::fetch_result::{FetchResult, PrivateResponse, Provenance};
 use crate::collapse::slice_runs::{SliceError, SliceRun};
-use crate::fetch::apply::Judged;
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::slice_run::{RunBody, RunTask, SliceHead, SlicedBody};
 use crate::fetch::storing::prepare_head;
-use crate::fetch::{Fetch, ReceivedHead};
+use crate::fetch::{Fetch, Judged, ReceivedHead};
 use crate::state::request_context::RequestContext;
 
 /// A response with at least the first requested slice.
