@@ -17,7 +17,7 @@ use crate::control::seeds::Seeds;
 use crate::control::steering::{Dns, Steering};
 use crate::countries::country_location;
 use crate::edge::memory::Memory;
-use crate::identity::Identity;
+use crate::identity::IdentityConfig;
 use crate::network::ProxyProtocol;
 use crate::network_set::NetworkSet;
 use crate::places::{Place, parse_place};
@@ -121,10 +121,10 @@ pub struct Control {
     /// See [`Join`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub join: Option<Join>,
-    /// See [`Identity`]. With `strict`, it rejects node-to-node requests in cleartext or without a
+    /// See [`IdentityConfig`]. With `strict`, it rejects node-to-node requests in cleartext or without a
     /// certificate, and tokens that other machines send in cleartext.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub identity: Option<Identity>,
+    pub identity: Option<IdentityConfig>,
     /// See [`Limits`].
     #[serde(default)]
     pub limits: Limits,
@@ -442,9 +442,9 @@ pub struct Front {
     /// See [`Dns`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<Dns>,
-    /// See [`Identity`]. With `strict`, it makes no cleartext connections to other nodes.
+    /// See [`IdentityConfig`]. With `strict`, it makes no cleartext connections to other nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub identity: Option<Identity>,
+    pub identity: Option<IdentityConfig>,
     /// See [`Limits`].
     #[serde(default)]
     pub limits: Limits,

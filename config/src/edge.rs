@@ -20,7 +20,7 @@ use crate::edge::purge::Purge;
 use crate::edge::seeding::Seeding;
 use crate::edge::shield::Shield;
 use crate::edge::traffic::Traffic;
-use crate::identity::Identity;
+use crate::identity::IdentityConfig;
 use crate::places::find_place;
 use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
@@ -188,10 +188,10 @@ pub struct Edge {
     /// See [`Shield`].
     #[serde(default)]
     pub shield: Option<Shield>,
-    /// See [`Identity`]. With `strict`, it makes no cleartext connections to other nodes, and
+    /// See [`IdentityConfig`]. With `strict`, it makes no cleartext connections to other nodes, and
     /// treats edges and front doors without a certificate as ordinary clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub identity: Option<Identity>,
+    pub identity: Option<IdentityConfig>,
     /// See [`GeoIp`].
     #[serde(default)]
     pub geoip: GeoIp,

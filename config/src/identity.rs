@@ -13,7 +13,7 @@ use crate::violation::{KeyPath, Violation};
 /// from the cluster's own CA (`meridian identity`). Changed certificate files take effect without a
 /// restart. Without this table, connections between nodes are cleartext.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Identity {
+pub struct IdentityConfig {
     /// The path of the node's certificate and key, without the extensions `.pem` and `.key`. Only
     /// its owner may read the key, or also its group if root owns it. Files in `/run/secrets` may
     /// have any mode.
@@ -27,7 +27,7 @@ pub struct Identity {
     pub strict: bool,
 }
 
-impl Identity {
+impl IdentityConfig {
     /// The file of the certificate.
     pub fn certificate_file(&self) -> PathBuf {
         append_extension(&self.own, ".pem")

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::identity::Identity;
+use crate::identity::IdentityConfig;
 use crate::pattern::PathPattern;
 use crate::shared::traces::Traces;
 use crate::shared::{Level, Token};
@@ -54,9 +54,9 @@ pub struct Origin {
     /// See [`Releases`].
     #[serde(default)]
     pub releases: Releases,
-    /// See [`Identity`]. With `strict`, it only serves edges with a certificate.
+    /// See [`IdentityConfig`]. With `strict`, it only serves edges with a certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub identity: Option<Identity>,
+    pub identity: Option<IdentityConfig>,
     /// See [`Limits`].
     #[serde(default)]
     pub limits: Limits,

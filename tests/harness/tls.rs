@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use meridian_control_tls::authority::{Authority, Identity, Scope};
+use meridian_control_tls::authority::{Authority, IssuedCertificate, Scope};
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::roots;
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
@@ -32,7 +32,7 @@ fn now() -> Duration {
 }
 
 /// Issues a certificate for these names, valid for `days`.
-pub fn issue_identity(names: &[&str], days: u32) -> Identity {
+pub fn issue_identity(names: &[&str], days: u32) -> IssuedCertificate {
     AUTHORITY.issue(names, Duration::from_secs(86_400) * days, now()).unwrap()
 }
 
@@ -49,7 +49,7 @@ pub fn save_rsa(folder: &Path, name: &str, names: &[&str]) -> (PathBuf, PathBuf)
 }
 
 /// Saves `identity` as `NAME.pem` and `NAME.key`.
-pub fn write_files(folder: &Path, name: &str, identity: Identity) -> (PathBuf, PathBuf) {
+pub fn write_files(folder: &Path, name: &str, identity: IssuedCertificate) -> (PathBuf, PathBuf) {
     let (chain, key) = (folder.join(format!("{name}.pem")), folder.join(format!("{name}.key")));
     fs::write(&chain, identity.chain).unwrap();
     fs::write(&key, identity.key).unwrap();

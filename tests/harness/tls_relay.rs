@@ -16,7 +16,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use meridian_config::edge::origin_tls::OriginTls;
-use meridian_control_tls::authority::{Authority, Identity, Scope};
+use meridian_control_tls::authority::{Authority, IssuedCertificate, Scope};
 use meridian_control_tls::certificate::Certificate;
 use meridian_control_tls::config::node_server_config;
 use meridian_control_tls::roots;
@@ -97,12 +97,12 @@ impl Default for TestAuthority {
     }
 }
 
-fn read(made: &Identity) -> Certificate {
+fn read(made: &IssuedCertificate) -> Certificate {
     Certificate::from_pem(made.chain.as_bytes(), made.key.as_bytes()).unwrap()
 }
 
 /// Shows the same certificate for every name.
-fn shown(made: &Identity) -> ServerConfig {
+fn shown(made: &IssuedCertificate) -> ServerConfig {
     let chain = CertificateDer::pem_slice_iter(made.chain.as_bytes());
     let key = PrivateKeyDer::from_pem_slice(made.key.as_bytes()).unwrap();
     let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));

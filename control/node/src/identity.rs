@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use meridian_config::identity::Identity as Config;
+use meridian_config::identity::IdentityConfig;
 use meridian_config::units::NodeName;
 use meridian_control_tls::certificate::Certificate;
 use meridian_control_tls::config::{api_server_config, node_client_config};
@@ -64,7 +64,7 @@ pub struct Identity(Option<Arc<Inner>>);
 #[derive(Debug)]
 struct Inner {
     role: NodeRole,
-    config: Config,
+    config: IdentityConfig,
     files: Mutex<Files>,
     /// Addresses of nodes that responded in plaintext, each with the expiry of its entry.
     plaintext_peers: Mutex<BTreeMap<String, Instant>>,
@@ -124,7 +124,7 @@ impl Identity {
     /// # Errors
     /// If the files cannot be used. An expired certificate is accepted, because a node can serve
     /// clients without other nodes.
-    pub fn read(config: Option<&Config>, role: NodeRole) -> Result<Self, IdentityError> {
+    pub fn read(config: Option<&IdentityConfig>, role: NodeRole) -> Result<Self, IdentityError> {
         let Some(config) = config.cloned() else { return Ok(Self::default()) };
         let versions = read_file_versions(&config);
         let loaded = load_tls(&config, role)?;
@@ -373,7 +373,7 @@ fn days_left(loaded: &LoadedTls) -> u64 {
     loaded.certificate.expires.saturating_sub(sys::wall()).as_secs() / DAY.as_secs()
 }
 
-fn read_file_versions(config: &Config) -> [Option<FileVersion>; 3] {
+fn read_file_versions(config: &IdentityConfig) -> [Option<FileVersion>; 3] {
     let version = |path: &Path| {
         let file = std::fs::metadata(path).ok()?;
         Some((file.ino(), file.ctime(), file.ctime_nsec(), file.len()))
@@ -381,7 +381,7 @@ fn read_file_versions(config: &Config) -> [Option<FileVersion>; 3] {
     [version(&config.certificate_file()), version(&config.key_file()), version(&config.authority)]
 }
 
-fn load_tls(config: &Config, role: NodeRole) -> Result<LoadedTls, IdentityError> {
+fn load_tls(config: &IdentityConfig, role: NodeRole) -> Result<LoadedTls, IdentityError> {
     let file = config.certificate_file();
     let key = config.key_file();
     let certificate = Certificate::from_files(&file, &key).map_err(|error| {
@@ -439,7 +439,8 @@ mod tests {
     fn a_good_certificate_stays_until_the_new_one_is_valid() {
         let (dir, now) = (tempfile::tempdir().unwrap(), sys::wall());
         let path = |file: &str| dir.path().join(file);
-        let config = Config { own: path("fra-1"), authority: path("ca.pem"), strict: false };
+        let config =
+            IdentityConfig { own: path("fra-1"), authority: path("ca.pem"), strict: false };
         let authority = Authority::new("ours", Scope::Everything, now).unwrap();
         fs::write(&config.authority, &authority.certificate).unwrap();
         let write = |made: Duration, days: u32| {

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use meridian_config::identity::Identity as Config;
+use meridian_config::identity::IdentityConfig;
 use meridian_control_client::client::ApiClient;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
@@ -36,11 +36,11 @@ impl Identities {
         Self { authority, folder }
     }
 
-    fn of(&self, name: &str, role: NodeRole, strict: bool) -> Config {
+    fn of(&self, name: &str, role: NodeRole, strict: bool) -> IdentityConfig {
         let hour = Duration::from_secs(3_600);
         let made = self.authority.issue(&[name, role.name()], hour, sys::wall()).unwrap();
         let path = |file: &str| self.folder.path().join(file);
-        let own = Config { own: path(name), authority: path("ca.pem"), strict };
+        let own = IdentityConfig { own: path(name), authority: path("ca.pem"), strict };
         fs::write(own.certificate_file(), made.chain).unwrap();
         fs::write(own.key_file(), made.key).unwrap();
         fs::set_permissions(own.key_file(), Permissions::from_mode(0o600)).unwrap();

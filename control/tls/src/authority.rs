@@ -44,7 +44,7 @@ pub struct Authority {
 
 /// A certificate with its key, in PEM.
 #[derive(Clone)]
-pub struct Identity {
+pub struct IssuedCertificate {
     /// The certificate.
     pub chain: String,
     /// Its private key.
@@ -129,7 +129,7 @@ impl Authority {
         names: &[&str],
         lifetime: Duration,
         now: Duration,
-    ) -> Result<Identity, TlsError> {
+    ) -> Result<IssuedCertificate, TlsError> {
         self.issue_for_key(&new_key()?, names, lifetime, now)
     }
 
@@ -143,8 +143,11 @@ impl Authority {
         names: &[&str],
         lifetime: Duration,
         now: Duration,
-    ) -> Result<Identity, TlsError> {
-        Ok(Identity { chain: self.sign(key, names, lifetime, now)?, key: key.serialize_pem() })
+    ) -> Result<IssuedCertificate, TlsError> {
+        Ok(IssuedCertificate {
+            chain: self.sign(key, names, lifetime, now)?,
+            key: key.serialize_pem(),
+        })
     }
 
     /// A certificate for a public key, both in PEM.
@@ -184,9 +187,9 @@ impl std::fmt::Debug for Authority {
     }
 }
 
-impl std::fmt::Debug for Identity {
+impl std::fmt::Debug for IssuedCertificate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Identity").field("chain", &self.chain).finish_non_exhaustive()
+        f.debug_struct("IssuedCertificate").field("chain", &self.chain).finish_non_exhaustive()
     }
 }
 

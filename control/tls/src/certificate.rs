@@ -300,7 +300,7 @@ mod tests {
     const NOW: Duration = Duration::from_secs(1_800_000_000);
     const DAY: Duration = Duration::from_secs(86_400);
 
-    fn identity(names: &[&str]) -> crate::authority::Identity {
+    fn identity(names: &[&str]) -> crate::authority::IssuedCertificate {
         let authority = Authority::new("test", Scope::Everything, NOW).unwrap();
         authority.issue(names, DAY, NOW).unwrap()
     }

@@ -137,12 +137,12 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::authority::{Authority, Identity, Scope};
+    use crate::authority::{Authority, IssuedCertificate, Scope};
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
     const DAY: Duration = Duration::from_secs(86_400);
 
-    fn identity(days: u32) -> Identity {
+    fn identity(days: u32) -> IssuedCertificate {
         let authority = Authority::new("test", Scope::Everything, NOW).unwrap();
         authority.issue(&["a.example"], DAY * days, NOW).unwrap()
     }
@@ -198,7 +198,7 @@ mod tests {
     fn expired_certificates_are_not_taken_over_and_told_once() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("both.pem");
-        let both = |identity: &Identity| format!("{}{}", identity.chain, identity.key);
+        let both = |identity: &IssuedCertificate| format!("{}{}", identity.chain, identity.key);
         save(&file, &both(&identity(2)));
         let mut files = WatchedCertificates::open([(file.clone(), file.clone())]).unwrap();
         save(&file, &both(&identity(1)));

@@ -83,7 +83,7 @@ mod tests {
     use tokio_rustls::TlsAcceptor;
 
     use super::*;
-    use crate::authority::{Authority, Identity, Scope};
+    use crate::authority::{Authority, IssuedCertificate, Scope};
     use crate::certificate::{Certificate, parse_chain, parse_key};
     use crate::config::{for_origins, node_server_config};
     use crate::crypto::provider;
@@ -97,12 +97,12 @@ mod tests {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap()
     }
 
-    fn read(made: &Identity) -> Certificate {
+    fn read(made: &IssuedCertificate) -> Certificate {
         Certificate::from_pem(made.chain.as_bytes(), made.key.as_bytes()).unwrap()
     }
 
     /// Shows the same certificate for every name.
-    fn server(shown: &Identity) -> ServerConfig {
+    fn server(shown: &IssuedCertificate) -> ServerConfig {
         let builder = ServerConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let (chain, key) = (parse_chain(shown.chain.as_bytes()), parse_key(shown.key.as_bytes()));
@@ -113,7 +113,7 @@ mod tests {
     async fn greeted(
         server: ServerConfig,
         roots: &str,
-        own: Option<&Identity>,
+        own: Option<&IssuedCertificate>,
     ) -> Result<String, String> {
         let roots = roots::from_pem(roots.as_bytes()).unwrap();
         let own = own.map(read);

@@ -86,7 +86,7 @@ impl ResponseCount {
 /// Outcomes that a cache reports in its response headers, in the order of
 /// [`EdgeCounters::latency`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum ReportedOutcome {
     Hit,
     Collapsed,
     Forwarded,
@@ -280,7 +280,7 @@ impl EdgeCounters {
         });
         let is_redirect =
             response.status.is_redirection() && response.status != StatusCode::NOT_MODIFIED;
-        self.own_redirects += u64::from(is_redirect && claimed == Outcome::Unclaimed);
+        self.own_redirects += u64::from(is_redirect && claimed == ReportedOutcome::Unclaimed);
         let is_complete = response.status == StatusCode::OK;
         match job.size {
             Some(size) if is_complete && size != response.bytes => {
@@ -301,24 +301,25 @@ impl EdgeCounters {
         }
     }
 
-    fn record_claim(&mut self, claim: CacheClaim) -> Outcome {
+    fn record_claim(&mut self, claim: CacheClaim) -> ReportedOutcome {
         let outcome = match claim {
-            CacheClaim::Hit => Outcome::Hit,
-            CacheClaim::Collapsed(_) => Outcome::Collapsed,
+            CacheClaim::Hit => ReportedOutcome::Hit,
+            CacheClaim::Collapsed(_) => ReportedOutcome::Collapsed,
             CacheClaim::Forwarded(fwd) => {
                 *self.forwarded.entry(fwd).or_default() += 1;
-                Outcome::Forwarded
+                ReportedOutcome::Forwarded
             }
-            CacheClaim::Unknown => Outcome::Unclaimed,
+            CacheClaim::Unknown => ReportedOutcome::Unclaimed,
         };
         match outcome {
-            Outcome::Hit => self.hits += 1,
-            Outcome::Collapsed => self.collapsed += 1,
-            Outcome::Forwarded => {}
-            Outcome::Unclaimed => self.unclaimed += 1,
+            ReportedOutcome::Hit => self.hits += 1,
+            ReportedOutcome::Collapsed => self.collapsed += 1,
+            ReportedOutcome::Forwarded => {}
+            ReportedOutcome::Unclaimed => self.unclaimed += 1,
         }
-        self.window.claims += u64::from(outcome != Outcome::Unclaimed);
-        self.window.hits += u64::from(matches!(outcome, Outcome::Hit | Outcome::Collapsed));
+        self.window.claims += u64::from(outcome != ReportedOutcome::Unclaimed);
+        self.window.hits +=
+            u64::from(matches!(outcome, ReportedOutcome::Hit | ReportedOutcome::Collapsed));
         outcome
     }
 

@@ -4,7 +4,7 @@ pub(crate) mod node_certificates;
 
 use std::path::Path;
 
-use meridian_config::identity::Identity;
+use meridian_config::identity::IdentityConfig;
 
 use crate::cli::identity::{IdentityAction, IdentityArgs};
 use crate::commands::identity::node_certificates::{CA_NAME, CertDir, DAY, IssueError, NodeCert};
@@ -71,7 +71,7 @@ fn format_certificates(issued: &[NodeCert], dir: &Path) -> String {
     issued.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-fn format_instructions(issued: &NodeCert, identity: &Identity) -> String {
+fn format_instructions(issued: &NodeCert, identity: &IdentityConfig) -> String {
     let certificate = issued.certificate.display();
     let key = issued.key.display();
     let authority = identity.authority.display();

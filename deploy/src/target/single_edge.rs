@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use meridian_config::edge::Edge;
-use meridian_config::identity::Identity;
+use meridian_config::identity::IdentityConfig;
 use meridian_config::load::{AnyRole, load_any};
 use meridian_config::shared::Scope;
 use meridian_config::text::read_text_file;
@@ -182,7 +182,7 @@ impl SingleEdge {
 /// loopback, where a strict node refuses tokens in clear text even from its own machine.
 pub(crate) fn locate_listener(
     listener: SocketAddr,
-    identity: Option<&Identity>,
+    identity: Option<&IdentityConfig>,
 ) -> Result<(String, Client), CommandError> {
     let is_local = listener.ip().is_unspecified() || listener.ip().to_canonical().is_loopback();
     let Some(identity) = identity.filter(|_| !is_local) else {

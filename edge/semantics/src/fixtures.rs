@@ -8,7 +8,7 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::fallback::FallbackClient;
-use crate::identity::{Credential, Identity, is_credential_header};
+use crate::identity::{ClientIdentity, Credential, is_credential_header};
 use crate::policy::Policy;
 use crate::storable::NotStorable;
 use crate::stored::StoredHead;
@@ -102,7 +102,7 @@ pub(crate) fn build_head(
     policy: &Policy,
     times: &ExchangeTimes,
 ) -> Result<StoredHead, NotStorable> {
-    let identity = &Identity::default();
+    let identity = &ClientIdentity::default();
     let request =
         Request { headers, identity, keeps_codings: false, has_site_authorization: false };
     let draft = judge(&request, source, response, policy, times).new?;
@@ -115,8 +115,8 @@ pub(crate) fn secs(seconds: u64) -> Duration {
 }
 
 /// No credential is in the cache key.
-pub(crate) fn identify(request: &HeaderMap) -> Identity {
-    let mut identity = Identity::default();
+pub(crate) fn identify(request: &HeaderMap) -> ClientIdentity {
+    let mut identity = ClientIdentity::default();
     let names = request.keys().filter(|name| is_credential_header(name));
     identity.extend(names.cloned().map(Credential::Unkeyed));
     identity

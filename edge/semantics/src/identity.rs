@@ -63,7 +63,7 @@ fn has_credential_word(name: &str) -> bool {
 }
 
 /// The credentials of a request that are not in its cache key. A hit reads them from the request
-/// only if it has to; everything else has an [`Identity`].
+/// only if it has to; everything else has an [`ClientIdentity`].
 pub trait Credentials {
     /// Whether it has such a header, other than `Cookie`.
     fn has_unkeyed_header(&self) -> bool;
@@ -99,14 +99,14 @@ pub enum Credential {
 
 /// The credentials of a request. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Identity {
+pub struct ClientIdentity {
     unkeyed: Vec<HeaderName>,
     is_in_key: bool,
     is_in_url: bool,
     has_auth_user: bool,
 }
 
-impl Extend<Credential> for Identity {
+impl Extend<Credential> for ClientIdentity {
     fn extend<I: IntoIterator<Item = Credential>>(&mut self, credentials: I) {
         for credential in credentials {
             match credential {
@@ -123,7 +123,7 @@ impl Extend<Credential> for Identity {
     }
 }
 
-impl Credentials for Identity {
+impl Credentials for ClientIdentity {
     fn has_unkeyed_header(&self) -> bool {
         self.unkeyed.iter().any(|name| *name != COOKIE)
     }
@@ -133,7 +133,7 @@ impl Credentials for Identity {
     }
 }
 
-impl Identity {
+impl ClientIdentity {
     /// See [`Credentials::is_anonymous`].
     pub fn is_anonymous(&self) -> bool {
         self.unkeyed.is_empty()

@@ -22,7 +22,7 @@ use http::header::{
 use crate::coding::{AcceptEncoding, Coding, accepts, content_codings};
 use crate::dictionary::{is_delta, is_dictionary_header};
 use crate::foreign_origin::ForeignOrigin;
-use crate::identity::{Identity, is_credential_header};
+use crate::identity::{ClientIdentity, is_credential_header};
 use crate::language::{LanguagePolicy, Languages};
 use crate::list;
 use crate::lookup::list_lines;
@@ -200,7 +200,7 @@ impl Vary {
 
     /// Whether the selecting headers include all credentials of `identity` that are not in the
     /// cache key.
-    pub(crate) fn covers(&self, identity: &Identity) -> bool {
+    pub(crate) fn covers(&self, identity: &ClientIdentity) -> bool {
         identity.unkeyed().iter().all(|name| self.names().any(|selecting| selecting == name))
     }
 

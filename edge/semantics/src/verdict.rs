@@ -16,7 +16,7 @@ use crate::cache_meta::Audience;
 use crate::coding::has_keyed_codings;
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::freshness::LifetimeSource;
-use crate::identity::Identity;
+use crate::identity::ClientIdentity;
 use crate::last_resort;
 use crate::lookup::{has_header, list_lines};
 use crate::policy::Policy;
@@ -50,7 +50,7 @@ pub struct Request<'a> {
     /// The request headers, after the site's rules were applied.
     pub headers: &'a HeaderMap,
     /// The client's credentials.
-    pub identity: &'a Identity,
+    pub identity: &'a ClientIdentity,
     /// The origin got the client's own `Accept-Encoding`, not the normalised one.
     pub keeps_codings: bool,
     /// The `Authorization` header was set by the site's function, so §3.5 does not apply.

@@ -5,7 +5,9 @@ use http::header::{AUTHORIZATION, COOKIE, HeaderMap, HeaderName};
 use meridian_edge_base::message::cookies::{Cookie, list_cookies};
 use meridian_edge_base::message::secret_parameters::has_secret_parameter;
 use meridian_edge_cache::store::key::strip_unkeyed;
-use meridian_edge_semantics::identity::{Credential, Credentials, Identity, is_credential_header};
+use meridian_edge_semantics::identity::{
+    ClientIdentity, Credential, Credentials, is_credential_header,
+};
 
 use crate::compiled::CompiledSite;
 use crate::rules::RuleSet;

@@ -37,7 +37,7 @@ use tracing::debug;
 use crate::control_plane::limit_exchange::{ExchangeProgress, LimitExchange};
 use crate::control_plane::origin_probes::OriginProbes;
 use crate::control_plane::replica_connection::{
-    Identity, Replica, ReplicaConnection, ReplicaError, body_excerpt,
+    EdgeCredentials, Replica, ReplicaConnection, ReplicaError, body_excerpt,
 };
 use crate::control_plane::site_updates::SiteRegistry;
 
@@ -65,7 +65,7 @@ pub(crate) struct Heartbeats {
     /// a change of `replicas`.
     pub(crate) sequence: Arc<AtomicU64>,
     /// `None`: not registered yet.
-    pub(crate) identity: watch::Receiver<Option<Arc<Identity>>>,
+    pub(crate) identity: watch::Receiver<Option<Arc<EdgeCredentials>>>,
     /// Max interval between heartbeats.
     pub(crate) interval: Duration,
     /// Rate limits shared by all edges of the region.
@@ -230,7 +230,7 @@ impl Heartbeats {
     async fn send_heartbeat(
         &self,
         replica: &Replica,
-        identity: &Identity,
+        identity: &EdgeCredentials,
         connection: &mut Option<ReplicaConnection>,
     ) -> Result<Option<Pong>, ReplicaError> {
         let report = self.build_report(self.sequence.fetch_add(1, Ordering::Relaxed) + 1);
@@ -242,7 +242,7 @@ impl Heartbeats {
     /// Sends this edge's rate limit counts to a replica, and receives those of the other edges.
     async fn exchange_limits(
         replica: &Replica,
-        identity: &Identity,
+        identity: &EdgeCredentials,
         connection: &mut Option<ReplicaConnection>,
         report: &LimitReport,
     ) -> Result<LimitResponse, ReplicaError> {
@@ -259,7 +259,7 @@ fn invalid_json(error: impl Display) -> ReplicaError {
 /// Posts to one of this edge's resources, and keeps the connection if it works.
 async fn post_report(
     replica: &Replica,
-    identity: &Identity,
+    identity: &EdgeCredentials,
     connection: &mut Option<ReplicaConnection>,
     resource: &str,
     report: Vec<u8>,

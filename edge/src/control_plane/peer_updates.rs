@@ -19,7 +19,7 @@ use meridian_edge_proxy::state::Edge;
 use tracing::{debug, info};
 
 use crate::control_plane::replica_connection::{
-    Identity, ReplicaConnection, ReplicaError, body_excerpt,
+    EdgeCredentials, ReplicaConnection, ReplicaError, body_excerpt,
 };
 
 /// The time in which all edges register with a restored control plane.
@@ -64,7 +64,7 @@ impl PeerUpdates {
         latest: Option<String>,
         edge: &Edge,
         connection: &mut ReplicaConnection,
-        identity: &Identity,
+        identity: &EdgeCredentials,
     ) -> Result<(), ReplicaError> {
         if latest == self.version {
             self.kept_until = None;
@@ -83,7 +83,7 @@ impl PeerUpdates {
         &mut self,
         edge: &Edge,
         connection: &mut ReplicaConnection,
-        identity: &Identity,
+        identity: &EdgeCredentials,
     ) -> Result<(), ReplicaError> {
         if edge.shield_protocol.is_none() {
             return Ok(()); // without the secret, it cannot fetch from other edges

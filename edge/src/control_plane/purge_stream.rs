@@ -53,7 +53,7 @@ use crate::control_plane::peer_updates::PEERS_KEY;
 use crate::control_plane::purge_stream::batch::Batch;
 use crate::control_plane::purge_stream::resets::SiteResets;
 use crate::control_plane::replica_connection::{
-    CALL_TIMEOUT, Identity, Replica, ReplicaConnection, ReplicaError,
+    CALL_TIMEOUT, EdgeCredentials, Replica, ReplicaConnection, ReplicaError,
 };
 use crate::control_plane::replica_rotation::ReplicaRing;
 use crate::control_plane::site_updates::{RouteDeclaration, SiteRegistry};
@@ -120,7 +120,7 @@ impl Progress {
 pub(crate) struct ControlAccess<'a> {
     pub(crate) replicas: &'a [Replica],
     /// `None`: the edge is not registered now.
-    pub(crate) identity: watch::Receiver<Option<Arc<Identity>>>,
+    pub(crate) identity: watch::Receiver<Option<Arc<EdgeCredentials>>>,
     /// Notified when a replica does not accept the identity.
     pub(crate) identity_rejected: &'a Notify,
 }
@@ -128,7 +128,7 @@ pub(crate) struct ControlAccess<'a> {
 /// One replica and the identity to use.
 struct Session<'a> {
     replica: &'a Replica,
-    identity: &'a Identity,
+    identity: &'a EdgeCredentials,
 }
 
 impl ChangeStream {
@@ -282,7 +282,7 @@ impl ChangeStream {
         acks: &watch::Sender<Option<Ack>>,
         got_data: &mut bool,
     ) -> Result<Bye, ReplicaError> {
-        let Identity { id, secret, .. } = session.identity;
+        let EdgeCredentials { id, secret, .. } = session.identity;
         drop(self.applying.lock().await); // the previous stream may have left a batch running
         if self.edge.counters.streams.load(Ordering::Relaxed) > 0 {
             handover::wait_for(Step::OldClosed).await; // resuming acknowledges the cursor
@@ -575,7 +575,7 @@ impl ChangeStream {
             Some(conn) => conn,
             None => connection.insert(ReplicaConnection::open(session.replica).await?),
         };
-        let Identity { id, secret, .. } = session.identity;
+        let EdgeCredentials { id, secret, .. } = session.identity;
         let (status, body) = conn.post(&format!("/v1/edge/{id}/ack"), secret, json).await?;
         if status.is_success() {
             Ok(())

@@ -42,7 +42,8 @@ use crate::control_plane::peer_updates::PeerUpdates;
 use crate::control_plane::purge_relay::build_relay;
 use crate::control_plane::purge_stream::{ChangeStream, ControlAccess};
 use crate::control_plane::replica_connection::{
-    Identity, Replica, ReplicaConnection, ReplicaError, ReplicaList, bearer_header, body_excerpt,
+    EdgeCredentials, Replica, ReplicaConnection, ReplicaError, ReplicaList, bearer_header,
+    body_excerpt,
 };
 use crate::control_plane::replica_rotation::ReplicaRing;
 use crate::control_plane::seeder::Seeder;
@@ -68,7 +69,7 @@ pub(crate) struct Registrar {
     stream: ChangeStream,
     seeder: Seeder,
     /// Received at registration; `None`: the edge has to register.
-    identity: watch::Sender<Option<Arc<Identity>>>,
+    identity: watch::Sender<Option<Arc<EdgeCredentials>>>,
     /// Notified when the stream's replica rejects the identity, to trigger an immediate ping.
     identity_rejected: Notify,
 }
@@ -278,7 +279,7 @@ impl Registrar {
         replica: &Replica,
         connection: &mut ReplicaConnection,
         state: &mut PingState,
-    ) -> Result<Arc<Identity>, ReplicaError> {
+    ) -> Result<Arc<EdgeCredentials>, ReplicaError> {
         let disk = self.edge.journal.history();
         let catching_up = is_catching_up(&self.edge);
         let registration = Registration { disk, catching_up, ..self.registration.clone() };
@@ -297,7 +298,7 @@ impl Registrar {
         let secret =
             bearer_header(&registered.secret).map_err(|error| invalid(error.to_string()))?;
         let interval = registered.heartbeat_interval();
-        let identity = Arc::new(Identity {
+        let identity = Arc::new(EdgeCredentials {
             id: registered.id.to_string(),
             secret,
             heartbeat_interval: interval,
@@ -380,7 +381,7 @@ impl Registrar {
         heartbeats: &Heartbeats,
         replica: &Replica,
         connection: &mut ReplicaConnection,
-        identity: &Identity,
+        identity: &EdgeCredentials,
         state: &mut PingState,
     ) -> Result<Option<usize>, ReplicaError> {
         let path = format!("/v1/edge/{}/ping", identity.id);

@@ -24,7 +24,7 @@ use tracing::debug;
 
 use crate::control_plane::purge_stream::ControlAccess;
 use crate::control_plane::replica_connection::{
-    Identity, Replica, ReplicaConnection, ReplicaError, body_excerpt,
+    EdgeCredentials, Replica, ReplicaConnection, ReplicaError, body_excerpt,
 };
 use crate::control_plane::replica_rotation::ReplicaRing;
 
@@ -77,7 +77,7 @@ impl Seeder {
     async fn process_tasks(
         &self,
         replica: &Replica,
-        identity: &Identity,
+        identity: &EdgeCredentials,
     ) -> Result<(), ReplicaError> {
         let path = format!("/v1/edge/{}/seeds", identity.id);
         let mut report = SeedReport::default();

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
 use crate::control_plane::replica_connection::{
-    Identity, Replica, ReplicaConnection, ReplicaError, body_excerpt,
+    EdgeCredentials, Replica, ReplicaConnection, ReplicaError, body_excerpt,
 };
 
 /// The time that a process has for this after `accept.drain_timeout`.
@@ -30,7 +30,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
 /// `unused_drain` is the part of `accept.drain_timeout` that the last requests did not need.
 pub(super) async fn unregister_edge(
     replicas: &[Replica],
-    identity: &Arc<Identity>,
+    identity: &Arc<EdgeCredentials>,
     disk: Option<DiskHistory>,
     unused_drain: Duration,
 ) {
@@ -55,7 +55,7 @@ pub(super) async fn unregister_edge(
 /// Returns the name of the replica if it succeeds.
 async fn unregister_at(
     replica: Replica,
-    identity: Arc<Identity>,
+    identity: Arc<EdgeCredentials>,
     body: Bytes,
     delay: Duration,
 ) -> Option<String> {
@@ -74,7 +74,7 @@ async fn unregister_at(
 
 async fn send_delete(
     replica: &Replica,
-    identity: &Identity,
+    identity: &EdgeCredentials,
     body: Bytes,
 ) -> Result<(), ReplicaError> {
     let path = format!("/v1/edges/{}", identity.id);

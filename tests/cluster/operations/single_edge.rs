@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use meridian_config::identity::Identity;
+use meridian_config::identity::IdentityConfig;
 use meridian_config::shared::{Scope, Token};
 use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::edge::EdgeProcess;
@@ -84,7 +84,7 @@ async fn commands_use_tokens_and_tls() {
         let scopes = vec![Scope::Read, Scope::Purge, Scope::Operate];
         edge.token = vec![Token { name: "operator".to_owned(), scopes, sites: None, file }];
         edge.require_read_token = true;
-        edge.identity = Some(Identity { own, authority: authority.clone(), strict: true });
+        edge.identity = Some(IdentityConfig { own, authority: authority.clone(), strict: true });
     })
     .await;
     operate(&edge, &[], &["--edge", edge.home().to_str().unwrap()]).await;

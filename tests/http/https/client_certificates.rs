@@ -8,7 +8,7 @@ use http::Method;
 use meridian_config::edge::client_certificates::ClientCertificates;
 use meridian_config::edge::{Edge, Site};
 use meridian_config::tls::ClearText;
-use meridian_control_tls::authority::{Authority, Identity, Scope};
+use meridian_control_tls::authority::{Authority, IssuedCertificate, Scope};
 use meridian_control_tls::certificate::parse_chain;
 use meridian_control_tls::config::{H2, HTTP11};
 use meridian_control_tls::roots;
@@ -39,7 +39,7 @@ fn create_ca(name: &str) -> Authority {
     Authority::new(name, Scope::Everything, read_clock()).unwrap()
 }
 
-fn issue(ca: &Authority) -> Identity {
+fn issue(ca: &Authority) -> IssuedCertificate {
     ca.issue(&["client"], DAY, read_clock()).unwrap()
 }
 
@@ -91,7 +91,7 @@ impl ResolvesClientCert for Shown {
 fn configure_client(
     version: &'static SupportedProtocolVersion,
     protocol: &[u8],
-    identity: Option<&Identity>,
+    identity: Option<&IssuedCertificate>,
 ) -> Arc<ClientConfig> {
     let builder =
         ClientConfig::builder_with_provider(Arc::clone(client_config(&[]).crypto_provider()));
@@ -99,7 +99,7 @@ fn configure_client(
     let builder = builder.with_root_certificates(roots::from_pem(root_pem().as_bytes()).unwrap());
     let mut config = builder.with_no_client_auth();
     config.alpn_protocols = vec![protocol.to_vec()];
-    if let Some(Identity { chain, key }) = identity {
+    if let Some(IssuedCertificate { chain, key }) = identity {
         let key = any_supported_type(&PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap());
         let shown = CertifiedKey::new(parse_chain(chain.as_bytes()).unwrap(), key.unwrap());
         config.client_auth_cert_resolver = Arc::new(Shown(Some(Arc::new(shown))));
@@ -146,7 +146,7 @@ async fn only_a_valid_certificate_gets_a_miss_or_a_hit() {
     let edge = start_edge(&origin, &ca, |_| {}).await;
     let (valid, other) = (issue(&ca), issue(&create_ca("other")));
     let expired = ca.issue(&["client"], DAY, read_clock() - DAY * 2).unwrap();
-    let without_key = Identity { key: other.key.clone(), ..valid.clone() };
+    let without_key = IssuedCertificate { key: other.key.clone(), ..valid.clone() };
     for (version, protocol) in [(&TLS13, HTTP11), (&TLS13, H2), (&TLS12, HTTP11), (&TLS12, H2)] {
         let rows = [
             (None, "requires a client certificate"),

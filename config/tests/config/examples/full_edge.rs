@@ -20,7 +20,7 @@ use meridian_config::edge::traffic::Traffic;
 use meridian_config::edge::{
     Accept, Cache, ControlPlane, Edge, Profile, RangeFill, Site, Upstream,
 };
-use meridian_config::identity::Identity;
+use meridian_config::identity::IdentityConfig;
 use meridian_config::network::ProxyProtocol;
 use meridian_config::query::Query;
 use meridian_config::shared::traces::{ClientTraces, Traces};
@@ -48,8 +48,8 @@ pub(crate) fn tokens() -> Vec<Token> {
     vec![Token { name: "t".to_owned(), scopes: vec![Scope::Purge], sites, file: "t".into() }]
 }
 
-pub(crate) fn full_identity() -> Option<Identity> {
-    Some(Identity { own: "i".into(), authority: "a".into(), strict: true })
+pub(crate) fn full_identity() -> Option<IdentityConfig> {
+    Some(IdentityConfig { own: "i".into(), authority: "a".into(), strict: true })
 }
 
 pub(crate) fn full_traces() -> Traces {

@@ -114,7 +114,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::{to_record, virtual_replica_id};
-    use crate::ap::log::{Limits, Log, Outcome, Work};
+    use crate::ap::log::{Limits, Log, Work, WorkResult};
     use crate::ap::vector::Vector;
     use crate::command::StateLimits;
     use crate::disk::MemoryDisk;
@@ -142,7 +142,7 @@ mod tests {
 
     fn take(log: &Log, lines: Vec<Bytes>) {
         let outcomes = log.write(vec![Work::Remote(lines)]).unwrap();
-        assert!(matches!(outcomes.as_slice(), [Outcome::Remote(Ok(()))]), "{outcomes:?}");
+        assert!(matches!(outcomes.as_slice(), [WorkResult::Remote(Ok(()))]), "{outcomes:?}");
     }
 
     /// Agreed entries, as each replica has them.

@@ -105,7 +105,7 @@ pub(crate) enum Work {
 
 /// The result of a work item.
 #[derive(Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum WorkResult {
     Applied(ChangeResult),
     /// `Ok` if all operations were applied. Otherwise only those before the first error were.
     Remote(Result<(), ApplyError>),
@@ -210,7 +210,7 @@ impl Log {
 
     /// Executes `work` in one transaction, and returns the results once it is on disk. An error
     /// tells whether the write may have had an effect. Blocks.
-    pub(crate) fn write(&self, work: Vec<Work>) -> Result<Vec<Outcome>, WriteError> {
+    pub(crate) fn write(&self, work: Vec<Work>) -> Result<Vec<WorkResult>, WriteError> {
         let _guard = self.lock_writer();
         self.reopen_if_broken().map_err(WriteError::before_start)?;
         let (before, params) = self.batch_params();
@@ -220,7 +220,7 @@ impl Log {
             for work in work {
                 outcomes.push(match work {
                     Work::LocalChange(change) => {
-                        Outcome::Applied(draft.apply_local(disk, &params, *change)?)
+                        WorkResult::Applied(draft.apply_local(disk, &params, *change)?)
                     }
                     Work::Remote(lines) => {
                         let mut result = Ok(());
@@ -230,7 +230,7 @@ impl Log {
                                 break;
                             }
                         }
-                        Outcome::Remote(result)
+                        WorkResult::Remote(result)
                     }
                 });
             }

@@ -15,7 +15,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::ap::draft::{ChangeRejection, ChangeResult, LocalChange, WriteCondition};
 use crate::ap::exchange::is_id_of;
-use crate::ap::log::{Limits, Log, Outcome, Work};
+use crate::ap::log::{Limits, Log, Work, WorkResult};
 use crate::ap::peer_table::PeerTable;
 use crate::ap::vector::{Vector, replica_id};
 use crate::command::{AcceptedPurge, IdempotencyKey, PurgeRequest, StateLimits};
@@ -66,8 +66,8 @@ impl Replica {
     fn submit(&self, wish: LocalChange) -> ChangeResult {
         let outcomes = self.log.write(vec![Work::LocalChange(Box::new(wish))]).unwrap();
         match outcomes.into_iter().next().unwrap() {
-            Outcome::Applied(came) => came,
-            Outcome::Remote(_) => panic!("a wish is no news"),
+            WorkResult::Applied(came) => came,
+            WorkResult::Remote(_) => panic!("a wish is no news"),
         }
     }
 
@@ -110,7 +110,7 @@ fn tell(replicas: &mut [Replica], from: usize, to: usize, gone: Gone) {
     match replicas[from].log.read_missing(&theirs, 300).unwrap() {
         Some((lines, _)) => {
             let outcomes = replicas[to].log.write(vec![Work::Remote(lines)]).unwrap();
-            assert!(matches!(outcomes.as_slice(), [Outcome::Remote(Ok(()))]), "{outcomes:?}");
+            assert!(matches!(outcomes.as_slice(), [WorkResult::Remote(Ok(()))]), "{outcomes:?}");
         }
         None if gone == Gone::Copied => {
             let mut copy = Vec::new();

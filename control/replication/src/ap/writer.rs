@@ -11,14 +11,14 @@ use meridian_control_node::sys;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::ap::draft::{ApplyError, ChangeResult, LocalChange};
-use crate::ap::log::{Log, Outcome, Work};
+use crate::ap::log::{Log, Work, WorkResult};
 use crate::single::CHECKPOINT_DELAY;
 use crate::store::OperationError;
 
 /// Max work items in one sync.
 const MAX_BATCH: usize = 1_024;
 
-type Reply = oneshot::Sender<Result<Outcome, OperationError>>;
+type Reply = oneshot::Sender<Result<WorkResult, OperationError>>;
 
 /// Work, and where to send its result. `None` ends the task.
 type QueueItem = Option<(Work, Reply)>;
@@ -41,7 +41,7 @@ pub(crate) fn new_writer(log: Arc<Log>, capacity: usize) -> (WriteQueue, Writer)
 }
 
 impl WriteQueue {
-    async fn enqueue(&self, work: Work) -> Result<Outcome, OperationError> {
+    async fn enqueue(&self, work: Work) -> Result<WorkResult, OperationError> {
         let (sender, receiver) = oneshot::channel();
         let shutting_down = |_closed| OperationError::ShuttingDown;
         self.0.send(Some((work, sender))).await.map_err(shutting_down)?;
@@ -51,8 +51,8 @@ impl WriteQueue {
     /// Executes a change requested from this replica.
     pub(crate) async fn submit(&self, change: LocalChange) -> Result<ChangeResult, OperationError> {
         match self.enqueue(Work::LocalChange(Box::new(change))).await? {
-            Outcome::Applied(result) => Ok(result),
-            Outcome::Remote(_) => Err(OperationError::Unknown),
+            WorkResult::Applied(result) => Ok(result),
+            WorkResult::Remote(_) => Err(OperationError::Unknown),
         }
     }
 
@@ -62,8 +62,8 @@ impl WriteQueue {
         lines: Vec<Bytes>,
     ) -> Result<Result<(), ApplyError>, OperationError> {
         match self.enqueue(Work::Remote(lines)).await? {
-            Outcome::Remote(result) => Ok(result),
-            Outcome::Applied(_) => Err(OperationError::Unknown),
+            WorkResult::Remote(result) => Ok(result),
+            WorkResult::Applied(_) => Err(OperationError::Unknown),
         }
     }
 

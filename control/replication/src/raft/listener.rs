@@ -39,7 +39,7 @@ use crate::disk::space::DiskSpace;
 use crate::net::replica_secret::authenticate_replica;
 use crate::raft::network::{LeaseOutstanding, PeerClient};
 use crate::raft::rpc::{
-    self, Freshness, Identity, InstallRequest, ReadIndexRequest, ReadIndexResponse, Rpc,
+    self, Freshness, InstallRequest, ReadIndexRequest, ReadIndexResponse, ReplicaInfo, Rpc,
     parse_node_header,
 };
 use crate::raft::snapshot::SnapshotFile;
@@ -277,7 +277,7 @@ impl RaftListener {
         let name = self.name.clone();
         let node = self.client.node;
         let reads = version::VERSION;
-        Ok(json(StatusCode::OK, &Identity { name, node, pristine, leader, reads, held }))
+        Ok(json(StatusCode::OK, &ReplicaInfo { name, node, pristine, leader, reads, held }))
     }
 
     async fn receive_chunk(&self, query: &str, bytes: Bytes) -> Result<ApiResponse, ApiError> {

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::network::PeerClient;
-use crate::raft::rpc::{Identity, Rpc};
+use crate::raft::rpc::{ReplicaInfo, Rpc};
 use crate::raft::state::{Raft, is_initialized};
 use crate::raft::types::{Replica, TypeConfig};
 
@@ -154,7 +154,7 @@ async fn find_wiped_members(raft: &Raft, client: &PeerClient) -> Vec<NodeName> {
             continue;
         }
         let identity = fetch_identity(client, &replica.name).await;
-        let is_new = |other: Identity| {
+        let is_new = |other: ReplicaInfo| {
             other.node != *node && (other.pristine || membership.get_node(&other.node).is_some())
         };
         if identity.is_some_and(is_new) {
@@ -202,10 +202,10 @@ async fn try_bootstrap(
 }
 
 /// The identity of the replica at the address of `name`.
-pub(super) async fn fetch_identity(client: &PeerClient, name: &NodeName) -> Option<Identity> {
+pub(super) async fn fetch_identity(client: &PeerClient, name: &NodeName) -> Option<ReplicaInfo> {
     let limit = client.limits.rpc_timeout.get();
     let body = Bytes::from_static(b"null");
-    let identity: Identity =
+    let identity: ReplicaInfo =
         client.send_rpc(name, None, Rpc::Identity, "", body, limit).await.ok()?;
     client.peer_versions.record(identity.node, identity.reads);
     (identity.name == *name).then_some(identity)

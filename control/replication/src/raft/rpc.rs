@@ -183,7 +183,7 @@ pub(crate) enum ReadIndexResponse {
 
 /// The identity of a replica.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct ReplicaInfo {
     pub(crate) name: NodeName,
     pub(crate) node: u64,
     /// Whether the replica does not belong to a cluster yet.

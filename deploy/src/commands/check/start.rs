@@ -13,7 +13,7 @@ use meridian_config::control::steering::Steering;
 use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
 use meridian_config::edge::access_log::Destination;
-use meridian_config::identity::Identity as IdentityConfig;
+use meridian_config::identity::IdentityConfig;
 use meridian_config::load::AnyRole;
 use meridian_config::origin::Origin;
 use meridian_config::shared::Token;

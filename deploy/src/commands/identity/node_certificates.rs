@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meridian_config::atomic_file::{OWNER_ONLY, write_atomically, write_without_sync};
-use meridian_config::identity::Identity;
+use meridian_config::identity::IdentityConfig;
 use meridian_config::timestamp;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
@@ -71,8 +71,8 @@ impl CertDir {
     }
 
     /// The `[identity]` settings for a node whose files are in this directory.
-    pub(crate) fn identity(&self, name: &str, strict: bool) -> Identity {
-        Identity { own: self.0.join(name), authority: self.ca_files().0, strict }
+    pub(crate) fn identity(&self, name: &str, strict: bool) -> IdentityConfig {
+        IdentityConfig { own: self.0.join(name), authority: self.ca_files().0, strict }
     }
 
     /// The files of the CA: its certificate and its key.

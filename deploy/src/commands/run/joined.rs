@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request};
 use meridian_config::control::Front;
-use meridian_config::identity::Identity as IdentityConfig;
+use meridian_config::identity::IdentityConfig;
 use meridian_config::units::{Address, NodeName};
 use meridian_control::joins::directory::{CERTIFICATE_LIFETIME, NodeDirectory, write_text};
 use meridian_control_client::client::request::BuilderExt;

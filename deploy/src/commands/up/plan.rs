@@ -22,7 +22,7 @@ use meridian_config::edge::Edge;
 use meridian_config::edge::memory::Memory;
 use meridian_config::edge::shield::default_probe_timeout;
 use meridian_config::edge::site_file::SiteFile;
-use meridian_config::identity::Identity;
+use meridian_config::identity::IdentityConfig;
 use meridian_config::load::{check, parse_unchecked};
 use meridian_config::network::ProxyProtocol;
 use meridian_config::origin::{
@@ -441,7 +441,7 @@ impl Planner<'_> {
 
     /// The mTLS identity of `node`. Not strict, as programs that register edges or follow purges
     /// have no certificate.
-    fn identity(&self, node: &NodeName) -> Option<Identity> {
+    fn identity(&self, node: &NodeName) -> Option<IdentityConfig> {
         Some(self.dir.cert_dir().identity(node.as_str(), false))
     }
 

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use meridian_edge_http::clock::{Clock, SystemClock};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::verdict::{Request, Source, Storable, Verdict, judge};
 
@@ -68,7 +68,7 @@ fn selecting(vary: &str, epochs: &Arc<Epochs>, plan: &str, tag: &str, now: Now) 
 }
 
 fn judge_response(request: &HeaderMap, status: u16, response: &HeaderMap, now: Now) -> Verdict {
-    let identity = &Identity::default();
+    let identity = &ClientIdentity::default();
     let request =
         Request { headers: request, identity, keeps_codings: false, has_site_authorization: false };
     let response = ResponseView { status: status.try_into().unwrap(), headers: response };
@@ -281,7 +281,14 @@ fn a_withdrawal_hides_all_variants_and_voids_running_fetches() {
     let refuse = || {
         let finding = judge_response(&fields("free"), 403, &HeaderMap::new(), now).old;
         let ticket = store.issue_ticket(&key);
-        store.apply_finding(&key, &ticket, &finding, &fields("free"), &Identity::default(), now)
+        store.apply_finding(
+            &key,
+            &ticket,
+            &finding,
+            &fields("free"),
+            &ClientIdentity::default(),
+            now,
+        )
     };
     let slow_fetch = store.issue_ticket(&key);
     assert_eq!(refuse().len(), 2);

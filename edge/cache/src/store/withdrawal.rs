@@ -7,7 +7,7 @@
 //! - It is not on disk, so a restart does not bring it back.
 
 use http::{HeaderMap, StatusCode};
-use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::verdict::{CacheEffect, UrlFinding};
 
@@ -28,7 +28,7 @@ impl Store {
         ticket: &Ticket,
         finding: &UrlFinding,
         request: &HeaderMap,
-        identity: &Identity,
+        identity: &ClientIdentity,
         now: Now,
     ) -> Vec<CacheObject> {
         let decide = |old: &CacheObject| match self.apply_purges(key.as_str(), old, now) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Empty;
-use meridian_config::identity::Identity as Config;
+use meridian_config::identity::IdentityConfig;
 use meridian_control_node::identity::{Identity, NodeAuthError};
 use meridian_control_node::stream::{Handshake, Stream};
 use meridian_control_node::sys;
@@ -87,9 +87,15 @@ impl Files {
     }
 
     /// Writes the files of a node, and the certificate of the authority.
-    fn write(&self, authority: &Authority, name: &str, role: NodeRole, strict: bool) -> Config {
+    fn write(
+        &self,
+        authority: &Authority,
+        name: &str,
+        role: NodeRole,
+        strict: bool,
+    ) -> IdentityConfig {
         let path = |file: &str| self.0.path().join(file);
-        let own = Config { own: path(name), authority: path("ca.pem"), strict };
+        let own = IdentityConfig { own: path(name), authority: path("ca.pem"), strict };
         let made = authority.issue(&[name, role.name()], HOUR, sys::wall()).unwrap();
         fs::write(&own.authority, &authority.certificate).unwrap();
         fs::write(own.key_file(), made.key).unwrap();
@@ -173,7 +179,8 @@ async fn new_files_count_without_a_restart() {
 #[test]
 fn names_what_is_wrong_with_files() {
     let (files, ours) = (Files::new(), authority());
-    let said = |config: &Config, role| Identity::read(Some(config), role).unwrap_err().to_string();
+    let said =
+        |config: &IdentityConfig, role| Identity::read(Some(config), role).unwrap_err().to_string();
     let edge = files.write(&ours, "fra-1", NodeRole::Edge, false);
     assert!(Identity::read(Some(&edge), NodeRole::Edge).is_ok());
     let other_role = said(&edge, NodeRole::Control);

@@ -25,7 +25,7 @@ use meridian_edge_http::trailers::accepts_trailers;
 use meridian_edge_semantics::authority::is_authority;
 use meridian_edge_semantics::coding::has_only_known_codings;
 use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
-use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_site::plan::{KeyInput, Plan};
 use meridian_edge_site::rules::VariableValues;
 use meridian_edge_site::visitor::Visitor;
@@ -83,7 +83,7 @@ pub(crate) struct ClientRequest {
     /// Set during a trial of its site.
     pub(crate) shadow: Option<Arc<Shadow>>,
     /// The client's identity, computed lazily when a cache decision needs it.
-    pub(crate) identity: OnceLock<Identity>,
+    pub(crate) identity: OnceLock<ClientIdentity>,
     /// Set if the request relies on a cached response, or may change one without a shared fetch.
     pub(crate) ticket: OnceLock<Ticket>,
 }

@@ -9,7 +9,7 @@ use meridian_edge_cache::store::tombstones::Tombstone;
 use meridian_edge_cache::store::withdrawal::is_withdrawn_public;
 use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::verdict::{Draft, Source, UrlFinding, Verdict};
 use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
@@ -143,7 +143,7 @@ impl RequestContext {
         let finding = &finding;
         self.apply_to_key(key, ticket, finding, replaced_for);
         // In an outage, this client would get the anonymous copy.
-        if finding.withdraws_page(&Identity::default())
+        if finding.withdraws_page(&ClientIdentity::default())
             && let Some(CookielessKey { key, .. }) = self.find_cookieless_key()
         {
             self.apply_to_key(&key, &core.issue_ticket(&key), finding, None);

@@ -10,7 +10,7 @@ use meridian_edge_function::call::{
     CacheAction, CacheCall, FunctionBody, FunctionRequest, FunctionResponse,
 };
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
@@ -76,7 +76,7 @@ fn build_entry_head(
     reply: FunctionResponse,
     now: Now,
 ) -> Result<StoredHead, &'static str> {
-    let identity = &Identity::default();
+    let identity = &ClientIdentity::default();
     let policy = build_entry_policy(&Policy::cdn(), false);
     let request =
         Request { headers: request, identity, keeps_codings: false, has_site_authorization: false };

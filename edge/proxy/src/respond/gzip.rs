@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version, header
 use http_body::Body as _;
 use meridian_edge_semantics::coding::{AcceptEncoding, Coding};
 use meridian_edge_semantics::derived::{derive_encoded_tag, forbids_transformation};
-use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::validate::{EntityTag, Validators};
 
 use crate::downstream::body::Body;
@@ -27,7 +27,7 @@ pub(crate) fn must_keep_length(client: &ClientRequest, response: &Response<Body>
 
 /// Whether the compressed length of a response could reveal a secret of its client (BREACH). One
 /// that `is_shared` has none.
-pub(crate) fn may_reveal_secret(site: &Site, client: &Identity, is_shared: bool) -> bool {
+pub(crate) fn may_reveal_secret(site: &Site, client: &ClientIdentity, is_shared: bool) -> bool {
     !is_shared && client.may_get_secrets() && !site.config.compression.uncacheable
 }
 

@@ -15,7 +15,7 @@ use meridian_edge_cache::store::key::{CacheKey, ERROR_PAGE};
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::ResponseView;
 use meridian_edge_semantics::fallback::{FallbackCause, FallbackClient};
-use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::reusable::may_serve_fresh;
 use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::shield_response::ShieldFill;
@@ -88,7 +88,7 @@ impl PageRequest {
             &core.edge.store,
             &page,
             FallbackCause::NeedsErrorPage,
-            FallbackClient::new(&client.headers, &Identity::default(), &site.policy),
+            FallbackClient::new(&client.headers, &ClientIdentity::default(), &site.policy),
             core.now(),
         )
     }

@@ -6,7 +6,7 @@ use meridian_edge_base::message::signed::must_keep_accept_encoding;
 use meridian_edge_cache::disk::RecordSite;
 use meridian_edge_cache::store::header_lines::{HeaderFormat as _, HeaderLines};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
@@ -26,7 +26,7 @@ pub(crate) struct SiteRequest<'a> {
     pub(crate) matched: RuleSet,
     /// The request headers after the site's rules were applied.
     pub(crate) headers: &'a HeaderMap,
-    pub(crate) identity: &'a Identity,
+    pub(crate) identity: &'a ClientIdentity,
     /// The options of a function's `fetch()`.
     pub(crate) options: Option<&'a CacheOptions>,
 }

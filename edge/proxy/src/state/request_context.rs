@@ -18,7 +18,7 @@ use meridian_edge_semantics::audience::admits;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackClient;
-use meridian_edge_semantics::identity::{Credentials, Identity};
+use meridian_edge_semantics::identity::{ClientIdentity, Credentials};
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_site::evaluate;
@@ -328,7 +328,7 @@ impl RequestContext {
     }
 
     /// The client's identity, computed on first use.
-    pub(crate) fn identity(&self) -> &Identity {
+    pub(crate) fn identity(&self) -> &ClientIdentity {
         let client = &self.client;
         client.identity.get_or_init(|| {
             let hidden = HiddenCredentials {

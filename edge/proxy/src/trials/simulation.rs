@@ -17,7 +17,7 @@ use meridian_edge_semantics::audience::has_public_ttl;
 use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::decide::{Decision, Lookup, check_audience, decide};
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
-use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates};
 use meridian_edge_semantics::reusable;
 use meridian_edge_semantics::storable::NotStorable;
@@ -401,7 +401,7 @@ fn build_head(
     let head = match predict(&request.headers) {
         // The edge would fetch it again as a guest, who most likely gets the same.
         Err(NotStorable::Cookie) => {
-            let identity = &Identity::default();
+            let identity = &ClientIdentity::default();
             let headers = &remove_cookies(&request.headers);
             let guest = SiteRequest {
                 site,

@@ -8,7 +8,7 @@ use http::{HeaderMap, StatusCode};
 
 use crate::cache_control::CacheControl;
 use crate::exchange::{ExchangeTimes, ResponseView};
-use crate::identity::Identity;
+use crate::identity::ClientIdentity;
 use crate::lookup::has_header;
 use crate::reusable::may_serve_fresh;
 use crate::storable::{NotStorable, check_directives};
@@ -110,7 +110,7 @@ impl UrlFinding {
 
     /// Whether the finding withdraws the page for everyone with the cache key of `identity`. That
     /// includes responses that are still arriving or only on disk.
-    pub fn withdraws_page(&self, identity: &Identity) -> bool {
+    pub fn withdraws_page(&self, identity: &ClientIdentity) -> bool {
         identity.is_anonymous() && matches!(self.kind, Kind::Hidden | Kind::Rejected)
     }
 
@@ -120,7 +120,7 @@ impl UrlFinding {
         &self,
         old: &StoredHead<F>,
         request: &HeaderMap,
-        identity: &Identity,
+        identity: &ClientIdentity,
         now: Now,
     ) -> CacheEffect {
         if self.stored_status == Some(old.status) {

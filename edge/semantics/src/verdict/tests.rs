@@ -227,7 +227,7 @@ fn clients_with_credentials_get_stated_ttls_and_assets() {
     for (status, response, want) in rows {
         let head = store_for("", status, response, &Policy::cdn()).unwrap();
         let got = clients.map(|(sent, policy)| admits(&head, &identify(&headers(sent)), policy));
-        assert!(admits(&head, &Identity::default(), &Policy::cdn()));
+        assert!(admits(&head, &ClientIdentity::default(), &Policy::cdn()));
         assert_eq!(got, want, "{status} {response}");
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::Method;
-use meridian_config::identity::Identity;
+use meridian_config::identity::IdentityConfig;
 use meridian_config::shared::{Scope, Token};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
@@ -98,7 +98,7 @@ async fn a_strict_edge_takes_no_token_in_clear_text_from_elsewhere() {
     tls::save_certificate(home.path(), "fra-1", &["fra-1", "edge.meridian.internal"]);
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.token = tokens(&home);
-        edge.identity = Some(Identity { own, authority, strict: true });
+        edge.identity = Some(IdentityConfig { own, authority, strict: true });
         edge.accept.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()].into();
     })
     .await;

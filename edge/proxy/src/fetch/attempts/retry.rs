@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use crate::fetch::attempts::{Attempt, Attempts, Position, UpstreamResponse};
 use crate::fetch::send_options::Urgency;
 
-type Outcome = Result<Response<UpstreamBody>, FetchError>;
+type UpstreamResult = Result<Response<UpstreamBody>, FetchError>;
 
 impl<'a> Attempts<'a> {
     /// Returns the next attempt and its body once it may start, or else the final result. `spare`: a
@@ -37,7 +37,7 @@ impl<'a> Attempts<'a> {
             Ok(response) => (Ok(response), spare),
             Err(ExchangeFailure { error, unsent }) => (Err(error), spare.or(unsent)),
         };
-        let finish = |outcome: Outcome| {
+        let finish = |outcome: UpstreamResult| {
             let upstream = Arc::clone(failed.upstream);
             ControlFlow::Break(outcome.map(|response| UpstreamResponse { response, upstream }))
         };
@@ -69,7 +69,7 @@ impl<'a> Attempts<'a> {
     fn plan_retry(
         &self,
         failed: Position<'a>,
-        outcome: &mut Outcome,
+        outcome: &mut UpstreamResult,
         deadline: Deadline,
     ) -> Option<(Attempt<'a>, Option<Duration>)> {
         let result = match &*outcome {
@@ -116,7 +116,7 @@ impl<'a> Attempts<'a> {
 
     /// Whether only another edge has failed, without any effect. The client then gets the error for
     /// the origin, as it would from a single edge.
-    fn is_hidden_from_client(&self, failed: Position<'_>, outcome: &Outcome) -> bool {
+    fn is_hidden_from_client(&self, failed: Position<'_>, outcome: &UpstreamResult) -> bool {
         let Err(error) = outcome else { return false };
         failed.upstream.is_shield
             && self.order.last().is_some_and(|last| !last.is_shield)

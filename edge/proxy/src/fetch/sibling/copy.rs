@@ -14,7 +14,7 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::unpack_head;
 use meridian_edge_semantics::cache_meta::Audience;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::migration::may_be_for_user;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::vary::Vary;
@@ -163,7 +163,7 @@ impl CopyHead {
         let response =
             ResponseView { status: StatusCode::from_u16(self.status).ok()?, headers: &headers };
         let matched = site.rules.match_cached(key);
-        let identity = &Identity::default(); // personal responses do not move
+        let identity = &ClientIdentity::default(); // personal responses do not move
         let asking = SiteRequest { site, matched, headers: &request, identity, options: None };
         let is_proven = self.audience == Audience::Anyone && self.has_user_headers.is_some();
         let source =
