@@ -80,33 +80,14 @@ impl FoldedPurges {
     pub(crate) fn fold(&mut self, operation: &Operation, seq: u64, max: usize) -> Vec<FoldEdit> {
         let mut edits = Vec::new();
         for selector in &operation.selectors {
-            if !operation.soft && *selector == Selector::All {
-                // A reader that misses this purge drops everything, so earlier ones add nothing.
-                for (seq, target) in std::mem::take(&mut self.by_seq) {
-                    self.newest.remove(&target);
-                    edits.push(FoldEdit::Remove(target, seq));
-                }
-            }
-            let site = operation.site.clone();
-            let target = PurgeTarget { selector: selector.clone(), soft: operation.soft, site };
-            if !target.soft {
-                // A hard purge includes a soft one.
-                self.remove(&PurgeTarget { soft: true, ..target.clone() }, &mut edits);
-            }
-            if target.site.is_some() {
-                // The older row for all sites may lack its number, and would then sort last.
-                let unlimited = PurgeTarget { site: None, ..target.clone() };
-                if let Some(before) = self.newest.get(&unlimited).copied() {
-                    self.put(Arc::new(unlimited), before, &mut edits);
-                }
-            }
-            self.put(Arc::new(target), seq, &mut edits);
+            let target = PurgeTarget {
+                selector: selector.clone(),
+                soft: operation.soft,
+                site: operation.site.clone(),
+            };
+            self.fold_target(target, seq, &mut edits);
         }
-        while self.newest.len() > max {
-            let Some((seq, oldest)) = self.by_seq.first().cloned() else { break };
-            self.remove(&oldest, &mut edits);
-            self.floor = self.floor.max(seq);
-        }
+        self.remove_oldest(max, &mut edits);
         edits
     }
 
@@ -117,20 +98,40 @@ impl FoldedPurges {
         }
         let mut edits = Vec::new();
         for (_, target) in &other.by_seq {
-            let selectors = vec![target.selector.clone()];
-            let soft = target.soft;
-            let site = target.site.clone();
-            let operation = Operation {
-                id: String::new(),
-                selectors,
-                soft,
-                site,
-                at_ms: 0,
-                retry_window_ms: 0,
-            };
-            edits.extend(self.fold(&operation, seq, max));
+            self.fold_target(PurgeTarget::clone(target), seq, &mut edits);
+            self.remove_oldest(max, &mut edits);
         }
         edits
+    }
+
+    fn fold_target(&mut self, target: PurgeTarget, seq: u64, edits: &mut Vec<FoldEdit>) {
+        if !target.soft && target.selector == Selector::All {
+            // A reader that misses this purge drops everything, so earlier ones add nothing.
+            self.newest.clear();
+            for (seq, earlier) in std::mem::take(&mut self.by_seq) {
+                edits.push(FoldEdit::Remove(earlier, seq));
+            }
+        }
+        if !target.soft {
+            // A hard purge includes a soft one.
+            self.remove(&PurgeTarget { soft: true, ..target.clone() }, edits);
+        }
+        if target.site.is_some() {
+            // The older row for all sites may lack its number, and would then sort last.
+            let unlimited = PurgeTarget { site: None, ..target.clone() };
+            if let Some(before) = self.newest.get(&unlimited).copied() {
+                self.put(Arc::new(unlimited), before, edits);
+            }
+        }
+        self.put(Arc::new(target), seq, edits);
+    }
+
+    fn remove_oldest(&mut self, max: usize, edits: &mut Vec<FoldEdit>) {
+        while self.newest.len() > max {
+            let Some((seq, oldest)) = self.by_seq.first().cloned() else { break };
+            self.remove(&oldest, edits);
+            self.raise_floor(seq);
+        }
     }
 
     /// Records that purges up to entry `seq` may be missing, so earlier readers can no longer get a

@@ -1,4 +1,5 @@
-//! `/v1/purges`: purges and their progress on each edge.
+//! `/v1/purges`: purges and their progress on each edge. `edge/cache/src/purge.rs` has the whole
+//! path of a purge.
 
 mod names;
 
@@ -376,12 +377,12 @@ async fn list_newest(
         let span = u64::try_from(step).unwrap_or(u64::MAX);
         let from = end.saturating_sub(span.saturating_add(1)).max(state.low_water);
         step = (step * 2).min(PAGE_SIZE);
-        let mut cursor = from;
+        let mut seq = from;
         let mut window = Vec::new();
-        while cursor.saturating_add(1) < end {
-            let entries = store.entries(cursor, PAGE_SIZE).await.map_err(store_error)?;
+        while seq.saturating_add(1) < end {
+            let entries = store.entries(seq, PAGE_SIZE).await.map_err(store_error)?;
             let Some(last) = entries.last() else { break };
-            cursor = last.seq;
+            seq = last.seq;
             scanned += entries.len();
             window.extend(
                 entries.into_iter().filter(|entry| entry.seq < end).filter_map(to_history_entry),
@@ -411,15 +412,15 @@ async fn list_newest(
 async fn list_oldest(context: &Context, after: Option<u64>) -> Result<ApiResponse, ApiError> {
     let after = after.unwrap_or_else(|| context.store(DataClass::Purges).state().low_water);
     let mut purges: Vec<PurgeEntry> = Vec::new();
-    let mut cursor = after;
+    let mut seq = after;
     while purges.len() <= PAGE_SIZE {
         let entries = context
             .store(DataClass::Purges)
-            .entries(cursor, PAGE_SIZE + 1)
+            .entries(seq, PAGE_SIZE + 1)
             .await
             .map_err(store_error)?;
         let Some(last) = entries.last() else { break };
-        cursor = last.seq;
+        seq = last.seq;
         purges.extend(entries.into_iter().filter_map(to_history_entry));
     }
     let has_more = purges.len() > PAGE_SIZE;

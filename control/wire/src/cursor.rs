@@ -1,4 +1,5 @@
-//! An edge's position in the stream. Only control replicas interpret it.
+//! Cursors, which say how far a node has read the log, and the positions of its entries.
+//! `edge/cache/src/purge.rs` explains them beside the epochs of an edge.
 //!
 //! # Invariants
 //! - Cursors and positions are URL-safe, limited in length, and valid in headers.

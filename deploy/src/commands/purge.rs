@@ -1,4 +1,5 @@
 //! `meridian purge`: sends a purge until it is accepted, and reports its progress.
+//! `edge/cache/src/purge.rs` has the whole path of a purge.
 //!
 //! # Invariants
 //! - All attempts of a batch have the same `Idempotency-Key`, so they are only one purge.

@@ -130,7 +130,7 @@ pub struct LoadedVariants {
     pub variants: Vec<CacheObject>,
     /// The segment file that contains them.
     pub segment: u32,
-    /// The stamp of their record, mapped to this process's purge numbers.
+    /// The stamp of their record, mapped to this process's epochs.
     pub stamp: u64,
     _guard: DiskHold,
 }

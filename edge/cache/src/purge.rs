@@ -1,10 +1,44 @@
-//! Purges: which stored responses are invalid, and how far the edge lags behind the purge log.
+//! Purges, from the command to a lookup. Start here: this is the map of the whole path.
 //!
+//! A purge searches for nothing and deletes nothing. It raises a counter for its selectors, and
+//! each lookup checks whether its response was fetched before that.
+//!
+//! # Words
+//! Two things say how far purges have got: one for the cluster, and one within an edge.
+//!
+//! - A **cursor** says how far a node has read the control plane's log, and means the same at every
+//!   node. It names the log and a *position*, the number of an entry. Elections and restores rename
+//!   the log, so cursors are compared with its *lineage*, the list of its former names.
+//! - An **epoch** counts the purges that one edge has applied, including those that are in no log,
+//!   such as after a POST. It means nothing at another edge. Each purged selector stores the epoch
+//!   of its newest purge. The **stamp** of a response is the epoch at which its fetch began.
+//!
+//! **A response is purged if its stamp is lower than the epoch of a selector that matches it.**
+//!
+//! # The path
+//! 1. **Send.** `send_batches` (`deploy/src/commands/purge.rs`) posts the selectors to a replica.
+//! 2. **Accept.** `create_purge` (`control/src/api/purges.rs`) checks the token and the hosts.
+//!    `submit_purge` appends the purge to the replicated log, with `ControlStore::purge`.
+//! 3. **Stream.** `StreamWriter::stream_changes` (`control/src/edges/feed.rs`) sends each edge the
+//!    entries after its cursor, in order.
+//! 4. **Receive.** `ChangeStream::apply_frame` (`edge/src/control_plane/purge_stream.rs`) passes the
+//!    purge on to step 5, and then advances the edge's cursor.
+//! 5. **Translate.** `Purger::receive_purge` (`edge/proxy/src/site/purger.rs`) turns hosts and URLs
+//!    into sites and cache keys.
+//! 6. **Apply.** [`epochs::Epochs::apply`] begins the next epoch, and stores it for each selector.
+//! 7. **Acknowledge.** `ChangeStream::acknowledge` reports the cursor. `Broadcaster::record_ack`
+//!    (`feed.rs`) then ends the wait of `submit_purge`, and the command returns.
+//! 8. **Look up.** `Store::apply_purges` calls [`epochs::Epochs::purge_state`], which compares the
+//!    response's stamp with the epochs of its selectors. `Store::commit` does the same for a new
+//!    response, so a fetch that was in flight cannot undo the purge.
+//! 9. **Free.** `Store::sweep` later drops the purged responses, and then their selectors.
+//!
+//! # Modules
 //! - [`epochs`] applies a purge in constant time, with [`selector_table`], [`selector_hashes`],
 //!   [`selector`], [`prefix_lengths`] and [`sync`]
 //! - [`tags`] tags and groups of a response · [`client_targets`] its URLs before rewrites
-//! - [`cursors`] positions in the purge log · [`staleness`], [`control_lag`] how far behind the log
-//!   the edge is
+//! - [`cursors`] converts between cursors and epochs, for fetches from other edges
+//! - [`staleness`], [`control_lag`] for how many seconds the edge may have missed purges
 //! - [`journal`] persists purges for the next start, as [`journal_records`]; after an upgrade,
 //!   [`relay`] takes its place
 //! - [`disk_validity`] whether responses from before a restart may be used

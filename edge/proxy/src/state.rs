@@ -118,7 +118,7 @@ pub struct Edge {
     pub peers: PeerTable,
     pub handover: HandoverState,
     pub keep_alive: KeepAlive,
-    /// The edge's position in the change stream.
+    /// The cursors that the edge has applied, with their epochs.
     pub cursors: Arc<Cursors>,
     pub epochs: Arc<Epochs>,
     /// The runtime and code of the sites' functions.

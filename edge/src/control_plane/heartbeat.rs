@@ -5,7 +5,7 @@
 //! the others. The replica that gets the pings needs no heartbeats, since a ping has the same
 //! content.
 //!
-//! An AP replica that cannot reach another one responds with its position. A stream that does not
+//! An AP replica that cannot reach another one responds with its cursor. A stream that does not
 //! get there moves to the next replica.
 //!
 //! # Invariants
@@ -159,7 +159,7 @@ impl Heartbeats {
         let mut progress = ExchangeProgress::default();
         let mut due = sys::now();
         let mut was_catching_up = true;
-        let mut has_position = false;
+        let mut has_cursor = false;
         loop {
             let current = self.identity.borrow_and_update().clone();
             let Some(identity) = current else {
@@ -181,11 +181,11 @@ impl Heartbeats {
                 );
                 let pong = sent.as_ref().ok().and_then(Option::as_ref);
                 if let Some(pong) = pong {
-                    self.edge.staleness().on_replica_position(&pong.cursor, self.edge.clock.mono());
-                } else if has_position {
-                    self.edge.staleness().forget_replica_position();
+                    self.edge.staleness().on_replica_cursor(&pong.cursor, self.edge.clock.mono());
+                } else if has_cursor {
+                    self.edge.staleness().forget_replica_cursor();
                 }
-                has_position = pong.is_some();
+                has_cursor = pong.is_some();
                 if let Err(error) = sent {
                     debug!(replica = replica.name, %error, "heartbeat failed");
                 }

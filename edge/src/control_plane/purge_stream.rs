@@ -161,7 +161,7 @@ impl ChangeStream {
         let synced_at = sent_at.checked_sub(Duration::from_millis(pong.stale_ms));
         let mut staleness = self.edge.staleness();
         if pong.stale_ms > 0 {
-            staleness.on_replica_position(&pong.cursor, sent_at);
+            staleness.on_replica_cursor(&pong.cursor, sent_at);
         }
         if let Some(at) = synced_at {
             staleness.on_pong(pong.cursor, SyncPoint { at, lease });

@@ -1,4 +1,4 @@
-//! Registers the edge with the control plane, and then pings it regularly to learn the log position
+//! Registers the edge with the control plane, and then pings it regularly to learn the log's cursor
 //! that the edge must reach. ([`heartbeat`](super::heartbeat) reports liveness to every replica.)
 //!
 //! The id and secret from the registration are valid at every replica. The edge registers again

@@ -254,7 +254,7 @@ fn millis(time: Duration) -> u64 {
 pub(super) struct RecordDecoder<'a> {
     pub(super) key: &'a CacheKey,
     pub(super) epochs: &'a Arc<Epochs>,
-    /// The stamp of the record, mapped to this process's purge numbers.
+    /// The stamp of the record, mapped to this process's epochs.
     pub(super) stamp: u64,
     pub(super) site: &'a dyn RecordSite,
     pub(super) timestamp: Timestamp,

@@ -1,20 +1,20 @@
-//! Maps positions in the purge stream to this edge's own purge numbers.
+//! Converts between cursors and this edge's epochs, which [`crate::purge`] explains.
 //!
-//! Each edge numbers purges on its own, but all follow one stream, so they can exchange positions.
-//! A child edge sends its shield the position that it requires ([`Cursors::required_cursor`]). The
-//! shield checks whether it has reached it ([`Cursors::wait_until_applied`]), and reports its
-//! position at the time of the fetch ([`Cursors::cursor_for_stamp`]). The child converts that to
-//! its own numbers ([`Cursors::stamp_for_cursor`]).
+//! Edges share no epochs, so they exchange cursors when one fetches from another:
+//! 1. The child sends its shield the cursor that it requires ([`Cursors::required_cursor`]).
+//! 2. The shield waits until it has applied that ([`Cursors::wait_until_applied`]).
+//! 3. It reports the stamp of its response as a cursor ([`Cursors::cursor_for_stamp`]).
+//! 4. The child converts that to a stamp of its own ([`Cursors::stamp_for_cursor`]).
 //!
 //! # Invariants
-//! - A position is announced before its purges are applied: a reader that has seen a purge's number
-//!   requires at least its position. Requiring too much costs a fetch; requiring too little would
+//! - A cursor is announced before its purges are applied: a reader that has seen a purge's epoch
+//!   requires at least its cursor. Requiring too much costs a fetch; requiring too little would
 //!   return old content.
 //! - A site change is required only if it purges the site, so a lagging parent stays in use after
 //!   any other change.
-//! - A position is marked as passed only after all purges up to it were applied.
-//! - An unknown position is reported as unknown, and callers choose the safe side.
-//! - Bounded: the oldest positions are dropped.
+//! - A cursor is marked as applied only after all purges up to it were applied.
+//! - An unknown cursor is reported as unknown, and callers choose the safe side.
+//! - Bounded: the oldest cursors are dropped.
 //!
 //! `meridian_control_wire` compares cursors, across elections by the [`Lineage`] of the log.
 
@@ -32,38 +32,38 @@ const RETURN_TIME: Duration = Duration::from_secs(5);
 
 pub struct Cursors {
     table: Mutex<Table>,
-    /// Incremented for each newly applied position or lineage, to wake waiters.
-    passed: watch::Sender<u64>,
-    max_positions: usize,
+    /// Incremented for each newly applied cursor or lineage, to wake waiters.
+    changes: watch::Sender<u64>,
+    capacity: usize,
 }
 
 #[derive(Debug, Default)]
 struct Table {
-    /// Applied positions, oldest first.
-    positions: VecDeque<LogPosition>,
-    /// Index of each cursor in `positions`, counted from `first`.
+    /// Applied cursors, oldest first.
+    applied: VecDeque<AppliedCursor>,
+    /// Index of each cursor in `applied`, counted from `first`.
     by_cursor: HashMap<Cursor, u64>,
     first: u64,
-    /// Set while the purges of the next position are being applied: all purges before it have at
-    /// most this number.
+    /// Set while the purges of the next cursor are being applied: all purges before it have at
+    /// most this epoch.
     announced: Option<u64>,
     required: Option<Cursor>,
     /// `required` is the end of a snapshot or batch that is only partly applied, so the stream may
-    /// still deliver earlier positions.
+    /// still deliver earlier cursors.
     is_unfinished: bool,
     /// The end of the batch whose site changes are being applied.
     batch_end: Option<Cursor>,
     lineage: Lineage,
-    /// The last replaced lineage that included the edge's position.
+    /// The last replaced lineage that included the edge's cursor.
     previous_lineage: Lineage,
     former: Option<FormerLog>,
-    /// Until then, the edge still requires its position in the former log, unless it applies a purge. A
+    /// Until then, the edge still requires its cursor in the former log, unless it applies a purge. A
     /// parent that has not returned yet would bypass its cache for one in the new log.
     interim_until: Option<Instant>,
 }
 
 /// The log that the edge followed before a restore. Children that have not returned yet still require
-/// its positions.
+/// its cursors.
 #[derive(Debug)]
 struct FormerLog {
     newest: Cursor,
@@ -79,18 +79,17 @@ impl FormerLog {
 }
 
 #[derive(Debug)]
-struct LogPosition {
+struct AppliedCursor {
     cursor: Cursor,
-    /// Number of purges applied before this position.
+    /// The epoch before the purges up to this cursor.
     before: u64,
-    /// Number of purges applied once this position was reached. No purge up to it has a higher
-    /// number.
+    /// The epoch after them.
     after: u64,
 }
 
 impl Table {
     fn newest(&self) -> Option<&Cursor> {
-        self.positions.back().map(|position| &position.cursor)
+        self.applied.back().map(|entry| &entry.cursor)
     }
 
     fn covers(&self, ours: &Cursor, theirs: &Cursor) -> bool {
@@ -103,18 +102,18 @@ impl Table {
             || self.former.as_ref().is_some_and(|former| former.has_applied(cursor))
     }
 
-    /// The index of `cursor`, or of the last position that it covers: an edge that follows another
-    /// replica may have another name for a position.
-    fn find_position(&self, cursor: &Cursor) -> Option<usize> {
-        if let Some(number) = self.by_cursor.get(cursor) {
-            return usize::try_from(number.checked_sub(self.first)?).ok();
+    /// The index of `cursor`, or of the last cursor that it covers: an edge that follows another
+    /// replica may have another cursor for the same purges.
+    fn find_index(&self, cursor: &Cursor) -> Option<usize> {
+        if let Some(index) = self.by_cursor.get(cursor) {
+            return usize::try_from(index.checked_sub(self.first)?).ok();
         }
-        let is_covered = |position: &LogPosition| self.covers(cursor, &position.cursor);
-        let index = self.positions.partition_point(is_covered).checked_sub(1)?;
-        self.positions.get(index).is_some_and(is_covered).then_some(index)
+        let is_covered = |entry: &AppliedCursor| self.covers(cursor, &entry.cursor);
+        let index = self.applied.partition_point(is_covered).checked_sub(1)?;
+        self.applied.get(index).is_some_and(is_covered).then_some(index)
     }
 
-    /// Raises the required position to include `cursor`. It never goes back within one history.
+    /// Raises the required cursor to include `cursor`. It never goes back within one history.
     fn require(&mut self, cursor: &Cursor) {
         self.interim_until = None;
         self.required = Some(match &self.required {
@@ -124,18 +123,18 @@ impl Table {
         });
     }
 
-    fn announce(&mut self, cursor: &Cursor, applied: u64) {
-        self.announced.get_or_insert(applied);
+    fn announce(&mut self, cursor: &Cursor, epoch: u64) {
+        self.announced.get_or_insert(epoch);
         self.require(cursor);
     }
 
-    fn begin_snapshot(&mut self, cursor: &Cursor, applied: u64, reset: bool) {
+    fn begin_snapshot(&mut self, cursor: &Cursor, epoch: u64, reset: bool) {
         if reset {
-            self.positions.clear();
+            self.applied.clear();
             self.by_cursor.clear();
             self.required = None;
         }
-        self.announce(cursor, applied);
+        self.announce(cursor, epoch);
         self.is_unfinished = true;
     }
 
@@ -145,13 +144,13 @@ impl Table {
         let covers = self.lineage.covers(cursor, required);
         self.is_unfinished = covers == Some(false);
         if covers.is_none() {
-            // The log may have been restored, and then no parent would ever reach that position.
+            // The log may have been restored, and then no parent would ever reach that cursor.
             self.required = Some(cursor.clone());
         }
     }
 
     fn remove_oldest(&mut self) {
-        let Some(oldest) = self.positions.pop_front() else { return };
+        let Some(oldest) = self.applied.pop_front() else { return };
         if self.by_cursor.get(&oldest.cursor) == Some(&self.first) {
             self.by_cursor.remove(&oldest.cursor);
         }
@@ -160,9 +159,9 @@ impl Table {
 }
 
 impl Cursors {
-    /// Remembers at most `max_positions` positions.
-    pub fn new(max_positions: usize) -> Self {
-        Self { table: Mutex::default(), passed: watch::Sender::new(0), max_positions }
+    /// Remembers at most `capacity` cursors.
+    pub fn new(capacity: usize) -> Self {
+        Self { table: Mutex::default(), changes: watch::Sender::new(0), capacity }
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -181,12 +180,12 @@ impl Cursors {
     }
 
     fn wake_waiters(&self) {
-        self.passed.send_modify(|count| *count = count.wrapping_add(1));
+        self.changes.send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    /// Call it before applying the purges up to `cursor`; `applied` counts the purges so far.
-    pub fn announce(&self, cursor: &Cursor, applied: u64) {
-        self.table().announce(cursor, applied);
+    /// Call it before applying the purges up to `cursor`, with the current `epoch`.
+    pub fn announce(&self, cursor: &Cursor, epoch: u64) {
+        self.table().announce(cursor, epoch);
     }
 
     /// Runs `apply`, which applies site changes up to `end`. If it purges a site, `end` is required.
@@ -199,10 +198,10 @@ impl Cursors {
 
     /// Call it before purging a changed site. Outside a batch, the change has arrived earlier, and
     /// has waited for its code or encryption key.
-    pub fn announce_site_purge(&self, applied: u64) {
+    pub fn announce_site_purge(&self, epoch: u64) {
         let mut table = self.table();
         if let Some(end) = table.batch_end.clone() {
-            table.announce(&end, applied);
+            table.announce(&end, epoch);
             table.is_unfinished = true;
         } else if let Some(newest) = table.newest().cloned()
             && table.announced.is_none()
@@ -211,14 +210,14 @@ impl Cursors {
         }
     }
 
-    /// Call it before applying a snapshot up to `cursor`. `reset` drops all earlier positions.
-    pub fn begin_snapshot(&self, cursor: &Cursor, applied: u64, reset: bool) {
-        self.table().begin_snapshot(cursor, applied, reset);
+    /// Call it before applying a snapshot up to `cursor`. `reset` drops all earlier cursors.
+    pub fn begin_snapshot(&self, cursor: &Cursor, epoch: u64, reset: bool) {
+        self.table().begin_snapshot(cursor, epoch, reset);
     }
 
-    /// Like [`Self::begin_snapshot`], if `cursor` belongs to another log than `own`, the edge's position.
+    /// Like [`Self::begin_snapshot`], if `cursor` belongs to another log than `own`, the edge's cursor.
     /// Returns how many leading entries of that log the edge has already applied.
-    pub fn begin_restore(&self, own: &Cursor, cursor: &Cursor, applied: u64, now: Instant) -> u64 {
+    pub fn begin_restore(&self, own: &Cursor, cursor: &Cursor, epoch: u64, now: Instant) -> u64 {
         let mut table = self.table();
         // A log with a single incarnation sends no lineage.
         let has_new_lineage = table.lineage.find_seq(cursor).is_some();
@@ -227,13 +226,13 @@ impl Cursors {
         let shared = if has_new_lineage { table.lineage.count_shared(own, &lineage) } else { 0 };
         // Unfinished: a site of the new log has already caused a purge.
         let required = table.required.clone().filter(|_| !table.is_unfinished);
-        table.begin_snapshot(cursor, applied, true);
+        table.begin_snapshot(cursor, epoch, true);
         table.interim_until = required.is_some().then(|| now + RETURN_TIME);
         table.former = Some(FormerLog { newest: own.clone(), required, lineage });
         shared
     }
 
-    /// Requires the position in the restored log from now on. Call it before a purge of the snapshot.
+    /// Requires the cursor in the restored log from now on. Call it before a purge of the snapshot.
     pub fn end_interim(&self) {
         self.table().interim_until = None;
     }
@@ -250,28 +249,28 @@ impl Cursors {
         former == Some(required) && former != table.required.as_ref()
     }
 
-    /// Records that all purges up to `cursor` are applied, `applied` in total.
-    pub fn mark_applied(&self, cursor: &Cursor, applied: u64) {
+    /// Records that all purges up to `cursor` are applied, which has led to `epoch`.
+    pub fn mark_applied(&self, cursor: &Cursor, epoch: u64) {
         let mut table = self.table();
-        let before = table.announced.unwrap_or(applied);
+        let before = table.announced.unwrap_or(epoch);
         table.check_finished(cursor);
         if !table.is_unfinished {
             table.announced = None;
         }
         if table.by_cursor.contains_key(cursor) {
-            return; // a repeated position keeps its first mapping
+            return; // a repeated cursor keeps its first mapping
         }
-        if table.positions.len() >= self.max_positions {
+        if table.applied.len() >= self.capacity {
             table.remove_oldest();
         }
-        let number = table.first + table.positions.len() as u64;
-        table.by_cursor.insert(cursor.clone(), number);
-        table.positions.push_back(LogPosition { cursor: cursor.clone(), before, after: applied });
+        let index = table.first + table.applied.len() as u64;
+        table.by_cursor.insert(cursor.clone(), index);
+        table.applied.push_back(AppliedCursor { cursor: cursor.clone(), before, after: epoch });
         drop(table);
         self.wake_waiters();
     }
 
-    /// The position that covers every purge whose number any reader has seen. Take the stamp first.
+    /// The cursor that covers every purge whose epoch any reader has seen. Take the stamp first.
     /// `None` if there was no purge.
     pub fn required_cursor(&self) -> Option<Cursor> {
         let table = self.table();
@@ -281,7 +280,7 @@ impl Cursors {
         }
     }
 
-    /// The position in a restored log, while [`Self::required_cursor`] is still in the former one.
+    /// The cursor in a restored log, while [`Self::required_cursor`] is still in the former one.
     pub fn restored_cursor(&self) -> Option<Cursor> {
         let table = self.table();
         table.interim_until.and_then(|_| table.required.clone())
@@ -294,25 +293,24 @@ impl Cursors {
 
     /// Like [`Cursors::has_applied`], after waiting up to `limit`.
     pub async fn wait_until_applied(&self, cursor: &Cursor, limit: Duration) -> bool {
-        let mut passed = self.passed.subscribe();
-        let reached = timeout(limit, passed.wait_for(|_| self.has_applied(cursor))).await;
+        let mut changes = self.changes.subscribe();
+        let reached = timeout(limit, changes.wait_for(|_| self.has_applied(cursor))).await;
         matches!(reached, Ok(Ok(_)))
     }
 
-    /// The last position whose purges are reflected in a fetch with `stamp`.
+    /// The last cursor whose purges are reflected in a fetch with `stamp`.
     pub fn cursor_for_stamp(&self, stamp: u64) -> Option<Cursor> {
         let table = self.table();
-        let end = table.positions.partition_point(|position| position.after <= stamp);
-        table.positions.get(end.checked_sub(1)?).map(|position| position.cursor.clone())
+        let end = table.applied.partition_point(|entry| entry.after <= stamp);
+        table.applied.get(end.checked_sub(1)?).map(|entry| entry.cursor.clone())
     }
 
-    /// The highest purge number reflected in a response fetched at `cursor`; [`u64::MAX`] while no
+    /// The highest epoch reflected in a response fetched at `cursor`; [`u64::MAX`] while no
     /// purge has followed it. `None` if unknown.
     pub fn stamp_for_cursor(&self, cursor: &Cursor) -> Option<u64> {
         let table = self.table();
-        let index = table.find_position(cursor)?;
-        let next =
-            table.positions.get(index + 1).map(|position| position.before).or(table.announced);
+        let index = table.find_index(cursor)?;
+        let next = table.applied.get(index + 1).map(|entry| entry.before).or(table.announced);
         Some(next.unwrap_or(u64::MAX))
     }
 }
@@ -332,16 +330,16 @@ mod tests {
         Lineage { cluster: [1; 16], current: 2, ends: [(1, end)].into() }
     }
 
-    fn purge_at(cursors: &Cursors, cursor: &Cursor, number: u64) {
-        cursors.announce(cursor, number - 1);
-        cursors.mark_applied(cursor, number);
+    fn purge_at(cursors: &Cursors, cursor: &Cursor, epoch: u64) {
+        cursors.announce(cursor, epoch - 1);
+        cursors.mark_applied(cursor, epoch);
     }
 
     fn cursor(n: usize) -> Cursor {
         format!("c{n}").parse().unwrap()
     }
 
-    /// The stream delivers purge number `n` at position `n`.
+    /// The stream delivers purge `n` at cursor `n`.
     fn purge(cursors: &Cursors, n: usize) {
         purge_at(cursors, &cursor(n), n as u64);
     }
@@ -354,7 +352,7 @@ mod tests {
         cursors.announce(&cursor(2), 1);
         assert_eq!(cursors.required_cursor(), Some(cursor(2)));
         assert!(cursors.has_applied(&cursor(1)) && !cursors.has_applied(&cursor(2)));
-        // An answer fetched at the first position does not include the second purge.
+        // An answer fetched at the first cursor does not include the second purge.
         assert_eq!(cursors.stamp_for_cursor(&cursor(1)), Some(1));
         cursors.mark_applied(&cursor(2), 2);
         assert!(cursors.has_applied(&cursor(2)));
@@ -362,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_and_stamps_convert_both_ways() {
+    fn cursors_and_stamps_convert_both_ways() {
         let cursors = Cursors::new(100);
         for n in 1..=5 {
             purge(&cursors, n);
@@ -375,7 +373,7 @@ mod tests {
         assert_eq!(cursors.cursor_for_stamp(99), Some(cursor(5)));
         assert_eq!(cursors.stamp_for_cursor(&cursor(6)), None);
         // This edge's own purges (6 and 7) come between those of the stream. An answer that a
-        // shield fetched at the earlier position is not older, because these requests went through
+        // shield fetched at the earlier cursor is not older, because these requests went through
         // it.
         cursors.announce(&cursor(6), 7);
         cursors.mark_applied(&cursor(6), 8);
@@ -384,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_positions_change_nothing() {
+    fn repeated_cursors_change_nothing() {
         let cursors = Cursors::new(100);
         purge(&cursors, 1);
         cursors.mark_applied(&cursor(1), 4);
@@ -399,7 +397,7 @@ mod tests {
         purge(&cursors, 1);
         cursors.mark_applied(&cursor(1), 4);
         assert_eq!(cursors.required_cursor(), Some(cursor(1)));
-        assert_eq!(cursors.table().positions.len(), 1);
+        assert_eq!(cursors.table().applied.len(), 1);
         assert_eq!(cursors.stamp_for_cursor(&cursor(1)), Some(u64::MAX));
     }
 
@@ -410,7 +408,7 @@ mod tests {
         let cursors = Cursors::new(100);
         purge(&cursors, 1);
         cursors.begin_snapshot(&cursor(9), 1, false);
-        purge(&cursors, 2); // another replica continues from the first position
+        purge(&cursors, 2); // another replica continues from the first cursor
         assert_eq!(cursors.required_cursor(), Some(cursor(9)));
         cursors.begin_snapshot(&cursor(12), 2, true);
         assert_eq!(cursors.required_cursor(), Some(cursor(12)));
@@ -482,7 +480,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
-    fn a_restore_keeps_the_former_positions_in_use_for_a_while() {
+    fn a_restore_keeps_the_former_cursors_in_use_for_a_while() {
         let now = Instant::now();
         let cursors = Cursors::new(100);
         cursors.set_lineage(lineage(7));
@@ -508,13 +506,13 @@ mod tests {
     }
 
     #[test]
-    fn forgets_the_oldest_positions() {
+    fn forgets_the_oldest_cursors() {
         let cursors = Cursors::new(16);
         for n in 1..=50 {
             purge(&cursors, n);
         }
         let table = cursors.table();
-        assert_eq!((table.positions.len(), table.by_cursor.len()), (16, 16));
+        assert_eq!((table.applied.len(), table.by_cursor.len()), (16, 16));
         drop(table);
         assert_eq!(cursors.stamp_for_cursor(&cursor(34)), None);
         assert_eq!(cursors.stamp_for_cursor(&cursor(35)), Some(35));
@@ -526,8 +524,8 @@ mod tests {
     async fn wakes_waiting_requests() {
         let cursors = Cursors::new(16);
         let passes = async { purge(&cursors, 1) };
-        let position = cursor(1);
-        let waits = cursors.wait_until_applied(&position, Duration::from_secs(30));
+        let first = cursor(1);
+        let waits = cursors.wait_until_applied(&first, Duration::from_secs(30));
         let (reached, ()) = tokio::join!(waits, passes);
         assert!(reached);
         assert!(!cursors.wait_until_applied(&cursor(2), Duration::from_millis(1)).await);

@@ -8,7 +8,7 @@
 //! | --- | --- | --- |
 //! | loading | the process starts and reads the disk index | used as in the next row, once it is found |
 //! | behind | missed purges have not been received yet | hidden |
-//! | current | a replica has responded, and the stream has reached the position that it reported | used |
+//! | current | a replica has responded, and the stream has reached the cursor that it reported | used |
 //! | alone | `disk.purge_sync_timeout` is over, and no replica responds or may be starting | revalidated first: see [`crate::purge::control_lag::ControlLag::is_unconfirmed`] |
 //! | off | there is no purge journal | discarded |
 //!

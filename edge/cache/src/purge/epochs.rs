@@ -1,20 +1,18 @@
 //! Purge epochs: decide which stored responses a purge has invalidated, without searching for them.
 //!
-//! The edge numbers the purges that it applies. Each selector (everything, a site, a URL, a prefix,
-//! a tag, a group) stores the number of its newest purge: its epoch, separately for hard and soft
-//! purges. Each fetch takes a stamp, the newest purge number, before its request is sent. A
-//! response is usable while its stamp is not older than the epoch of any matching selector. So a
-//! purge takes constant time however much it matches, and a body that was in flight during the
-//! purge is never fresh for a request that arrives after it.
+//! [`crate::purge`] explains epochs and stamps. Each selector (everything, a site, a URL, a prefix,
+//! a tag, a group) has one epoch for hard purges and one for soft ones. A fetch takes its stamp
+//! before its request is sent, so a body that was in flight during a purge is never fresh for a
+//! request that arrives after it.
 //!
 //! # Invariants
-//! - A selector's epoch is in the table before the purge number is published, and readers read the
-//!   number first. A reader that has seen a number has thus seen all of its selectors.
+//! - The selectors of a purge are in the table before its epoch is published, and readers read the
+//!   current epoch first. A reader that has seen an epoch has thus seen all of its selectors.
 //! - A selector is removed only after every stored response that it matched is marked
 //!   ([`Epochs::update_mark`]), and every older fetch has ended ([`Stamp`]): no later stamp can be
 //!   older than a removed selector.
-//! - A [`PurgeLog`] receives a purge before its number is published. A table restored from the log
-//!   starts at a number that no earlier purge had, even a lost one.
+//! - A [`PurgeLog`] receives a purge before its epoch is published. A table restored from the log
+//!   starts at an epoch that no earlier purge had, even a lost one.
 //!
 //! Out of scope: clocks, cursors, operation ids, files.
 
@@ -90,7 +88,7 @@ impl From<Vec<u64>> for Tags {
 pub struct PurgeMark {
     stamp: u64,
     tags: Tags,
-    /// Purge number of the last check, or [`OUTDATED`] or [`PURGED`]. It only grows.
+    /// Epoch of the last check, or [`OUTDATED`] or [`PURGED`]. It only grows.
     checked: AtomicU64,
 }
 
@@ -111,8 +109,8 @@ impl PurgeMark {
     }
 }
 
-/// The purge number when a request arrived. A fetch that it joins must reflect all matching purges
-/// up to this number.
+/// The epoch when a request arrived. A fetch that it joins must reflect all matching purges
+/// up to this epoch.
 #[derive(Debug, Clone, Copy)]
 pub struct RequiredEpoch(u64);
 
@@ -123,7 +121,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// The newest purge number at the time the stamp was taken.
+    /// The current epoch at the time the stamp was taken.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -165,7 +163,7 @@ fn release_one<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
 /// The selectors that records on disk still need.
 #[derive(Default)]
 struct DiskNeeds {
-    /// The disk has no record that an invalidation up to this number matches.
+    /// The disk has no record that an invalidation up to this epoch matches.
     swept_to: u64,
     /// Number of running reads, by what they need.
     reads: BTreeMap<PruneLimits, usize>,
@@ -187,8 +185,9 @@ pub struct Sweep {
 /// Persisted purge state: the whole table, or the part of it that one purge changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PersistedEpochs {
-    /// The number of the newest purge.
-    pub(crate) number: u64,
+    /// The epoch of the newest purge.
+    #[serde(rename = "number")]
+    pub(crate) epoch: u64,
     /// Epochs of the newest purge-all, hard and soft.
     pub(crate) all: NewestEpochs,
     /// Selectors by hash.
@@ -198,7 +197,7 @@ pub(crate) struct PersistedEpochs {
 impl PersistedEpochs {
     /// Merges a later or separately stored state. A selector may then appear twice.
     pub(crate) fn merge(&mut self, other: Self) {
-        self.number = self.number.max(other.number);
+        self.epoch = self.epoch.max(other.epoch);
         self.all.raise(other.all);
         self.selectors.extend(other.selectors);
     }
@@ -206,7 +205,7 @@ impl PersistedEpochs {
 
 /// Persists purges for the next start.
 pub(crate) trait PurgeLog: Send + Sync {
-    /// Called in the order of the numbers, before the number is published. Must not block.
+    /// Called in the order of the epochs, before the epoch is published. Must not block.
     fn append(&self, purge: PersistedEpochs);
 }
 
@@ -215,12 +214,12 @@ pub(crate) const MAX_LOST: u64 = 1 << 20;
 
 /// The purge epochs of an edge.
 pub struct Epochs {
-    /// The number of the newest purge.
+    /// The epoch of the newest purge.
     current: AtomicU64,
     table: SelectorTable,
     /// The newest purge restored from before the start; 0: none.
     restored_epoch: u64,
-    /// The first purge number of this process.
+    /// The first epoch of this process.
     first_epoch: u64,
     log: OnceLock<Box<dyn PurgeLog>>,
     writer: Mutex<PrefixCounts>,
@@ -241,13 +240,13 @@ impl fmt::Debug for Epochs {
 impl Epochs {
     /// An empty table; `seed` determines the hashes, in the same way in every release.
     pub fn new(limits: EpochLimits, seed: u64) -> Arc<Self> {
-        Arc::new(Self::from_number(limits, seed, 0, 0))
+        Arc::new(Self::starting_at(limits, seed, 0, 0))
     }
 
     /// Restores the table of an earlier process of this edge, with the `seed` that it had.
     pub(crate) fn restore(limits: EpochLimits, seed: u64, persisted: PersistedEpochs) -> Arc<Self> {
-        let first_epoch = persisted.number.saturating_add(MAX_LOST);
-        let epochs = Self::from_number(limits, seed, persisted.number, first_epoch);
+        let first_epoch = persisted.epoch.saturating_add(MAX_LOST);
+        let epochs = Self::starting_at(limits, seed, persisted.epoch, first_epoch);
         epochs.table.raise_global(persisted.all);
         let mut writer = epochs.writer.lock();
         for (hash, entry) in persisted.selectors {
@@ -257,7 +256,7 @@ impl Epochs {
         Arc::new(epochs)
     }
 
-    fn from_number(limits: EpochLimits, seed: u64, restored_epoch: u64, first_epoch: u64) -> Self {
+    fn starting_at(limits: EpochLimits, seed: u64, restored_epoch: u64, first_epoch: u64) -> Self {
         Self {
             current: AtomicU64::new(first_epoch),
             table: SelectorTable::new(limits.selectors, limits.shards, seed),
@@ -283,26 +282,25 @@ impl Epochs {
     }
 
     /// Merges the final state of the previous process. The purges that it applied after this
-    /// process started are applied again now. `false`: its purge numbers overlap with those of this
+    /// process started are applied again now. `false`: its epochs overlap with those of this
     /// process.
     pub(crate) fn merge_previous(&self, previous: &PersistedEpochs) -> bool {
-        if previous.number >= self.first_epoch {
+        if previous.epoch >= self.first_epoch {
             return false;
         }
         self.repeat_purges(previous, self.restored_epoch);
         true
     }
 
-    /// Applies the purges after number `after` of another process with the same seed, as one new purge.
+    /// Applies the purges after the epoch `after` of another process with the same seed, as one new purge.
     pub(crate) fn repeat_purges(&self, other: &PersistedEpochs, after: u64) {
         let mut writer = self.writer.lock();
         let epoch = self.current.load(Ordering::Relaxed) + 1;
         let renumber = |newest: NewestEpochs| {
-            let renumber = |number| if number > after { epoch } else { 0 };
+            let renumber = |old| if old > after { epoch } else { 0 };
             NewestEpochs { hard: renumber(newest.hard), soft: renumber(newest.soft) }
         };
-        let mut purge =
-            PersistedEpochs { number: epoch, all: renumber(other.all), selectors: Vec::new() };
+        let mut purge = PersistedEpochs { epoch, all: renumber(other.all), selectors: Vec::new() };
         self.table.raise_global(purge.all);
         for (hash, entry) in &other.selectors {
             let entry = Entry { newest: renumber(entry.newest), ..*entry };
@@ -320,13 +318,13 @@ impl Epochs {
     /// The state to persist for the next process. It may include purges that are still being
     /// applied.
     pub(crate) fn snapshot(&self) -> PersistedEpochs {
-        let mut number = self.current();
+        let mut epoch = self.current();
         let selectors = self.table.entries();
         let all = self.table.newest_global();
         for newest in selectors.iter().map(|(_, entry)| entry.newest).chain([all]) {
-            number = number.max(newest.latest());
+            epoch = epoch.max(newest.latest());
         }
-        PersistedEpochs { number, all, selectors }
+        PersistedEpochs { epoch, all, selectors }
     }
 
     /// The seed of the selector hashes.
@@ -334,8 +332,8 @@ impl Epochs {
         self.table.hashes.seed()
     }
 
-    /// Maps the stamp of a response on disk to this process's numbering: purges that were lost in
-    /// the restart have new numbers now.
+    /// Maps the stamp of a response on disk to this process's epochs: purges that were lost in
+    /// the restart have new epochs now.
     pub fn map_disk_stamp(&self, stamp: u64) -> u64 {
         if stamp < self.first_epoch { stamp.min(self.restored_epoch) } else { stamp }
     }
@@ -345,7 +343,7 @@ impl Epochs {
         stamp < self.first_epoch
     }
 
-    /// The number of the newest purge.
+    /// The epoch of the newest purge.
     #[inline]
     pub fn current(&self) -> u64 {
         self.current.load(Ordering::Acquire)
@@ -365,7 +363,7 @@ impl Epochs {
         self.stamps_taken.load(Ordering::Relaxed)
     }
 
-    /// Applies one purge, and returns its number.
+    /// Applies one purge, and returns its epoch.
     pub fn apply<'s>(
         &self,
         selectors: impl IntoIterator<Item = Selector<'s>>,
@@ -388,7 +386,7 @@ impl Epochs {
     /// affected.
     pub fn mark_unconfirmed(&self) -> u64 {
         let mut writer = self.writer.lock();
-        // Before the number is published, like a selector.
+        // Before the epoch is published, like a selector.
         self.set_confirmed_from(self.current() + 1);
         self.apply_locked(&mut writer, [], PurgeStrength::Hard, identity)
     }
@@ -437,7 +435,7 @@ impl Epochs {
         let epoch = self.current.load(Ordering::Relaxed) + 1;
         let newest = NewestEpochs::new(epoch, strength);
         let log = self.log.get();
-        let mut purge = PersistedEpochs { number: epoch, ..PersistedEpochs::default() };
+        let mut purge = PersistedEpochs { epoch, ..PersistedEpochs::default() };
         for selector in selectors {
             let Some((hash, entry)) = self.table.entry(selector, newest) else {
                 // A purge of everything has no entry in the table.
@@ -461,7 +459,7 @@ impl Epochs {
     /// Takes the stamp for a fetch. Call it before the request is sent.
     pub fn stamp(self: &Arc<Self>) -> Stamp {
         let mut live_stamps = self.live_stamps.lock();
-        // Read under the lock, so that a later sweep sees either this stamp or a number not above
+        // Read under the lock, so that a later sweep sees either this stamp or an epoch not above
         // it.
         let epoch = self.current();
         *live_stamps.entry(epoch).or_default() += 1;
@@ -556,7 +554,7 @@ impl Epochs {
         }
     }
 
-    /// The purge number that an in-flight fetch must reflect to serve a request that arrives now.
+    /// The epoch that an in-flight fetch must reflect to serve a request that arrives now.
     pub fn required_epoch(&self) -> RequiredEpoch {
         RequiredEpoch(self.current())
     }
@@ -604,7 +602,7 @@ impl Epochs {
         Sweep { up_to: self.find_prune_limits(None) }
     }
 
-    /// The stamp of the oldest running fetch or queued write, or else the newest purge number.
+    /// The stamp of the oldest running fetch or queued write, or else the current epoch.
     fn find_oldest_live(&self) -> u64 {
         let live_stamps = self.live_stamps.lock();
         let current = self.current();

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - A record is appended before anything relies on it, and after everything that it relies on: a
-//!   purge before its number is published, a stream position after the purges and registers up to
+//!   purge before its epoch is published, a cursor after the purges and registers up to
 //!   there.
 //! - Local purges, which no stream resends, are on disk before the client gets its response
 //!   ([`PurgeJournal::sync_local_purge`]).
@@ -54,7 +54,7 @@ pub struct Timestamp {
 /// Control plane state received before the restart.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ResumeState {
-    /// The position at which the stream resumes.
+    /// The cursor at which the stream resumes.
     pub cursor: Cursor,
     /// Registers for edges.
     pub registers: BTreeMap<String, Value>,
@@ -566,11 +566,11 @@ impl PurgeJournal {
 
 /// The state without a journal: everything on disk is treated as purged.
 fn purge_all_epochs(start: &Timestamp) -> PersistedEpochs {
-    // Larger than any purge number assigned before.
+    // Larger than any epoch assigned before.
     let wall = start.now.wall.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let number = wall.as_secs() << 20;
-    let all = NewestEpochs { hard: number + 1, soft: 0 };
-    PersistedEpochs { number, all, selectors: Vec::new() }
+    let epoch = wall.as_secs() << 20;
+    let all = NewestEpochs { hard: epoch + 1, soft: 0 };
+    PersistedEpochs { epoch, all, selectors: Vec::new() }
 }
 
 fn build_resume_state(

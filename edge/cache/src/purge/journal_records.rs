@@ -33,7 +33,7 @@ pub(crate) enum Record {
     Begin { version: u32, seed: u64 },
     /// A purge, or selectors of a snapshot.
     Purge(PersistedEpochs),
-    /// The preceding records cover the stream up to this position.
+    /// The preceding records cover the stream up to this cursor.
     Cursor(String),
     /// Number of starts with this disk, and of local purges, which no stream resends.
     Counts { starts: u64, own_purges: u64 },
@@ -119,15 +119,15 @@ impl JournalState {
 
     /// Encodes the state as a snapshot.
     pub(crate) fn into_records(self) -> Vec<Vec<u8>> {
-        let Self { seed, epochs: PersistedEpochs { number, all, selectors }, meta } = self;
+        let Self { seed, epochs: PersistedEpochs { epoch, all, selectors }, meta } = self;
         let JournalMeta { starts, local_purges, cursor, synced_at, registers, key_rules } = meta;
         let mut records = vec![
             Record::Begin { version: VERSION, seed }.encode(),
             Record::Counts { starts, own_purges: local_purges }.encode(),
-            Record::Purge(PersistedEpochs { number, all, selectors: Vec::new() }).encode(),
+            Record::Purge(PersistedEpochs { epoch, all, selectors: Vec::new() }).encode(),
         ];
         let batch = selectors.chunks(SELECTORS_PER_RECORD);
-        let batch = batch.map(|batch| PersistedEpochs { number, all, selectors: batch.to_vec() });
+        let batch = batch.map(|batch| PersistedEpochs { epoch, all, selectors: batch.to_vec() });
         records.extend(batch.map(|batch| Record::Purge(batch).encode()));
         let registers =
             registers.into_iter().map(|(key, value)| Record::Told { key, value: Some(value) });

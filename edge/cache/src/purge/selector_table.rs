@@ -1,4 +1,4 @@
-//! The table of purged selectors: the number of the newest purge of each.
+//! The table of purged selectors: the epoch of the newest purge of each.
 //!
 //! Selectors are stored as hashes: a collision only costs a fetch. A `prefix` need not end at a
 //! segment. A path is hashed once, with one lookup per known prefix length.
@@ -80,7 +80,7 @@ impl Entry {
     }
 }
 
-/// The purge numbers up to which selectors are no longer needed.
+/// The epochs up to which selectors are no longer needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PruneLimits {
     pub(crate) purges: u64,
@@ -88,8 +88,8 @@ pub(crate) struct PruneLimits {
 }
 
 impl PruneLimits {
-    pub(crate) fn up_to(number: u64) -> Self {
-        Self { purges: number, invalidations: number }
+    pub(crate) fn up_to(epoch: u64) -> Self {
+        Self { purges: epoch, invalidations: epoch }
     }
 
     pub(crate) fn lower_to(self, other: Self) -> Self {

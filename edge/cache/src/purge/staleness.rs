@@ -1,7 +1,7 @@
 //! Upper bound for how far this edge lags behind the purge log, using only its own clock.
 //!
 //! The response to a ping reports the end of the purge log when the ping arrived. Once the stream
-//! has reached that position, every purge acknowledged before the ping was sent is applied here:
+//! has reached that cursor, every purge acknowledged before the ping was sent is applied here:
 //! the edge was in sync as of the ping.
 //!
 //! # Invariants
@@ -19,7 +19,7 @@ use crate::purge::control_lag::{ControlLag, SyncPoint};
 
 /// Max recently delivered cursors to remember: more than the stream delivers during one ping.
 const MAX_PASSED: usize = 4_096;
-/// Max ping responses whose position the stream has not reached yet.
+/// Max ping responses whose cursor the stream has not reached yet.
 const MAX_PENDING: usize = 64;
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct Staleness {
     passed: VecDeque<Cursor>,
     pending: VecDeque<(Cursor, SyncPoint)>,
     sync: Option<SyncPoint>,
-    /// A position that an AP replica had and the stream has not delivered yet, and since when.
+    /// A cursor that an AP replica had and the stream has not delivered yet, and since when.
     missing: Option<(Cursor, Instant)>,
     /// The shared value that the hit path reads.
     reported: Arc<ControlLag>,
@@ -55,7 +55,7 @@ impl Staleness {
 
     /// The stream has delivered everything up to `cursor`.
     pub fn on_delivered(&mut self, cursor: &Cursor) {
-        // Only pings whose position is covered: the order of responses implies nothing about the
+        // Only pings whose cursor is covered: the order of responses implies nothing about the
         // others.
         let reached = self.pending.iter().filter(|(pending, _)| cursor.covers_vector(pending));
         self.record_sync(reached.map(|(_, sync)| *sync).max());
@@ -69,14 +69,14 @@ impl Staleness {
     }
 
     /// An AP replica had everything up to `cursor` when it was queried at `requested_at`.
-    pub fn on_replica_position(&mut self, cursor: &Cursor, requested_at: Instant) {
+    pub fn on_replica_cursor(&mut self, cursor: &Cursor, requested_at: Instant) {
         if self.missing.is_none() && !self.has_passed(cursor) {
             self.missing = Some((cursor.clone(), requested_at));
         }
     }
 
-    /// Call it when a replica stops reporting its position: it may be gone with its last changes.
-    pub fn forget_replica_position(&mut self) {
+    /// Call it when a replica stops reporting its cursor: it may be gone with its last changes.
+    pub fn forget_replica_cursor(&mut self) {
         self.missing = None;
     }
 
@@ -106,7 +106,7 @@ impl Staleness {
         self.sync.map(|sync| sync.at)
     }
 
-    /// Since when the stream has been behind a known position; `None` if it has caught up.
+    /// Since when the stream has been behind a known cursor; `None` if it has caught up.
     pub fn missing_since(&self) -> Option<Instant> {
         let missing = self.missing.iter().map(|(_, since)| *since);
         self.pending.iter().map(|(_, sync)| sync.at).chain(missing).min()

@@ -1,4 +1,5 @@
 //! Receives purges: translates their selectors, and applies each purge once.
+//! [`meridian_edge_cache::purge`] has the whole path of a purge.
 //!
 //! A selector names hosts and URLs as people write them. Only the edge knows which site has a host
 //! and how that site writes its keys, so selectors go through the same code as the keys of
@@ -65,6 +66,26 @@ pub enum IncomingPurge<'p> {
     Snapshot(&'p SnapItem),
     /// For an edge without a control plane.
     Local(&'p PurgeSpec),
+}
+
+/// What a purge asks for, however it has arrived.
+#[derive(Clone, Copy)]
+struct PurgeTerms<'p> {
+    selectors: &'p [WireSelector],
+    /// The site that it is limited to.
+    site: Option<&'p str>,
+    strength: PurgeStrength,
+}
+
+impl<'p> IncomingPurge<'p> {
+    fn read_terms(self) -> PurgeTerms<'p> {
+        let (Self::Logged(Operation { selectors, site, soft, .. })
+        | Self::Early(Operation { selectors, site, soft, .. })
+        | Self::Snapshot(SnapItem { selectors, site, soft, .. })
+        | Self::Local(PurgeSpec { selectors, site, soft, .. })) = self;
+        let strength = if *soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
+        PurgeTerms { selectors, site: site.as_deref(), strength }
+    }
 }
 
 /// The purge state of this edge.
@@ -208,24 +229,19 @@ impl Purger {
     ) -> u64 {
         let _turn = self.turn.lock();
         let sites = sites.load();
-        let selectors = match purge {
-            // Its hosts are recorded the second time, when their sites are final.
-            IncomingPurge::Early(_) => &[][..],
-            IncomingPurge::Logged(Operation { selectors, .. })
-            | IncomingPurge::Snapshot(SnapItem { selectors, .. })
-            | IncomingPurge::Local(PurgeSpec { selectors, .. }) => selectors.as_slice(),
-        };
-        // First, so that the journal never has a purge without its hosts.
-        self.hosts.record_purge(&sites, selectors, journal);
+        let terms = purge.read_terms();
+        // First, so that the journal never has a purge without its hosts. Those of an early purge
+        // are recorded the second time, when their sites are final.
+        if !matches!(purge, IncomingPurge::Early(_)) {
+            self.hosts.record_purge(&sites, terms.selectors, journal);
+        }
         match purge {
-            IncomingPurge::Early(operation) => self.apply_early(&sites, operation),
-            IncomingPurge::Logged(operation) => self.apply(&sites, operation),
-            IncomingPurge::Snapshot(item) => {
-                self.purge(&sites, item.site.as_deref(), selectors, item.soft)
-            }
-            IncomingPurge::Local(spec) => {
+            IncomingPurge::Early(_) => self.apply_early(&sites, terms),
+            IncomingPurge::Logged(operation) => self.apply_once(&sites, operation),
+            IncomingPurge::Snapshot(_) => self.translate_and_apply(&sites, terms),
+            IncomingPurge::Local(_) => {
                 self.counters.applied.fetch_add(1, Ordering::Relaxed);
-                self.purge(&sites, spec.site.as_deref(), selectors, spec.soft)
+                self.translate_and_apply(&sites, terms)
             }
         }
     }
@@ -236,9 +252,9 @@ impl Purger {
         self.turn.lock()
     }
 
-    fn apply_early(&self, sites: &Sites, operation: &Operation) -> u64 {
+    fn apply_early(&self, sites: &Sites, terms: PurgeTerms<'_>) -> u64 {
         // A host without a site may be about to get one: purging the default site would be wrong.
-        let mut selectors = operation.selectors.clone();
+        let mut selectors = terms.selectors.to_vec();
         selectors.retain(|selector| {
             matches!(selector, WireSelector::Url(_))
                 || find_host(selector).is_none_or(|host| sites.by_host(&host).is_some())
@@ -246,19 +262,18 @@ impl Purger {
         if selectors.is_empty() {
             return self.epochs.current();
         }
-        self.purge(sites, operation.site.as_deref(), &selectors, operation.soft)
+        self.translate_and_apply(sites, PurgeTerms { selectors: &selectors, ..terms })
     }
 
     /// Applies `operation`, unless it was applied before.
-    fn apply(&self, sites: &Sites, operation: &Operation) -> u64 {
+    fn apply_once(&self, sites: &Sites, operation: &Operation) -> u64 {
         let mut recent = self.recent.lock();
         if recent.ids.get(operation.id.as_str()).is_some_and(|last| last.is_repeated_by(operation))
         {
             self.counters.repeated.fetch_add(1, Ordering::Relaxed);
             return self.epochs.current();
         }
-        let Operation { selectors, soft, site, .. } = operation;
-        let epoch = self.purge(sites, site.as_deref(), selectors, *soft);
+        let epoch = self.translate_and_apply(sites, IncomingPurge::Logged(operation).read_terms());
         self.counters.applied.fetch_add(1, Ordering::Relaxed);
         let id: Arc<str> = operation.id.as_str().into();
         let Operation { at_ms, retry_window_ms, .. } = *operation;
@@ -279,15 +294,10 @@ impl Purger {
         self.recent.lock().ids.clear();
     }
 
-    /// Applies the selectors, limited to `site`, and returns the epoch. The edge need not have that
-    /// site: it may be about to get it, or have its responses on disk.
-    fn purge(
-        &self,
-        sites: &Sites,
-        site: Option<&str>,
-        selectors: &[WireSelector],
-        soft: bool,
-    ) -> u64 {
+    /// Returns the epoch of the purge. The edge need not have the site that it is limited to: it may
+    /// be about to get it, or have its responses on disk.
+    fn translate_and_apply(&self, sites: &Sites, terms: PurgeTerms<'_>) -> u64 {
+        let PurgeTerms { selectors, site, strength } = terms;
         let mut translated = Vec::new();
         for selector in selectors {
             if let (WireSelector::Tag(tag), Some(site)) = (selector, site) {
@@ -311,7 +321,6 @@ impl Purger {
         translated.extend(dependents);
         let folded: Vec<KeySelector> =
             translated.iter().filter_map(KeySelector::fold_encoding).collect();
-        let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
         self.raise_epochs(
             translated.iter().chain(&folded).flat_map(KeySelector::list_selectors),
             strength,
@@ -677,7 +686,7 @@ mod tests {
         )]);
         for url in ["/a", "http://127.0.0.1:8080/a", "localhost:8081/a"] {
             let (purges, selector) = (purges(10), format!(r#"{{"url":"{url}"}}"#));
-            purges.apply(&sites, &operation("x", &selector));
+            purges.apply_once(&sites, &operation("x", &selector));
             let newest = |host, target| {
                 let resource = Resource { site: "s", host, target };
                 purges
@@ -694,7 +703,7 @@ mod tests {
     /// Whether a purge of `selector` matches `/a` of `site` at `host`.
     fn is_purged(sites: &Sites, selector: &str, site: &str, host: &str) -> bool {
         let purges = purges(10);
-        purges.apply(sites, &operation("x", selector));
+        purges.apply_once(sites, &operation("x", selector));
         let tags = meridian_edge_cache::purge::epochs::Tags::default();
         purges.epochs.newest(&Resource { site, host, target: "/a" }, &tags).hard > 0
     }
@@ -751,7 +760,7 @@ mod tests {
                 for (sent, cached) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
                     let purges = purges(10);
                     let selector = format!(r#"{{"{kind}":"{start}{}yz"}}"#, forms[sent]);
-                    purges.apply(&sites, &operation("x", &selector));
+                    purges.apply_once(&sites, &operation("x", &selector));
                     let target = format!("{start}{}yz{end}", forms[cached]);
                     let page = Resource { site: "default", host: "", target: &target };
                     let other = Resource { target: "/xyz", ..page };
@@ -799,7 +808,7 @@ mod tests {
         for selector in [r#"{"host":"shop.example"}"#, r#"{"prefix":"shop.example/"}"#] {
             let purges = purges(10);
             let site = Some("shop".to_owned());
-            purges.apply(&sites, &Operation { site, ..operation("x", selector) });
+            purges.apply_once(&sites, &Operation { site, ..operation("x", selector) });
             let purged = ["shop.example", "blog.example"].map(|host| {
                 let page = Resource { site: "default", host, target: "/a" };
                 purges.epochs.newest(&page, &Vec::new().into()).hard
@@ -821,19 +830,19 @@ mod tests {
     fn ignores_repeated_operations_while_remembered() {
         let (purges, sites) = (purges(2), sites());
         let first = operation("first", r#"{"tag":"a"}"#);
-        purges.apply(&sites, &first);
-        purges.apply(&sites, &first);
+        purges.apply_once(&sites, &first);
+        purges.apply_once(&sites, &first);
         assert_eq!(
             purges.epochs.newest_for_selector(Selector::Tag("a")),
             NewestEpochs { hard: 1, soft: 0 }
         );
         assert_eq!((purges.applied_count(), purges.epochs.current()), (1, 1));
-        purges.apply(&sites, &operation("second", r#"{"url":"/b"}"#));
+        purges.apply_once(&sites, &operation("second", r#"{"url":"/b"}"#));
         assert_eq!(purges.operation_id(1).as_deref(), Some("first"));
-        purges.apply(&sites, &operation("third", r#"{"tag":"c"}"#));
+        purges.apply_once(&sites, &operation("third", r#"{"tag":"c"}"#));
         assert_eq!(purges.operation_id(1), None);
         assert_eq!(purges.operation_id(3).as_deref(), Some("third"));
-        purges.apply(&sites, &first); // not remembered any more: applied again
+        purges.apply_once(&sites, &first); // not remembered any more: applied again
         assert_eq!(
             purges.epochs.newest_for_selector(Selector::Tag("a")),
             NewestEpochs { hard: 4, soft: 0 }
@@ -843,7 +852,7 @@ mod tests {
     #[test]
     fn purges_a_url_by_its_key() {
         let (purges, sites) = (purges(10), sites());
-        purges.apply(&sites, &operation("x", r#"{"url":"http://shop.example/a?b=2&a=1"}"#));
+        purges.apply_once(&sites, &operation("x", r#"{"url":"http://shop.example/a?b=2&a=1"}"#));
         let shop = sites.route(|| Some("shop.example")).unwrap();
         let newest = |query: &str| {
             let mut key = String::new();

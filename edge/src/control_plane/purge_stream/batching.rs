@@ -125,7 +125,7 @@ impl ChangeStream {
         }
     }
 
-    /// The position after `frames`. `None` for a new edge, which drops everything at its first one.
+    /// The cursor after `frames`. `None` for a new edge, which drops everything at its first one.
     fn find_end(&self, frames: &[Frame]) -> Option<Cursor> {
         // The sites of a snapshot precede it, and carry the edge's old cursor.
         let end = match frames.last()? {
