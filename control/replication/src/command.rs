@@ -78,9 +78,10 @@ impl Command {
     /// The format version needed to read this command.
     pub(crate) fn required_version(&self) -> u64 {
         match self {
-            Self::Purge { .. } | Self::Change(_) | Self::Edge(_) | Self::Begin { .. } => {
-                version::BASE_VERSION
+            Self::Purge { request, .. } => {
+                version::find_purge_version(request.order.except_immutable)
             }
+            Self::Change(_) | Self::Edge(_) | Self::Begin { .. } => version::BASE_VERSION,
         }
     }
 }
@@ -96,7 +97,8 @@ pub struct PurgeRequest {
 }
 
 /// A [`PurgeRequest`] in a log. `order` is read like the request of a client, who can limit only tags
-/// to a site, so the site of any other purge is stored beside it. A replica that ignores it purges more.
+/// to a site, so the site of any other purge is stored beside it. So is `except_immutable`, which
+/// etcd can deliver to a replica that would reject it in `order`. A replica that ignores them purges more.
 #[derive(Serialize, Deserialize)]
 struct StoredPurge {
     order: PurgeSpec,
@@ -104,18 +106,22 @@ struct StoredPurge {
     key: Option<IdempotencyKey>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     site: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    except_immutable: bool,
 }
 
 impl From<PurgeRequest> for StoredPurge {
     fn from(PurgeRequest { mut order, by, key }: PurgeRequest) -> Self {
         let site = if order.check().is_ok() { None } else { order.site.take() };
-        Self { order, by, key, site }
+        let except_immutable = std::mem::take(&mut order.except_immutable);
+        Self { order, by, key, site, except_immutable }
     }
 }
 
 impl From<StoredPurge> for PurgeRequest {
-    fn from(StoredPurge { mut order, by, key, site }: StoredPurge) -> Self {
+    fn from(StoredPurge { mut order, by, key, site, except_immutable }: StoredPurge) -> Self {
         order.site = order.site.or(site);
+        order.except_immutable = except_immutable;
         Self { order, by, key }
     }
 }
@@ -376,6 +382,15 @@ mod tests {
             Outcome::Refused(CommandRejection::UnknownRegion),
         ];
         comes_back(&outcomes);
+    }
+
+    #[test]
+    fn a_purge_that_keeps_immutable_responses_needs_a_newer_replica() {
+        let order = serde_json::from_value(json!({"all": true, "except_immutable": true})).unwrap();
+        let request = PurgeRequest { order, by: "ci".to_owned(), key: None };
+        assert_eq!(json!(request)["order"], json!({"selectors": [{"all": true}], "soft": false}));
+        comes_back(&request);
+        assert_eq!(Command::Purge { request, nonce: 1 }.required_version(), 6);
     }
 
     #[test]

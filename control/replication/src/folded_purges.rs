@@ -5,6 +5,7 @@
 //!   that the list is incomplete: never too little.
 //! - The number of selectors never exceeds the limit.
 //! - A tag that was purged in one site stays limited to that site.
+//! - A purge that keeps immutable responses never replaces one that does not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,6 +20,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct PurgeTarget {
     pub(crate) selector: Selector,
     pub(crate) soft: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) except_immutable: bool,
     /// The site that it is limited to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) site: Option<String>,
@@ -83,6 +86,7 @@ impl FoldedPurges {
             let target = PurgeTarget {
                 selector: selector.clone(),
                 soft: operation.soft,
+                except_immutable: operation.except_immutable,
                 site: operation.site.clone(),
             };
             self.fold_target(target, seq, &mut edits);
@@ -105,7 +109,7 @@ impl FoldedPurges {
     }
 
     fn fold_target(&mut self, target: PurgeTarget, seq: u64, edits: &mut Vec<FoldEdit>) {
-        if !target.soft && target.selector == Selector::All {
+        if !target.soft && !target.except_immutable && target.selector == Selector::All {
             // A reader that misses this purge drops everything, so earlier ones add nothing.
             self.newest.clear();
             for (seq, earlier) in std::mem::take(&mut self.by_seq) {
@@ -159,6 +163,7 @@ impl FoldedPurges {
         let item = |target: &PurgeTarget| SnapItem {
             selectors: vec![target.selector.clone()],
             soft: target.soft,
+            except_immutable: target.except_immutable,
             site: target.site.clone(),
             seq: None,
         };
@@ -223,6 +228,7 @@ mod tests {
             id: "i".into(),
             selectors: vec![selector],
             soft,
+            except_immutable: false,
             site: None,
             at_ms: 0,
             retry_window_ms: 0,
@@ -235,7 +241,8 @@ mod tests {
             items.iter().any(|item| {
                 let same = item.selectors.contains(selector) || item.selectors == [Selector::All];
                 let has_site = item.site.is_none() || item.site == operation.site;
-                same && has_site && (!item.soft || operation.soft)
+                let has_reach = !item.except_immutable || operation.except_immutable;
+                same && has_site && has_reach && (!item.soft || operation.soft)
             })
         })
     }
@@ -243,15 +250,15 @@ mod tests {
     proptest! {
         #[test]
         fn readers_get_every_missed_purge(
-            log in proptest::collection::vec((0..12_u8, any::<bool>(), 0..3_u8), 1..60),
+            log in proptest::collection::vec((0..12_u8, any::<bool>(), any::<bool>(), 0..3_u8), 1..60),
             most in 1..10_usize,
             known in 0..60_u64,
         ) {
             let mut folded = FoldedPurges::default();
             let mut disk = Rows::default();
-            let log: Vec<Operation> = log.into_iter().map(|(tag, soft, site)| {
+            let log: Vec<Operation> = log.into_iter().map(|(tag, soft, except_immutable, site)| {
                 let site = (tag > 0 && site > 0).then(|| format!("s{site}"));
-                Operation { site, ..operation(tag, soft) }
+                Operation { site, except_immutable, ..operation(tag, soft) }
             }).collect();
             for (seq, operation) in (1..).zip(&log) {
                 disk.apply(folded.fold(operation, seq, most));
@@ -269,6 +276,17 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_purge_that_keeps_immutable_responses_stays_beside_a_plain_one() {
+        let mut folded = FoldedPurges::default();
+        folded.fold(&operation(0, false), 1, 10);
+        folded.fold(&Operation { except_immutable: true, ..operation(0, false) }, 2, 10);
+        let list_after = |seq| -> Vec<bool> {
+            folded.purged_after(seq).unwrap().iter().map(|item| item.except_immutable).collect()
+        };
+        assert_eq!((list_after(0), list_after(1)), (vec![false, true], vec![true]));
     }
 
     #[test]
@@ -307,6 +325,7 @@ mod tests {
         let tag = |n| SnapItem {
             selectors: operation(n, false).selectors,
             soft: false,
+            except_immutable: false,
             site: None,
             seq: None,
         };

@@ -20,10 +20,15 @@ use meridian_config::units::NodeName;
 use parking_lot::Mutex;
 
 /// The newest version that this program can read.
-pub(crate) const VERSION: u64 = 5;
+pub(crate) const VERSION: u64 = 6;
 
 /// The version of 0.7.0, which every member can read. It includes all earlier ones.
 pub(crate) const BASE_VERSION: u64 = 5;
+
+/// The version that a purge needs.
+pub(crate) const fn find_purge_version(except_immutable: bool) -> u64 {
+    if except_immutable { 6 } else { BASE_VERSION }
+}
 
 /// The newest version that the sender of a message can read.
 pub(crate) const READS: HeaderName = HeaderName::from_static("meridian-reads-version");

@@ -74,6 +74,7 @@ async fn find_purge(context: &Context, id: &str) -> Result<RepeatedPurge, ApiErr
     {
         purge.selectors = Some(operation.selectors);
         purge.soft = Some(operation.soft);
+        purge.except_immutable = operation.except_immutable;
         purge.by = Some(entry.row.by);
     }
     Ok(purge)

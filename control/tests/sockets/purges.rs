@@ -18,7 +18,7 @@ async fn repeats_only_purges_of_whole_sites_softly() {
             config.journal.repeat_after = Some("10ms".parse().unwrap());
         })
         .await;
-        for order in [json!({"tag": "a"}), json!({"all": true})] {
+        for order in [json!({"tag": "a"}), json!({"all": true, "except_immutable": true})] {
             assert_eq!(replica.purge("/v1/purges", order).send().await.status, 202);
         }
         let purges = eventually("a purge is repeated", async || {
@@ -28,6 +28,7 @@ async fn repeats_only_purges_of_whole_sites_softly() {
         .await;
         assert_eq!(purges[2]["selectors"], json!([{"all": true}]), "{mode}: {purges}");
         assert_eq!((&purges[2]["soft"], purges.get(3)), (&json!(true), None), "{mode}");
+        assert_eq!(purges[2]["except_immutable"], true, "{mode}: it keeps the same responses");
         replica.stop().await;
     }
 }

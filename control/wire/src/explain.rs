@@ -212,13 +212,17 @@ pub struct MatchingSelector {
     /// In the format of the control API, with the site's name instead of a host; or
     /// `{"group":...}`, which only the origin can use.
     pub selector: Value,
+    /// The entry is about the purges with this selector that keep immutable responses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub except_immutable: bool,
     /// The newest hard purge with it that the edge remembers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hard: Option<AppliedPurge>,
     /// The newest soft one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub soft: Option<AppliedPurge>,
-    /// Effect on the cached response: `purged` or `outdated`; absent if there was none.
+    /// Effect on the cached response: `purged`, `outdated`, or `kept` because it is immutable; absent if
+    /// there was none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<String>,
 }

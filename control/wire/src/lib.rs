@@ -286,6 +286,9 @@ pub struct Ping {
     /// The result of its probes of an origin; absent while it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin_probe: Option<OriginProbe>,
+    /// It understands purges with `except_immutable`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_immutable: bool,
 }
 
 /// Whether an edge gets responses from an origin.

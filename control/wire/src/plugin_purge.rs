@@ -100,7 +100,7 @@ impl PluginRequest<'_> {
         let soft = self.method == "SOFTPURGE"
             || self.list_lines("fastly-soft-purge") == ["1"]
             || is_set("xkey-softpurge") && !is_set("xkey-purge") && !is_set("xkey");
-        Ok(Translation { purge: PurgeSpec { selectors, soft, site }, widened })
+        Ok(Translation { purge: PurgeSpec { site, ..PurgeSpec::new(selectors, soft) }, widened })
     }
 
     fn list_lines(&self, name: &str) -> Vec<&str> {

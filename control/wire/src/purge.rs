@@ -12,7 +12,8 @@ use crate::cursor::Position;
 use crate::selector::{KINDS, Selector, check_batch, read_selector};
 
 /// The fields of a purge request.
-const FIELDS: [&str; 8] = ["all", "host", "url", "prefix", "tag", "selectors", "soft", "site"];
+const FIELDS: [&str; 9] =
+    ["all", "host", "url", "prefix", "tag", "selectors", "soft", "except_immutable", "site"];
 
 /// `POST /v1/purges`: one selector, `{"tag":"a"}`, or several, `{"selectors":[...]}`; and `soft`.
 ///
@@ -23,6 +24,9 @@ pub struct PurgeSpec {
     pub selectors: Vec<Selector>,
     /// Only marks the responses as stale, so that they are revalidated.
     pub soft: bool,
+    /// Keeps the responses with `Cache-Control: immutable`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub except_immutable: bool,
     /// The name of the site that it is limited to. A client can set it only for tags.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
@@ -31,7 +35,7 @@ pub struct PurgeSpec {
 impl PurgeSpec {
     /// A purge that is not limited to one site.
     pub const fn new(selectors: Vec<Selector>, soft: bool) -> Self {
-        Self { selectors, soft, site: None }
+        Self { selectors, soft, except_immutable: false, site: None }
     }
 
     /// Checks the limits of a purge request.
@@ -40,6 +44,16 @@ impl PurgeSpec {
     /// The rule that it breaks.
     pub fn check(&self) -> Result<(), String> {
         check_batch(&self.selectors)?;
+        let is_narrow =
+            |selector: &&Selector| matches!(selector, Selector::Url(_) | Selector::Tag(_));
+        if self.except_immutable
+            && let Some(narrow) = self.selectors.iter().find(is_narrow)
+        {
+            let kind = narrow.kind();
+            return Err(format!(
+                "only a purge by all, host or prefix can keep immutable responses, not one by {kind}"
+            ));
+        }
         let Some(site) = &self.site else { return Ok(()) };
         site.parse::<SiteName>()
             .map_err(|rule| format!("site is the name of a site, which {rule}"))?;
@@ -76,6 +90,10 @@ impl JsonSchema for PurgeSpec {
                 "selectors": selectors,
                 "site": {"description": "Limits tags to the site with this name", "type": "string"},
                 "soft": {"description": "Only mark the responses as stale", "type": "boolean"},
+                "except_immutable": {
+                    "description": "Keep the files with `Cache-Control: immutable`; only with `all`, `host` and `prefix`",
+                    "type": "boolean",
+                },
             },
             "additionalProperties": false,
         })
@@ -97,6 +115,9 @@ impl<'de> Visitor<'de> for PurgeVisitor {
         while let Some(name) = map.next_key::<String>()? {
             if name == "soft" {
                 purge.soft = map.next_value()?;
+                continue;
+            } else if name == "except_immutable" {
+                purge.except_immutable = map.next_value()?;
                 continue;
             } else if name == "site" {
                 purge.site = map.next_value()?;
@@ -210,6 +231,9 @@ pub struct PurgeEntry {
     pub selectors: Vec<Selector>,
     /// Whether it only marked responses as stale.
     pub soft: bool,
+    /// Whether it kept immutable responses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub except_immutable: bool,
     /// The name of the site that it is limited to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
@@ -257,6 +281,10 @@ mod tests {
     fn accepts_one_selector_or_a_list() {
         let rows = [
             (r#"{"tag":"a"}"#, r#"{"selectors":[{"tag":"a"}],"soft":false}"#),
+            (
+                r#"{"all":true,"except_immutable":true}"#,
+                r#"{"selectors":[{"all":true}],"soft":false,"except_immutable":true}"#,
+            ),
             (r#"{"soft":true,"all":true}"#, r#"{"selectors":[{"all":true}],"soft":true}"#),
             (
                 r#"{"selectors":[{"url":"/a"},{"tag":"b"}]}"#,
@@ -282,6 +310,7 @@ mod tests {
             (r#"{"tag":"a","selectors":[]}"#, "has tag and selectors"),
             (r#"{"tag":"a","soft":1}"#, "expected a boolean"),
             (r#"{"selectors":[{"tag":"a","soft":true}]}"#, "unknown field `soft`"),
+            (r#"{"url":"/a","except_immutable":true}"#, "not one by url"),
             (&many, "at most 1000"),
             ("7", "an object with one of"),
         ];

@@ -147,6 +147,9 @@ pub struct RepeatedPurge {
     /// Whether it only marked responses as stale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub soft: Option<bool>,
+    /// Whether it kept immutable responses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub except_immutable: bool,
 }
 
 #[cfg(test)]

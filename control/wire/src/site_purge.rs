@@ -172,9 +172,10 @@ pub fn restrict_purge<'s>(
             None => return Err(format!("{host} is not one of their hosts")),
         }
     }
+    let PurgeSpec { soft, except_immutable, .. } = purge;
     let build_purge = |(site, selectors): (&str, Vec<Selector>)| {
         check_batch(&selectors)?;
-        Ok(PurgeSpec { selectors, soft: purge.soft, site: Some(site.to_owned()) })
+        Ok(PurgeSpec { selectors, soft, except_immutable, site: Some(site.to_owned()) })
     };
     by_site.into_iter().map(build_purge).collect()
 }

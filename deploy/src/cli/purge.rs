@@ -55,6 +55,7 @@ Examples:
   meridian purge --list urls.txt
   meridian purge --tag sale --tag 'new arrivals' --wait effective
   meridian purge --prefix shop.example/img/ --soft
+  meridian purge --all --except-immutable --wait effective
   meridian purge /index.html --edge edge.toml
   meridian purge history";
 
@@ -90,6 +91,9 @@ pub(crate) struct PurgeRequestArgs {
     /// Purge everything
     #[arg(long)]
     pub(crate) all: bool,
+    /// Keep the files with `Cache-Control: immutable`; with --all, --host or --prefix
+    #[arg(long)]
+    pub(crate) except_immutable: bool,
     /// Soft purge: the responses expire, and can still be served stale
     #[arg(long)]
     pub(crate) soft: bool,

@@ -33,7 +33,7 @@ use crate::client::error::ClientError;
 use crate::commands::purge::at_edge::purge_at_edge;
 use crate::commands::purge::batches::{describe_failure, join_batches, read_batches};
 use crate::commands::purge::count::RemovalCounter;
-use crate::commands::purge::format::format_scoped;
+use crate::commands::purge::format::{format_removed, format_scoped};
 use crate::commands::purge::history::print_history;
 use crate::commands::run::runtime;
 use crate::commands::site::loss::check_purge;
@@ -329,7 +329,8 @@ fn progress_bar(edges: usize) -> ProgressBar {
 fn format_outcome(request: &PurgeSpec, outcome: &PurgeOutcome) -> String {
     let receipt = &outcome.receipt;
     let replayed = if receipt.replayed { " (already requested before; not repeated)" } else { "" };
-    let what = format_scoped(&request.selectors, request.site.as_deref()) + replayed;
+    let what = format_scoped(&request.selectors, request.site.as_deref(), request.except_immutable)
+        + replayed;
     let edges = &receipt.edges;
     let purge = if request.soft { "soft purge" } else { "purge" };
     // Without `--wait`, pending edges are normal, unless they are unreachable.
@@ -350,8 +351,7 @@ fn format_outcome(request: &PurgeSpec, outcome: &PurgeOutcome) -> String {
         ]
     };
     if let Some(count) = outcome.removed {
-        let responses = if count == 1 { "response" } else { "responses" };
-        lines.push(format!("removed {count} cached {responses} across all edges"));
+        lines.push(format!("{} across all edges", format_removed(count)));
     }
     if !edges.lapsed.is_empty() {
         lines.push(format!(

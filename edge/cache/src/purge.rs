@@ -25,7 +25,8 @@
 //!    purge on to step 5, and then advances the edge's cursor.
 //! 5. **Translate.** `Purger::receive_purge` (`edge/proxy/src/site/purger.rs`) turns hosts and URLs
 //!    into sites and cache keys.
-//! 6. **Apply.** [`epochs::Epochs::apply`] begins the next epoch, and stores it for each selector.
+//! 6. **Apply.** [`epochs::Epochs::apply_with_reach`] begins the next epoch, and stores it for each
+//!    selector.
 //! 7. **Acknowledge.** `ChangeStream::acknowledge` reports the cursor. `Broadcaster::record_ack`
 //!    (`feed.rs`) then ends the wait of `submit_purge`, and the command returns.
 //! 8. **Look up.** `Store::apply_purges` calls [`epochs::Epochs::purge_state`], which compares the

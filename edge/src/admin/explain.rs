@@ -17,7 +17,7 @@ use meridian_control_wire::explain::{
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_cache::purge::epochs::PurgeState;
-use meridian_edge_cache::purge::selector::{Group, Resource, Selector};
+use meridian_edge_cache::purge::selector::{Group, PurgeReach, Resource, Selector};
 use meridian_edge_cache::purge::selector_table::NewestEpochs;
 use meridian_edge_cache::purge::tags::{invalid_tags, list_groups, valid_tags};
 use meridian_edge_cache::store::CacheObject;
@@ -363,46 +363,67 @@ fn list_matching_selectors(
 ) -> Vec<MatchingSelector> {
     let targets = resource.add_folded_targets();
     let resource = &Resource { target: &targets, ..*resource };
-    let always = [Selector::All, Selector::Site(resource.site)];
-    let urls = resource.split_targets().map(Selector::Url);
-    let paths = resource.split_targets().map(|url| Selector::Url(Resource::for_path(url.path())));
-    let paths = paths.filter(|selector| edge.epochs.newest_for_selector(*selector).latest() > 0);
-    let mut all: Vec<(Selector<'_>, NewestEpochs)> = always
-        .into_iter()
-        .chain(urls)
-        .chain(paths)
-        .map(|selector| (selector, edge.epochs.newest_for_selector(selector)))
-        .collect();
-    let prefixes = edge.epochs.matching_prefixes(resource).into_iter();
-    all.extend(
-        prefixes.filter(|(selector, _)| !matches!(selector, Selector::Prefix { path: "", .. })),
-    );
+    let Resource { site, host, .. } = *resource;
     let surrogate = stored.surrogate();
     let tags: Vec<_> = valid_tags(&surrogate).collect();
-    let site_tags = tags.iter().map(|tag| Selector::SiteTag { site: resource.site, tag });
-    let site_tags =
-        site_tags.filter(|selector| edge.epochs.newest_for_selector(*selector).latest() > 0);
-    let tags = tags.iter().map(|tag| Selector::Tag(tag)).chain(site_tags);
-    all.extend(tags.map(|selector| (selector, edge.epochs.newest_for_selector(selector))));
     let groups = list_groups(&unpack_head(stored.head()));
-    let Resource { site, host, .. } = *resource;
-    let groups = groups.iter().map(|name| Selector::Group(Group { site, host, name }));
-    all.extend(groups.map(|selector| (selector, edge.epochs.newest_for_selector(selector))));
-    let purge = |epoch: u64| {
+    let mut selectors = vec![Selector::All, Selector::Site(site)];
+    selectors.extend(resource.split_targets().map(Selector::Url));
+    selectors
+        .extend(resource.split_targets().map(|url| Selector::Url(Resource::for_path(url.path()))));
+    selectors.extend(edge.epochs.list_prefixes(resource));
+    selectors.retain(|selector| !matches!(selector, Selector::Prefix { path: "", .. })); // the site
+    selectors.extend(tags.iter().map(|tag| Selector::Tag(tag)));
+    selectors.extend(tags.iter().map(|tag| Selector::SiteTag { site, tag }));
+    selectors.extend(groups.iter().map(|name| Selector::Group(Group { site, host, name })));
+
+    let mut matching = Vec::new();
+    for reach in [PurgeReach::Every, PurgeReach::ExceptImmutable] {
+        for selector in &selectors {
+            let newest = edge.epochs.newest_for_selector(*selector, reach);
+            let is_implicit = reach == PurgeReach::Every
+                && !matches!(
+                    selector,
+                    Selector::Prefix { .. }
+                        | Selector::SiteTag { .. }
+                        | Selector::Url(Resource { site: "", .. })
+                );
+            if is_implicit || newest.latest() > 0 {
+                matching.push(describe_selector(edge, stored, *selector, reach, newest));
+            }
+        }
+    }
+    matching
+}
+
+fn describe_selector(
+    edge: &Edge,
+    stored: &CacheObject,
+    selector: Selector<'_>,
+    reach: PurgeReach,
+    newest: NewestEpochs,
+) -> MatchingSelector {
+    let describe_purge = |epoch: u64| {
         (epoch > 0).then(|| AppliedPurge { epoch, id: edge.purger.operation_id(epoch) })
     };
+    let except_immutable = reach == PurgeReach::ExceptImmutable;
     let stamp = stored.mark().stamp();
-    let matching = all.into_iter().map(|(selector, newest)| MatchingSelector {
+    let effect = if newest.latest() <= stamp {
+        None
+    } else if except_immutable && stored.mark().tags().is_immutable() {
+        Some("kept")
+    } else if newest.hard > stamp {
+        Some("purged")
+    } else {
+        Some("outdated")
+    };
+    MatchingSelector {
         selector: selector_to_json(selector),
-        hard: purge(newest.hard),
-        soft: purge(newest.soft),
-        effect: match newest {
-            NewestEpochs { hard, .. } if hard > stamp => Some("purged".to_owned()),
-            NewestEpochs { soft, .. } if soft > stamp => Some("outdated".to_owned()),
-            NewestEpochs { .. } => None,
-        },
-    });
-    matching.collect()
+        except_immutable,
+        hard: describe_purge(newest.hard),
+        soft: describe_purge(newest.soft),
+        effect: effect.map(str::to_owned),
+    }
 }
 
 /// A selector in the format of the control API, which takes the site's name instead of a host.

@@ -109,6 +109,7 @@ fn collect_load(edge: &Edge) -> Ping {
         breakers_open: breakers(BreakerPhase::Open),
         breakers_half_open: breakers(BreakerPhase::HalfOpen),
         catching_up: is_catching_up(edge),
+        keeps_immutable: true,
         store_bytes: counts.bytes,
         store_entries: counts.urls,
         store_capacity: settings.cache.capacity.get(),

@@ -88,3 +88,27 @@ async fn a_path_means_the_same_with_any_number_of_sites() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_release_keeps_immutable_files_and_reports_say_so() {
+    let origin = start_origin().await;
+    let chunk = ok("chunk").header("content-type", "text/javascript");
+    origin.script("/chunk.js", chunk.header("cache-control", "max-age=600, immutable"));
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &SMALL[..]].concat()).await;
+    let edge = cluster.edge("fra");
+    let paths = ["/page", "/chunk.js"];
+    read_hits(&edge.url, "a.test", paths).await;
+    let purge = ["purge", "--all", "--wait", "effective", "--timeout", "30s"];
+    let printed = cluster.run_ok(&[&purge[..], &["--except-immutable"]].concat()).await;
+    assert!(printed.contains("purged all except immutable files, at 1 of 1"), "{printed}");
+    assert_eq!(read_hits(&edge.url, "a.test", paths).await, [false, true]);
+    let history = cluster.run_ok(&["purge", "history"]).await;
+    assert!(history.contains("all except immutable files"), "{history}");
+    let explained = cluster.run_ok(&["explain", "http://a.test/chunk.js"]).await;
+    assert!(explained.contains("kept by a purge of all except immutable files"), "{explained}");
+
+    cluster.run_ok(&purge).await;
+    assert_eq!(read_hits(&edge.url, "a.test", paths).await, [false, false]);
+    let ended = cluster.run(&["purge", "--tag", "a", "--except-immutable"]).await;
+    assert!(ended.status.code() == Some(2) && ended.stderr.contains("not one by tag"), "{ended:?}");
+}

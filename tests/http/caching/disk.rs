@@ -1,5 +1,6 @@
 //! The disk behind the store: what outlives a restart of the edge, and what does not.
 
+mod immutable;
 mod larger_than_memory;
 mod many_posts;
 

@@ -11,6 +11,7 @@ const TAG_HEADERS: [&str; 6] =
     ["surrogate-key", "cache-tag", "xkey", "x-cache-tags", "x-drupal-cache-tags", "page-tags"];
 
 const FRESH: &[(&str, &str)] = &[("cache-control", "max-age=3600")];
+const IMMUTABLE: &[(&str, &str)] = &[("cache-control", "max-age=3600, immutable")];
 
 const OTHER_CACHING: [&[(&str, &str)]; 12] = [
     &[],
@@ -84,7 +85,8 @@ impl Page {
         let varied = ["accept-language", "accept", "x-device"];
         let is_error = dice.chance_for(&["404", "fallback", "try_files"]);
         let is_guessed = dice.chance_for(&["default_ttl", "heuristic_fraction", "serve_with"]);
-        let caching = if dice.chance(0.6) { FRESH } else { dice.pick(&OTHER_CACHING) };
+        let fresh = if id.bytes().map(u32::from).sum::<u32>() % 3 == 0 { IMMUTABLE } else { FRESH };
+        let caching = if dice.chance(0.6) { fresh } else { dice.pick(&OTHER_CACHING) };
         Self {
             path: format!("/{}/{id}.{}", dice.pick(&["a", "a", "b"]), dice.pick(&["html", "css"])),
             id,
@@ -99,6 +101,11 @@ impl Page {
             tag_header: dice.pick_hinted(&TAG_HEADERS),
             serves_guests: false,
         }
+    }
+
+    /// Whether a purge with `except_immutable` may keep it. Errors and HTML only claim to be immutable.
+    pub(super) fn is_immutable(&self) -> bool {
+        self.caching == IMMUTABLE && self.status == 200 && self.path.ends_with(".css")
     }
 
     /// A style sheet whose plain `max-age` does not share the response to a cookie.

@@ -49,12 +49,19 @@ pub(super) async fn play_cases(topology: Topology, cases: &[Case], last: Round) 
         |round| cases.iter().map(|case| case.select_site(round)).chain(&spare).cloned().collect();
     let mut nodes = Nodes::start(topology, list_sites(Round::Cold)).await;
     for round in ROUNDS.into_iter().filter(|round| *round <= last) {
-        for is_soft in [false, true] {
+        for (is_soft, except_immutable) in
+            [(false, false), (true, false), (false, true), (true, true)]
+        {
             let purges = cases.iter().flat_map(|case| &case.script.purges);
-            let due = purges.filter(|purge| purge.round == round && purge.is_soft == is_soft);
+            let due = purges.filter(|purge| {
+                purge.round == round
+                    && purge.is_soft == is_soft
+                    && purge.except_immutable == except_immutable
+            });
             let selectors: Vec<_> = due.map(|purge| &purge.selector).collect();
             if !selectors.is_empty() {
-                nodes.purge(&json!({ "selectors": selectors, "soft": is_soft })).await;
+                let order = json!({ "selectors": selectors, "soft": is_soft, "except_immutable": except_immutable });
+                nodes.purge(&order).await;
             }
         }
         nodes.update_sites(list_sites(round)).await;

@@ -92,6 +92,7 @@ pub(super) struct Purge {
     pub(super) round: Round,
     pub(super) selector: Value,
     pub(super) is_soft: bool,
+    pub(super) except_immutable: bool,
 }
 
 impl Script {
@@ -108,14 +109,16 @@ impl Script {
             let is_mixed = matches!(round, Round::Mixed | Round::MixedAgain);
             if round == Round::Refilled {
                 let selector = json!({ "host": format!("{}.test", site.name) });
-                purges.push(Purge { round, selector, is_soft: false });
+                purges.push(Purge { round, selector, is_soft: false, except_immutable: false });
             } else if is_mixed || round == Round::Purged {
                 // A purge is more likely to miss a page if it names another host than the first.
                 let any = dice.pick(&repeated);
                 let aliased = repeated.iter().find(|one| !is_mixed && one.host.starts_with("www."));
                 let selector = generate_selector(dice, &page, aliased.unwrap_or(&any));
-                purges.push(Purge { round, selector, is_soft: dice.chance(0.3) });
-                state.version += u32::from(!is_mixed || dice.chance(0.5));
+                let except_immutable = !is_mixed && selector.get("prefix").is_some();
+                purges.push(Purge { round, selector, is_soft: dice.chance(0.3), except_immutable });
+                let is_kept = except_immutable && page.is_immutable();
+                state.version += u32::from(!is_kept && (!is_mixed || dice.chance(0.5)));
             }
             state = State { is_expired: is_mixed && dice.chance(0.5), error: None, ..state };
             for index in 0..if is_mixed { MIXED_REQUESTS } else { REPEATED_REQUESTS } {

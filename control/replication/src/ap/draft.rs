@@ -14,6 +14,7 @@ use bytes::Bytes;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::operation::Operation;
+use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::{Intent, Registration};
 use serde_json::Value;
 
@@ -102,11 +103,10 @@ impl LocalChange {
     /// The format version needed to read the resulting operation: see `version`.
     pub(crate) fn required_version(&self) -> u64 {
         match self {
-            Self::Purge(_)
-            | Self::Write { .. }
-            | Self::Enrol(..)
-            | Self::Remove { .. }
-            | Self::Drain { .. } => version::BASE_VERSION,
+            Self::Purge(request) => version::find_purge_version(request.order.except_immutable),
+            Self::Write { .. } | Self::Enrol(..) | Self::Remove { .. } | Self::Drain { .. } => {
+                version::BASE_VERSION
+            }
         }
     }
 }
@@ -251,12 +251,18 @@ impl Draft {
         if find_conflicting_purge(disk, params.keys_since_ms(), &id)?.is_some() {
             return Ok(ChangeResult::Rejected(ChangeRejection::Mismatch));
         }
-        let selectors = order.selectors;
-        let soft = order.soft;
+        let PurgeSpec { selectors, soft, except_immutable, site } = order;
         let at_ms = params.date_ms;
         let retry_window_ms = if key.is_some() { compute_retry_window(disk, params)? } else { 0 };
-        let operation =
-            Operation { id: id.clone(), selectors, soft, site: order.site, at_ms, retry_window_ms };
+        let operation = Operation {
+            id: id.clone(),
+            selectors,
+            soft,
+            except_immutable,
+            site,
+            at_ms,
+            retry_window_ms,
+        };
         let seq = self.append_local(disk, params, by, Mutation::Purge(operation))?;
         Ok(ChangeResult::Purged(AcceptedPurge { id, seq, replayed: false }))
     }

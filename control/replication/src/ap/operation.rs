@@ -79,8 +79,8 @@ impl Mutation {
     /// The format version needed to read this mutation: see `version`.
     pub(crate) fn required_version(&self) -> u64 {
         match self {
-            Self::Purge(_)
-            | Self::Write { .. }
+            Self::Purge(operation) => version::find_purge_version(operation.except_immutable),
+            Self::Write { .. }
             | Self::Enrol { .. }
             | Self::Remove { .. }
             | Self::Drain { .. }
@@ -168,6 +168,7 @@ mod tests {
             id: "a".to_owned(),
             selectors: vec![Selector::All],
             soft: false,
+            except_immutable: false,
             site: None,
             at_ms: 1,
             retry_window_ms: 2,

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use meridian_control_wire::operation::Operation;
+use meridian_control_wire::purge::PurgeSpec;
 
 use crate::command::{
     AcceptedPurge, Batch, Command, CommandRejection, Outcome, PurgeRequest, RegisterChange,
@@ -141,14 +142,14 @@ impl Draft {
         }
         let seq = self.marks.last.saturating_add(1);
         let id = purge_id(seq, nonce);
-        let selectors = purge.selectors;
-        let soft = purge.soft;
+        let PurgeSpec { selectors, soft, except_immutable, site } = purge;
         let at_ms = params.date_ms;
         let operation = Operation {
             id: id.clone(),
             selectors,
             soft,
-            site: purge.site,
+            except_immutable,
+            site,
             at_ms,
             retry_window_ms: 0,
         };

@@ -202,7 +202,7 @@ async fn roll_back(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let mut purge = None;
     if !params.keep_cached {
         let selectors = vec![Selector::Host(pick_host(&site.hosts))];
-        let spec = PurgeSpec { selectors, soft: false, site: Some(name.to_owned()) };
+        let spec = PurgeSpec { site: Some(name.to_owned()), ..PurgeSpec::new(selectors, false) };
         let request = PurgeRequest { order: spec, by: grant.name, key: None };
         purge = Some(purges::submit_purge(context, request, options).await.map_err(|error| {
             let detail = format!(

@@ -69,16 +69,27 @@ impl StreamWriter {
                 for entry in entries {
                     last = entry.seq;
                     if let Frame::Op { operation, .. } = build_frame(entry, cursor.clone()) {
-                        let Operation { selectors, soft, site, .. } = operation;
-                        items.push(SnapItem { selectors, soft, site, seq: Some(last) });
+                        let Operation { selectors, soft, except_immutable, site, .. } = operation;
+                        items.push(SnapItem {
+                            selectors,
+                            soft,
+                            except_immutable,
+                            site,
+                            seq: Some(last),
+                        });
                     }
                 }
                 Ok((last, items))
             }
             Err(OperationError::Compacted { .. }) => {
                 let Snapshot { at, items } = store.snapshot(after);
-                let all =
-                    SnapItem { selectors: vec![Selector::All], soft: false, site: None, seq: None };
+                let all = SnapItem {
+                    selectors: vec![Selector::All],
+                    soft: false,
+                    except_immutable: false,
+                    site: None,
+                    seq: None,
+                };
                 let items = items.unwrap_or_else(|| vec![all]).into_iter();
                 Ok((at, items.map(|item| SnapItem { seq: Some(at), ..item }).collect()))
             }

@@ -20,6 +20,7 @@ fn operation() -> Operation {
         id: "k1".into(),
         selectors,
         soft: false,
+        except_immutable: false,
         site: None,
         at_ms: 1_700_000_000_000,
         retry_window_ms: 0,
@@ -36,7 +37,13 @@ fn golden() -> Vec<(Frame, &'static str)> {
         low_water: Position::from_seq(17),
         heartbeat_ms: 250,
     };
-    let item = SnapItem { selectors: vec![Selector::All], soft: true, site: None, seq: None };
+    let item = SnapItem {
+        selectors: vec![Selector::All],
+        soft: true,
+        except_immutable: false,
+        site: None,
+        seq: None,
+    };
     let alternatives = vec!["control-2".parse().unwrap()];
     let bye = Bye { reason: ByeReason::Slow, retry_after_ms: 50, alternatives };
     let set = |value| Frame::Config { cursor: cursor("c4"), key: "site/shop".into(), value };

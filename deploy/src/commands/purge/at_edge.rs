@@ -12,7 +12,7 @@ use crate::cli::purge::PurgeRequestArgs;
 use crate::client::error::ClientError;
 use crate::commands::purge::batches::{describe_failure, join_batches};
 use crate::commands::purge::count::SWEEP_TIMEOUT;
-use crate::commands::purge::format::format_selectors;
+use crate::commands::purge::format::{format_removed, format_scoped};
 use crate::commands::site::loss::check_edge_purge;
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
@@ -89,13 +89,11 @@ fn explain_error(edge: &SingleEdge, error: ClientError) -> CommandError {
 
 fn format_text(request: &PurgeSpec, outcome: &EdgeOutcome) -> String {
     let verb = if request.soft { "soft-purged" } else { "purged" };
-    let removed = outcome.removed.map(|count| {
-        format!("\nremoved {count} cached {}", if count == 1 { "response" } else { "responses" })
-    });
-    format!(
-        "{verb} {}, at {}{}",
-        format_selectors(&request.selectors),
-        outcome.receipt.edge,
-        removed.unwrap_or_default()
+    let what = format_scoped(&request.selectors, request.site.as_deref(), request.except_immutable);
+    let mut lines = vec![format!("{verb} {what}, at {}", outcome.receipt.edge)];
+    lines.extend(outcome.removed.map(format_removed));
+    lines.join(
+        "
+",
     )
 }

@@ -43,12 +43,15 @@ pub(super) async fn read_batches(args: &PurgeRequestArgs) -> Result<Vec<PurgeSpe
             arguments.push(typed.selectors);
         }
     }
-    let build_purge = |selectors| {
-        let purge = PurgeSpec { selectors, soft: args.soft, site: args.site.clone() };
-        purge.check().map_err(CommandError::Usage)?;
-        Ok(purge)
-    };
-    split_batches(arguments).into_iter().map(build_purge).collect()
+    let batches = split_batches(arguments).into_iter();
+    let batches: Vec<_> = batches.map(|selectors| build_purge(args, selectors)).collect();
+    batches.iter().try_for_each(PurgeSpec::check).map_err(CommandError::Usage)?;
+    Ok(batches)
+}
+
+fn build_purge(args: &PurgeRequestArgs, selectors: Vec<Selector>) -> PurgeSpec {
+    let PurgeRequestArgs { soft, except_immutable, .. } = *args;
+    PurgeSpec { selectors, soft, except_immutable, site: args.site.clone() }
 }
 
 /// Whether an argument may name a list of URLs rather than a page. A local `index.html` does not:
@@ -93,8 +96,7 @@ fn split_batches(arguments: Vec<Vec<Selector>>) -> Vec<Vec<Selector>> {
 
 /// All batches as one purge, for the report.
 pub(super) fn join_batches(args: &PurgeRequestArgs, batches: &[PurgeSpec]) -> PurgeSpec {
-    let selectors = batches.iter().flat_map(|batch| batch.selectors.clone()).collect();
-    PurgeSpec { selectors, soft: args.soft, site: args.site.clone() }
+    build_purge(args, batches.iter().flat_map(|batch| batch.selectors.clone()).collect())
 }
 
 /// Adds to the `error` of the batch at `index` how far the command got.

@@ -6,7 +6,7 @@ use meridian_control_wire::selector::Selector;
 const MAX_LISTED: usize = 4;
 
 /// Formats selectors, for example `tag:news, url:/a`. Long lists are truncated.
-pub(crate) fn format_selectors(selectors: &[Selector]) -> String {
+fn format_selectors(selectors: &[Selector]) -> String {
     let mut parts: Vec<String> = selectors.iter().take(MAX_LISTED).map(format_selector).collect();
     let more = selectors.len().saturating_sub(MAX_LISTED);
     if more > 0 {
@@ -15,9 +15,20 @@ pub(crate) fn format_selectors(selectors: &[Selector]) -> String {
     parts.join(", ")
 }
 
-/// Like `format_selectors`, followed by the site that tags are limited to.
-pub(crate) fn format_scoped(selectors: &[Selector], site: Option<&str>) -> String {
-    format_selectors(selectors) + &site.map(|site| format!(" of site {site}")).unwrap_or_default()
+/// Like `format_selectors`, followed by what the purge is limited to.
+pub(crate) fn format_scoped(
+    selectors: &[Selector],
+    site: Option<&str>,
+    except_immutable: bool,
+) -> String {
+    let site = site.map(|site| format!(" of site {site}")).unwrap_or_default();
+    let exception = if except_immutable { " except immutable files" } else { "" };
+    format!("{}{site}{exception}", format_selectors(selectors))
+}
+
+/// The result of `--count`.
+pub(super) fn format_removed(count: u64) -> String {
+    format!("removed {count} cached {}", if count == 1 { "response" } else { "responses" })
 }
 
 fn format_selector(selector: &Selector) -> String {

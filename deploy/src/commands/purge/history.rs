@@ -131,7 +131,7 @@ fn format_history(past: &[PastPurge]) -> String {
             purge.by.clone(),
             if purge.soft { "soft" } else { "hard" }.to_owned(),
             edges.as_ref().map_or("unknown".to_owned(), format_delivery),
-            format_scoped(&purge.selectors, purge.site.as_deref()),
+            format_scoped(&purge.selectors, purge.site.as_deref(), purge.except_immutable),
         ]);
     }
     table.to_string()

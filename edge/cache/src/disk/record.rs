@@ -21,7 +21,6 @@ use meridian_edge_semantics::cache_meta::{Audience, Delay};
 use meridian_edge_semantics::coding::Coding;
 use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::freshness::LifetimeSource;
-use meridian_edge_semantics::groups::CACHE_GROUPS;
 use meridian_edge_semantics::migration::migrate_head;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits};
 use meridian_edge_semantics::persisted::PersistedHead;
@@ -356,14 +355,8 @@ impl RecordDecoder<'_> {
     }
 
     fn hash_tags(&self, head: &StoredHead<HeaderLines>) -> Tags {
-        let lines = &head.headers;
-        let has_groups =
-            lines.contains(&CACHE_GROUPS) || head.find_replaced(&CACHE_GROUPS).is_some();
-        // Most responses have no tags or groups, and need no header map.
-        if lines.surrogate_bytes().is_empty() && !has_groups {
-            return Tags::default();
-        }
-        hash_labels(self.epochs, || self.key.resource(), &lines.surrogate(), &unpack_head(head))
+        let surrogate = head.headers.surrogate();
+        hash_labels(self.epochs, || self.key.resource(), &surrogate, &unpack_head(head))
     }
 
     async fn decode_variant(

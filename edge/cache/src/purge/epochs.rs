@@ -19,12 +19,12 @@
 use std::collections::BTreeMap;
 use std::convert::identity;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use serde::{Deserialize, Serialize};
 
 use crate::purge::prefix_lengths::PrefixCounts;
-use crate::purge::selector::{Group, PurgeStrength, Resource, Selector};
+use crate::purge::selector::{Group, PurgeReach, PurgeStrength, Resource, Selector};
 use crate::purge::selector_hashes::SelectorHashes;
 use crate::purge::selector_table::{Entry, NewestEpochs, PruneLimits, SelectorTable};
 use crate::purge::sync::{AtomicU64, Mutex, Ordering};
@@ -54,16 +54,36 @@ pub enum PurgeState {
     Purged,
 }
 
-/// Hashed tags and groups of a response. Cheap to clone.
+/// What purges need to know about a response besides its URL: its hashed tags and groups, and
+/// whether it is immutable. Cheap to clone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tags(Option<Arc<Hashes>>);
+pub struct Tags(Option<Arc<TagData>>);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Hashes(Box<[u64]>);
+struct TagData {
+    hashes: Box<[u64]>,
+    is_immutable: bool,
+}
 
 impl Tags {
     pub fn hashes(&self) -> &[u64] {
-        self.0.as_ref().map_or(&[], |hashes| &hashes.0)
+        self.0.as_ref().map_or(&[], |data| &data.hashes)
+    }
+
+    pub fn is_immutable(&self) -> bool {
+        self.0.as_ref().is_some_and(|data| data.is_immutable)
+    }
+
+    /// The same tags for an immutable response.
+    #[must_use]
+    pub fn to_immutable(&self) -> Self {
+        // Most assets have no tags, and share one allocation.
+        static UNTAGGED: LazyLock<Arc<TagData>> =
+            LazyLock::new(|| Arc::new(TagData { hashes: Box::default(), is_immutable: true }));
+        Self(Some(match self.hashes() {
+            [] => Arc::clone(&UNTAGGED),
+            hashes => Arc::new(TagData { hashes: hashes.into(), is_immutable: true }),
+        }))
     }
 
     /// The hashes under which a purge that is limited to `site` finds these tags at another site.
@@ -79,7 +99,10 @@ impl Tags {
 
 impl From<Vec<u64>> for Tags {
     fn from(hashes: Vec<u64>) -> Self {
-        Self((!hashes.is_empty()).then(|| Arc::new(Hashes(hashes.into()))))
+        Self(
+            (!hashes.is_empty())
+                .then(|| Arc::new(TagData { hashes: hashes.into(), is_immutable: false })),
+        )
     }
 }
 
@@ -369,7 +392,17 @@ impl Epochs {
         selectors: impl IntoIterator<Item = Selector<'s>>,
         strength: PurgeStrength,
     ) -> u64 {
-        self.apply_locked(&mut self.writer.lock(), selectors, strength, identity)
+        self.apply_with_reach(selectors, strength, PurgeReach::Every)
+    }
+
+    /// Like [`Self::apply`], for the matching responses within `reach`.
+    pub fn apply_with_reach<'s>(
+        &self,
+        selectors: impl IntoIterator<Item = Selector<'s>>,
+        strength: PurgeStrength,
+        reach: PurgeReach,
+    ) -> u64 {
+        self.apply_locked(&mut self.writer.lock(), selectors, strength, reach, identity)
     }
 
     /// Applies the hard purge of the URLs and groups that an unsafe method has changed.
@@ -378,6 +411,7 @@ impl Epochs {
             &mut self.writer.lock(),
             selectors,
             PurgeStrength::Hard,
+            PurgeReach::Every,
             Entry::into_invalidation,
         );
     }
@@ -388,7 +422,7 @@ impl Epochs {
         let mut writer = self.writer.lock();
         // Before the epoch is published, like a selector.
         self.set_confirmed_from(self.current() + 1);
-        self.apply_locked(&mut writer, [], PurgeStrength::Hard, identity)
+        self.apply_locked(&mut writer, [], PurgeStrength::Hard, PurgeReach::Every, identity)
     }
 
     /// Restores the result of [`Self::mark_unconfirmed`] in an earlier process.
@@ -419,6 +453,7 @@ impl Epochs {
             &mut writer,
             selectors,
             PurgeStrength::Hard,
+            PurgeReach::Every,
             Entry::into_invalidation,
         );
         drop(writer);
@@ -430,6 +465,7 @@ impl Epochs {
         writer: &mut PrefixCounts,
         selectors: impl IntoIterator<Item = Selector<'s>>,
         strength: PurgeStrength,
+        reach: PurgeReach,
         set_kind: fn(Entry) -> Entry,
     ) -> u64 {
         let epoch = self.current.load(Ordering::Relaxed) + 1;
@@ -437,8 +473,8 @@ impl Epochs {
         let log = self.log.get();
         let mut purge = PersistedEpochs { epoch, ..PersistedEpochs::default() };
         for selector in selectors {
-            let Some((hash, entry)) = self.table.entry(selector, newest) else {
-                // A purge of everything has no entry in the table.
+            let Some((hash, entry)) = self.table.entry(selector, reach, newest) else {
+                // A plain purge of everything has no entry in the table.
                 self.table.raise_global(newest);
                 purge.all = newest;
                 continue;
@@ -580,21 +616,17 @@ impl Epochs {
 
     /// The newest epochs of all matching selectors.
     pub fn newest(&self, resource: &Resource<'_>, tags: &Tags) -> NewestEpochs {
-        self.table.newest(resource, tags.hashes())
+        self.table.newest(resource, tags.hashes(), tags.is_immutable())
     }
 
-    /// The newest epochs of one selector.
-    pub fn newest_for_selector(&self, selector: Selector<'_>) -> NewestEpochs {
-        self.table.newest_for_selector(selector)
+    /// The newest epochs of the purges of one selector that have this `reach`.
+    pub fn newest_for_selector(&self, selector: Selector<'_>, reach: PurgeReach) -> NewestEpochs {
+        self.table.newest_for_selector(selector, reach)
     }
 
-    /// All matching prefixes in the table with their epochs; a whole site counts as the empty
-    /// prefix.
-    pub fn matching_prefixes<'p>(
-        &self,
-        resource: &Resource<'p>,
-    ) -> Vec<(Selector<'p>, NewestEpochs)> {
-        self.table.matching_prefixes(resource)
+    /// The prefixes of `resource` that may have been purged; a whole site counts as the empty prefix.
+    pub fn list_prefixes<'p>(&self, resource: &Resource<'p>) -> Vec<Selector<'p>> {
+        self.table.list_prefixes(resource)
     }
 
     /// Begins a sweep: then call [`Epochs::update_mark`] for every stored response.

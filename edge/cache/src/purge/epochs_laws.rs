@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use crate::purge::epochs::{
     EpochLimits, Epochs, PurgeMark, PurgeState, RequiredEpoch, Stamp, Tags,
 };
-use crate::purge::selector::{Group, PurgeStrength, Resource, Selector};
+use crate::purge::selector::{Group, PurgeReach, PurgeStrength, Resource, Selector};
 use crate::purge::selector_table::NewestEpochs;
 
 const ROOMY: EpochLimits = EpochLimits { selectors: 10_000, shards: 3 };
@@ -131,7 +131,10 @@ fn lists_matching_selectors_by_name() {
         [Selector::Site("shop"), Selector::Prefix { site: None, path: "/x" }],
         PurgeStrength::Hard,
     );
-    let reported = epochs.matching_prefixes(&resource("/img/a"));
+    let prefixes = epochs.list_prefixes(&resource("/img/a")).into_iter();
+    let reported =
+        prefixes.map(|prefix| (prefix, epochs.newest_for_selector(prefix, PurgeReach::Every)));
+    let reported: Vec<_> = reported.filter(|(_, newest)| newest.latest() > 0).collect();
     let want = [
         (Selector::Prefix { site: Some("shop"), path: "" }, NewestEpochs { hard: 2, soft: 0 }),
         (Selector::Prefix { site: None, path: "/im" }, NewestEpochs { hard: 0, soft: 1 }),
@@ -178,7 +181,7 @@ fn a_sweep_keeps_selectors_for_running_fetches() {
         "it may have been stored behind the look"
     );
     assert_eq!(epochs.end_sweep(epochs.begin_sweep(), None), 1, "red");
-    assert_eq!(epochs.newest_for_selector(Selector::Tag("blue")).hard, 2);
+    assert_eq!(epochs.newest_for_selector(Selector::Tag("blue"), PurgeReach::Every).hard, 2);
     drop(quick);
     assert_eq!(epochs.end_sweep(epochs.begin_sweep(), None), 1);
     assert_eq!(epochs.selector_count(), 0);
@@ -208,10 +211,12 @@ impl Owned {
 
 #[derive(Debug, Clone)]
 enum Event {
-    Purge(Vec<Owned>, bool),
+    Purge(Vec<Owned>, bool, PurgeReach),
+    /// Restores the table from its snapshot, as the journal does.
+    Restart,
     Begin,
-    /// Stores what a running fetch brought: fetch, site, target, tags.
-    Store(usize, String, String, Vec<String>),
+    /// Stores what a running fetch brought: fetch, site, target, tags, and whether it is immutable.
+    Store(usize, String, String, Vec<String>, bool),
     /// Sweeps the store; the flag says whether more events come before the end.
     BeginSweep,
     EndSweep,
@@ -231,12 +236,15 @@ fn event() -> impl Strategy<Value = Event> {
         4 => tag.prop_map(Owned::Tag),
     ];
     let tags = prop::collection::vec(tag, 0..3);
+    let reach = prop::sample::select(vec![PurgeReach::Every, PurgeReach::ExceptImmutable]);
     prop_oneof![
-        6 => (prop::collection::vec(selector, 1..3), any::<bool>())
-            .prop_map(|(selectors, soft)| Event::Purge(selectors, soft)),
+        6 => (prop::collection::vec(selector, 1..3), any::<bool>(), reach)
+            .prop_map(|(selectors, soft, reach)| Event::Purge(selectors, soft, reach)),
+        1 => Just(Event::Restart),
         4 => Just(Event::Begin),
-        6 => (any::<usize>(), site(), target, tags)
-            .prop_map(|(which, site, target, tags)| Event::Store(which, site, target, tags)),
+        6 => (any::<usize>(), site(), target, tags, any::<bool>()).prop_map(
+            |(which, site, target, tags, immutable)| Event::Store(which, site, target, tags, immutable)
+        ),
         1 => Just(Event::BeginSweep),
         1 => Just(Event::EndSweep),
     ]
@@ -245,7 +253,7 @@ fn event() -> impl Strategy<Value = Event> {
 /// All purges and all stored responses.
 #[derive(Default)]
 struct Naive {
-    purges: Vec<(Vec<Owned>, PurgeStrength)>,
+    purges: Vec<(u64, Vec<Owned>, PurgeStrength, PurgeReach)>,
     stored: Vec<(PurgeMark, String, String, Vec<String>)>,
 }
 
@@ -253,9 +261,12 @@ impl Naive {
     fn purge_state(&self, n: usize) -> PurgeState {
         let (mark, site, target, tags) = &self.stored[n];
         let path = target.split('?').next().unwrap();
-        let later = self.purges.iter().skip(usize::try_from(mark.stamp()).unwrap());
+        let later = self.purges.iter().filter(|(epoch, ..)| *epoch > mark.stamp());
         let mut standing = PurgeState::Current;
-        for (selectors, strength) in later {
+        for (_, selectors, strength, reach) in later {
+            if *reach == PurgeReach::ExceptImmutable && mark.tags().is_immutable() {
+                continue;
+            }
             let matches = selectors.iter().any(|selector| match selector {
                 Owned::All => true,
                 Owned::Site(named) => named == site,
@@ -278,25 +289,30 @@ impl Naive {
 /// Plays `events`, and checks `law` for each stored response after each: the table's answer and the
 /// expected one.
 fn play(limits: EpochLimits, events: Vec<Event>, law: impl Fn(PurgeState, PurgeState) -> bool) {
-    let epochs = Epochs::new(limits, 99);
+    let mut epochs = Epochs::new(limits, 99);
     let (mut naive, mut flights, mut sweep) = (Naive::default(), Vec::<Stamp>::new(), None);
     for event in events {
         match event {
-            Event::Purge(selectors, soft) => {
+            Event::Purge(selectors, soft, reach) => {
                 let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
-                epochs.apply(selectors.iter().map(Owned::selector), strength);
-                naive.purges.push((selectors, strength));
+                let epoch =
+                    epochs.apply_with_reach(selectors.iter().map(Owned::selector), strength, reach);
+                naive.purges.push((epoch, selectors, strength, reach));
+            }
+            Event::Restart => {
+                flights.clear();
+                sweep = None;
+                epochs = Epochs::restore(limits, 99, epochs.snapshot());
             }
             Event::Begin => flights.push(epochs.stamp()),
-            Event::Store(which, site, target, tags) => {
+            Event::Store(which, site, target, tags, immutable) => {
                 if flights.is_empty() {
                     continue;
                 }
                 let stamp = flights.swap_remove(which % flights.len());
-                let mark = PurgeMark::new(
-                    stamp.epoch(),
-                    epochs.hash_tags(tags.iter().map(String::as_str)),
-                );
+                let hashed = epochs.hash_tags(tags.iter().map(String::as_str));
+                let hashed = if immutable { hashed.to_immutable() } else { hashed };
+                let mark = PurgeMark::new(stamp.epoch(), hashed);
                 naive.stored.push((mark, site, target, tags));
             }
             Event::BeginSweep => {
@@ -343,12 +359,13 @@ proptest! {
 /// must survive.
 #[test]
 fn nested_folding_keeps_prefix_lengths() {
-    let prefix = |path: &str| Event::Purge(vec![Owned::Prefix(None, path.into())], false);
+    let prefix =
+        |path: &str| Event::Purge(vec![Owned::Prefix(None, path.into())], false, PurgeReach::Every);
     let events = vec![
-        Event::Purge(vec![Owned::Url("a".into(), "/".into())], false),
+        Event::Purge(vec![Owned::Url("a".into(), "/".into())], false, PurgeReach::Every),
         prefix("/x"),
         Event::Begin,
-        Event::Store(0, "a".into(), "//".into(), Vec::new()),
+        Event::Store(0, "a".into(), "//".into(), Vec::new(), false),
         prefix("//"),
     ];
     play(EpochLimits { selectors: 2, shards: 1 }, events, |found, want| found == want);

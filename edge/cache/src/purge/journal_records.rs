@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::purge::epochs::PersistedEpochs;
 
-/// The newest version that this program reads, and the one that it writes.
-const VERSION: u32 = 1;
+/// The newest version that this program reads, and the one that it writes. Version 2 has the records
+/// of version 1, but selectors that a reader of version 1 would overlook, such as those of purges
+/// that keep immutable responses.
+const VERSION: u32 = 2;
 
 /// Selectors in one record of a snapshot.
 const SELECTORS_PER_RECORD: usize = 1_000;
@@ -87,7 +89,7 @@ impl JournalState {
     pub(crate) fn from_records(records: &[Vec<u8>]) -> Result<Option<Self>, RecordError> {
         let Some((first, rest)) = records.split_first() else { return Ok(None) };
         let seed = match postcard::from_bytes(first) {
-            Ok(Record::Begin { version: VERSION, seed }) => seed,
+            Ok(Record::Begin { version: 1..=VERSION, seed }) => seed,
             Ok(Record::Begin { version, .. }) => return Err(RecordError::NewerVersion(version)),
             Ok(_) | Err(_) => return Err(RecordError::UnknownFormat(0)),
         };
@@ -209,7 +211,14 @@ mod tests {
             "040580a0f1c2b134",
             "02026333",
         ];
-        assert_eq!(found, version_1);
+        let mut version_2 = version_1;
+        version_2[0] = "000207";
+        assert_eq!(found, version_2);
+        let records = version_1.map(|record| {
+            let byte = |at| u8::from_str_radix(&record[at..at + 2], 16).unwrap();
+            (0..record.len()).step_by(2).map(byte).collect::<Vec<u8>>()
+        });
+        assert_eq!(JournalState::from_records(&records), Ok(Some(memory())));
         let newer = Record::Begin { version: VERSION + 1, seed: 7 }.encode();
         assert_eq!(
             JournalState::from_records(&[newer]),

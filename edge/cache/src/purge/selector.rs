@@ -157,3 +157,11 @@ pub enum PurgeStrength {
     /// Matching responses become stale.
     Soft,
 }
+
+/// Which of the responses that match its selectors a purge applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PurgeReach {
+    Every,
+    /// Keeps those for which [`crate::purge::tags::is_immutable`] is true.
+    ExceptImmutable,
+}

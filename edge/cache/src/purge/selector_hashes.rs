@@ -58,6 +58,17 @@ impl SelectorHashes {
         chain_hash(tag, site)
     }
 
+    /// The hash under which a selector has its purges that keep immutable responses. The high bits,
+    /// which select the shard, stay the same.
+    pub(crate) fn except_immutable(selector: u64) -> u64 {
+        selector ^ 1
+    }
+
+    /// The hash of the selector for everything: the empty prefix of all sites.
+    pub(crate) fn all(&self) -> u64 {
+        self.prefix(self.site(None), 0, 0)
+    }
+
     pub(crate) fn group(&self, group: &Group<'_>) -> u64 {
         chain_hash(chain_hash(self.hash(GROUP, group.site), group.host), group.name)
     }
@@ -113,6 +124,7 @@ mod tests {
             0x993C_F5A3_44B4_70CA,
         ];
         assert_eq!(found, golden);
+        assert_eq!(SelectorHashes::except_immutable(golden[0]), 0x3DEC_BD7D_9864_EA3D);
     }
 
     #[test]

@@ -3,6 +3,9 @@
 //! Selectors are stored as hashes: a collision only costs a fetch. A `prefix` need not end at a
 //! segment. A path is hashed once, with one lookup per known prefix length.
 //!
+//! The purges that keep immutable responses have their own entry for each selector, its twin, which
+//! only other responses look up. So they never replace or weaken a plain purge.
+//!
 //! # Invariants
 //! - Bounded: if the table is full, the older half of a shard is folded into the containing
 //!   selector, the site or everything. That purges more, never less.
@@ -16,7 +19,7 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 
 use crate::purge::prefix_lengths::{MAX_PREFIX, PrefixCounts, PrefixLength, PrefixLengths};
-use crate::purge::selector::{PurgeStrength, Resource, Selector};
+use crate::purge::selector::{PurgeReach, PurgeStrength, Resource, Selector};
 use crate::purge::selector_hashes::SelectorHashes;
 use crate::purge::sync::{AtomicU64, Ordering, RwLock};
 
@@ -217,22 +220,32 @@ impl SelectorTable {
     ///
     /// Reads from narrow selectors to wide ones. [`Self::fold`] moves a purge in that direction,
     /// so in any other order a concurrent reader could miss it.
-    pub(crate) fn newest(&self, resource: &Resource<'_>, tags: &[u64]) -> NewestEpochs {
+    pub(crate) fn newest(
+        &self,
+        resource: &Resource<'_>,
+        tags: &[u64],
+        is_immutable: bool,
+    ) -> NewestEpochs {
         let mut newest = NewestEpochs::default();
+        let mut read = |hash| {
+            let twin = (!is_immutable).then(|| SelectorHashes::except_immutable(hash));
+            newest.raise(self.find(hash, twin));
+        };
         for tag in tags {
-            newest.raise(self.find(*tag));
-            newest.raise(self.find(SelectorHashes::site_tag(resource.site, *tag)));
+            read(*tag);
+            read(SelectorHashes::site_tag(resource.site, *tag));
         }
         let targets = resource.add_folded_targets();
         let resource = Resource { target: &targets, ..*resource };
         for resource in resource.split_targets() {
             for url in resource.list_covering() {
-                newest.raise(self.find(self.hashes.url(&url)));
+                read(self.hashes.url(&url));
             }
-            self.for_each_prefix(&resource, |_, found| newest.raise(found));
+            self.for_each_prefix(&resource, |_, hash| read(hash));
         }
         // Again, because the site is the shortest prefix, and so was read before the longer ones.
-        newest.raise(self.find(self.site_hash(resource.site)));
+        read(self.site_hash(resource.site));
+        read(self.hashes.all());
         newest.raise(self.newest_global());
         newest
     }
@@ -242,40 +255,45 @@ impl SelectorTable {
         self.hashes.prefix(self.hashes.site(Some(site)), 0, 0)
     }
 
-    /// The newest epochs of one selector.
-    pub(crate) fn newest_for_selector(&self, selector: Selector<'_>) -> NewestEpochs {
-        let entry = self.entry(selector, NewestEpochs::default());
-        entry.map_or_else(|| self.newest_global(), |(hash, _)| self.find(hash))
+    /// The newest epochs of the purges of one selector that have this `reach`.
+    pub(crate) fn newest_for_selector(
+        &self,
+        selector: Selector<'_>,
+        reach: PurgeReach,
+    ) -> NewestEpochs {
+        let entry = self.entry(selector, reach, NewestEpochs::default());
+        entry.map_or_else(|| self.newest_global(), |(hash, _)| self.find(hash, None))
     }
 
-    /// All matching prefixes in the table with their epochs; a whole site counts as the empty
-    /// prefix.
-    pub(crate) fn matching_prefixes<'p>(
-        &self,
-        resource: &Resource<'p>,
-    ) -> Vec<(Selector<'p>, NewestEpochs)> {
+    /// The prefixes of `resource` that the table may have; a whole site counts as the empty prefix.
+    pub(crate) fn list_prefixes<'p>(&self, resource: &Resource<'p>) -> Vec<Selector<'p>> {
         let mut found = Vec::new();
         for resource in resource.split_targets() {
-            self.for_each_prefix(&resource, |selector, newest| {
-                let entry = (selector, newest);
-                if newest.latest() > 0 && !found.contains(&entry) {
-                    found.push(entry);
+            self.for_each_prefix(&resource, |selector, _| {
+                if !found.contains(&selector) {
+                    found.push(selector);
                 }
             });
         }
         found
     }
 
-    /// The hash and entry of a selector; `None` for purge-all, which is stored separately.
+    /// The hash and entry of a selector; `None` for a plain purge-all, which is stored separately.
     pub(crate) fn entry(
         &self,
         selector: Selector<'_>,
+        reach: PurgeReach,
         newest: NewestEpochs,
     ) -> Option<(u64, Entry)> {
         let hashes = &self.hashes;
         let site_hash = |site| self.site_hash(site);
-        Some(match selector {
-            Selector::All | Selector::Prefix { site: None, path: "" } => return None,
+        let (hash, entry) = match selector {
+            Selector::All | Selector::Prefix { site: None, path: "" } => match reach {
+                PurgeReach::Every => return None,
+                PurgeReach::ExceptImmutable => {
+                    (hashes.all(), Entry { newest, home: None, length: None })
+                }
+            },
             Selector::Site(site) => {
                 let length = Some(PrefixLength { any_site: false, bytes: 0 });
                 (site_hash(site), Entry { newest, home: None, length })
@@ -301,7 +319,11 @@ impl SelectorTable {
                 let home = Some(site_hash(group.site));
                 (hashes.group(&group), Entry { newest, home, length: None })
             }
-        })
+        };
+        match reach {
+            PurgeReach::Every => Some((hash, entry)),
+            PurgeReach::ExceptImmutable => Some((SelectorHashes::except_immutable(hash), entry)),
+        }
     }
 
     fn shard(&self, hash: u64) -> &Shard {
@@ -309,11 +331,13 @@ impl SelectorTable {
         self.shards.get(index).expect("there is at least one shard, and the index is below")
     }
 
-    fn find(&self, hash: u64) -> NewestEpochs {
+    /// The newest epochs of the entries with `hash`, and with `twin` in the same shard.
+    fn find(&self, hash: u64, twin: Option<u64>) -> NewestEpochs {
         let shard = self.shard(hash).read();
-        let mut newest =
-            shard.purges.get(&hash).map_or(NewestEpochs::default(), |entry| entry.newest);
-        if let Some(entry) = shard.invalidations.get(&hash) {
+        let twin = twin.and_then(|twin| shard.purges.get(&twin));
+        let entries = [shard.purges.get(&hash), shard.invalidations.get(&hash), twin];
+        let mut newest = NewestEpochs::default();
+        for entry in entries.into_iter().flatten() {
             newest.raise(entry.newest);
         }
         newest
@@ -326,11 +350,11 @@ impl SelectorTable {
         }
     }
 
-    /// Visits the prefixes of the path whose length occurs in the table.
+    /// Visits the prefixes of the path whose length occurs in the table, with their hashes.
     fn for_each_prefix<'p>(
         &self,
         resource: &Resource<'p>,
-        mut visit: impl FnMut(Selector<'p>, NewestEpochs),
+        mut visit: impl FnMut(Selector<'p>, u64),
     ) {
         let path = resource.path();
         let hashes = &self.hashes;
@@ -348,8 +372,7 @@ impl SelectorTable {
                 [(one_site, Some(resource.site), one), (all_sites, None, all)]
             {
                 if is_set {
-                    let found = self.find(hashes.prefix(hash, rolled, length));
-                    visit(Selector::Prefix { site, path }, found);
+                    visit(Selector::Prefix { site, path }, hashes.prefix(hash, rolled, length));
                 }
             }
         });

@@ -7,9 +7,11 @@
 use std::borrow::Cow;
 use std::str::from_utf8;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use meridian_control_wire::tag::{InvalidTag, list_separators, normalize_tag};
 use meridian_edge_base::message::header_kinds::SURROGATE_SOURCE;
+use meridian_edge_semantics::cache_control::CacheControl;
+use meridian_edge_semantics::content_kind::ContentKind;
 use meridian_edge_semantics::groups::{CACHE_GROUPS, parse_groups};
 use meridian_edge_semantics::stored::StoredHead;
 
@@ -33,7 +35,18 @@ pub fn hash_labels<'r>(
     surrogate: &HeaderMap,
     head: &StoredHead,
 ) -> Tags {
-    hash_all(epochs, resource, surrogate, &head.headers, &list_groups(head))
+    let tags = hash_all(epochs, resource, surrogate, &head.headers, &list_groups(head));
+    if is_immutable(head.status, &head.headers) { tags.to_immutable() } else { tags }
+}
+
+/// Whether `--except-immutable` keeps a response with these `headers`, as rules have left them.
+///
+/// Servers often set `immutable` for a whole folder, and so also on its errors, its redirects, and
+/// the page that they send for a missing file. Kept, these would hide the new release.
+pub fn is_immutable(status: StatusCode, headers: &HeaderMap) -> bool {
+    matches!(status, StatusCode::OK | StatusCode::PARTIAL_CONTENT)
+        && ContentKind::from_headers(headers) != ContentKind::Page
+        && CacheControl::from_headers(headers).immutable
 }
 
 /// Like [`hash_labels`], for `headers` that no rule has edited.

@@ -4,6 +4,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use http_body::Body as _;
 use meridian_edge_base::message::header_kinds::{HeaderKinds, SURROGATE_SOURCE};
 use meridian_edge_cache::purge::epochs::PurgeMark;
+use meridian_edge_cache::purge::tags::is_immutable;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
@@ -127,9 +128,14 @@ pub(crate) fn build_entry(
 }
 
 /// Reduces the head of a file to that of its slices: validators, `Vary`, the length of the file,
-/// and the groups, which the disk restores from their header.
+/// and the headers from which the disk restores their groups and whether they are immutable.
 pub(super) fn strip_slice_head(head: HeadMut<'_>) {
-    let names = [header::CONTENT_LENGTH, CACHE_GROUPS];
+    let is_immutable = is_immutable(head.meta.status, head.headers);
+    let mut names = vec![header::CONTENT_LENGTH, CACHE_GROUPS];
+    names.extend(is_immutable.then_some(header::CONTENT_TYPE));
     let kept = head.headers.iter().filter(|(name, _)| names.contains(name));
     *head.headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+    if is_immutable {
+        head.headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("immutable"));
+    }
 }

@@ -36,7 +36,9 @@ use meridian_edge_base::message::host;
 use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::epochs::Epochs;
 use meridian_edge_cache::purge::journal::PurgeJournal;
-use meridian_edge_cache::purge::selector::{PurgeStrength, Resource, Selector, fold_prefix};
+use meridian_edge_cache::purge::selector::{
+    PurgeReach, PurgeStrength, Resource, Selector, fold_prefix,
+};
 use meridian_edge_cache::store::key::{self, KeyParts, write_key};
 use meridian_edge_site::evaluate;
 use meridian_edge_site::fingerprint::ALL_PATHS;
@@ -75,16 +77,18 @@ struct PurgeTerms<'p> {
     /// The site that it is limited to.
     site: Option<&'p str>,
     strength: PurgeStrength,
+    reach: PurgeReach,
 }
 
 impl<'p> IncomingPurge<'p> {
     fn read_terms(self) -> PurgeTerms<'p> {
-        let (Self::Logged(Operation { selectors, site, soft, .. })
-        | Self::Early(Operation { selectors, site, soft, .. })
-        | Self::Snapshot(SnapItem { selectors, site, soft, .. })
-        | Self::Local(PurgeSpec { selectors, site, soft, .. })) = self;
+        let (Self::Logged(Operation { selectors, site, soft, except_immutable, .. })
+        | Self::Early(Operation { selectors, site, soft, except_immutable, .. })
+        | Self::Snapshot(SnapItem { selectors, site, soft, except_immutable, .. })
+        | Self::Local(PurgeSpec { selectors, site, soft, except_immutable, .. })) = self;
         let strength = if *soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
-        PurgeTerms { selectors, site: site.as_deref(), strength }
+        let reach = if *except_immutable { PurgeReach::ExceptImmutable } else { PurgeReach::Every };
+        PurgeTerms { selectors, site: site.as_deref(), strength, reach }
     }
 }
 
@@ -297,7 +301,7 @@ impl Purger {
     /// Returns the epoch of the purge. The edge need not have the site that it is limited to: it may
     /// be about to get it, or have its responses on disk.
     fn translate_and_apply(&self, sites: &Sites, terms: PurgeTerms<'_>) -> u64 {
-        let PurgeTerms { selectors, site, strength } = terms;
+        let PurgeTerms { selectors, site, strength, reach } = terms;
         let mut translated = Vec::new();
         for selector in selectors {
             if let (WireSelector::Tag(tag), Some(site)) = (selector, site) {
@@ -324,6 +328,7 @@ impl Purger {
         self.raise_epochs(
             translated.iter().chain(&folded).flat_map(KeySelector::list_selectors),
             strength,
+            reach,
         )
     }
 
@@ -331,10 +336,11 @@ impl Purger {
         &self,
         selectors: impl IntoIterator<Item = Selector<'s>>,
         strength: PurgeStrength,
+        reach: PurgeReach,
     ) -> u64 {
         // First, so that a fetch whose stamp covers the purge also sees its time.
         self.last_purge.lock().0 = Some(sys::now());
-        let epoch = self.epochs.apply(selectors, strength);
+        let epoch = self.epochs.apply_with_reach(selectors, strength, reach);
         self.changed.notify_one();
         epoch
     }
@@ -352,7 +358,7 @@ impl Purger {
     /// Purges everything: no stored response can be trusted.
     pub fn purge_all(&self) {
         self.counters.dropped_all.fetch_add(1, Ordering::Relaxed);
-        self.raise_epochs([Selector::All], PurgeStrength::Hard);
+        self.raise_epochs([Selector::All], PurgeStrength::Hard, PurgeReach::Every);
     }
 
     /// Purges the paths of `site` that a change has outdated, or all with [`ALL_PATHS`].
@@ -363,17 +369,17 @@ impl Purger {
         folded.retain(|prefix| !prefixes.contains(&prefix.as_ref()));
         self.cursors.announce_site_purge(self.epochs.current());
         if prefixes == [ALL_PATHS] {
-            self.raise_epochs([Selector::Site(site)], PurgeStrength::Hard);
+            self.raise_epochs([Selector::Site(site)], PurgeStrength::Hard, PurgeReach::Every);
         } else {
             let paths = prefixes.iter().copied().chain(folded.iter().map(AsRef::as_ref));
             let selectors = paths.map(|path| Selector::Prefix { site: Some(site), path });
-            self.raise_epochs(selectors, PurgeStrength::Hard);
+            self.raise_epochs(selectors, PurgeStrength::Hard, PurgeReach::Every);
         }
     }
 
     /// Makes the responses of `site` stale.
     pub fn expire_site(&self, site: &str) {
-        self.raise_epochs([Selector::Site(site)], PurgeStrength::Soft);
+        self.raise_epochs([Selector::Site(site)], PurgeStrength::Soft, PurgeReach::Every);
     }
 
     /// Operations applied since the start.
@@ -833,7 +839,7 @@ mod tests {
         purges.apply_once(&sites, &first);
         purges.apply_once(&sites, &first);
         assert_eq!(
-            purges.epochs.newest_for_selector(Selector::Tag("a")),
+            purges.epochs.newest_for_selector(Selector::Tag("a"), PurgeReach::Every),
             NewestEpochs { hard: 1, soft: 0 }
         );
         assert_eq!((purges.applied_count(), purges.epochs.current()), (1, 1));
@@ -844,7 +850,7 @@ mod tests {
         assert_eq!(purges.operation_id(3).as_deref(), Some("third"));
         purges.apply_once(&sites, &first); // not remembered any more: applied again
         assert_eq!(
-            purges.epochs.newest_for_selector(Selector::Tag("a")),
+            purges.epochs.newest_for_selector(Selector::Tag("a"), PurgeReach::Every),
             NewestEpochs { hard: 4, soft: 0 }
         );
     }

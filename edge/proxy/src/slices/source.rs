@@ -146,8 +146,12 @@ impl SliceSource {
         variants: &[CacheObject],
     ) -> Option<StoredBody> {
         let RequestContext { core, client, .. } = &self.context;
-        let variants: Vec<_> =
-            variants.iter().filter(|slice| self.has_same_content(slice)).cloned().collect();
+        // An immutable slice may have outlived a purge, which counts if the file is no longer immutable.
+        let is_usable = |slice: &&CacheObject| {
+            self.has_same_content(slice)
+                && (self.object.mark().tags().is_immutable() || !slice.mark().tags().is_immutable())
+        };
+        let variants: Vec<_> = variants.iter().filter(is_usable).cloned().collect();
         let found = core.edge.store.select(key.as_str(), &variants, &client.headers, core.now());
         let Lookup::Found(slice) = found else { return None };
         let length = self.object.body().len().saturating_sub(index * self.size).min(self.size);

@@ -9,7 +9,7 @@ use meridian_control_wire::cursor::Position;
 use meridian_control_wire::frame::Hello;
 use meridian_edge_cache::purge::control_lag::ControlLag;
 use meridian_edge_cache::purge::disk_validity::DiskUsability;
-use meridian_edge_cache::purge::selector::{Resource, Selector};
+use meridian_edge_cache::purge::selector::{PurgeReach, Resource, Selector};
 use meridian_edge_http::clock::{SharedClock, SystemClock};
 use serde_json::json;
 
@@ -106,8 +106,11 @@ fn goes_on_after_a_restart_with_all_that_was_told() {
     );
     assert!(edge.sites.load().by_name("shop").is_some());
     let url = Resource { site: "shop", host: "", target: "/a" };
-    assert!(edge.epochs.newest_for_selector(Selector::Url(url)).hard > 0);
-    assert_eq!(edge.epochs.newest_for_selector(Selector::Site("filed")).latest(), 0);
+    assert!(edge.epochs.newest_for_selector(Selector::Url(url), PurgeReach::Every).hard > 0);
+    assert_eq!(
+        edge.epochs.newest_for_selector(Selector::Site("filed"), PurgeReach::Every).latest(),
+        0
+    );
 
     let is_attached = || edge.counters.caught_up.load(Ordering::Relaxed) == 1;
     assert!(matches!(stream.old(), DiskUsability::WaitUntil(_)) && !is_attached());
@@ -141,9 +144,13 @@ fn purges_sites_whose_keys_have_changed_while_it_was_away() {
     begun(folder.path());
     for (site, is_purged) in [("", false), ("preserve_host = true", true), ("", true)] {
         let stream = start(folder.path(), site);
-        let before = stream.edge.epochs.newest_for_selector(Selector::Site("filed")).hard;
+        let before =
+            stream.edge.epochs.newest_for_selector(Selector::Site("filed"), PurgeReach::Every).hard;
         assert_eq!(before > 0, is_purged, "{site}");
-        assert_eq!(stream.edge.epochs.newest_for_selector(Selector::Site("shop")).hard, 0);
+        assert_eq!(
+            stream.edge.epochs.newest_for_selector(Selector::Site("shop"), PurgeReach::Every).hard,
+            0
+        );
     }
 }
 
@@ -157,7 +164,9 @@ fn a_new_log_purges_only_the_sites_that_it_lacks() {
         Frame::SnapBegin { cursor: cursor(7), purge_all: true, restored: true },
         Frame::SnapEnd { cursor: cursor(7) },
     ]);
-    let is_purged = |site| stream.edge.epochs.newest_for_selector(Selector::Site(site)).hard > 0;
+    let is_purged = |site| {
+        stream.edge.epochs.newest_for_selector(Selector::Site(site), PurgeReach::Every).hard > 0
+    };
     assert_eq!((is_purged("shop"), is_purged("filed"), stream.dropped_all()), (true, false, 0));
 }
 

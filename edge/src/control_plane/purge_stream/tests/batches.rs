@@ -66,7 +66,7 @@ impl ChangeStream {
     }
 
     fn find_purge(&self, selector: Selector<'_>) -> u64 {
-        self.edge.epochs.newest_for_selector(selector).hard
+        self.edge.epochs.newest_for_selector(selector, PurgeReach::Every).hard
     }
 }
 
