@@ -186,7 +186,7 @@ fn parse_time(text: &str) -> u64 {
 }
 
 fn describe_purge(PurgeWithSites { listed, sites }: &PurgeWithSites) -> ChartEvent {
-    let PurgeEntry { selectors, soft, at, by, .. } = &listed.purge;
+    let PurgeEntry { selectors, soft, except_immutable, at, by, .. } = &listed.purge;
     let first = match selectors.first() {
         None | Some(Selector::All) => "everything".to_owned(),
         Some(Selector::Host(text) | Selector::Url(text)) => text.clone(),
@@ -200,7 +200,8 @@ fn describe_purge(PurgeWithSites { listed, sites }: &PurgeWithSites) -> ChartEve
     } else {
         String::new()
     };
-    let text = format!("Purged {first}{more}{}", if *soft { " (soft)" } else { "" });
+    let exception = if *except_immutable { " except immutable files" } else { "" };
+    let text = format!("Purged {first}{more}{exception}{}", if *soft { " (soft)" } else { "" });
     ChartEvent {
         at: parse_time(at),
         kind: "purge",

@@ -13,7 +13,8 @@ const EXAMPLES = { url: "/", prefix: "/img/", tag: "news", host: "shop.example",
 
 export const word = (selector) => (selector.all ? "everything" : Object.entries(selector).map(([kind, value]) =>
   (kind === "url" ? value : `${kind} ${typeof value === "object" ? `${value.host ?? ""}${value.path ?? ""}` : value}`)).join(" "));
-const selected = ({ selectors, soft }) => `${selectors.slice(0, 3).map(word).join(", ")}${selectors.length > 3 ? ` and ${selectors.length - 3} more` : ""}${soft ? " (soft)" : ""}`;
+const selected = ({ selectors, soft, except_immutable: keepsImmutable }) => `${selectors.slice(0, 3).map(word).join(", ")}${selectors.length > 3 ? ` and ${selectors.length - 3} more` : ""}`
+  + `${keepsImmutable ? " except immutable files" : ""}${soft ? " (soft)" : ""}`;
 /// Without the key, the console cannot tell which site has the host of a URL.
 const nameSites = ({ sites }) => (!sites ? DASH : sites.join(", ") || "All sites");
 

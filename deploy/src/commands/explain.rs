@@ -375,15 +375,17 @@ fn format_purges(stored: &StoredVariant) -> Vec<String> {
         let (purge, action) = match matching.effect.as_deref()? {
             "purged" => (matching.hard.as_ref()?, "purged by"),
             "outdated" => (matching.soft.as_ref()?, "marked stale by a soft purge of"),
+            "kept" => (matching.hard.as_ref().or(matching.soft.as_ref())?, "kept by a purge of"),
             _ => return None,
         };
+        let exception = if matching.except_immutable { " except immutable files" } else { "" };
         let id = purge.id.as_ref().map(|id| format!(" (purge id {id})")).unwrap_or_default();
-        Some(format!("{action} {}{id}", format_selector(&matching.selector)))
+        Some(format!("{action} {}{exception}{id}", format_selector(&matching.selector)))
     });
     let mut parts: Vec<String> = removed.collect();
     if stored.standing == "current" && !stored.selectors.is_empty() {
-        let all: Vec<_> =
-            stored.selectors.iter().map(|item| format_selector(&item.selector)).collect();
+        let plain = stored.selectors.iter().filter(|item| !item.except_immutable);
+        let all: Vec<_> = plain.map(|item| format_selector(&item.selector)).collect();
         parts.push(format!("matching purges: {}, or a prefix of its path", all.join(", ")));
     }
     parts
@@ -575,6 +577,7 @@ mod tests {
             let all = MatchingSelector { selector: json!({"all": true}), ..Default::default() };
             let tag = MatchingSelector {
                 selector: json!({"tag": "news"}),
+                except_immutable: false,
                 hard: Some(purge.clone()),
                 soft: Some(purge),
                 effect: effect.map(str::to_owned),
