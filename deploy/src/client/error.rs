@@ -103,6 +103,7 @@ impl ClientError {
     pub(crate) fn may_have_applied(&self) -> bool {
         match self {
             Self::Timeout { .. } | Self::Protocol { .. } | Self::InvalidBody { .. } => true,
+            Self::Rejected { status: StatusCode::NOT_IMPLEMENTED, .. } => false,
             Self::Rejected { status, .. } => status.is_server_error() && !self.is_no_quorum(),
             Self::Url { .. } | Self::Unreachable { .. } | Self::Tls { .. } => false,
         }

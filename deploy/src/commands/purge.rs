@@ -529,7 +529,9 @@ mod tests {
 
     #[tokio::test]
     async fn refusals_are_final() {
-        for (status, code) in [(403, "forbidden"), (422, "idempotency_mismatch")] {
+        for (status, code) in
+            [(403, "forbidden"), (422, "idempotency_mismatch"), (501, "not_offered")]
+        {
             let control = Scripted::start([refused(status, code)]).await;
             let error = send(&control, "none", Duration::from_secs(10)).await.unwrap_err();
             assert!(matches!(error, CommandError::Client(_)), "{error}");
