@@ -12,8 +12,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use meridian_console::cluster::LAB_DIR_PREFIX;
 use meridian_control_node::sys::platform::list_open_files;
+use meridian_report::cluster::LAB_DIR_PREFIX;
 
 use crate::cli::target::DEFAULT_DIR;
 use crate::cluster::{self, ClusterError};

@@ -11,8 +11,8 @@ use std::process::ExitCode;
 
 use meridian_config::violation::Violations;
 use meridian_load::error::LoadError;
+use meridian_report::client::error::ClientError;
 
-use crate::client::error::ClientError;
 use crate::cluster::ClusterError;
 use crate::commands::up::error::UpError;
 

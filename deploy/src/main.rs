@@ -2,7 +2,7 @@
 //!
 //! - [`cli`] the arguments · [`commands`] what each command does
 //! - [`target`] the cluster or edge that a command addresses · [`discovery`] finds a running one ·
-//!   [`cluster`] its description · [`client`] calls it
+//!   [`cluster`] its description · [`retry`] repeats calls to it · [`command_trace`] traces them
 //! - [`url_input`] URLs as people type them · [`reachable`] the address of a listener for others
 //! - [`local_authority`] certificates for `localhost`
 //! - [`telemetry`] the log of a node · [`service_manager`] notifies systemd
@@ -11,8 +11,8 @@
 //! The logic of nodes is in the crate of each role.
 
 mod cli;
-mod client;
 mod cluster;
+mod command_trace;
 mod commands;
 mod discovery;
 mod error;
@@ -20,6 +20,7 @@ mod local_authority;
 mod numbers;
 mod output;
 mod reachable;
+mod retry;
 #[cfg(test)]
 mod scripted;
 mod service_manager;
@@ -59,7 +60,7 @@ fn main() -> ExitCode {
     // Builds the complete help texts only if parsing fails, since that takes longer than most
     // commands.
     let cli = Cli::try_parse().or_else(|_needs_help| parse_with_help());
-    match cli.and_then(|cli| client::command_trace::run_traced(cli.command, dispatch)) {
+    match cli.and_then(|cli| command_trace::run_traced(cli.command, dispatch)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         Err(error @ CommandError::Configuration(_)) => {

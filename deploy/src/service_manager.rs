@@ -14,11 +14,10 @@ use std::time::Duration;
 use http::StatusCode;
 use meridian_control_node::sys::handover::{self, Step};
 use meridian_control_node::upgrade::is_restarting;
+use meridian_report::client::Client;
 use sd_notify::NotifyState;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-
-use crate::client::Client;
 
 /// Interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -16,11 +16,11 @@ use meridian_control_client::client::ClusterCa;
 use meridian_control_wire::Edges;
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::join::JoinRole;
+use meridian_report::client::error::ClientError;
+use meridian_report::client::{Client, TARGET_CA};
 use tokio::time::timeout;
 
 use crate::cli::target::{DEFAULT_DIR, TargetArgs};
-use crate::client::error::ClientError;
-use crate::client::{Client, TARGET_CA};
 use crate::cluster::{Cluster, ClusterError};
 use crate::discovery::{self, Search};
 use crate::error::CommandError;

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use meridian_config::shared::Level;
 use meridian_control_node::replica_names::replace_node_ids;
+use meridian_report::text::round_durations;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::Writer;
@@ -27,7 +28,6 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
-use crate::numbers::round_durations;
 use crate::output::escape_line;
 
 /// Target of events that operators should see, whatever the level.

@@ -12,14 +12,14 @@ use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::outage::{OutageQuery, OutageVerdicts};
 use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::EdgeTraffic;
+use meridian_report::cluster::Role;
+use meridian_report::node_client::{NodeClient, ReadConsistency};
+use meridian_report::outage::{Edge, EdgeApi};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::cluster::Role;
-use crate::node_client::{NodeClient, ReadConsistency};
 use crate::nodes::Nodes;
-use crate::outage::{Edge, EdgeApi};
 
 /// Max response size of one edge, in bytes.
 const MAX_RESPONSE: usize = 8 << 20;

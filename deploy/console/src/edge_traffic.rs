@@ -10,6 +10,9 @@ use std::time::Duration;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::query::{Plus, parse_params};
 use meridian_control_wire::traffic::{EdgeTraffic, TailLine, TailPage};
+use meridian_report::outage::report::build_report;
+use meridian_report::outage::{self, Options, QUERY_TIMEOUT, UrlList, WeightedUrl};
+use meridian_report::traffic::{Report, SINCE_CHANGE, Unreachable, merge};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -17,9 +20,6 @@ use serde::de::DeserializeOwned;
 
 use crate::edge_admin::{EdgeAdmin, Responses, call_edges, list_edges};
 use crate::nodes::Nodes;
-use crate::outage::report::build_report;
-use crate::outage::{self, Options, QUERY_TIMEOUT, UrlList, WeightedUrl};
-use crate::traffic::{Report, SINCE_CHANGE, Unreachable, merge};
 
 /// Timeout for one edge. Well below the five seconds after which an edge stops recording its tail.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use meridian_control_wire::edge_status::{EdgeStatus, OriginStatus};
+use meridian_report::cluster::Role;
+use meridian_report::node_client::ReadConsistency;
+use meridian_report::watch::Topology;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::cluster::Role;
-use crate::node_client::ReadConsistency;
-use crate::nodes::{Nodes, Topology};
+use crate::nodes::Nodes;
 
 /// Max edges that are queried for their view of the origins.
 const MAX_EDGES: usize = 12;

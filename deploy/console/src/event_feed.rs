@@ -354,11 +354,11 @@ mod tests {
 
     use meridian_control_node::problem::Code;
     use meridian_control_node::sys;
+    use meridian_report::request_rates::RequestCounts;
+    use meridian_report::view::{ClusterView, GeoLocation, NodeState, NodeView, RegionView};
     use tokio_util::sync::CancellationToken;
 
     use super::{CLUSTER_EVENT, EventFeed, MAX_STREAMS, RETENTION, SECOND_EVENT, Subscriber};
-    use crate::request_rates::RequestCounts;
-    use crate::view::{ClusterView, GeoLocation, NodeState, NodeView, RegionView};
 
     /// The names of the events in a piece, and whether one has the last seconds.
     fn events(text: &str) -> String {

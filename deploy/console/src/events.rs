@@ -15,15 +15,15 @@ use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_history::{SiteHistory, SiteRevision};
 use meridian_control_wire::site_purge::find_host;
+use meridian_report::cluster::Role;
+use meridian_report::node_client::{NodeError, ReadConsistency};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::cluster::Role;
 use crate::edge_traffic::parse_query;
 use crate::memo::Memo;
-use crate::node_client::{NodeError, ReadConsistency};
 use crate::nodes::Nodes;
 use crate::series::parse_range;
 use crate::sites::parse_name;

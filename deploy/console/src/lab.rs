@@ -28,6 +28,8 @@ use std::time::{Duration, Instant};
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
 use meridian_lab::workdir::remove_abandoned;
+use meridian_report::cluster::{LAB_DIR_PREFIX, Role};
+use meridian_report::view::ActiveFault;
 use parking_lot::{Mutex, MutexGuard};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -35,7 +37,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
-use crate::cluster::{LAB_DIR_PREFIX, Role};
 use crate::event_feed::EventFeed;
 use crate::lab::breaker::Breaker;
 use crate::lab::cluster::{LabCluster, Launcher};
@@ -47,7 +48,6 @@ use crate::lab::stale_pages::StalePages;
 use crate::lab::undo::UndoFile;
 use crate::nodes::Nodes;
 use crate::subscriptions::Subscriptions;
-use crate::view::ActiveFault;
 
 /// An experiment ends when no page has shown it for this long.
 const UNVIEWED_TIMEOUT: Duration = Duration::from_secs(45);

@@ -21,17 +21,10 @@
 //!
 //! The console stores no data of its own: everything that it shows comes from the nodes.
 
-pub mod changes;
-pub mod cluster;
 pub mod error;
 pub mod load_tests;
-pub mod outage;
 pub mod problems;
-pub mod request_rates;
 pub mod sites;
-pub mod traffic;
-pub mod view;
-pub mod watch;
 
 mod access;
 mod assets;
@@ -42,10 +35,8 @@ mod event_feed;
 mod events;
 mod lab;
 mod memo;
-mod node_client;
 mod nodes;
 mod partitions;
-mod poller;
 mod purges;
 mod routes;
 mod series;
@@ -67,29 +58,29 @@ use meridian_control_node::sys::{self, TcpListener};
 use meridian_edge_http::server::api::serve_api;
 use meridian_edge_http::server::limits::Limits;
 use meridian_edge_http::server::service_listener::ListenerConfig;
+use meridian_report::changes::Change;
+use meridian_report::cluster::{DescribeCluster, DescribeClusterAt};
+use meridian_report::node_client::NodeClient;
+use meridian_report::request_rates::RequestCounts;
+use meridian_report::view::ClusterView;
+use meridian_report::watch::ClusterWatcher;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::AccessControl;
 use crate::assets::Assets;
-use crate::changes::Change;
-use crate::cluster::{DescribeCluster, DescribeClusterAt};
 use crate::error::ConsoleError;
 use crate::event_feed::{CHANGE_EVENT, CLUSTER_EVENT, EventFeed, SECOND_EVENT};
 use crate::events::EventSource;
 use crate::lab::Lab;
 use crate::lab::cluster::Launcher;
 use crate::load_tests::{LoadCommand, LoadTests};
-use crate::node_client::NodeClient;
 use crate::nodes::Nodes;
 use crate::problems::{CheckCluster, ProblemSource};
-use crate::request_rates::RequestCounts;
 use crate::series::SeriesSource;
 use crate::service::Service;
 use crate::state::Console;
 use crate::subscriptions::Subscriptions;
-use crate::view::ClusterView;
-use crate::watch::ClusterWatcher;
 
 /// Max open connections, enough for several tabs, phones and scripts.
 const MAX_CONNECTIONS: usize = 256;

@@ -5,7 +5,6 @@
 //!   segment, and `**` one or more.
 //! - Request size, response size and time are limited.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,12 +18,11 @@ use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::format_bearer;
-use meridian_control_wire::EdgeView;
 use meridian_control_wire::uncounted::UncountedMark;
+use meridian_report::cluster::{Cluster, Node, Role};
+use meridian_report::node_client::{NodeClient, NodeError, ReadConsistency, UNCOUNTED};
+use meridian_report::watch::Topology;
 use parking_lot::RwLock;
-
-use crate::cluster::{Cluster, Node, Role};
-use crate::node_client::{NodeClient, NodeError, ReadConsistency, UNCOUNTED};
 
 /// The allowed methods and paths, by role.
 const PROXIED_ROUTES: &[(Role, &str, &[&str])] = &[
@@ -83,16 +81,6 @@ const PROXY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Timeout for fetching an edge's value for the `UNCOUNTED` header.
 const MARK_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The current nodes and leader.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Topology {
-    pub(crate) cluster: Arc<Cluster>,
-    /// The control replica that receives requests.
-    pub(crate) leader: Option<String>,
-    /// The control plane's view of the edges, by name.
-    pub(crate) edges: Arc<BTreeMap<String, EdgeView>>,
-}
 
 /// The result of a request to a node's client listener.
 pub(crate) struct ClientFetch {
@@ -287,9 +275,9 @@ fn matches_pattern(pattern: &str, path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use http::Method;
+    use meridian_report::cluster::{Cluster, Role};
 
     use super::{is_proxied, token_for};
-    use crate::cluster::{Cluster, Role};
 
     #[test]
     fn edges_get_only_their_own_token_and_only_for_changes() {

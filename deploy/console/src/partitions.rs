@@ -8,10 +8,10 @@ use http::Request;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_links::change::{Action, LinkChange};
 use meridian_links::selector::REST;
+use meridian_report::cluster::{Node, Role};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Node, Role};
 use crate::nodes::Nodes;
 
 /// Timeout of a request to the links API.

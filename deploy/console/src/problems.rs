@@ -19,22 +19,22 @@ use meridian_control_node::sys;
 use meridian_control_wire::edge_status::OriginStatus;
 use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::series::{EdgeSeries, ResponseKind, SeriesRange, SeriesStep};
+use meridian_report::cluster::{Cluster, Node, Role};
+use meridian_report::poller::{ClusterSnapshot, EdgeProbe};
+use meridian_report::traffic::{compute_share, format_share};
+use meridian_report::view::{ClusterView, NodeState};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cluster::{Cluster, Node, Role};
 use crate::memo::Memo;
 use crate::nodes::Nodes;
-use crate::poller::{ClusterSnapshot, EdgeProbe};
 use crate::problems::onsets::{Key, Onset, Onsets};
 use crate::problems::wording::{
     About, EDGE_LOST, FRONT_LOST, NO_CHANGES, ORIGIN_LOST, REPLICA_LOST, Wording, describe_failure,
     find_wording,
 };
 use crate::series::{EdgeResponse, SeriesSource};
-use crate::traffic::{compute_share, format_share};
-use crate::view::{ClusterView, NodeState};
 
 /// How long a check is reused while the polls show no change.
 const CHECK_TTL: Duration = Duration::from_secs(5);

@@ -2,6 +2,8 @@
 
 use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::openapi;
+use meridian_report::outage;
+use meridian_report::traffic::Report;
 use serde_json::Value;
 
 use crate::edge_traffic::Tail;
@@ -10,7 +12,6 @@ use crate::events::{EventList, PurgesWithSites};
 use crate::lab::record::LabView;
 use crate::lab::{StartRequest, StepRequest};
 use crate::load_tests::{LoadList, LoadRequest, LoadView};
-use crate::outage;
 use crate::partitions::{ChangedLinks, CutRequest};
 use crate::problems::ProblemList;
 use crate::purges::{TypedPurge, TypedPurgeResult};
@@ -19,7 +20,6 @@ use crate::sites::edge_queries::Trial;
 use crate::sites::stored::SiteList;
 use crate::sites::{RolloutStart, SiteCheck, SiteEdit, SiteSaved, SiteState, SiteText, TrialStart};
 use crate::test_request::{TestRequest, TestResult};
-use crate::traffic::Report;
 
 /// An endpoint and its operation.
 pub(crate) struct Route {

@@ -15,16 +15,16 @@ use meridian_control_node::sys;
 use meridian_control_wire::series::{
     EdgeSeries, ResponseKind, SAMPLE_SECONDS, SeriesRange, SeriesStep,
 };
+use meridian_report::cluster::Role;
+use meridian_report::node_client::{NodeError, ReadConsistency};
+use meridian_report::traffic::Unreachable;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::cluster::Role;
 use crate::edge_traffic::{bad_query, build_target, parse_query};
 use crate::memo::Memo;
-use crate::node_client::{NodeError, ReadConsistency};
 use crate::nodes::Nodes;
-use crate::traffic::Unreachable;
 
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Max sites in the list.

@@ -17,7 +17,6 @@ mod draft;
 pub(crate) mod edge_queries;
 mod layout;
 pub(crate) mod loss;
-pub mod secrets;
 pub(crate) mod stored;
 #[cfg(test)]
 mod tests;

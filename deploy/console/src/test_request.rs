@@ -10,11 +10,11 @@ use http::header::ACCEPT;
 use http::{Request, Response};
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::steering::Steering;
+use meridian_report::cluster::{Cluster, Node, Role};
+use meridian_report::node_client::ReadConsistency;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Cluster, Node, Role};
-use crate::node_client::ReadConsistency;
 use crate::nodes::{ClientFetch, Nodes, unreachable_error};
 
 const MAX_PATH_LEN: usize = 8 << 10;

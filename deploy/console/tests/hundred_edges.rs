@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use http::{Request, StatusCode};
 use meridian_config::control::consistency::Consistency;
-use meridian_console::cluster::{Cluster, Node, Role};
 use meridian_console::load_tests::LoadCommand;
 use meridian_console::{Settings, bind};
 use meridian_control_node::response::{ApiResponse, Body, json};
@@ -21,6 +20,7 @@ use meridian_edge_http::server::connection::Connection;
 use meridian_edge_http::server::limits::Limits;
 use meridian_edge_http::server::service::HttpService;
 use meridian_edge_http::server::service_listener::{ListenerConfig, serve};
+use meridian_report::cluster::{Cluster, Node, Role};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;

@@ -8,11 +8,11 @@ use http::StatusCode;
 use meridian_config::atomic_file::{OWNER_ONLY, write_atomically};
 use meridian_control_tls::site_tls::CERT_PREFIX;
 use meridian_control_wire::join::ClusterBackup;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde_json::json;
 
 use crate::cli::backup::BackupArgs;
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::backup::format::{Backup, file_error};
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};

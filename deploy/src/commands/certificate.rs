@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use meridian_control_node::sys;
 use meridian_control_wire::replica_status::{CertificateStatus, ReplicaStatus};
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::certificate::{CertificateArgs, CertificateCommand, RenewArgs};
 use crate::cli::target::TargetArgs;
-use crate::client::Client;
-use crate::client::error::ClientError;
-use crate::client::retry::retry_call;
 use crate::commands::run::runtime;
 use crate::commands::status::certificates::format_acme;
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
+use crate::retry::retry_call;
 use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

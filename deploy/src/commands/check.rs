@@ -22,10 +22,10 @@ use meridian_control_tls::client_roots::ClientRoots;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::local_ca::LocalCa;
 use meridian_control_tls::roots;
+use meridian_report::client::Client;
 use serde::Serialize;
 
 use crate::cli::CheckArgs;
-use crate::client::Client;
 use crate::commands::check::function::check_function;
 use crate::commands::check::secrets::{describe_node_secrets, describe_site_secrets};
 use crate::commands::check::start::check_start;

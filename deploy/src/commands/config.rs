@@ -15,6 +15,8 @@ use meridian_config::stored_site::upgrade_site;
 use meridian_config::text::{read_all_text, read_text_file, typography_hint};
 use meridian_config::violation::describe_toml_error;
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, Register};
+use meridian_report::client::error::ClientError;
+use meridian_report::client::{Client, encode_query};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -22,8 +24,6 @@ use crate::cli::config::{
     ConfigArgs, ConfigCommand, ConfigConflictsArgs, ConfigGetArgs, ConfigPutArgs,
     ConfigResolveArgs, ConfigSetArgs,
 };
-use crate::client::error::ClientError;
-use crate::client::{Client, encode_query};
 use crate::commands::config::assign::assign_field;
 use crate::commands::config::example::print_example;
 use crate::commands::config::site::{SITE_PREFIX, WITH_SECRETS, check_origins, fetch_edge_site};
@@ -323,13 +323,13 @@ mod tests {
     use std::io;
 
     use meridian_control_wire::register::Conflicts;
+    use meridian_report::client::Client;
     use serde_json::{Value, json};
 
     use super::{
         fetch_ap_etag, format_conflicts, format_value, parse_register, read_value, register_path,
         write_register,
     };
-    use crate::client::Client;
     use crate::scripted::{Reaction, Scripted};
 
     #[test]

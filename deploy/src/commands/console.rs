@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use meridian_config::hex;
 use meridian_config::shared::{Level, Scope};
-use meridian_console::cluster::{Cluster, DescribeCluster, Node, Role};
 use meridian_console::load_tests::LoadCommand;
 use meridian_console::problems::CheckResult;
 use meridian_console::{Settings, bind};
@@ -14,11 +13,12 @@ use meridian_control::joins::directory::NodeDirectory;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::base_url::BaseUrl;
+use meridian_report::client::load_cluster_ca;
+use meridian_report::cluster::{Cluster, DescribeCluster, Node, Role};
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::console::ConsoleArgs;
 use crate::cli::target::DEFAULT_DIR;
-use crate::client::load_cluster_ca;
 use crate::cluster::{self, ClusterError};
 use crate::commands::run::{Signals, check_addr_free, on_stdin_closed, runtime};
 use crate::discovery::{self, Search};

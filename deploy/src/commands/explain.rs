@@ -7,18 +7,18 @@
 use std::collections::BTreeMap;
 
 use meridian_config::shared::Scope;
-use meridian_console::outage::tiers::combine_verdicts;
-use meridian_console::traffic::wording::explain_reason;
 use meridian_control_wire::explain::{
     AppliedRules, DiskEntryInfo, ExplainedBreaker, ExplainedFunction, ExplainedPurges, Explanation,
     INHERITED_BYPASS, MatchingRule, RejectedTag, StoredVariant,
 };
 use meridian_control_wire::outage::{Verdict, is_unknown};
+use meridian_report::client::encode_query;
+use meridian_report::outage::tiers::combine_verdicts;
+use meridian_report::traffic::wording::explain_reason;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::cli::ExplainArgs;
-use crate::client::encode_query;
 use crate::cluster::Cluster;
 use crate::commands::function::names::short_name;
 use crate::commands::run::runtime;

@@ -2,14 +2,14 @@
 
 use std::num::NonZeroU32;
 
-use meridian_console::outage::advice::quote_word;
 use meridian_control_wire::join::{InviteRequest, InviteResponse};
+use meridian_report::outage::advice::quote_word;
 
 use crate::cli::join::InviteArgs;
-use crate::client::retry::retry_call;
 use crate::commands::run::runtime;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
+use crate::retry::retry_call;
 use crate::target::Target;
 
 /// Creates an invitation, and prints the `meridian join` command. Everything else goes to standard

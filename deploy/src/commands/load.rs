@@ -34,6 +34,7 @@ use meridian_load::report::document::describe_run;
 use meridian_load::run::run;
 use meridian_load::thresholds::Thresholds;
 use meridian_load::timeline::Step;
+use meridian_report::client::{Client, load_cluster_ca};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +43,6 @@ use crate::cli::load::{
     ExternalArgs, ExternalTarget, LoadArgs, LoadCommand, LoadObjectsArgs, LoadPlanArgs,
     LoadRunArgs, MixArgs, PaceArgs, ThresholdArgs, parse_region_shares,
 };
-use crate::client::{Client, load_cluster_ca};
 use crate::commands::load::paths::{HostPaths, discover_paths, read_sitemap};
 use crate::commands::run::{Signals, on_stdin_closed, runtime};
 use crate::error::CommandError;

@@ -8,13 +8,13 @@ use meridian_config::units::NodeName;
 use meridian_links::change::{Action, LinkChange};
 use meridian_links::selector::ALL;
 use meridian_links::view::{DirectionView, LinkView, Links};
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::net::{Ends, NetAction, NetArgs, WaysArg};
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::cluster::Cluster;
 use crate::commands::net::freeze::{list_frozen, signal_nodes};
 use crate::commands::run::runtime;

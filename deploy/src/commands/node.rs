@@ -8,17 +8,17 @@ use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::join::{JoinRole, NodeView, Nodes};
 use meridian_control_wire::{EdgeState, EdgeView, Edges, Intent, IntentRequest};
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::join::{NodeCommand, NodeNameArgs, NodeRemoveArgs, NodesArgs};
 use crate::cli::target::TargetArgs;
-use crate::client::Client;
-use crate::client::error::ClientError;
-use crate::client::retry::retry_call;
 use crate::commands::run::runtime;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
+use crate::retry::retry_call;
 use crate::table::Table;
 use crate::target::Target;
 

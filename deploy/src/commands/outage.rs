@@ -15,16 +15,16 @@ mod urls;
 use std::time::Duration;
 
 use meridian_config::units::HumanDuration;
-use meridian_console::outage::report::build_report;
-use meridian_console::outage::{EdgeApi, Options, QUERY_TIMEOUT, RegionRow, Report, UrlList};
 use meridian_control_wire::outage::{OutageQuery, OutageVerdicts};
 use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::EdgeTraffic;
 use meridian_control_wire::{EdgeView, Edges};
+use meridian_report::client::Client;
+use meridian_report::outage::report::build_report;
+use meridian_report::outage::{EdgeApi, Options, QUERY_TIMEOUT, RegionRow, Report, UrlList};
 use tokio::time::timeout;
 
 use crate::cli::outage::OutageArgs;
-use crate::client::Client;
 use crate::commands::outage::forecast::Forecast;
 use crate::commands::outage::text::{find_edited_site, format_report};
 use crate::commands::run::runtime;

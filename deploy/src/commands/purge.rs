@@ -24,12 +24,12 @@ use meridian_control_wire::purge::{
     Delivery, DeliveryState, EdgeDelivery, PurgeReceipt, PurgeSpec, PurgeView,
 };
 use meridian_control_wire::wait::PurgeWait;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::purge::{PurgeArgs, PurgeCommand, PurgeRequestArgs};
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::purge::at_edge::purge_at_edge;
 use crate::commands::purge::batches::{describe_failure, join_batches, read_batches};
 use crate::commands::purge::count::RemovalCounter;
@@ -417,11 +417,11 @@ mod tests {
 
     use meridian_control_wire::purge::{Delivery, PurgeSpec};
     use meridian_control_wire::selector::Selector;
+    use meridian_report::client::Client;
     use serde_json::{Value, json};
     use tokio::time::Instant;
 
     use super::{AckGoal, PendingPurge, PurgeOutcome, check_outcome, format_outcome};
-    use crate::client::Client;
     use crate::error::CommandError;
     use crate::scripted::{Reaction, Scripted, ok};
 

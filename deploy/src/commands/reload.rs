@@ -10,13 +10,13 @@ use meridian_config::load::{AnyRole, load_any};
 use meridian_config::shared::Scope;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::reload::ReloadReceipt;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::reload::ReloadArgs;
 use crate::cli::target::TargetArgs;
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::cluster::{self, Cluster};
 use crate::commands::reload::edges::reload_edges;
 use crate::commands::run::runtime;

@@ -16,11 +16,11 @@ use meridian_control_wire::join::{DRAINED_PREFIX, Nodes};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_control_wire::{Intent, IntentRequest};
+use meridian_report::client::Client;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::cli::backup::RestoreArgs;
-use crate::client::Client;
 use crate::commands::backup::format::{Backup, file_error};
 use crate::commands::config::register_path;
 use crate::commands::run::runtime;

@@ -18,7 +18,6 @@ use meridian_config::edge::site_json::{site_from_json, without_defaults};
 use meridian_config::load::parse_site;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{HumanDuration, SiteName};
-use meridian_console::sites::secrets::Secrets;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::selector::Selector;
@@ -26,6 +25,8 @@ use meridian_control_wire::site_change::{HOME_PREFIX, SiteInFile};
 use meridian_control_wire::site_purge::pick_host;
 use meridian_control_wire::wait::PurgeWait;
 use meridian_edge::fingerprint::ALL_PATHS;
+use meridian_report::client::encode_query;
+use meridian_report::sites::secrets::Secrets;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -34,7 +35,6 @@ use crate::cli::site::{
     SiteWriteArgs,
 };
 use crate::cli::target::TargetArgs;
-use crate::client::encode_query;
 use crate::commands::config::site::{SITE_PREFIX, check_origins, fetch_edge_site};
 use crate::commands::config::{fetch_ap_etag, fetch_value, register_path, write_register};
 use crate::commands::purge::{check_outcome, random_key, send_purge};

@@ -23,12 +23,12 @@ use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryPressure,
 use meridian_control_wire::node_problem::STATUS_UNKNOWN;
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::{EdgeView, Intent, RegionView};
+use meridian_report::client::error::ClientError;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::cli::StatusArgs;
 use crate::cli::target::TargetArgs;
-use crate::client::error::ClientError;
 use crate::cluster::Cluster;
 use crate::commands::publish::current::describe_served;
 use crate::commands::run::runtime;

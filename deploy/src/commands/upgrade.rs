@@ -7,13 +7,13 @@ use meridian_config::load::{AnyRole, load_any};
 use meridian_control_node::sys;
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::upgrade::UpgradeReceipt;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::upgrade::UpgradeArgs;
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::reload::{NodeTarget, find_node_file, resolve_node};
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};

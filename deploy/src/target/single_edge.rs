@@ -19,10 +19,10 @@ use meridian_config::shared::Scope;
 use meridian_config::text::read_text_file;
 use meridian_control_client::client::ClusterCa;
 use meridian_control_tls::node_role::NodeRole;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 
 use crate::cli::target::TargetArgs;
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::error::CommandError;
 use crate::output::print_notice;
 use crate::service_manager::local_url;

@@ -20,11 +20,11 @@ use std::sync::Arc;
 
 use meridian_control_node::problem::Problem;
 use meridian_lab::scenarios::UNLIMITED_RETRIES;
+use meridian_report::cluster::Role;
 use serde_json::json;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use crate::cluster::Role;
 use crate::event_feed::EventFeed;
 use crate::lab::breaker::history::OriginState;
 use crate::lab::breaker::traffic::Traffic;

@@ -15,13 +15,14 @@ use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
 use meridian_lab::cluster::PrivateCluster;
 use meridian_lab::workdir::Workdir;
+use meridian_report::cluster::{DescribeClusterAt, LAB_DIR_PREFIX, Node, Role};
+use meridian_report::node_client::NodeClient;
+use meridian_report::watch::Topology;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::cluster::{DescribeClusterAt, LAB_DIR_PREFIX, Node, Role};
 use crate::lab::record::format_duration;
-use crate::node_client::NodeClient;
-use crate::nodes::{Nodes, Topology};
+use crate::nodes::Nodes;
 
 const START_TIMEOUT: Duration = Duration::from_secs(80);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::pin::Pin;
 
 use meridian_control_node::problem::{Code, Problem};
+use meridian_report::view::ActiveFault;
 
 use crate::lab::cluster::LabCluster;
 use crate::lab::record::{Participant, Record, Step};
 use crate::lab::undo::UndoAction;
-use crate::view::ActiveFault;
 
 pub(crate) type StepFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Problem>> + Send + 'a>>;
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use http::Request;
 use meridian_control_node::problem::{Code, Problem};
+use meridian_report::cluster::Node;
 use serde_json::{Value, json};
 
-use crate::cluster::Node;
 use crate::lab::cluster::{LabCluster, NodeResponse};
 use crate::lab::undo::UndoAction;
 

@@ -15,9 +15,9 @@ use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
 use meridian_lab::poll_until;
 use meridian_lab::scenarios::ORDERS;
+use meridian_report::cluster::{Node, Role};
 use serde_json::{Value, json};
 
-use crate::cluster::{Node, Role};
 use crate::lab::cluster::{LabCluster, NodeResponse};
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;

@@ -15,10 +15,11 @@ use http::Request;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
 use meridian_links::change::{Action, LinkChange};
+use meridian_report::cluster::{Node, Role};
+use meridian_report::view::ActiveFault;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::cluster::{Node, Role};
 use crate::lab::cluster::{LabCluster, NodeResponse, city};
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::partition::versions::{
@@ -29,7 +30,6 @@ use crate::lab::record::{
 };
 use crate::lab::undo::UndoAction;
 use crate::partitions;
-use crate::view::ActiveFault;
 
 /// The register that is written. Edges ignore it.
 const KEY: &str = "lab/cap";

@@ -16,9 +16,9 @@ use meridian_control_node::sys;
 use meridian_control_wire::purge::PurgeReceipt;
 use meridian_lab::poll_until;
 use meridian_lab::scenarios::{build_purge, list_missing};
+use meridian_report::cluster::{Node, Role};
 use serde_json::json;
 
-use crate::cluster::{Node, Role};
 use crate::lab::cluster::{LabCluster, NodeResponse, city};
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use meridian_config::stored_site::with_old_names;
+use meridian_report::sites::secrets::{compute_id, remove_secrets};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-
-use crate::sites::secrets::{compute_id, remove_secrets};
 
 /// Max size of a `CommentHistory` in bytes, beyond which the oldest versions are dropped. Half the
 /// default of `journal.register_size`.

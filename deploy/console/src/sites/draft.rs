@@ -9,13 +9,13 @@ use meridian_config::edge::site_json::{
 use meridian_config::preset::Preset;
 use meridian_config::units::SiteName;
 use meridian_config::violation::Violation;
+use meridian_report::sites::secrets::Secrets;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::sites::comments::Comments;
 use crate::sites::layout::format_file;
-use crate::sites::secrets::Secrets;
 
 /// An error or a warning in a site file.
 #[derive(Debug, Serialize, JsonSchema)]

@@ -11,6 +11,8 @@ use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::site_change::SiteInFile;
 use meridian_control_wire::trial::TrialReport;
+use meridian_report::sites::secrets::remove_secrets;
+use meridian_report::traffic::Unreachable;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -18,8 +20,6 @@ use serde_json::Value;
 use crate::edge_admin::{EdgeAdmin, Responses, call_edges};
 use crate::edge_traffic::parse_query;
 use crate::nodes::Nodes;
-use crate::sites::secrets::remove_secrets;
-use crate::traffic::Unreachable;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -13,6 +13,7 @@ use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::problem::RuleViolation;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::site_change::{HOME_PREFIX, format_refusal};
+use meridian_report::sites::secrets::compute_id;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -21,7 +22,6 @@ use crate::nodes::Nodes;
 use crate::sites::comments::{CommentHistory, Comments};
 use crate::sites::draft::Draft;
 use crate::sites::edge_queries::{self, EdgeSite};
-use crate::sites::secrets::compute_id;
 
 const SITE_PREFIX: &str = "site/";
 const COMMENTS_PREFIX: &str = "site_comments/";

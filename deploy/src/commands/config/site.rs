@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use http::StatusCode;
 use meridian_config::stored_site::upgrade_site;
+use meridian_report::client::encode_query;
+use meridian_report::client::error::ClientError;
 use serde_json::Value;
 
-use crate::client::encode_query;
-use crate::client::error::ClientError;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::target::{EdgeAddress, Target};

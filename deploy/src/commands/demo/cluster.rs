@@ -18,12 +18,12 @@ use meridian_lab::workdir::Workdir;
 use meridian_links::change::{Action, LinkChange};
 use meridian_links::view::Links;
 use meridian_load::endpoint::Endpoint;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::cluster::{Cluster, EdgeEntry};
 use crate::commands::demo::edge_stats::EdgeStats;
 use crate::commands::demo::wait::{TIMEOUT, connect, repeat_until, retry, wait_until};

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use meridian_control_wire::steering::Steering;
 use meridian_load::catalogue::list_origin;
+use meridian_report::client::Client;
 
-use crate::client::Client;
 use crate::commands::demo::clients::ClientPool;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::report::{Bound, Report};

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use meridian_lab::scenarios::ORDERS;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster, random_key};
 use crate::commands::demo::report::{Bound, Report};
 use crate::commands::demo::wait::{TIMEOUT, connect};

@@ -7,9 +7,9 @@ use meridian_control_wire::purge::PurgeHistory;
 use meridian_control_wire::register::Register;
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_lab::scenarios::{find_staleness, list_values};
+use meridian_report::client::error::ClientError;
 use serde_json::json;
 
-use crate::client::error::ClientError;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::replica::{
     KEY, Replica, connect_replicas, describe_result, purge_body, purge_tag, register_path,

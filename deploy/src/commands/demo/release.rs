@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use meridian_origin_release::list_dependencies;
+use meridian_report::client::Client;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::client::Client;
 use crate::commands::demo::clients::ClientPool;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::report::{Bound, Report};

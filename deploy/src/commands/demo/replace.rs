@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
+use meridian_report::client::Client;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::client::Client;
 use crate::cluster::EdgeEntry;
 use crate::commands::demo::clients::ClientPool;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster, signal_edge};

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use meridian_control_wire::purge::{PurgeReceipt, PurgeSpec};
 use meridian_control_wire::selector::Selector;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde_json::{Value, json};
 
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::demo::cluster::DemoCluster;
 use crate::commands::demo::wait::{connect, repeat_until, retry};
 use crate::error::CommandError;

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use meridian_control_wire::purge::{Delivery, PurgeSpec};
 use meridian_lab::scenarios::{build_purge, list_missing};
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::demo::load::Paths;
 use crate::commands::demo::report::{Bound, Report};

@@ -6,9 +6,8 @@
 use std::time::Duration;
 
 use meridian_lab::poll_until;
-
-use crate::client::Client;
-use crate::client::error::ClientError;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 
 /// Timeout of each request and each wait. Only a fault takes this long, not a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);

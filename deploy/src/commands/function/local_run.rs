@@ -21,10 +21,10 @@ use meridian_edge_function::call::{
 use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{FunctionPool, Options};
 use meridian_edge_function::stream::BodyStream;
+use meridian_report::client::Client;
 use parking_lot::Mutex;
 
 use crate::cli::function::FunctionTestArgs;
-use crate::client::Client;
 use crate::commands::function::module::{Module, parse_env};
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use meridian_config::timestamp;
 use meridian_control_wire::function::{FunctionLog, FunctionLogLine};
+use meridian_report::client::{Client, encode_query};
 use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::cli::function::FunctionLogsArgs;
-use crate::client::{Client, encode_query};
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, escape_line, print_notice, write_result, write_text};

@@ -12,11 +12,11 @@ use meridian_edge::suggest_bundling;
 use meridian_edge_function::call::{FunctionCode, ScriptError};
 use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{FunctionPool, Options};
+use meridian_report::client::error::ClientError;
+use meridian_report::client::{Client, encode_query};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use crate::client::error::ClientError;
-use crate::client::{Client, encode_query};
 use crate::commands::config::fetch_value;
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};

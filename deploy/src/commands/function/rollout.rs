@@ -5,11 +5,11 @@ use std::time::Duration;
 use meridian_config::units::{CodeName, Region};
 use meridian_control_wire::function::FunctionView;
 use meridian_control_wire::wait::PurgeWait;
+use meridian_report::client::encode_query;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::function::FunctionRolloutArgs;
-use crate::client::encode_query;
 use crate::commands::function::names::format_version;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;

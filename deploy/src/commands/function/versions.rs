@@ -11,10 +11,10 @@ use meridian_config::units::CodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::function::FunctionView;
 use meridian_control_wire::register::{Register, Registers};
+use meridian_report::client::{Client, encode_query};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::client::{Client, encode_query};
 use crate::commands::config::{fetch_value, write_register};
 use crate::commands::function::module::remove_code;
 use crate::commands::function::names::short_code_name;

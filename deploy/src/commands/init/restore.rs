@@ -18,12 +18,11 @@ use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::RegistrationResponse;
 use meridian_control_wire::join::{JoinRole, Nodes};
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::Client;
-use crate::client::error::ClientError;
-use crate::client::retry::retry_call;
 use crate::commands::backup::format::Backup;
 use crate::commands::config::register_path;
 use crate::commands::join::node_config::to_failure;
@@ -31,6 +30,7 @@ use crate::commands::restore::replace_state;
 use crate::commands::run::runtime;
 use crate::error::CommandError;
 use crate::output::print_notice;
+use crate::retry::retry_call;
 
 /// A backup and its encryption key.
 pub(super) struct Source<'a> {

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use http::Uri;
 use meridian_control_wire::seed::SeedUrl;
 use meridian_load::options::ListedObject;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 
 use crate::cli::load::LoadRunArgs;
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::seed::sitemap;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use http::Uri;
-use meridian_console::outage::Edge;
-use meridian_console::traffic::Unreachable;
 use meridian_control_wire::outage::{REHEARSAL_PATH, Rehearsal, RehearsalRequest, STOP};
+use meridian_report::client::Client;
+use meridian_report::outage::Edge;
+use meridian_report::traffic::Unreachable;
 use serde::Serialize;
 
 use crate::cli::OpenArgs;
-use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::commands::traffic::edges::{find_deployment, no_response_error};
 use crate::discovery::Search;

@@ -4,7 +4,7 @@
 //! - Each stage is the report of `--after` with that time, so the two agree.
 
 use meridian_config::units::HumanDuration;
-use meridian_console::outage::{RegionRow, Report};
+use meridian_report::outage::{RegionRow, Report};
 
 use crate::commands::outage::stages::STAGES;
 use crate::output::print_notice;

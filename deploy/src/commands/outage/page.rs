@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use meridian_console::outage::{RegionRow, Report};
-use meridian_console::traffic::format_share;
 use meridian_control_wire::outage::Fix;
 use meridian_load::document::{Document, Section};
+use meridian_report::outage::{RegionRow, Report};
+use meridian_report::traffic::format_share;
 
 use crate::cli::outage::OutageArgs;
 use crate::commands::outage::forecast::{EXPIRES, Forecast, select_regions};

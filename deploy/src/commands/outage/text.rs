@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_console::outage::{Failure, RegionRow, Report};
-use meridian_console::traffic::format_share;
 use meridian_control_wire::outage::Fix;
+use meridian_report::outage::{Failure, RegionRow, Report};
+use meridian_report::traffic::format_share;
 
 use crate::cli::outage::OutageArgs;
 use crate::commands::outage::forecast::{Forecast, SelectRegions, select_regions};

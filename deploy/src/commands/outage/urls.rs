@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use meridian_console::outage::{UrlList, WeightedUrl};
 use meridian_load::document::wrap_lines;
 use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::Reader;
+use meridian_report::outage::{UrlList, WeightedUrl};
 
 use crate::cli::outage::OutageArgs;
 use crate::commands::seed::sitemap;

@@ -17,11 +17,11 @@ use meridian_config::edge::compression::Compression;
 use meridian_config::hex;
 use meridian_origin::manifest::{Entry, Manifest, encode_path};
 use meridian_origin::versioned_name::split_at_hash;
+use meridian_report::client::Client;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
 
-use crate::client::Client;
 use crate::commands::publish::rollout::Rollout;
 use crate::output::print_notice;
 

@@ -12,13 +12,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use meridian_origin::manifest::Manifest;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::publish::upload::Upload;
 use crate::commands::purge::random_key;
 use crate::error::CommandError;

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use meridian_config::hex;
 use meridian_origin::manifest::{Manifest, encode_path};
 use meridian_origin_release::list_dependencies;
+use meridian_report::client::Client;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::task::JoinSet;
 
-use crate::client::Client;
 use crate::error::{CommandError, error_chain};
 use crate::target::{EdgeAddress, Target};
 

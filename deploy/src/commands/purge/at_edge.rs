@@ -5,11 +5,11 @@ use meridian_config::shared::Scope;
 use meridian_control_wire::edge_admin::{EdgePurgeReceipt, SweepReceipt};
 use meridian_control_wire::purge::{Delivery, PurgeSpec};
 use meridian_control_wire::wait::PurgeWait;
+use meridian_report::client::error::ClientError;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::cli::purge::PurgeRequestArgs;
-use crate::client::error::ClientError;
 use crate::commands::purge::batches::{describe_failure, join_batches};
 use crate::commands::purge::count::SWEEP_TIMEOUT;
 use crate::commands::purge::format::{format_removed, format_scoped};

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use meridian_control_wire::edge_admin::SweepReceipt;
+use meridian_report::client::Client;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::client::Client;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::target::Target;

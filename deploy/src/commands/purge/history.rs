@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use meridian_control_wire::purge::{Delivery, PurgeEntry, PurgeHistory, PurgeView};
+use meridian_report::client::error::ClientError;
+use meridian_report::client::{Client, encode_query};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::cli::purge::HistoryArgs;
-use crate::client::error::ClientError;
-use crate::client::{Client, encode_query};
 use crate::commands::purge::format::format_scoped;
 use crate::commands::run::runtime;
 use crate::error::{CommandError, error_chain};
@@ -148,10 +148,10 @@ fn format_delivery(edges: &Delivery) -> String {
 
 #[cfg(test)]
 mod tests {
+    use meridian_report::client::Client;
     use serde_json::{Value, json};
 
     use super::{fetch_history, format_history};
-    use crate::client::Client;
     use crate::scripted::{Reaction, Scripted, ok};
 
     fn entry(id: &str) -> Value {

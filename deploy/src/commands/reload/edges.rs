@@ -10,15 +10,15 @@ use meridian_control_node::sys;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::{EdgeState, Edges};
 use meridian_edge::hash_config_files;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::client::Client;
-use crate::client::error::ClientError;
-use crate::client::retry::retry_call;
 use crate::commands::traffic::edges::run_calls;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
+use crate::retry::retry_call;
 use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

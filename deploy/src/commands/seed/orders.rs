@@ -8,9 +8,9 @@
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use meridian_control_wire::seed::{SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds};
+use meridian_report::client::Client;
 use tokio::time::sleep;
 
-use crate::client::Client;
 use crate::commands::seed::retry::{POLL_INTERVAL, with_retries};
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
@@ -206,10 +206,10 @@ pub(super) fn merge_views(views: Vec<SeedView>) -> Option<SeedView> {
 #[cfg(test)]
 mod tests {
     use meridian_control_wire::seed::{SeedOrder, SeedState, SeedUrl, SeedView};
+    use meridian_report::client::Client;
     use serde_json::{Value, json};
 
     use super::{MAX_ORDERS, encode_order as bytes, merge_views, split_order, submit_orders};
-    use crate::client::Client;
     use crate::scripted::{Scripted, ok};
 
     fn order(count: usize) -> SeedOrder {

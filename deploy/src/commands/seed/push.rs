@@ -21,11 +21,11 @@ use meridian_config::units::HumanDuration;
 use meridian_control_wire::edge_admin::StoreView;
 use meridian_control_wire::seed::{SeedFailure, SeedProgress, Timestamp};
 use meridian_origin::media::content_type;
+use meridian_report::client::{Client, encode_query};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tokio::task::{JoinSet, spawn_blocking};
 
-use crate::client::{Client, encode_query};
 use crate::commands::publish::site_dir::SiteDir;
 use crate::commands::seed::retry::with_retries;
 use crate::error::{CommandError, error_chain};

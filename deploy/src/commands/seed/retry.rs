@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use meridian_report::client::error::ClientError;
 use tokio::time::{Instant, sleep};
 
-use crate::client::error::ClientError;
 use crate::error::CommandError;
 
 /// Interval between progress requests.

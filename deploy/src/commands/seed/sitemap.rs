@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use meridian_config::text::{read_all_text, read_text_file};
 use meridian_control_wire::seed::SeedUrl;
+use meridian_report::client::error::ClientError;
+use meridian_report::client::{Client, Document};
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::Event;
 use url::Position;
 
-use crate::client::error::ClientError;
-use crate::client::{Client, Document};
 use crate::commands::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
 use crate::error::CommandError;
 use crate::output::print_notice;

@@ -9,11 +9,11 @@ use meridian_config::site_secrets::replace_secrets;
 use meridian_config::stored_site::upgrade_site;
 use meridian_config::units::SiteName;
 use meridian_control_wire::edge_status::EdgeStatus;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::config::site::list_visible_edges;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;

@@ -7,10 +7,10 @@ use meridian_config::edge::site_json::format_site_file;
 use meridian_control_wire::site_history::{
     RollbackReceipt, RollbackRequest, SiteDiff, SiteHistory, SiteRevision,
 };
+use meridian_report::client::error::ClientError;
 use serde_json::json;
 
 use crate::cli::site::{SiteDiffArgs, SiteNameArgs, SiteRollbackArgs};
-use crate::client::error::ClientError;
 use crate::commands::purge::{list_pending, wait_for_full_list};
 use crate::commands::site::confirm::Confirmation;
 use crate::commands::site::home::Home;

@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use meridian_config::edge::site_json::site_from_json;
-use meridian_console::sites::secrets::Secrets;
 use meridian_control_wire::site_change::{HOME_PREFIX, SiteInFile, format_refusal};
+use meridian_report::client::encode_query;
+use meridian_report::sites::secrets::Secrets;
 use serde_json::{Value, json};
 
-use crate::client::encode_query;
 use crate::cluster::Cluster;
 use crate::commands::config::site::SITE_PREFIX;
 use crate::commands::traffic::edges::run_calls;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::site_change::{LossQuery, LossVerdict};
+use meridian_report::client::Client;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::client::Client;
 use crate::commands::config::site::SITE_PREFIX;
 use crate::commands::traffic::edges::run_calls;
 use crate::error::CommandError;

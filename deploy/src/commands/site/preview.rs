@@ -8,12 +8,12 @@ use http::StatusCode;
 use meridian_config::units::SiteName;
 use meridian_control_wire::site_change::{DroppedPaths, SitePreview};
 use meridian_edge::fingerprint::ALL_PATHS;
+use meridian_report::client::error::ClientError;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::cli::site::SitePutArgs;
-use crate::client::error::ClientError;
 use crate::commands::config::site::list_visible_edges;
 use crate::commands::traffic::edges::run_calls;
 use crate::error::{CommandError, error_chain};

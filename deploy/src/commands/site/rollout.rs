@@ -7,11 +7,11 @@ use meridian_control_wire::rollout::{
     AbortRequest, PromoteRequest, Rollout, RolloutCounts, RolloutRequest, RolloutState,
     RolloutStatus,
 };
+use meridian_report::client::Client;
 use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::cli::site::{SiteEndArgs, SiteNameArgs, SitePromoteArgs, SitePutArgs};
-use crate::client::Client;
 use crate::commands::config::fetch_value;
 use crate::commands::site::confirm::Confirmation;
 use crate::commands::site::loss::check_change;

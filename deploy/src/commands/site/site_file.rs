@@ -16,7 +16,7 @@ use meridian_config::parse_limits::check_parse_limits;
 use meridian_config::text::read_text_file;
 use meridian_config::units::SiteName;
 use meridian_config::violation::KeyPath;
-use meridian_console::sites::secrets::Secrets;
+use meridian_report::sites::secrets::Secrets;
 use serde_json::Value;
 
 use crate::commands::config::site::SITE_PREFIX;

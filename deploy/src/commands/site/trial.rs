@@ -11,16 +11,16 @@ use meridian_config::edge::Site;
 use meridian_config::edge::site_json::without_defaults;
 use meridian_config::site_rule::SetCookie;
 use meridian_config::violation::KeyPath;
-use meridian_console::traffic::wording::describe_inputs;
-use meridian_console::traffic::{Unreachable, compute_share};
 use meridian_control_wire::traffic::SET_COOKIE;
 use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
+use meridian_report::client::error::ClientError;
+use meridian_report::traffic::wording::describe_inputs;
+use meridian_report::traffic::{Unreachable, compute_share};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::site::SiteTryArgs;
-use crate::client::error::ClientError;
 use crate::commands::purge::random_key;
 use crate::commands::run::Signals;
 use crate::commands::site::site_file::LoadedSite;
@@ -354,8 +354,9 @@ fn format_condition(outcome: &TrialOutcome) -> String {
 
 #[cfg(test)]
 mod tests {
+    use meridian_report::client::Client;
+
     use super::*;
-    use crate::client::Client;
     use crate::scripted::{Reaction, Scripted, ok};
 
     async fn start_trial(listeners: &[&Scripted]) -> Result<Trial, CommandError> {

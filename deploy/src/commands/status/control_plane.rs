@@ -9,11 +9,11 @@ use meridian_control::joins::directory::NodeDirectory;
 use meridian_control_wire::join::{JoinRole, ScrapeTarget};
 use meridian_control_wire::node_problem::STATUS_UNKNOWN;
 use meridian_control_wire::{Edges, RegionView, Regions};
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde::de::DeserializeOwned;
 
 use crate::cli::target::TargetArgs;
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::status::nodes::{NODE_TIMEOUT, NodeStatus, new_status};
 use crate::commands::status::problems::Problem;
 use crate::error::{CommandError, error_chain};

@@ -11,11 +11,11 @@ use meridian_control_wire::node_problem::{FrontStatus, NodeProblem, STATUS_UNKNO
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::series::EdgeSeries;
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::status::origins::{OriginView, list_origins};
 use crate::error::error_chain;
 

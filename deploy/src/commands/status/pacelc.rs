@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use meridian_control_wire::pacelc::{ConsistencyCosts, CostRow};
+use meridian_report::client::Client;
 use serde::Serialize;
 
-use crate::client::Client;
 use crate::error::{CommandError, error_chain};
 use crate::numbers::{format_millis, format_percent};
 use crate::table::Table;

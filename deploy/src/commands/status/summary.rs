@@ -1,7 +1,7 @@
 //! Hands the status to the console's code, so that its first line and the banner say the same.
 
-use meridian_console::cluster::{Cluster, Node, Role};
 use meridian_console::problems::{CheckResult, summarize_problems};
+use meridian_report::cluster::{Cluster, Node, Role};
 
 use crate::commands::status::control_plane::lacks_quorum;
 use crate::commands::status::nodes::NodeStatus;

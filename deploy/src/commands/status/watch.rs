@@ -4,14 +4,14 @@
 use std::collections::VecDeque;
 
 use meridian_config::timestamp;
-use meridian_console::request_rates::RequestCounts;
-use meridian_console::view::{ClusterView, NodeState};
-use meridian_console::watch::{ClusterTick, ClusterWatcher};
 use meridian_control_node::sys;
+use meridian_report::client::load_cluster_ca;
+use meridian_report::request_rates::RequestCounts;
+use meridian_report::view::{ClusterView, NodeState};
+use meridian_report::watch::{ClusterTick, ClusterWatcher};
 use serde::Serialize;
 
 use crate::cli::target::TargetArgs;
-use crate::client::load_cluster_ca;
 use crate::commands::console::running_source;
 use crate::commands::run::runtime;
 use crate::error::CommandError;
@@ -145,9 +145,9 @@ fn format_hit_ratio(counts: &RequestCounts) -> String {
 mod tests {
     use std::collections::{BTreeMap, VecDeque};
 
-    use meridian_console::request_rates::RequestCounts;
-    use meridian_console::view::{ActiveFault, ClusterView, NodeState, NodeView, ReplicaView};
-    use meridian_console::watch::ClusterTick;
+    use meridian_report::request_rates::RequestCounts;
+    use meridian_report::view::{ActiveFault, ClusterView, NodeState, NodeView, ReplicaView};
+    use meridian_report::watch::ClusterTick;
 
     use super::{MAX_EDGES, format_screen};
 

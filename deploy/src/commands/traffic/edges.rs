@@ -1,13 +1,13 @@
 //! Queries the admin listeners of all edges concurrently.
 
 use meridian_config::shared::Scope;
-use meridian_console::outage;
-use meridian_console::traffic::{Report, SINCE_CHANGE, Unreachable, merge};
 use meridian_control_wire::traffic::EdgeTraffic;
+use meridian_report::client::{Client, encode_query};
+use meridian_report::outage;
+use meridian_report::traffic::{Report, SINCE_CHANGE, Unreachable, merge};
 use tokio::task::JoinSet;
 
 use crate::cli::target::{SingleEdgeArgs, TargetArgs};
-use crate::client::{Client, encode_query};
 use crate::commands::traffic::text::escape_text;
 use crate::discovery::Search;
 use crate::error::{CommandError, error_chain};

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use meridian_config::timestamp;
 use meridian_config::units::SiteName;
-use meridian_console::traffic::remedy::Remedy;
-use meridian_console::traffic::wording::{COMPRESSION_REMEDY, summarize_cause};
-use meridian_console::traffic::{CauseRow, Report, compute_share, format_share};
 use meridian_control_wire::traffic::{Cause, Detail, UnstablePage};
+use meridian_report::traffic::remedy::Remedy;
+use meridian_report::traffic::wording::{COMPRESSION_REMEDY, summarize_cause};
+use meridian_report::traffic::{CauseRow, Report, compute_share, format_share};
 use tokio::time::timeout;
 
 use crate::cli::traffic::TrafficSource;
@@ -185,8 +185,8 @@ fn add_remarks(text: &mut ReportText, report: &Report, details: bool) {
 
 #[cfg(test)]
 mod tests {
-    use meridian_console::traffic::merge;
     use meridian_control_wire::traffic::{Cause, Detail, EdgeTraffic, Evidence, Totals};
+    use meridian_report::traffic::merge;
 
     use super::*;
 

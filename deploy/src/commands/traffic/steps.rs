@@ -1,6 +1,6 @@
 //! The steps that get advice into a site. They depend on where the site comes from.
 
-use meridian_console::outage::advice::quote_word;
+use meridian_report::outage::advice::quote_word;
 
 use crate::cli::traffic::TrafficSource;
 use crate::commands::config::fetch_value;

@@ -4,14 +4,14 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use meridian_config::timestamp;
-use meridian_console::traffic::Unreachable;
 use meridian_control_wire::traffic::{Cause, TailLine, TailPage};
+use meridian_report::client::encode_query;
+use meridian_report::traffic::Unreachable;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::traffic::TailArgs;
-use crate::client::encode_query;
 use crate::commands::traffic::edges::{
     Edge, fetch_report, find_edges, no_response_error, run_calls, warn_of_edges,
 };
@@ -141,8 +141,9 @@ fn format_line(EdgeLine { edge, request }: &EdgeLine) -> String {
 
 #[cfg(test)]
 mod tests {
+    use meridian_report::client::Client;
+
     use super::*;
-    use crate::client::Client;
     use crate::scripted::{Reaction, Scripted, ok};
 
     #[tokio::test]

@@ -12,12 +12,12 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use meridian_config::edge::Site;
 use meridian_config::loopback::is_address;
 use meridian_config::preset::Preset;
-use meridian_console::traffic::advice::PAGES_AND_ASSETS;
-use meridian_console::traffic::wording::{COMPRESSION_REMEDY, explain_reason};
 use meridian_control_wire::traffic::LARGE_TEXT;
 use meridian_edge::SiteModel;
+use meridian_report::client::Client;
+use meridian_report::traffic::advice::PAGES_AND_ASSETS;
+use meridian_report::traffic::wording::{COMPRESSION_REMEDY, explain_reason};
 
-use crate::client::Client;
 use crate::commands::up::local_site::name_new_file;
 use crate::commands::up::options::Options;
 use crate::commands::up::report;

@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 
 use meridian_config::own_paths;
 use meridian_control_node::sys::platform;
+use meridian_report::client::Client;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::client::Client;
 use crate::commands::run::own_token::STATE_VARIABLE;
 use crate::commands::up::log::{LineLimiter, LogFile, read_lines, terminal_message};
 use crate::commands::up::plan::NodeKind;

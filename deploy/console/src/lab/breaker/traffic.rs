@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use http::Request;
 use meridian_control_node::problem::{Code, Problem};
+use meridian_report::cluster::Node;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -12,7 +13,6 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::Node;
 use crate::event_feed::EventFeed;
 use crate::lab::breaker::history::{
     ClientRequest, History, OriginChange, OriginState, Phase, WINDOW_SECONDS,

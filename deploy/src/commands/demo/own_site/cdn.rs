@@ -9,12 +9,12 @@ use meridian_config::edge::{Site, Upstream};
 use meridian_config::load::parse_unchecked;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::units::{ByteSize, HumanDuration};
-use meridian_console::traffic::advice::PAGES_AND_ASSETS;
 use meridian_control_wire::outage::{MAX_URLS, OutageQuery, OutageVerdicts, Verdict};
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
+use meridian_report::traffic::advice::PAGES_AND_ASSETS;
 use serde::de::DeserializeOwned;
 
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::demo::own_site::link::Link;
 use crate::commands::demo::own_site::target::Target;
 use crate::commands::site::test::edge::TestEdge;

@@ -16,10 +16,10 @@ use meridian_config::text::read_all_text;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_load::crawl::{extract_path, find_references, resolve_url};
 use meridian_origin_release::references::Syntax;
+use meridian_report::client::error::ClientError;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::cli::demo::OwnSiteArgs;
-use crate::client::error::ClientError;
 use crate::commands::demo::own_site::cdn::{Cdn, MAX_BODY, Response};
 use crate::commands::demo::own_site::robots::Robots;
 use crate::commands::demo::own_site::target::Target;

@@ -9,10 +9,10 @@ use std::iter::once;
 use std::path::Path;
 
 use meridian_config::units::HumanDuration;
-use meridian_console::traffic::advice::PAGES_AND_ASSETS;
 use meridian_control_wire::outage::Fix;
 use meridian_load::document::{Document, Section};
 use meridian_load::page::plot::Plot;
+use meridian_report::traffic::advice::PAGES_AND_ASSETS;
 
 use crate::commands::demo::own_site::report::{Kind, Report, Row};
 use crate::commands::demo::results::format_share;

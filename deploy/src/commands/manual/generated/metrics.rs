@@ -10,9 +10,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
+use meridian_report::client::Client;
 use serde_json::Value;
 
-use crate::client::Client;
 use crate::commands::manual::generated::markdown::{format_names, format_sentence, format_table};
 
 const INTRODUCTION: &str = "\

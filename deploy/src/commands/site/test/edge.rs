@@ -14,11 +14,11 @@ use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::explain::Explanation;
 use meridian_edge::{EdgeTotals, TestBench};
 use meridian_edge_base::error::RunError;
+use meridian_report::client::{Client, encode_query};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::client::{Client, encode_query};
 use crate::commands::site::test::file::TestRequest;
 use crate::error::{CommandError, error_chain};
 

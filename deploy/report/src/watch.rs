@@ -15,9 +15,8 @@ use serde::Serialize;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::changes::{Change, diff_breakers, diff_views};
-use crate::cluster::{DescribeCluster, Role};
+use crate::cluster::{Cluster, DescribeCluster, Role};
 use crate::node_client::{NodeClient, ReadConsistency};
-use crate::nodes::Topology;
 use crate::poller::{ClusterPoller, ClusterSnapshot};
 use crate::request_rates::{RateMeter, RequestCounts};
 use crate::view::{ClusterView, build_view};
@@ -29,6 +28,16 @@ const LOG_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Max purges, and max registers, that are reported per second.
 const MAX_CHANGES: usize = 20;
+
+/// The current nodes and leader.
+#[derive(Debug, Clone, Default)]
+pub struct Topology {
+    pub cluster: Arc<Cluster>,
+    /// The control replica that receives requests.
+    pub leader: Option<String>,
+    /// The control plane's view of the edges, by name.
+    pub edges: Arc<BTreeMap<String, EdgeView>>,
+}
 
 /// Polls the cluster once a second.
 pub struct ClusterWatcher {
@@ -64,7 +73,7 @@ impl ClusterWatcher {
         Self::with_client(Arc::new(NodeClient::new(ca)), describe)
     }
 
-    pub(crate) fn with_client(client: Arc<NodeClient>, describe: DescribeCluster) -> Self {
+    pub fn with_client(client: Arc<NodeClient>, describe: DescribeCluster) -> Self {
         let mut ticker = interval(POLL_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
         Self {
@@ -95,12 +104,12 @@ impl ClusterWatcher {
     }
 
     /// The reports of the last poll.
-    pub(crate) const fn snapshot(&self) -> &ClusterSnapshot {
+    pub const fn snapshot(&self) -> &ClusterSnapshot {
         &self.poller.snapshot
     }
 
     /// The current nodes and leader, for other parts of the console.
-    pub(crate) fn topology(&self) -> Topology {
+    pub fn topology(&self) -> Topology {
         let snapshot = &self.poller.snapshot;
         // `ap` mode has no leader, so use any replica that responds.
         let replica = snapshot.leader().or_else(|| snapshot.replicas.values().next());

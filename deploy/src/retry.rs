@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
+use meridian_report::client::error::ClientError;
 use tokio::time::sleep;
 
-use crate::client::error::ClientError;
 use crate::error::error_chain;
 use crate::output::print_notice;
 

@@ -35,25 +35,25 @@ const MAX_DIRECT: usize = 64;
 
 /// The latest reports of the nodes; some may be from an earlier round.
 #[derive(Debug, Default)]
-pub(crate) struct ClusterSnapshot {
+pub struct ClusterSnapshot {
     /// The topology, including the edges that only the control plane knows.
-    pub(crate) cluster: Arc<Cluster>,
+    pub cluster: Arc<Cluster>,
     /// The replicas that responded, by name.
-    pub(crate) replicas: BTreeMap<String, ReplicaStatus>,
+    pub replicas: BTreeMap<String, ReplicaStatus>,
     /// The control plane's view of the edges, by name.
-    pub(crate) edges: BTreeMap<String, EdgeView>,
+    pub edges: BTreeMap<String, EdgeView>,
     /// The edges that were polled directly.
-    pub(crate) probed: BTreeMap<String, EdgeProbe>,
-    pub(crate) cuts: Cuts,
+    pub probed: BTreeMap<String, EdgeProbe>,
+    pub cuts: Cuts,
     /// The origins that responded, with the number of their faults.
-    pub(crate) faults: BTreeMap<String, usize>,
+    pub faults: BTreeMap<String, usize>,
     /// Whether the front door accepts connections.
-    pub(crate) is_front_up: bool,
+    pub is_front_up: bool,
 }
 
 /// The result of polling an edge directly.
 #[derive(Debug)]
-pub(crate) enum EdgeProbe {
+pub enum EdgeProbe {
     Status(Box<EdgeStatus>),
     /// The edge responds with an error, such as for a wrong token.
     Rejected,
@@ -77,20 +77,20 @@ struct Faults {
 }
 
 /// Polls the nodes.
-pub(crate) struct ClusterPoller {
+pub struct ClusterPoller {
     client: Arc<NodeClient>,
     describe: DescribeCluster,
     described: Cluster,
     /// The name and region that each replica has reported, by URL. `described` may have only the
     /// URL.
     names: BTreeMap<String, (String, String)>,
-    pub(crate) snapshot: ClusterSnapshot,
+    pub snapshot: ClusterSnapshot,
     /// Edges to poll directly in the next round.
     direct: BTreeSet<String>,
 }
 
 impl ClusterPoller {
-    pub(crate) fn new(client: Arc<NodeClient>, describe: DescribeCluster) -> Self {
+    pub fn new(client: Arc<NodeClient>, describe: DescribeCluster) -> Self {
         Self {
             client,
             describe,
@@ -102,7 +102,7 @@ impl ClusterPoller {
     }
 
     /// Polls all nodes, and updates [`Self::snapshot`].
-    pub(crate) async fn poll_nodes(&mut self) {
+    pub async fn poll_nodes(&mut self) {
         if let Some(described) = (self.describe)() {
             self.client.set_read_tokens(&described);
             self.described = described;
@@ -278,14 +278,14 @@ async fn poll_cuts(client: Arc<NodeClient>, url: String) -> PollResult {
 
 impl ClusterSnapshot {
     /// The leader; if several replicas claim to lead, the one with the highest term.
-    pub(crate) fn leader(&self) -> Option<&ReplicaStatus> {
+    pub fn leader(&self) -> Option<&ReplicaStatus> {
         let is_leader =
             |status: &&ReplicaStatus| matches!(status.role.as_str(), "leader" | "single");
         self.replicas.values().filter(is_leader).max_by_key(|status| status.term)
     }
 
     /// The most recent counters of all edges.
-    pub(crate) fn counters(&self) -> Vec<(String, RequestCounts)> {
+    pub fn counters(&self) -> Vec<(String, RequestCounts)> {
         let by_replicas = self.edges.iter().map(|(name, edge)| {
             let counts = RequestCounts {
                 requests: edge.requests_total,

@@ -41,7 +41,7 @@ struct Secret {
 }
 
 /// A hash as eight hex digits.
-pub(super) fn compute_id(value: impl Hash) -> String {
+pub fn compute_id(value: impl Hash) -> String {
     format!("{:08x}", BuildHasherDefault::<DefaultHasher>::default().hash_one(value) >> 32)
 }
 
@@ -52,14 +52,14 @@ fn map_secrets(site: &mut Value, mut change: impl FnMut(&str, &str) -> Option<St
 }
 
 /// Blanks all secrets so that sites can be compared: nodes show the same secret in different forms.
-pub(super) fn remove_secrets(mut site: Value) -> Value {
+pub fn remove_secrets(mut site: Value) -> Value {
     map_secrets(&mut site, |_, _| Some(String::new()));
     site
 }
 
 impl Secrets {
     /// Replaces the secrets of `site` by dummies.
-    pub(super) fn extract(site: &mut Value) -> Self {
+    pub fn extract(site: &mut Value) -> Self {
         Self::extract_if(site, |_| true)
     }
 
@@ -103,11 +103,11 @@ impl Secrets {
         Self(all)
     }
 
-    pub(super) fn insert_markers(&self, text: String) -> String {
+    pub fn insert_markers(&self, text: String) -> String {
         self.0.iter().fold(text, |text, secret| text.replace(&secret.dummy, &secret.marker))
     }
 
-    pub(super) fn insert_dummies(&self, text: String) -> String {
+    pub fn insert_dummies(&self, text: String) -> String {
         self.0.iter().fold(text, |text, secret| text.replace(&secret.marker, &secret.dummy))
     }
 

@@ -2,11 +2,11 @@
 //! human-readable errors.
 //!
 //! Each call opens a new connection, since a command makes only a few calls. With `https`, the node
-//! must present a certificate from the cluster's CA: see [`CA_VARIABLE`].
+//! must present a certificate from the cluster's CA: see `MERIDIAN_AUTHORITY`.
 //!
 //! # Invariants
-//! - Each call has a timeout, by default [`CALL_TIMEOUT`], and a max response size, by default
-//!   [`MAX_RESPONSE_SIZE`].
+//! - Each call has a timeout, by default 5 s, and a max response size, by default
+//!   16 MiB.
 
 use std::env;
 use std::path::Path;
@@ -22,8 +22,11 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use meridian_control_client::client::error_body::ErrorBody;
 use meridian_control_client::client::request::{BuilderExt, CONSISTENCY};
 use meridian_control_client::client::{ApiClient, CallError, ClusterCa};
+use meridian_control_client::traces;
+use meridian_control_client::traces::span::Span;
 use meridian_control_node::generated_token::read_named_token;
 use meridian_control_node::sys;
+use meridian_control_node::trace_context::{TraceContext, write_headers};
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::handshake::HandshakeError;
@@ -39,10 +42,8 @@ use url::Url;
 
 use crate::client::error::ClientError;
 
-pub(crate) mod command_trace;
-pub(crate) mod error;
+pub mod error;
 mod probe;
-pub(crate) mod retry;
 
 /// Timeout of a call, including connecting; longer than the nodes' own timeouts.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,11 +57,14 @@ const CA_VARIABLE: &str = "MERIDIAN_AUTHORITY";
 
 /// The CA from the directory of the cluster that this command uses. Takes precedence over
 /// `CA_VARIABLE`.
-pub(crate) static TARGET_CA: OnceLock<ClusterCa> = OnceLock::new();
+pub static TARGET_CA: OnceLock<ClusterCa> = OnceLock::new();
+
+/// The span of this command, if it is recorded.
+pub static COMMAND_SPAN: OnceLock<TraceContext> = OnceLock::new();
 
 /// The CA that verifies nodes with `https` URLs, if the cluster directory or the environment
 /// provides one.
-pub(crate) fn load_cluster_ca() -> Result<Option<ClusterCa>, String> {
+pub fn load_cluster_ca() -> Result<Option<ClusterCa>, String> {
     if let Some(ca) = TARGET_CA.get() {
         return Ok(Some(ca.clone()));
     }
@@ -76,7 +80,7 @@ const NOT_PROBED: usize = usize::MAX;
 
 /// A client for one listener, or for the first of several that responds.
 #[derive(Debug, Clone)]
-pub(crate) struct Client {
+pub struct Client {
     base: BaseUrl,
     /// The `Host` of the requests, if it is not that of `base`.
     host: Option<String>,
@@ -92,7 +96,7 @@ pub(crate) struct Client {
     role: NodeRole,
     /// The TLS connector for an `https` server that is not a cluster node.
     site_tls: Option<Connector>,
-    /// The cluster CA. Overrides [`CA_VARIABLE`].
+    /// The cluster CA. Overrides `MERIDIAN_AUTHORITY`.
     ca: Option<ClusterCa>,
     timeout: Duration,
     max_size: usize,
@@ -101,7 +105,7 @@ pub(crate) struct Client {
 
 /// What a web server has at a URL.
 #[derive(Debug)]
-pub(crate) enum Document {
+pub enum Document {
     Body(Bytes),
     Moved(Url),
 }
@@ -133,7 +137,7 @@ impl<'a> Call<'a> {
 
 impl Client {
     /// A client for the listener at `url`, with the bearer token `token` if there is one.
-    pub(crate) fn new(url: &str, token: Option<String>) -> Result<Self, ClientError> {
+    pub fn new(url: &str, token: Option<String>) -> Result<Self, ClientError> {
         Ok(Self {
             base: parse_base(url)?,
             host: None,
@@ -151,22 +155,18 @@ impl Client {
     }
 
     /// Like `new`, for an edge.
-    pub(crate) fn for_edge(url: &str, token: Option<String>) -> Result<Self, ClientError> {
+    pub fn for_edge(url: &str, token: Option<String>) -> Result<Self, ClientError> {
         Self::for_role(NodeRole::Edge, url, token)
     }
 
     /// Like `new`, for a node of any role.
-    pub(crate) fn for_role(
-        role: NodeRole,
-        url: &str,
-        token: Option<String>,
-    ) -> Result<Self, ClientError> {
+    pub fn for_role(role: NodeRole, url: &str, token: Option<String>) -> Result<Self, ClientError> {
         Ok(Self::new(url, token)?.with_role(role))
     }
 
     /// A client for a web server that is not a cluster node. With `https`, its certificate is
     /// verified with the CAs in the file `ca`, or with those of the system.
-    pub(crate) fn for_site(url: &str, ca: Option<&Path>) -> Result<Self, ClientError> {
+    pub fn for_site(url: &str, ca: Option<&Path>) -> Result<Self, ClientError> {
         let client = Self::new(url, None)?;
         if !client.base.is_https() {
             return Ok(client);
@@ -179,12 +179,12 @@ impl Client {
         Ok(Self { site_tls: Some(site_tls), ..client })
     }
 
-    pub(crate) fn is_https(&self) -> bool {
+    pub fn is_https(&self) -> bool {
         self.base.is_https()
     }
 
     /// Whether `url` has the scheme and the `Host` of this client.
-    pub(crate) fn is_server_of(&self, url: &Url) -> bool {
+    pub fn is_server_of(&self, url: &Url) -> bool {
         Url::parse(&self.url("/")).is_ok_and(|own| own.origin() == url.origin())
     }
 
@@ -193,51 +193,51 @@ impl Client {
     }
 
     /// Adds another listener, which is used if the earlier ones are unreachable or have no quorum.
-    pub(crate) fn with_fallback(mut self, url: &str) -> Result<Self, ClientError> {
+    pub fn with_fallback(mut self, url: &str) -> Result<Self, ClientError> {
         self.fallbacks.push(parse_base(url)?);
         Ok(self)
     }
 
     /// Adds a token with which a request is repeated if the node responds with 401.
     #[must_use]
-    pub(crate) fn with_challenge_token(mut self, token: Option<String>) -> Self {
+    pub fn with_challenge_token(mut self, token: Option<String>) -> Self {
         self.challenge_tokens.extend(token);
         self
     }
 
     /// Sets the role of the node. By default, it is a replica.
     #[must_use]
-    pub(crate) fn with_role(self, role: NodeRole) -> Self {
+    pub fn with_role(self, role: NodeRole) -> Self {
         Self { role, ..self }
     }
 
     /// Sets the cluster CA for an `https` URL.
     #[must_use]
-    pub(crate) fn with_ca(self, ca: ClusterCa) -> Self {
+    pub fn with_ca(self, ca: ClusterCa) -> Self {
         Self { ca: Some(ca), ..self }
     }
 
     /// Sets the timeout of each call.
     #[must_use]
-    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+    pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
     /// Sets the max size of each response, in bytes.
     #[must_use]
-    pub(crate) fn with_max_size(self, max_size: usize) -> Self {
+    pub fn with_max_size(self, max_size: usize) -> Self {
         Self { max_size, ..self }
     }
 
     /// Sets whether replicas leave the calls out of their statistics.
     #[must_use]
-    pub(crate) fn with_uncounted(self, is_uncounted: bool) -> Self {
+    pub fn with_uncounted(self, is_uncounted: bool) -> Self {
         Self { is_uncounted, ..self }
     }
 
     /// Sets the `Host` of the requests.
     #[must_use]
-    pub(crate) fn with_host(self, host: &str) -> Self {
+    pub fn with_host(self, host: &str) -> Self {
         Self { host: Some(host.to_owned()), ..self }
     }
 
@@ -246,13 +246,13 @@ impl Client {
     }
 
     /// `GET target`, as JSON.
-    pub(crate) async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, ClientError> {
+    pub async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, ClientError> {
         self.fetch_json(Call::new(Method::GET, target)).await
     }
 
     /// Like `get`, for the state of edges. Prefers a quorum read, and falls back to a local read
     /// from one replica, which is more useful to the user than an error.
-    pub(crate) async fn get_edge_state<T: DeserializeOwned>(
+    pub async fn get_edge_state<T: DeserializeOwned>(
         &self,
         target: &str,
     ) -> Result<T, ClientError> {
@@ -265,7 +265,7 @@ impl Client {
     }
 
     /// `GET target`, as JSON, with its entity tag if it has one.
-    pub(crate) async fn get_with_etag(
+    pub async fn get_with_etag(
         &self,
         target: &str,
     ) -> Result<(Value, Option<String>), ClientError> {
@@ -274,12 +274,12 @@ impl Client {
     }
 
     /// `GET target`, as bytes.
-    pub(crate) async fn get_bytes(&self, target: &str) -> Result<Bytes, ClientError> {
+    pub async fn get_bytes(&self, target: &str) -> Result<Bytes, ClientError> {
         Ok(self.fetch(Call::new(Method::GET, target)).await?.into_body())
     }
 
     /// Like `get_bytes`, but a redirect is no error.
-    pub(crate) async fn get_document(&self, target: &str) -> Result<Document, ClientError> {
+    pub async fn get_document(&self, target: &str) -> Result<Document, ClientError> {
         let response = self.send_with_token(&Call::new(Method::GET, target)).await?;
         let location =
             get_header(&response, LOCATION).filter(|_| response.status().is_redirection());
@@ -292,13 +292,13 @@ impl Client {
     }
 
     /// `PUT target` with a JSON body; returns the response body, if there is one.
-    pub(crate) async fn put(&self, target: &str, body: &Value) -> Result<Value, ClientError> {
+    pub async fn put(&self, target: &str, body: &Value) -> Result<Value, ClientError> {
         Ok(self.put_if(target, body, None).await?.0)
     }
 
     /// `PUT target` with a JSON body, if the current value has the entity tag `if_match`. Returns
     /// the response body, if there is one, and the new tag.
-    pub(crate) async fn put_if(
+    pub async fn put_if(
         &self,
         target: &str,
         body: &Value,
@@ -310,22 +310,18 @@ impl Client {
     }
 
     /// `DELETE target`, if the current value has the entity tag `if_match`.
-    pub(crate) async fn delete_if(
-        &self,
-        target: &str,
-        if_match: Option<&str>,
-    ) -> Result<(), ClientError> {
+    pub async fn delete_if(&self, target: &str, if_match: Option<&str>) -> Result<(), ClientError> {
         self.fetch(Call::new(Method::DELETE, target).header(IF_MATCH, if_match)).await.map(drop)
     }
 
     /// `DELETE target`; returns the response body.
-    pub(crate) async fn delete<T: DeserializeOwned>(&self, target: &str) -> Result<T, ClientError> {
+    pub async fn delete<T: DeserializeOwned>(&self, target: &str) -> Result<T, ClientError> {
         let response = self.fetch(Call::new(Method::DELETE, target)).await?;
         self.parse_json(target, body_or_null(&response))
     }
 
     /// `POST target` with a JSON body.
-    pub(crate) async fn post<T: DeserializeOwned>(
+    pub async fn post<T: DeserializeOwned>(
         &self,
         target: &str,
         body: &impl Serialize,
@@ -337,7 +333,7 @@ impl Client {
 
     /// `GET target` with the consistency `level`; returns the response body and the
     /// `Meridian-Consistency` header.
-    pub(crate) async fn get_at_level(
+    pub async fn get_at_level(
         &self,
         target: &str,
         level: &str,
@@ -349,7 +345,7 @@ impl Client {
     }
 
     /// `POST target` with a JSON body and the durability `level`.
-    pub(crate) async fn post_at_level(
+    pub async fn post_at_level(
         &self,
         target: &str,
         body: Bytes,
@@ -359,7 +355,7 @@ impl Client {
     }
 
     /// `POST target` with a JSON body, which takes effect once per `key`.
-    pub(crate) async fn post_once<T: DeserializeOwned>(
+    pub async fn post_once<T: DeserializeOwned>(
         &self,
         target: &str,
         body: Bytes,
@@ -370,7 +366,7 @@ impl Client {
     }
 
     /// `PUT target` with a JSON body, which takes effect once per `key`.
-    pub(crate) async fn put_once<T: DeserializeOwned>(
+    pub async fn put_once<T: DeserializeOwned>(
         &self,
         target: &str,
         body: &Value,
@@ -381,7 +377,7 @@ impl Client {
     }
 
     /// `PUT target` with one chunk of a file; `range` is its position (RFC 9110 §14.5).
-    pub(crate) async fn put_range(
+    pub async fn put_range(
         &self,
         target: &str,
         chunk: Bytes,
@@ -392,7 +388,7 @@ impl Client {
     }
 
     /// `PUT target` with a body that `headers` describe.
-    pub(crate) async fn put_content(
+    pub async fn put_content(
         &self,
         target: &str,
         body: Bytes,
@@ -403,7 +399,7 @@ impl Client {
     }
 
     /// This edge's entry in the `Cache-Status` of `GET target`.
-    pub(crate) async fn cache_status(&self, target: &str) -> Result<String, ClientError> {
+    pub async fn cache_status(&self, target: &str) -> Result<String, ClientError> {
         let response = self.fetch(Call::new(Method::GET, target)).await?;
         // The entries of an owner or a shield come first, and a cached copy keeps them.
         let own = response.headers().get_all("cache-status").iter().next_back();
@@ -411,7 +407,7 @@ impl Client {
     }
 
     /// The status of `GET target`, and the error detail.
-    pub(crate) async fn probe(&self, target: &str) -> Result<(StatusCode, String), ClientError> {
+    pub async fn probe(&self, target: &str) -> Result<(StatusCode, String), ClientError> {
         let response = self.send_with_token(&Call::new(Method::GET, target)).await?;
         Ok((response.status(), ErrorBody::parse(response.body()).detail))
     }
@@ -483,7 +479,7 @@ impl Client {
 
     /// Sends an arbitrary request with these headers and `Host`. Error statuses are returned as
     /// responses.
-    pub(crate) async fn exchange(
+    pub async fn exchange(
         &self,
         method: Method,
         target: &str,
@@ -514,7 +510,7 @@ impl Client {
     }
 
     /// The token that this node has generated, if this account can read it.
-    pub(crate) async fn find_generated_token(&self) -> Option<String> {
+    pub async fn find_generated_token(&self) -> Option<String> {
         let call = Call::new(Method::GET, "/v1/status");
         let response = self.send(call.target, self.build_request(&call, None).ok()?).await.ok()?;
         self.read_generated_token(&response)
@@ -534,7 +530,7 @@ impl Client {
     ) -> Result<Response<Bytes>, ClientError> {
         let client = self.build_client()?;
         let method = request.method().clone();
-        let span = command_trace::start_request_span(&method, request.headers_mut());
+        let span = start_request_span(&method, request.headers_mut());
         let result = client.call(request, self.max_size, sys::now() + self.timeout).await;
         let response = result.map_err(|error| self.map_call_error(target, error))?;
         if let Some(mut span) = span {
@@ -628,6 +624,13 @@ impl Client {
     }
 }
 
+/// Starts the span of a request that changes something, and adds its trace context to `headers`.
+fn start_request_span(method: &Method, headers: &mut HeaderMap) -> Option<Span> {
+    let command = COMMAND_SPAN.get().filter(|_| *method != Method::GET)?;
+    write_headers(headers, *command, None);
+    traces::start_client_span(method, headers)
+}
+
 fn parse_base(url: &str) -> Result<BaseUrl, ClientError> {
     url.parse().map_err(|rule| ClientError::Url { url: url.to_owned(), rule })
 }
@@ -641,7 +644,7 @@ fn body_or_null(response: &Response<Bytes>) -> &[u8] {
 }
 
 /// `text` encoded as a value in a query string (RFC 3986 §3.4).
-pub(crate) fn encode_query(text: &str) -> String {
+pub fn encode_query(text: &str) -> String {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')

@@ -36,12 +36,12 @@ const AGENT: HeaderValue =
 
 /// Marks requests that nodes exclude from their statistics: see
 /// [`meridian_control_wire::uncounted`].
-pub(crate) const UNCOUNTED: HeaderName =
+pub const UNCOUNTED: HeaderName =
     HeaderName::from_static(meridian_control_wire::uncounted::UNCOUNTED);
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum ReadConsistency<'t> {
+pub enum ReadConsistency<'t> {
     /// The node's local state, without consulting other replicas.
     Local,
     /// The state that the replicas agree on, read with this token.
@@ -50,7 +50,7 @@ pub(crate) enum ReadConsistency<'t> {
 
 /// Sends requests to nodes.
 #[derive(Debug)]
-pub(crate) struct NodeClient {
+pub struct NodeClient {
     /// Idle connections by URL.
     pool: Pool,
     /// The cluster's CA, required for `https` URLs.
@@ -78,7 +78,7 @@ impl ReadTokens {
 
 /// Why a node gave no usable response.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NodeError {
+pub enum NodeError {
     #[error("{0}")]
     Url(String),
     #[error(transparent)]
@@ -90,7 +90,7 @@ pub(crate) enum NodeError {
 }
 
 impl NodeClient {
-    pub(crate) fn new(ca: Option<ClusterCa>) -> Self {
+    pub fn new(ca: Option<ClusterCa>) -> Self {
         Self {
             pool: Pool::new(Retry::SafeMethods),
             ca,
@@ -100,7 +100,7 @@ impl NodeClient {
     }
 
     /// Uses the tokens of `cluster` from now on.
-    pub(crate) fn set_read_tokens(&self, cluster: &Cluster) {
+    pub fn set_read_tokens(&self, cluster: &Cluster) {
         let mut tokens = self.read_tokens.lock();
         tokens.for_replicas = cluster.token.as_deref().and_then(format_bearer);
         tokens.for_edges = cluster.read_token.as_deref().and_then(format_bearer);
@@ -110,7 +110,7 @@ impl NodeClient {
     }
 
     /// Like [`Self::send`], for a read from an admin API. Adds a token if the node requires one.
-    pub(crate) async fn send_read(
+    pub async fn send_read(
         &self,
         role: Role,
         url: &str,
@@ -136,7 +136,7 @@ impl NodeClient {
 
     /// Like [`Self::send`], for an admin API. Uses the token that the node has generated, if it
     /// rejects the request's own and this account can read the other.
-    pub(crate) async fn send_to_api(
+    pub async fn send_to_api(
         &self,
         role: Role,
         url: &str,
@@ -162,7 +162,7 @@ impl NodeClient {
     }
 
     /// Sends `request` to the listener at `url`, and reads a response of at most `max_size` bytes.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         role: Role,
         url: &str,
@@ -179,7 +179,7 @@ impl NodeClient {
     }
 
     /// `GET target` as JSON.
-    pub(crate) async fn get_json<T: DeserializeOwned>(
+    pub async fn get_json<T: DeserializeOwned>(
         &self,
         role: Role,
         url: &str,
@@ -202,7 +202,7 @@ impl NodeClient {
     }
 
     /// Whether a listener accepts connections.
-    pub(crate) async fn is_reachable(&self, role: Role, url: &str, timeout: Duration) -> bool {
+    pub async fn is_reachable(&self, role: Role, url: &str, timeout: Duration) -> bool {
         let Ok(client) = self.build_client(role, url) else { return false };
         client.connect(sys::now() + timeout).await.is_ok()
     }

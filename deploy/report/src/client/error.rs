@@ -6,11 +6,11 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use meridian_control_tls::node_role::NodeRole;
 
-use crate::numbers::round_durations;
+use crate::text::round_durations;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ClientError {
+pub enum ClientError {
     /// The URL is invalid.
     #[error("{url}: {rule}")]
     Url {
@@ -63,7 +63,7 @@ pub(crate) enum ClientError {
 
 impl ClientError {
     /// Whether a retry may succeed: the node was unreachable, or could not complete the request.
-    pub(crate) fn is_retryable(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Timeout { .. } | Self::Protocol { .. } => true,
             Self::Rejected { status, code, .. } => {
@@ -79,12 +79,12 @@ impl ClientError {
     }
 
     /// Whether the requested resource does not exist.
-    pub(crate) fn is_not_found(&self) -> bool {
+    pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Rejected { status: StatusCode::NOT_FOUND, .. })
     }
 
     /// Whether the replica has no quorum.
-    pub(crate) fn is_no_quorum(&self) -> bool {
+    pub fn is_no_quorum(&self) -> bool {
         matches!(self, Self::Rejected { code: Some(code), .. } if code == "no_quorum")
     }
 
@@ -100,7 +100,7 @@ impl ClientError {
     }
 
     /// Whether the request may have taken effect despite the error.
-    pub(crate) fn may_have_applied(&self) -> bool {
+    pub fn may_have_applied(&self) -> bool {
         match self {
             Self::Timeout { .. } | Self::Protocol { .. } | Self::InvalidBody { .. } => true,
             Self::Rejected { status: StatusCode::NOT_IMPLEMENTED, .. } => false,

@@ -4,14 +4,12 @@
 //! deployment.
 
 use std::env;
-use std::sync::OnceLock;
 
-use http::{HeaderMap, Method};
 use meridian_config::shared::traces::Traces;
 use meridian_control_client::traces;
 use meridian_control_client::traces::settings::ProcessInfo;
-use meridian_control_client::traces::span::Span;
-use meridian_control_node::trace_context::{TraceContext, write_headers};
+use meridian_control_node::trace_context::TraceContext;
+use meridian_report::client::COMMAND_SPAN;
 
 use crate::cli::config::ConfigCommand;
 use crate::cli::function::FunctionCommand;
@@ -19,9 +17,6 @@ use crate::cli::{Command, VERSION};
 use crate::commands::run::traces::FLUSH_TIMEOUT;
 use crate::error::CommandError;
 use crate::output::print_notice;
-
-/// The span of this command, if it is recorded.
-static COMMAND_SPAN: OnceLock<TraceContext> = OnceLock::new();
 
 /// Runs a command, and records it if it changes something.
 pub(crate) fn run_traced(
@@ -50,13 +45,6 @@ pub(crate) fn run_traced(
         print_notice("the trace of this command did not reach the collector");
     }
     outcome
-}
-
-/// Starts the span of a request that changes something, and adds its trace context to `headers`.
-pub(crate) fn start_request_span(method: &Method, headers: &mut HeaderMap) -> Option<Span> {
-    let command = COMMAND_SPAN.get().filter(|_| *method != Method::GET)?;
-    write_headers(headers, *command, None);
-    traces::start_client_span(method, headers)
 }
 
 /// The span name of a command that changes something; `None` for commands that are not traced.

@@ -1,0 +1,3 @@
+//! Sites.
+
+pub mod secrets;

@@ -1,0 +1,33 @@
+//! Text for people.
+
+/// Rounds the durations that `Debug` has written into `text`, such as `136.124516ms`, to three
+/// digits. A duration is a whole word, or the whole value of a `name=value` field.
+pub fn round_durations(text: &str) -> String {
+    let words = text.split(' ').map(|word| round_duration(word).unwrap_or_else(|| word.to_owned()));
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn round_duration(word: &str) -> Option<String> {
+    let (name, value) = word.split_at_checked(word.find('=').map_or(0, |index| index + 1))?;
+    let (number, rest) = value.split_at_checked(value.find(|c| !matches!(c, '0'..='9' | '.'))?)?;
+    let (whole, fraction) = number.split_once('.')?;
+    let decimals = 3_usize.saturating_sub(whole.len());
+    let unit = rest.trim_end_matches([',', ';', ':', ')', '}', '"']);
+    if !["s", "ms", "µs"].contains(&unit) || fraction.len() <= decimals {
+        return None;
+    }
+    Some(format!("{name}{:.decimals$}{rest}", number.parse::<f64>().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::round_durations;
+
+    #[test]
+    fn rounds_only_durations() {
+        let text = "after 1.999999s: unheard=136.124516ms wait=12.3456µs";
+        assert_eq!(round_durations(text), "after 2.00s: unheard=136ms wait=12.3µs");
+        let others = "2s  1.5s 10.0.0.1:80 1.2.3456s ratio=0.123456 url=/a?t=1.23456s 1.23456sec";
+        assert_eq!(round_durations(others), others);
+    }
+}
