@@ -2,13 +2,14 @@
 //!
 //! - [`cli`] the arguments · [`commands`] what each command does
 //! - [`target`] the cluster or edge that a command addresses · [`discovery`] finds a running one ·
-//!   [`cluster`] its description · [`retry`] repeats calls to it · [`command_trace`] traces them
+//!   [`cluster`] its description · [`topology`] its nodes, for reports
+//! - [`retry`] repeats calls to it · [`command_trace`] traces them
 //! - [`url_input`] URLs as people type them · [`reachable`] the address of a listener for others
 //! - [`local_authority`] certificates for `localhost`
 //! - [`telemetry`] the log of a node · [`service_manager`] notifies systemd
 //! - [`output`], [`table`], [`numbers`] results · [`error`] exit codes
 //!
-//! The logic of nodes is in the crate of each role.
+//! The logic of nodes is in the crate of each role, and that of reports in `meridian_report`.
 
 mod cli;
 mod cluster;
@@ -27,6 +28,7 @@ mod service_manager;
 mod table;
 mod target;
 mod telemetry;
+mod topology;
 mod url_input;
 
 use std::process::ExitCode;
@@ -115,7 +117,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Api(args) => api::print_openapi(&args),
         Command::Status(args) => status::run_status(&args),
         Command::Open(args) => open::run_open(&args),
-        Command::Console(args) => console::run_console(&args, status::console_check::check_cluster),
+        Command::Console(args) => console::run_console(&args),
         Command::Trust(args) => trust::trust(&args.stores),
         Command::Untrust(args) => trust::untrust(&args.stores),
         Command::Logs(args) => logs::print_logs(&args),

@@ -18,6 +18,7 @@ use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::join::JoinRole;
 use meridian_report::client::error::ClientError;
 use meridian_report::client::{Client, TARGET_CA};
+use meridian_report::edges::Edge;
 use tokio::time::timeout;
 
 use crate::cli::target::{DEFAULT_DIR, TargetArgs};
@@ -69,11 +70,14 @@ impl Target {
         if let Some(url) = &args.control {
             return Self::from_url(url, args.dir.as_deref().unwrap_or(Path::new(DEFAULT_DIR)));
         }
-        let dir = discovery::find_dir(args.dir.as_deref(), search)?;
-        if is_replica_dir(&dir) {
-            return Self::from_replica(&dir);
+        Self::from_dir(&discovery::find_dir(args.dir.as_deref(), search)?)
+    }
+
+    pub(crate) fn from_dir(dir: &Path) -> Result<Self, CommandError> {
+        if is_replica_dir(dir) {
+            return Self::from_replica(dir);
         }
-        Self::from_cluster(Cluster::read(&dir)?, dir)
+        Self::from_cluster(Cluster::read(dir)?, dir.to_owned())
     }
 
     /// The cluster of the replica at `url`. Without a token in the environment, it uses those in
@@ -150,6 +154,23 @@ impl Target {
     /// A client for reads at the admin listener of an edge.
     pub(crate) fn edge_reader(&self, edge: &EdgeAddress) -> Result<Client, ClientError> {
         Ok(Client::for_edge(&edge.admin, None)?.with_challenge_token(self.read_token()))
+    }
+
+    /// `edges`, each with a client for `scope`.
+    pub(crate) fn connect_edges(
+        &self,
+        edges: &[EdgeAddress],
+        scope: Scope,
+    ) -> Result<Vec<Edge>, ClientError> {
+        let connect = |edge: &EdgeAddress| {
+            let api = if scope == Scope::Read {
+                self.edge_reader(edge)
+            } else {
+                self.edge_operator(edge)
+            };
+            Ok(Edge { name: edge.name.to_string(), region: edge.region.to_string(), api: api? })
+        };
+        edges.iter().map(connect).collect()
     }
 
     /// The edges of the cluster: those in `cluster.json`, and those that only the control plane knows.

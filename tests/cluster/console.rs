@@ -287,6 +287,26 @@ async fn the_console_cuts_regions_and_runs_load_tests() {
 }
 
 #[tokio::test]
+async fn a_url_is_explained_at_the_edge_that_gets_its_requests() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    let layout = ["--regions", "fra", "--edges", "2", "--replicas", "1"];
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &layout[..]].concat()).await;
+    let console = Console::of(&cluster);
+    let has_both = |rows: &Value| rows.as_array().unwrap().len() == 2;
+    console.read_until("/v1/explain?url=/&region=fra", has_both).await;
+    let mut edges = BTreeSet::new();
+    for page in 0..12 {
+        Client::get(&format!("{}/{page}", cluster.file().site)).await;
+        let is_hit = |rows: &Value| rows[0]["explanation"]["next"]["decision"] == "hit";
+        let rows = console.read_until(&format!("/v1/explain?url=/{page}"), is_hit).await;
+        assert_eq!(rows.as_array().unwrap().len(), 1, "{rows}");
+        edges.insert(rows[0]["edge"].to_string());
+    }
+    assert_eq!(edges.len(), 2, "each edge has some of the pages");
+}
+
+#[tokio::test]
 async fn the_console_reads_a_selector_like_the_command() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     let (console, control) = (Console::of(&cluster), Control::for_cluster(&cluster));

@@ -1,4 +1,5 @@
-//! `GET /v1/traffic`, `/v1/traffic/tail` and `/v1/outage`: queries all edges and merges their responses.
+//! `GET /v1/traffic`, `/v1/traffic/tail`, `/v1/series` and `/v1/outage`: reads the queries for reports
+//! about all edges.
 //!
 //! # Invariants
 //! - An edge that fails is listed with its error, and delays the others by at most one timeout.
@@ -7,22 +8,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use meridian_config::shared::Scope;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::query::{Plus, parse_params};
-use meridian_control_wire::traffic::{EdgeTraffic, TailLine, TailPage};
+use meridian_control_wire::series::SeriesRange;
+use meridian_report::edges::{Parameters, Unreachable};
 use meridian_report::outage::report::build_report;
-use meridian_report::outage::{self, Options, QUERY_TIMEOUT, UrlList, WeightedUrl};
-use meridian_report::traffic::{Report, SINCE_CHANGE, Unreachable, merge};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use meridian_report::outage::{self, Options, UrlList, WeightedUrl};
+use meridian_report::series::{SeriesSource, SeriesView};
+use meridian_report::traffic::tail::{self, EdgeLine, Poll};
+use meridian_report::traffic::{self, Report};
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use crate::edge_admin::{EdgeAdmin, Responses, call_edges, list_edges};
 use crate::nodes::Nodes;
 
-/// Timeout for one edge. Well below the five seconds after which an edge stops recording its tail.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the long top lists of an outage report.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Max lines in one response of the tail. Older lines are reported as lost.
 const MAX_LINES: usize = 500;
@@ -30,7 +32,7 @@ const MAX_LINES: usize = 500;
 const FILTERS: [&str; 6] = ["site", "outcome", "cause", "status", "path", "client"];
 
 /// The requests that all edges have answered since the last poll.
-#[derive(Debug, Default, Serialize, JsonSchema)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Tail {
     /// The matching lines, oldest first; at most 500.
     lines: Vec<EdgeLine>,
@@ -42,14 +44,6 @@ pub(crate) struct Tail {
     unreachable: Vec<Unreachable>,
 }
 
-/// One request, with the edge that answered it.
-#[derive(Debug, Serialize, JsonSchema)]
-struct EdgeLine {
-    edge: String,
-    #[serde(flatten)]
-    line: TailLine,
-}
-
 /// Fetches the traffic report for the site in `query`. Defaults to the only site with traffic, or
 /// else to all sites.
 pub(crate) async fn fetch_report(nodes: &Nodes, query: &str) -> Result<Report, Problem> {
@@ -57,39 +51,41 @@ pub(crate) async fn fetch_report(nodes: &Nodes, query: &str) -> Result<Report, P
     for (name, value) in parameters.iter().filter(|(name, _)| **name != "site") {
         value.parse::<u16>().map_err(|error| bad_query(format!("{name}={value}: {error}")))?;
     }
-    let mut responses = query_traffic(nodes, &parameters).await;
+    parameters.insert("since", "change".to_owned());
+    let edges = nodes.connect_edges(Scope::Operate);
+    let report = traffic::fetch_report(&edges, &parameters).await;
     // Edges include the data that the advice is based on only if the query names a site.
-    if !parameters.contains_key("site")
-        && let Some(site) = find_only_site(&responses)
-    {
-        parameters.insert("site", site);
-        responses = query_traffic(nodes, &parameters).await;
-    }
-    Ok(merge(responses, parameters.get("site").map(String::as_str)))
+    let Some(site) = report.find_only_site().filter(|_| report.site.is_none()) else {
+        return Ok(report);
+    };
+    parameters.insert("site", site);
+    Ok(traffic::fetch_report(&edges, &parameters).await)
 }
 
-async fn query_traffic(
+pub(crate) async fn fetch_series(
     nodes: &Nodes,
-    parameters: &BTreeMap<&str, String>,
-) -> Responses<EdgeTraffic> {
-    let get = |_: &str, edge: EdgeAdmin| {
-        let target = build_target("/v1/traffic", parameters);
-        let separator = if parameters.is_empty() { '?' } else { '&' };
-        async move { edge.get(&format!("{target}{separator}{SINCE_CHANGE}")).await }
-    };
-    call_edges(nodes, TIMEOUT, get).await
+    series: &SeriesSource,
+    query: &str,
+) -> Result<SeriesView, Problem> {
+    let mut parameters = parse_query(query, &["range", "site", "region"])?;
+    let range = parse_range(parameters.get("range"))?;
+    series
+        .fetch_view(&nodes.cluster(), range, parameters.remove("site"), parameters.remove("region"))
+        .await
+}
+
+pub(crate) fn parse_range(range: Option<&String>) -> Result<SeriesRange, Problem> {
+    range.map_or(Ok(SeriesRange::default()), |range| range.parse().map_err(bad_query))
 }
 
 /// The lines since the positions in `from`. An edge without a position starts now.
 pub(crate) async fn poll_tail(nodes: &Nodes, query: &str) -> Result<Tail, Problem> {
     let mut filters = parse_query(query, &[FILTERS.as_slice(), &["from"]].concat())?;
-    let positions = parse_positions(&filters.remove("from").unwrap_or_default())?;
-    let responses = query_edges(nodes, |edge| {
-        let mut parameters = filters.clone();
-        parameters.extend(positions.get(edge).map(|position| ("from", position.to_string())));
-        build_target("/v1/traffic/tail", &parameters)
-    });
-    Ok(merge_tails(responses.await, &positions))
+    let mut positions = parse_positions(&filters.remove("from").unwrap_or_default())?;
+    let edges = nodes.connect_edges(Scope::Operate);
+    positions.retain(|name, _| edges.iter().any(|edge| edge.name == *name));
+    let poll = tail::poll_tail(&edges, &filters, &mut positions).await;
+    Ok(limit_tail(poll, &positions))
 }
 
 /// Reports which URLs in their top lists the edges would still serve during an origin outage.
@@ -108,15 +104,12 @@ pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::R
         registry: nodes.topology().edges.values().cloned().collect(),
         ..Options::default()
     };
-    Ok(build_report(&list_edges(nodes, QUERY_TIMEOUT), options).await)
+    Ok(build_report(&nodes.cluster().connect_edges(Scope::Operate, OUTAGE_TIMEOUT), options).await)
 }
 
 /// Parses a query string. Rejects unknown names, as a misspelt filter would silently match
 /// everything.
-pub(crate) fn parse_query<'n>(
-    query: &str,
-    names: &[&'n str],
-) -> Result<BTreeMap<&'n str, String>, Problem> {
+pub(crate) fn parse_query<'n>(query: &str, names: &[&'n str]) -> Result<Parameters<'n>, Problem> {
     let mut parameters = BTreeMap::new();
     for param in parse_params(query) {
         let name = param.name;
@@ -145,109 +138,40 @@ pub(crate) fn bad_query(detail: String) -> Problem {
     Problem::new(Code::BadRequest, detail)
 }
 
-pub(crate) fn build_target(path: &str, parameters: &BTreeMap<&str, String>) -> String {
-    let pairs = parameters
-        .iter()
-        .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
-    let query = pairs.collect::<Vec<_>>().join("&");
-    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
-}
-
-async fn query_edges<T>(nodes: &Nodes, target_for: impl Fn(&str) -> String) -> Responses<T>
-where
-    T: DeserializeOwned + Send + 'static,
-{
-    let get = |name: &str, edge: EdgeAdmin| {
-        let target = target_for(name);
-        async move { edge.get(&target).await }
-    };
-    call_edges(nodes, TIMEOUT, get).await
-}
-
-fn find_only_site(responses: &Responses<EdgeTraffic>) -> Option<String> {
-    let edges = responses.iter().filter_map(|(_, response)| response.as_ref().ok());
-    let mut sites = edges.flat_map(|edge| &edge.sites).filter(|(_, requests)| **requests > 0);
-    let (first, _) = sites.next()?;
-    sites.all(|(site, _)| site == first).then(|| first.clone())
-}
-
-fn merge_tails(responses: Responses<TailPage>, positions: &BTreeMap<String, u64>) -> Tail {
-    let mut tail = Tail::default();
-    let mut next = Vec::new();
-    for (edge, response) in responses {
-        match response {
-            Ok(page) => {
-                next.push(format!("{edge}:{}", page.next));
-                tail.lost = tail.lost.saturating_add(page.lost);
-                let lines = page.lines.into_iter();
-                tail.lines.extend(lines.map(|line| EdgeLine { edge: edge.clone(), line }));
-            }
-            Err(error) => {
-                // Keep the edge's old position, so that a single timeout loses no lines.
-                next.extend(positions.get(&edge).map(|position| format!("{edge}:{position}")));
-                tail.unreachable.push(Unreachable { edge, error });
-            }
-        }
-    }
-    tail.lines.sort_by_key(|entry| entry.line.at_ms);
-    let excess = tail.lines.len().saturating_sub(MAX_LINES);
-    tail.lines.drain(..excess);
-    tail.lost = tail.lost.saturating_add(excess as u64);
-    tail.next = next.join(",");
-    tail
+fn limit_tail(poll: Poll, positions: &BTreeMap<String, u64>) -> Tail {
+    let Poll { mut lines, lost, unreachable } = poll;
+    let excess = lines.len().saturating_sub(MAX_LINES);
+    lines.drain(..excess);
+    let lost = lost.into_values().fold(excess as u64, u64::saturating_add);
+    let next = Vec::from_iter(positions.iter().map(|(edge, next)| format!("{edge}:{next}")));
+    Tail { lines, next: next.join(","), lost, unreachable }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::ops::Range;
+    use meridian_control_wire::traffic::TailLine;
+    use meridian_report::edges::build_target;
 
     use super::*;
 
-    fn build_page(times: Range<u64>, next: u64, lost: u64) -> TailPage {
-        let lines = times.map(|at_ms| TailLine { at_ms, ..TailLine::default() }).collect();
-        TailPage { lines, next, lost }
-    }
-
-    #[test]
-    fn merges_lines_by_time_and_keeps_the_position_of_a_silent_edge() {
-        let responses = vec![
-            ("fra-1".to_owned(), Ok(build_page(5..7, 12, 1))),
-            ("iad-1".to_owned(), Ok(build_page(4..5, 3, 2))),
-            ("nrt-1".to_owned(), Err("timeout".to_owned())),
-        ];
-        let tail = merge_tails(responses, &parse_positions("fra-1:9,gone-1:1,nrt-1:8").unwrap());
-        let lines: Vec<_> = tail.lines.iter().map(|one| (&*one.edge, one.line.at_ms)).collect();
-        assert_eq!(lines, [("iad-1", 4), ("fra-1", 5), ("fra-1", 6)]);
-        assert_eq!((&*tail.next, tail.lost), ("fra-1:12,iad-1:3,nrt-1:8", 3));
-        assert_eq!(tail.unreachable.iter().map(|one| &*one.edge).collect::<Vec<_>>(), ["nrt-1"]);
-    }
-
     #[test]
     fn keeps_the_newest_lines_and_counts_the_rest() {
-        let responses = vec![("fra-1".to_owned(), Ok(build_page(0..600, 600, 0)))];
-        let tail = merge_tails(responses, &BTreeMap::new());
-        let oldest = tail.lines.first().map(|one| one.line.at_ms);
-        assert_eq!((tail.lines.len(), oldest, tail.lost), (MAX_LINES, Some(100), 100));
-    }
-
-    #[test]
-    fn picks_a_site_only_if_no_other_has_traffic() {
-        let build_edge = |shop, blog| {
-            let sites = [("shop".to_owned(), shop), ("blog".to_owned(), blog)].into();
-            (String::new(), Ok(EdgeTraffic { sites, ..EdgeTraffic::default() }))
+        let to_line = |at_ms| EdgeLine {
+            edge: String::new(),
+            line: TailLine { at_ms, ..TailLine::default() },
         };
-        let rows =
-            [([(3, 0), (1, 0)], Some("shop")), ([(3, 0), (0, 1)], None), ([(0, 0); 2], None)];
-        for (edges, want) in rows {
-            let responses = edges.map(|(shop, blog)| build_edge(shop, blog)).to_vec();
-            assert_eq!(find_only_site(&responses).as_deref(), want, "{edges:?}");
-        }
+        let lost = [("fra-1".to_owned(), 3)].into();
+        let poll = Poll { lines: (0..600).map(to_line).collect(), lost, ..Poll::default() };
+        let tail = limit_tail(poll, &parse_positions("fra-1:9,nrt-1:8").unwrap());
+        assert_eq!(tail.next, "fra-1:9,nrt-1:8");
+        let oldest = tail.lines.first().map(|one| one.line.at_ms);
+        assert_eq!((tail.lines.len(), oldest, tail.lost), (MAX_LINES, Some(100), 103));
     }
 
     #[test]
     fn a_filter_cannot_add_parameters() {
         let filters = parse_query("path=%2Fa+b%26from%3D0&status=", &FILTERS).unwrap();
-        assert_eq!(build_target("/tail", &filters), "/tail?path=%2Fa%20b%26from%3D0");
+        assert_eq!(build_target("/tail", &filters), "/tail?path=/a%20b%26from%3D0");
     }
 
     #[test]

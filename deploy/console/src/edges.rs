@@ -1,22 +1,26 @@
-//! Views that combine all edges: their cache usage, and the state of the origins as they see it.
+//! Views that combine all edges: their cache usage, the origins as they see them, and what they
+//! do with a URL.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use meridian_config::shared::Scope;
+use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::edge_status::{EdgeStatus, OriginStatus};
-use meridian_report::cluster::Role;
-use meridian_report::node_client::ReadConsistency;
+use meridian_report::edges::{call_edges, split_responses};
+use meridian_report::explain::{explain_url, find_entrances};
 use meridian_report::watch::Topology;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::task::JoinSet;
+use serde_json::Value;
 
+use crate::edge_traffic::{bad_query, parse_query};
 use crate::nodes::Nodes;
 
-/// Max edges that are queried for their view of the origins.
+/// Max edges that are queried for their view of the origins, or for an explanation.
 const MAX_EDGES: usize = 12;
 
-/// Timeout of these queries, which run concurrently.
+/// Timeout of the queries for origins, which run concurrently.
 const TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The caches of the edges.
@@ -43,6 +47,16 @@ struct EdgeOrigins {
     origins: Vec<OriginStatus>,
 }
 
+/// What one edge does with a URL.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct EdgeExplanation {
+    edge: String,
+    region: String,
+    /// As from `meridian explain --json`; `null` after an error.
+    explanation: Option<Value>,
+    error: Option<String>,
+}
+
 /// The cache usage of each edge, from its last heartbeat.
 pub(crate) fn cache_usage(nodes: &Nodes) -> StoresView {
     let Topology { edges, .. } = nodes.topology();
@@ -58,29 +72,40 @@ pub(crate) async fn fetch_origins(nodes: &Nodes) -> OriginsView {
         let open = edges.get(name).and_then(|edge| edge.breakers_open);
         open.is_some_and(|open| open > 0)
     };
-    let mut targets: Vec<_> = cluster.nodes.iter().filter(|node| node.role == Role::Edge).collect();
-    targets.sort_by_key(|node| !is_open(&node.name)); // open breakers first, otherwise in order
+    let mut targets = cluster.connect_edges(Scope::Read, TIMEOUT);
+    targets.sort_by_key(|edge| !is_open(&edge.name)); // open breakers first, otherwise in order
     let more = targets.len().saturating_sub(MAX_EDGES);
-    let mut tasks = JoinSet::new();
-    for (index, node) in targets.into_iter().take(MAX_EDGES).enumerate() {
-        let client = nodes.client.clone();
-        let api = node.api.clone().unwrap_or_default();
-        tasks.spawn(async move {
-            let path = "/v1/status";
-            let status = client.get_json::<EdgeStatus>(
-                Role::Edge,
-                &api,
-                path,
-                ReadConsistency::Local,
-                TIMEOUT,
-            );
-            (index, status.await.ok())
-        });
-    }
-    let mut responses: Vec<_> = tasks.join_all().await;
-    responses.sort_by_key(|(index, _)| *index);
-    let responses = responses.into_iter().filter_map(|(_, status)| status);
+    targets.truncate(MAX_EDGES);
+    let statuses = call_edges(&targets, |edge| edge.api.get::<EdgeStatus>("/v1/status")).await;
+    let (statuses, _) = split_responses(statuses);
     let edges =
-        responses.map(|EdgeStatus { name, origins, .. }| EdgeOrigins { edge: name, origins });
+        statuses.into_iter().map(|(edge, status)| EdgeOrigins { edge, origins: status.origins });
     OriginsView { edges: edges.collect(), more }
+}
+
+/// Explains a URL at all edges of `region`, or else at the edge of each region that gets its requests.
+pub(crate) async fn explain(nodes: &Nodes, query: &str) -> Result<Vec<EdgeExplanation>, Problem> {
+    let parameters = parse_query(query, &["url", "region"])?;
+    let url = parameters.get("url").ok_or_else(|| bad_query("url is missing".to_owned()))?;
+    let all = nodes.connect_edges(Scope::Read);
+    let mut wanted = all.clone();
+    if let Some(region) = parameters.get("region") {
+        wanted.retain(|edge| edge.region == *region);
+    } else {
+        let registry = Vec::from_iter(nodes.topology().edges.values().cloned());
+        let entrances = find_entrances(&all, &registry, url).await;
+        wanted.retain(|edge| entrances.contains(&edge.name));
+    }
+    if wanted.is_empty() {
+        return Err(Problem::new(Code::NotFound, "there is no such edge"));
+    }
+    wanted.truncate(MAX_EDGES);
+    let responses = explain_url(&wanted, &all, url, &[]).await.responses;
+    let rows = wanted.into_iter().zip(responses).map(|(edge, (name, response))| EdgeExplanation {
+        edge: name,
+        region: edge.region,
+        error: response.as_ref().err().map(ToString::to_string),
+        explanation: response.ok(),
+    });
+    Ok(rows.collect())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::problem::Problem;
 use meridian_control_node::sys;
 use meridian_control_wire::purge::{ListedPurge, PurgeEntry, PurgeHistory};
 use meridian_control_wire::register::Registers;
@@ -15,17 +15,14 @@ use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_history::{SiteHistory, SiteRevision};
 use meridian_control_wire::site_purge::find_host;
-use meridian_report::cluster::Role;
-use meridian_report::node_client::{NodeError, ReadConsistency};
+use meridian_report::memo::Memo;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::edge_traffic::parse_query;
-use crate::memo::Memo;
-use crate::nodes::Nodes;
-use crate::series::parse_range;
+use crate::edge_traffic::{parse_query, parse_range};
+use crate::nodes::{Nodes, to_problem};
 use crate::sites::parse_name;
 use crate::sites::stored::{SiteList, list_sites};
 
@@ -87,20 +84,14 @@ impl EventSource {
     }
 
     pub(crate) async fn fetch_purges(&self, nodes: &Nodes) -> Result<PurgesWithSites, Problem> {
-        let purges = self.read_purges(nodes, MAX_PURGES).await;
-        let purges = purges.map_err(|error| Problem::new(Code::Unreachable, error.to_string()))?;
-        Ok(PurgesWithSites { purges })
+        Ok(PurgesWithSites { purges: self.read_purges(nodes, MAX_PURGES).await? })
     }
 
-    async fn read_purges(
-        &self,
-        nodes: &Nodes,
-        max: usize,
-    ) -> Result<Vec<PurgeWithSites>, NodeError> {
+    async fn read_purges(&self, nodes: &Nodes, max: usize) -> Result<Vec<PurgeWithSites>, Problem> {
         // A local read, which works without a quorum.
         let target = format!("/v1/purges?most={max}");
-        let PurgeHistory { purges, .. } =
-            read_control(nodes, &target, ReadConsistency::Local).await?;
+        let control = nodes.connect_control()?.with_timeout(TIMEOUT);
+        let PurgeHistory { purges, .. } = control.get_local(&target).await.map_err(to_problem)?;
         let has_hosts =
             purges.iter().flat_map(|it| &it.purge.selectors).any(|it| find_host(it).is_some());
         let sites = if has_hosts {
@@ -146,30 +137,28 @@ impl EventSource {
         events.drain(..events.len().saturating_sub(MAX_EVENTS));
         EventList {
             events,
-            error: result.err().map(|error| format!("cannot read the control plane: {error}")),
+            error: result
+                .err()
+                .map(|error| format!("cannot read the control plane: {}", error.detail)),
         }
     }
-}
-
-async fn read_control<T: DeserializeOwned>(
-    nodes: &Nodes,
-    target: &str,
-    consistency: ReadConsistency<'_>,
-) -> Result<T, NodeError> {
-    let url = nodes.find("control").and_then(|node| node.api);
-    let url = url.ok_or_else(|| NodeError::Url("the cluster is not known yet".to_owned()))?;
-    nodes.client.get_json(Role::Control, &url, target, consistency, TIMEOUT).await
 }
 
 /// Reads with the token. `None` if there is no such resource, or the replica does not offer it.
 async fn read_optional<T: DeserializeOwned>(
     nodes: &Nodes,
     target: &str,
-) -> Result<Option<T>, NodeError> {
-    let cluster = nodes.cluster();
-    match read_control(nodes, target, ReadConsistency::Consistent(cluster.token.as_deref())).await {
-        Err(NodeError::Status(StatusCode::NOT_FOUND | StatusCode::NOT_IMPLEMENTED)) => Ok(None),
-        result => result.map(Some),
+) -> Result<Option<T>, Problem> {
+    match nodes.connect_control()?.with_timeout(TIMEOUT).get(target).await {
+        Err(error)
+            if matches!(
+                error.status(),
+                Some(StatusCode::NOT_FOUND | StatusCode::NOT_IMPLEMENTED)
+            ) =>
+        {
+            Ok(None)
+        }
+        result => result.map(Some).map_err(to_problem),
     }
 }
 
@@ -211,7 +200,7 @@ fn describe_purge(PurgeWithSites { listed, sites }: &PurgeWithSites) -> ChartEve
     }
 }
 
-async fn list_changed_sites(nodes: &Nodes) -> Result<Vec<String>, NodeError> {
+async fn list_changed_sites(nodes: &Nodes) -> Result<Vec<String>, Problem> {
     let mut sites = Vec::new();
     let mut after = Some("site/".to_owned());
     while let Some(key) = after.take().filter(|key| key.starts_with("site/")) {
@@ -230,7 +219,7 @@ async fn add_site_events(
     nodes: &Nodes,
     site: Option<&str>,
     events: &mut Vec<ChartEvent>,
-) -> Result<(), NodeError> {
+) -> Result<(), Problem> {
     let sites = match site {
         Some(site) => vec![site.to_owned()],
         None => list_changed_sites(nodes).await?,

@@ -1,46 +1,38 @@
 //! The console: a web UI that shows the running cluster and changes it.
 //!
-//! - [`cluster`] the topology · [`error`] startup errors
-//! - [`mod@watch`] samples the cluster each second: `poller` polls the nodes · [`view`] their state
-//!   · [`request_rates`] requests per second · [`changes`] state changes
+//! Reports and polling are in `meridian_report`, which the command line shares.
+//!
+//! - [`error`] startup errors
 //! - `service` handles requests by the table in `routes` · `access` access control · `assets`
 //!   static files · `state` shared state
 //! - `event_feed` the event stream · `subscriptions` API paths that streams watch · `test_request`
 //!   a request as a client · `nodes` proxies requests to nodes · `edges` views of all edges ·
 //!   `partitions` the links between regions · [`load_tests`] load tests · `lab` experiments ·
-//!   `purges` the purge form · `node_client` connections to nodes
-//! - `edge_traffic` fetches the traffic reports and the tails of all edges, through `edge_admin` ·
-//!   [`outage`] what survives an origin outage · [`sites`] the site editor
-//! - [`problems`] what `status --check` finds · `series` the data of charts · `events` their marks ·
-//!   `memo` shares recent results
+//!   `purges` the purge form
+//! - `edge_traffic` the reports about all edges · `sites` the site editor · `events` the marks of charts
 //!
 //! # Invariants
-//! - Every change needs the key of this console process. Without it, only a browser on this machine
-//!   may read.
+//! - Every API request needs the key of this console process.
 //! - The cluster's token is never sent to a browser.
 //!
 //! The console stores no data of its own: everything that it shows comes from the nodes.
 
 pub mod error;
 pub mod load_tests;
-pub mod problems;
-pub mod sites;
 
 mod access;
 mod assets;
-mod edge_admin;
 mod edge_traffic;
 mod edges;
 mod event_feed;
 mod events;
 mod lab;
-mod memo;
 mod nodes;
 mod partitions;
 mod purges;
 mod routes;
-mod series;
 mod service;
+mod sites;
 mod state;
 mod subscriptions;
 mod test_request;
@@ -53,15 +45,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_config::units::Host;
-use meridian_control_client::client::ClusterCa;
 use meridian_control_node::sys::{self, TcpListener};
 use meridian_edge_http::server::api::serve_api;
 use meridian_edge_http::server::limits::Limits;
 use meridian_edge_http::server::service_listener::ListenerConfig;
 use meridian_report::changes::Change;
 use meridian_report::cluster::{DescribeCluster, DescribeClusterAt};
-use meridian_report::node_client::NodeClient;
+use meridian_report::problems::ProblemSource;
 use meridian_report::request_rates::RequestCounts;
+use meridian_report::series::SeriesSource;
 use meridian_report::view::ClusterView;
 use meridian_report::watch::ClusterWatcher;
 use serde::Serialize;
@@ -76,8 +68,6 @@ use crate::lab::Lab;
 use crate::lab::cluster::Launcher;
 use crate::load_tests::{LoadCommand, LoadTests};
 use crate::nodes::Nodes;
-use crate::problems::{CheckCluster, ProblemSource};
-use crate::series::SeriesSource;
 use crate::service::Service;
 use crate::state::Console;
 use crate::subscriptions::Subscriptions;
@@ -95,12 +85,10 @@ pub struct Settings {
     pub listen: SocketAddr,
     /// Accepted host names, besides IP addresses and `localhost`.
     pub hosts: Vec<Host>,
-    /// The console key, required for writes. On a non-loopback listener, reads require it too.
+    /// The console key, which every API request needs.
     pub key: String,
     /// Describes the cluster; `None` while it is not known. Called once a second.
     pub describe: DescribeCluster,
-    /// Finds the problems of the cluster.
-    pub check: CheckCluster,
     /// A directory that replaces the embedded static files, for development.
     pub web_dir: Option<PathBuf>,
     /// Describes the private clusters of experiments, which are started with the same program as
@@ -111,8 +99,6 @@ pub struct Settings {
     pub recovery_file: Option<PathBuf>,
     /// How to run a load test.
     pub load: LoadCommand,
-    /// The cluster's CA, if its nodes use HTTPS.
-    pub ca: Option<ClusterCa>,
 }
 
 impl fmt::Debug for Settings {
@@ -156,15 +142,11 @@ impl BoundConsole {
     pub async fn serve(self, stop: CancellationToken) {
         tracing::info!(address = %self.address, "console ready");
         let settings = self.settings;
-        let client = Arc::new(NodeClient::new(settings.ca));
         let feed = EventFeed::new(stop.clone());
-        let nodes = Arc::new(Nodes::new(Arc::clone(&client)));
+        let nodes = Arc::new(Nodes::default());
         let subscriptions = Arc::new(Subscriptions::new(Arc::clone(&feed), stop.clone()));
-        let launcher = Launcher {
-            program: settings.load.program.clone(),
-            describe_at: settings.describe_at,
-            calls: Arc::clone(&client),
-        };
+        let launcher =
+            Launcher { program: settings.load.program.clone(), describe_at: settings.describe_at };
         let lab = Lab::new(
             launcher,
             Arc::clone(&nodes),
@@ -180,12 +162,11 @@ impl BoundConsole {
             loads: Arc::new(LoadTests::new(settings.load, Arc::clone(&feed), stop.clone())),
             feed,
             lab,
-            problems: ProblemSource::new(settings.check),
-            series: SeriesSource::new(),
+            problems: ProblemSource::new(Arc::clone(&settings.describe)),
+            series: SeriesSource::default(),
             events: EventSource::new(),
         });
-        let publishing =
-            publish_cluster(&console, ClusterWatcher::with_client(client, settings.describe));
+        let publishing = publish_cluster(&console, ClusterWatcher::new(settings.describe));
         let service = Arc::new(Service(Arc::clone(&console)));
         tokio::join!(
             stop.run_until_cancelled(publishing),
@@ -232,7 +213,7 @@ async fn publish_cluster(console: &Console, mut watcher: ClusterWatcher) {
         if view.nodes.is_empty() {
             continue; // the cluster is not known yet
         }
-        console.problems.observe(watcher.snapshot(), &view);
+        console.problems.observe(&watcher, &view);
         view.broken.extend(console.lab.active_faults());
         let feed = &console.feed;
         if view != published {

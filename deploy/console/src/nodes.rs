@@ -10,17 +10,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{
-    AUTHORIZATION, CONTENT_TYPE, ETAG, HeaderMap, IF_MATCH, IF_NONE_MATCH, RETRY_AFTER,
+    CONTENT_TYPE, ETAG, HeaderMap, IF_MATCH, IF_NONE_MATCH, RETRY_AFTER, USER_AGENT,
 };
 use http::request::Parts;
-use http::{HeaderName, HeaderValue, Method, Request};
+use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
+use meridian_config::shared::Scope;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::sys;
-use meridian_control_node::tokens::format_bearer;
-use meridian_control_wire::uncounted::UncountedMark;
+use meridian_control_wire::uncounted::{UNCOUNTED, UncountedMark};
+use meridian_report::client::error::ClientError;
+use meridian_report::client::{AGENT, Client};
 use meridian_report::cluster::{Cluster, Node, Role};
-use meridian_report::node_client::{NodeClient, NodeError, ReadConsistency, UNCOUNTED};
+use meridian_report::edges::Edge;
 use meridian_report::watch::Topology;
 use parking_lot::RwLock;
 
@@ -73,34 +75,30 @@ const REQUEST_HEADERS: [HeaderName; 5] = [
 const RESPONSE_HEADERS: [HeaderName; 4] =
     [CONTENT_TYPE, ETAG, RETRY_AFTER, HeaderName::from_static("meridian-consistency")];
 
-/// Max size of a proxied response. A page of registers may exceed 4 MiB.
-const MAX_RESPONSE_SIZE: usize = 8 << 20;
-
 /// Timeout of a proxied request: a purge may wait for edges.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Timeout of other calls to replicas, and to edges.
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
+const EDGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for fetching an edge's value for the `UNCOUNTED` header.
 const MARK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of a request to a node's client listener.
 pub(crate) struct ClientFetch {
-    pub(crate) response: Result<http::Response<Bytes>, NodeError>,
+    pub(crate) response: Result<http::Response<Bytes>, ClientError>,
     /// Time to the last byte.
     pub(crate) elapsed: Duration,
 }
 
-/// The nodes of the cluster, and the client for them.
-#[derive(Debug)]
+/// The nodes of the cluster.
+#[derive(Debug, Default)]
 pub(crate) struct Nodes {
-    pub(crate) client: Arc<NodeClient>,
     topology: RwLock<Topology>,
 }
 
 impl Nodes {
-    pub(crate) fn new(client: Arc<NodeClient>) -> Self {
-        Self { client, topology: RwLock::default() }
-    }
-
     pub(crate) fn set_topology(&self, topology: Topology) {
         *self.topology.write() = topology;
     }
@@ -118,11 +116,22 @@ impl Nodes {
         let Topology { cluster, leader, .. } = self.topology();
         let by_name = |name: &str| cluster.nodes.iter().find(|node| node.name == name);
         let find_leader = || leader.as_deref().and_then(by_name);
-        let first = || cluster.nodes.iter().find(|node| node.role == Role::Control);
+        let first = || cluster.list_nodes(Role::Control).next();
         match name {
             "control" => find_leader().or_else(first).cloned(),
             name => by_name(name).cloned(),
         }
+    }
+
+    /// A client for the leader, with the cluster's token.
+    pub(crate) fn connect_control(&self) -> Result<Client, Problem> {
+        let unknown = || Problem::new(Code::NotReady, "the cluster is not known yet");
+        let node = self.find("control").ok_or_else(unknown)?;
+        self.cluster().connect(&node, Scope::Operate, CONTROL_TIMEOUT).map_err(to_problem)
+    }
+
+    pub(crate) fn connect_edges(&self, scope: Scope) -> Vec<Edge> {
+        self.cluster().connect_edges(scope, EDGE_TIMEOUT)
     }
 
     /// Sends a request to a node's client listener, and reads at most `max_size` bytes. Edges
@@ -134,57 +143,35 @@ impl Nodes {
         max_size: usize,
         timeout: Duration,
     ) -> ClientFetch {
-        let mark = match &node.api {
-            Some(api) if node.role == Role::Edge => self.fetch_mark(api).await,
-            _ => None,
-        };
-        if let Some(mark) = mark {
+        if node.role == Role::Edge
+            && let Some(mark) = self.fetch_mark(node).await
+        {
             request.headers_mut().insert(UNCOUNTED, mark);
         }
         let started_at = sys::now();
-        let response = self.client.send(node.role, &node.url, request, max_size, timeout).await;
+        let response = send_as_client(node, request, max_size, timeout).await;
         ClientFetch { response, elapsed: sys::now().saturating_duration_since(started_at) }
     }
 
     /// The header value that excludes a request from the statistics of this edge. Valid until the
     /// edge restarts.
-    async fn fetch_mark(&self, api: &str) -> Option<HeaderValue> {
-        let role = Role::Edge;
-        let path = "/v1/uncounted";
-        let response = self.client.get_json::<UncountedMark>(
-            role,
-            api,
-            path,
-            ReadConsistency::Local,
-            MARK_TIMEOUT,
-        );
-        HeaderValue::try_from(response.await.ok()?.mark).ok()
+    async fn fetch_mark(&self, edge: &Node) -> Option<HeaderValue> {
+        let client = self.cluster().connect(edge, Scope::Read, MARK_TIMEOUT).ok()?;
+        HeaderValue::try_from(client.get::<UncountedMark>("/v1/uncounted").await.ok()?.mark).ok()
     }
 
     /// Sends a request to the API of a node, with the token that it needs.
     pub(crate) async fn send(
         &self,
         node: &Node,
-        mut request: Request<Bytes>,
+        request: Request<Bytes>,
         timeout: Duration,
     ) -> Result<http::Response<Bytes>, Problem> {
-        if let (Role::Edge, Some(url), true) = (node.role, &node.api, request.method().is_safe()) {
-            let response =
-                self.client.send_read(node.role, url, request, MAX_RESPONSE_SIZE, timeout).await;
-            return response.map_err(|error| unreachable_error(&node.name, &error));
-        }
-        let cluster = self.cluster();
-        let token = token_for(&cluster, node.role, request.method());
-        if let Some(token) = token.and_then(format_bearer) {
-            request.headers_mut().insert(AUTHORIZATION, token);
-        }
-        let Some(url) = &node.api else {
-            let detail = format!("{} is not a node of the cluster: it has no API", node.name);
-            return Err(Problem::new(Code::Conflict, detail));
-        };
-        let response =
-            self.client.send_to_api(node.role, url, request, MAX_RESPONSE_SIZE, timeout).await;
-        response.map_err(|error| unreachable_error(&node.name, &error))
+        let is_read = node.role == Role::Edge && request.method().is_safe();
+        let scope = if is_read { Scope::Read } else { Scope::Operate };
+        let client = self.cluster().connect(node, scope, timeout);
+        let client = client.map_err(|error| Problem::new(Code::Conflict, error.to_string()))?;
+        client.send_to_api(&request).await.map_err(|error| unreachable_error(&node.name, &error))
     }
 
     /// Proxies a request below `/v1/nodes/`; `rest` is the node name followed by a path.
@@ -222,18 +209,35 @@ impl Nodes {
     }
 }
 
-/// The token for a request to a node. Edges report their own addresses, so they never get a token
-/// with more rights than they need. Reads get the read token, after a 401.
-fn token_for<'c>(cluster: &'c Cluster, role: Role, method: &Method) -> Option<&'c str> {
-    match role {
-        Role::Edge if method.is_safe() => None,
-        Role::Edge => cluster.edge_token.as_deref(),
-        Role::Front | Role::Control | Role::Origin => cluster.token.as_deref(),
-    }
+/// Sends a request to the client listener of `node`, and reads at most `max_size` bytes.
+pub(crate) async fn send_as_client(
+    node: &Node,
+    mut request: Request<Bytes>,
+    max_size: usize,
+    timeout: Duration,
+) -> Result<http::Response<Bytes>, ClientError> {
+    request.headers_mut().insert(USER_AGENT, AGENT);
+    let client = Client::for_role(node.role, &node.url, None)?.for_polling();
+    client.with_max_size(max_size).with_timeout(timeout).send(request).await
+}
+
+/// The error for a call that has failed, in the words of the node if it has responded.
+pub(crate) fn to_problem(error: ClientError) -> Problem {
+    let ClientError::Rejected { status, detail, violations, .. } = error else {
+        return Problem::new(Code::Unreachable, error.to_string());
+    };
+    let code = match status {
+        StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => Code::Conflict,
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Code::Forbidden,
+        StatusCode::NOT_IMPLEMENTED => Code::NotOffered,
+        status if status.is_client_error() => Code::BadRequest,
+        _ => Code::Unreachable,
+    };
+    Problem::new(code, [vec![detail], violations].concat().join("\n"))
 }
 
 /// The error for a node that did not respond.
-pub(crate) fn unreachable_error(name: &str, error: &NodeError) -> Problem {
+pub(crate) fn unreachable_error(name: &str, error: &ClientError) -> Problem {
     Problem::new(Code::Unreachable, format!("{name} does not answer: {error}"))
 }
 
@@ -275,24 +279,9 @@ fn matches_pattern(pattern: &str, path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use http::Method;
-    use meridian_report::cluster::{Cluster, Role};
+    use meridian_report::cluster::Role;
 
-    use super::{is_proxied, token_for};
-
-    #[test]
-    fn edges_get_only_their_own_token_and_only_for_changes() {
-        let secret = |text: &str| Some(text.to_owned());
-        let (token, edge_token) = (secret("all"), secret("edges"));
-        let cluster = Cluster { token, edge_token, ..Cluster::default() };
-        let rows = [
-            (Role::Control, Method::GET, Some("all")),
-            (Role::Edge, Method::GET, None),
-            (Role::Edge, Method::PUT, Some("edges")),
-        ];
-        for (role, method, want) in rows {
-            assert_eq!(token_for(&cluster, role, &method), want, "{role:?} {method}");
-        }
-    }
+    use super::is_proxied;
 
     #[test]
     fn hands_on_only_what_the_pages_use() {

@@ -3,16 +3,14 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::Request;
+use meridian_config::shared::Scope;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_links::change::{Action, LinkChange};
 use meridian_links::selector::REST;
-use meridian_report::cluster::{Node, Role};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, to_problem};
 
 /// Timeout of a request to the links API.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,30 +55,12 @@ pub(crate) async fn change_links(
     nodes: &Nodes,
     change: &LinkChange,
 ) -> Result<ChangedLinks, Problem> {
-    let Some(net) = nodes.cluster().net.clone() else {
+    let cluster = nodes.cluster();
+    let Some(node) = cluster.find_links() else {
         let detail = "the nodes of this cluster are connected directly: their links cannot be cut";
         return Err(Problem::new(Code::Conflict, detail));
     };
-    let bad_request =
-        |error: &dyn std::fmt::Display| Problem::new(Code::BadRequest, error.to_string());
-    let body = serde_json::to_vec(change).map_err(|error| bad_request(&error))?;
-    let request =
-        Request::post("/v1/links").body(Bytes::from(body)).map_err(|error| bad_request(&error))?;
-    let name = "the network".to_owned();
-    let role = Role::Control;
-    let node = Node { name, role, region: None, url: net.clone(), api: Some(net) };
-    let response = nodes.send(&node, request, TIMEOUT).await?;
-    if !response.status().is_success() {
-        #[derive(Deserialize)]
-        struct ErrorBody {
-            detail: String,
-        }
-        let problem = serde_json::from_slice::<ErrorBody>(response.body());
-        let status = response.status();
-        let detail = problem.map_or_else(|_| status.to_string(), |problem| problem.detail);
-        return Err(Problem::new(Code::BadRequest, detail));
-    }
-    let links: LinksResponse =
-        serde_json::from_slice(response.body()).map_err(|error| bad_request(&error))?;
+    let client = cluster.connect(&node, Scope::Operate, TIMEOUT).map_err(to_problem)?;
+    let links: LinksResponse = client.post("/v1/links", change).await.map_err(to_problem)?;
     Ok(ChangedLinks { links: links.links.len() })
 }

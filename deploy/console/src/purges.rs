@@ -1,16 +1,13 @@
 //! `POST /v1/purges`: purges what a user has typed, read as `meridian purge` reads it.
 
-use http::Request;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::purge::{PurgeReceipt, PurgeSpec};
 use meridian_control_wire::typed_selector::{SelectorKind, TypedSelector, read_typed_selector};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, to_problem};
 use crate::sites::loss::check_purge;
-use crate::sites::stored::call_control;
 
 /// The purge form.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -47,9 +44,7 @@ pub(crate) async fn send_purge(
     if !is_forced {
         check_purge(nodes, &spec).await?;
     }
-    let response =
-        call_control(nodes, Request::post("/v1/purges?ack=effective"), Some(json!(spec))).await?;
-    let receipt = PurgeReceipt::deserialize(response.unwrap_or_default().body)
-        .map_err(|error| Problem::new(Code::Unreachable, error.to_string()))?;
+    let control = nodes.connect_control()?;
+    let receipt = control.post("/v1/purges?ack=effective", &spec).await.map_err(to_problem)?;
     Ok(TypedPurgeResult { receipt, note })
 }

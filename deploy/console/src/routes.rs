@@ -3,19 +3,19 @@
 use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::openapi;
 use meridian_report::outage;
+use meridian_report::problems::ProblemList;
+use meridian_report::series::SeriesView;
 use meridian_report::traffic::Report;
 use serde_json::Value;
 
 use crate::edge_traffic::Tail;
-use crate::edges::{OriginsView, StoresView};
+use crate::edges::{EdgeExplanation, OriginsView, StoresView};
 use crate::events::{EventList, PurgesWithSites};
 use crate::lab::record::LabView;
 use crate::lab::{StartRequest, StepRequest};
 use crate::load_tests::{LoadList, LoadRequest, LoadView};
 use crate::partitions::{ChangedLinks, CutRequest};
-use crate::problems::ProblemList;
 use crate::purges::{TypedPurge, TypedPurgeResult};
-use crate::series::SeriesView;
 use crate::sites::edge_queries::Trial;
 use crate::sites::stored::SiteList;
 use crate::sites::{RolloutStart, SiteCheck, SiteEdit, SiteSaved, SiteState, SiteText, TrialStart};
@@ -45,6 +45,7 @@ pub(crate) enum Operation {
     RunStep,
     ShowOrigins,
     ShowCaches,
+    Explain,
     ShowProblems,
     ShowSeries,
     ListEvents,
@@ -190,6 +191,18 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         endpoint: get("/v1/stores", "Shows the cache usage of each edge").returns::<StoresView>(),
         operation: Operation::ShowCaches,
+    },
+    Route {
+        endpoint: get(
+            "/v1/explain",
+            "Explains a URL at the edge of each region that gets its requests",
+        )
+        .parameters(&[
+            Parameter::query("url", "A URL or a path"),
+            Parameter::query("region", "Explain it at all edges of this region instead"),
+        ])
+        .returns::<Vec<EdgeExplanation>>(),
+        operation: Operation::Explain,
     },
     Route {
         endpoint: get("/v1/problems", "Lists the problems of `status --check`, worst first")

@@ -143,10 +143,13 @@ impl Console {
             Operation::RunStep => json(ok, &lab.step(name, parse_json(&body)?).await?),
             Operation::ShowOrigins => json(ok, &edges::fetch_origins(&self.nodes).await),
             Operation::ShowCaches => json(ok, &edges::cache_usage(&self.nodes)),
+            Operation::Explain => json(ok, &edges::explain(&self.nodes, query).await?),
             Operation::ShowProblems => {
-                json(ok, &self.problems.fetch(&self.nodes, &self.series).await)
+                json(ok, &self.problems.fetch(&self.nodes.cluster(), &self.series).await)
             }
-            Operation::ShowSeries => json(ok, &self.series.fetch_view(&self.nodes, query).await?),
+            Operation::ShowSeries => {
+                json(ok, &edge_traffic::fetch_series(&self.nodes, &self.series, query).await?)
+            }
             Operation::ListEvents => json(ok, &self.events.fetch_events(&self.nodes, query).await?),
             Operation::ListPurges => json(ok, &self.events.fetch_purges(&self.nodes).await?),
             Operation::Purge => json(

@@ -2,7 +2,7 @@
 //! rollouts through `nodes`.
 //!
 //! - `stored` reads and writes registers · `edge_queries` queries edges · `draft` converts between
-//!   a site and its text, with [`secrets`], `comments` and `layout` · `loss` guards purges in an
+//!   a site and its text, with `comments` and `layout` · `loss` guards purges in an
 //!   outage
 //!
 //! # Invariants
@@ -23,21 +23,23 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use http::Request;
 use meridian_config::host_pattern::HostPattern;
+use meridian_config::shared::Scope;
 use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
 use meridian_control_wire::site_purge::pick_host;
 use meridian_control_wire::trial::TrialRequest;
+use meridian_report::sites::home::SiteHome;
+use meridian_report::sites::{Source, trial};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, to_problem};
 use crate::sites::draft::{Draft, Finding, OriginalSite};
 use crate::sites::edge_queries::{EdgeSiteState, Trial};
-use crate::sites::stored::{Source, StoredSite, call_control};
+use crate::sites::stored::{StoredSite, read_control};
 
 /// A site as a site file.
 #[derive(Serialize, JsonSchema)]
@@ -141,19 +143,22 @@ pub(crate) async fn read_text(nodes: &Nodes, name: SiteName) -> Result<SiteText,
     let stored = StoredSite::read(nodes, name).await?;
     let text = with_original(&stored, |original| original.text).await?;
     let version = stored.compute_version();
-    Ok(SiteText { source: stored.source, version, text, refusal: stored.refusal })
+    let refusal = match stored.home {
+        SiteHome::Control { .. } => None,
+        SiteHome::File { refusal } => Some(refusal),
+    };
+    Ok(SiteText { source: stored.source, version, text, refusal })
 }
 
 pub(crate) async fn read_state(nodes: &Nodes, name: SiteName) -> Result<SiteState, Problem> {
-    let rollout =
-        call_control(nodes, Request::get(format!("/v1/sites/{name}/rollout")), None).await?;
+    let rollout = read_control(nodes, &format!("/v1/sites/{name}/rollout")).await?;
     let stored = StoredSite::read(nodes, name).await?;
     let site = with_original(&stored, |original| original.masked).await?;
     let hosts = site.get("hosts").and_then(|hosts| Vec::<HostPattern>::deserialize(hosts).ok());
     Ok(SiteState {
         version: stored.compute_version(),
-        edges: edge_queries::compare_site(nodes, &stored.name, site).await,
-        rollout: rollout.map(|reply| reply.body),
+        edges: edge_queries::compare_site(nodes, &stored.name, &site).await,
+        rollout,
         purge_host: pick_host(&hosts.unwrap_or_default()),
     })
 }
@@ -192,22 +197,22 @@ async fn prepare_write(
     draft: &Draft,
     is_forced: bool,
 ) -> Result<bool, Problem> {
-    if let Some(refusal) = &stored.refusal {
-        return Err(Problem::new(Code::Conflict, refusal.clone()));
-    }
+    let initial = match stored.home.clone() {
+        SiteHome::Control { initial } => initial,
+        SiteHome::File { refusal } => return Err(Problem::new(Code::Conflict, refusal)),
+    };
     if !is_forced {
         loss::check_change(nodes, stored.name.as_str(), Some(&draft.value), false).await?;
     }
-    let Some(initial) = stored.initial.take() else { return Ok(false) };
+    let Some(initial) = initial else { return Ok(false) };
     stored.write_site(nodes, &initial).await?;
     Ok(true)
 }
 
 /// The number of the newest revision; 0 without a history.
 async fn read_revision(nodes: &Nodes, name: &SiteName) -> Result<u64, Problem> {
-    let history =
-        call_control(nodes, Request::get(format!("/v1/sites/{name}/history")), None).await?;
-    Ok(history.and_then(|reply| reply.body.pointer("/revisions/0/revision")?.as_u64()).unwrap_or(0))
+    let history = read_control::<Value>(nodes, &format!("/v1/sites/{name}/history")).await?;
+    Ok(history.and_then(|history| history.pointer("/revisions/0/revision")?.as_u64()).unwrap_or(0))
 }
 
 pub(crate) async fn save_edit(
@@ -230,14 +235,14 @@ pub(crate) async fn start_rollout(
 ) -> Result<SiteSaved, Problem> {
     // Read before the version is checked, so that `from` covers every later change.
     let mut from = read_revision(nodes, &name).await?;
-    let head = Request::post(format!("/v1/sites/{name}/rollout"));
+    let target = format!("/v1/sites/{name}/rollout");
     let (mut stored, draft) = accept_edit(nodes, name, start.edit).await?;
     if prepare_write(nodes, &mut stored, &draft, is_forced).await? {
         from += 1;
     }
     let body =
         json!({"value": draft.value, "stages": start.stages, "hold": start.hold, "from": from});
-    call_control(nodes, head, Some(body)).await?;
+    nodes.connect_control()?.post::<Value>(&target, &body).await.map_err(to_problem)?;
     Ok(save_comments(nodes, stored, &draft).await)
 }
 
@@ -258,5 +263,6 @@ pub(crate) async fn start_trial(
 ) -> Result<Trial, Problem> {
     let (stored, draft) = accept_edit(nodes, name, start.edit).await?;
     let body = TrialRequest { id: start.id, site: draft.masked, seconds: start.seconds };
-    Ok(edge_queries::start_trial(nodes, &stored.name, json!(body)).await)
+    let edges = nodes.connect_edges(Scope::Operate);
+    Ok(edge_queries::collect_reports(trial::start_trial(&edges, stored.name.as_str(), &body).await))
 }

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use meridian_report::problems::ProblemSource;
+use meridian_report::series::SeriesSource;
+
 use crate::access::AccessControl;
 use crate::assets::Assets;
 use crate::event_feed::EventFeed;
@@ -9,8 +12,6 @@ use crate::events::EventSource;
 use crate::lab::Lab;
 use crate::load_tests::LoadTests;
 use crate::nodes::Nodes;
-use crate::problems::ProblemSource;
-use crate::series::SeriesSource;
 use crate::subscriptions::Subscriptions;
 
 #[derive(Debug)]

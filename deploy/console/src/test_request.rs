@@ -11,7 +11,6 @@ use http::{Request, Response};
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::steering::Steering;
 use meridian_report::cluster::{Cluster, Node, Role};
-use meridian_report::node_client::ReadConsistency;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -93,17 +92,10 @@ async fn select_edge(nodes: &Nodes, cluster: &Cluster, region: &str) -> Result<N
     let fallback = cluster.nodes.iter().find(is_in_region).filter(|_| is_label);
     let fallback =
         fallback.ok_or_else(|| Problem::new(Code::NotFound, format!("no edge in {region:?}")))?;
-    let Some(control) = nodes.find("control") else { return Ok(fallback.clone()) };
-    let url = control.api.as_deref().unwrap_or(&control.url);
+    let Ok(control) = nodes.connect_control() else { return Ok(fallback.clone()) };
     let target = format!("/v1/steer?from={region}");
-    let steered = nodes.client.get_json::<Steering>(
-        Role::Control,
-        url,
-        &target,
-        ReadConsistency::Local,
-        STEER_TIMEOUT,
-    );
-    let chosen = steered.await.ok().and_then(|steered| steered.edge);
+    let steered = control.with_timeout(STEER_TIMEOUT).get_local::<Steering>(&target).await;
+    let chosen = steered.ok().and_then(|steered| steered.edge);
     let named = chosen.and_then(|chosen| nodes.find(chosen.name.as_str()));
     Ok(named.unwrap_or_else(|| fallback.clone()))
 }

@@ -126,20 +126,17 @@ fn limits() -> ListenerConfig {
 
 fn settings(replica: SocketAddr) -> Settings {
     let url = format!("http://{replica}");
-    let name = "control-1".to_owned();
-    let node = Node { name, role: Role::Control, region: None, url: url.clone(), api: Some(url) };
+    let node = Node::new("control-1", Role::Control, None, &url);
     let cluster = Cluster { nodes: vec![node], ..Cluster::default() };
     Settings {
         listen: ([127, 0, 0, 1], 0).into(),
         hosts: Vec::new(),
         key: KEY.to_owned(),
         describe: Arc::new(move || Some(cluster.clone())),
-        check: Arc::new(|| Box::pin(async { Default::default() })),
         web_dir: None,
         describe_at: Arc::new(|_folder| None),
         recovery_file: None,
         load: LoadCommand::default(),
-        ca: None,
     }
 }
 

@@ -2,35 +2,31 @@
 
 import { DASH, h, keep, many, narrow, percent, size } from "./draw.js";
 import { answer, describeOutage, silent } from "./explain.js";
-import { RATIO_SECONDS, course, edgesOf, isDown, isReached, share, total } from "./figures.js";
+import { RATIO_SECONDS, course, edgesOf, isDown, share, total } from "./figures.js";
 import { at, get, live, on, watch } from "./live.js";
 import { action, notes, quoted, terminal, typed } from "./parts.js";
 import { findProblems, nameProblem } from "./problems.js";
 import { formatErrorRate, formatRate, hasManyErrors } from "./stats.js";
 
 const PAGE = 50; // rows at a time
-const [ASKED, OPEN] = [12, 4]; // edges that are asked about a URL, one of each region; so many give their reasons at once
+const OPEN = 4; // so many edges give their reasons at once
 
 const cityOf = (code) => live.cluster.regions.find(({ region }) => region === code)?.city || code;
 
-/// "What happens to this URL?", asked at one edge of each region.
+/// "What happens to this URL?", asked at the edge of each region that gets its requests.
 function question(signal, only, place, initial) {
   const url = h("input", { name: "url", value: initial || "/", required: true, autocomplete: "off", autocapitalize: "none", spellcheck: "false", "aria-label": "URL or path" });
   const told = h("p", { class: "told", role: "status" });
   const command = () => `meridian explain ${quoted(url.value.trim() || "/")}${only ? ` --region ${only}` : ""}`;
   const click = async () => {
-    const well = edgesOf(only).filter(isReached);
-    const nodes = (only ? well : live.cluster.regions.map(({ region }) => well.find((node) => node.region === region)).filter(Boolean)).slice(0, ASKED);
-    if (nodes.length === 0) throw new Error("no edge answers");
     const target = typed(url.value).replace(/["<>`]/g, encodeURIComponent); // as a browser would send it
-    const said = await Promise.allSettled(nodes.map(({ name }) => get(`${at(name, "v1/explain")}?url=${encodeURIComponent(target)}`, signal)));
-    signal.throwIfAborted();
-    const first = said.findIndex(({ status }) => status === "fulfilled");
-    if (first < 0) throw said[0].reason;
-    const title = (node) => (only ? node.name : cityOf(node.region));
-    place.replaceChildren(...said.map(({ value, reason }, n) => (value ? answer(title(nodes[n]), value, narrow.matches ? n === first : nodes.length <= OPEN) : silent(title(nodes[n]), reason))));
+    const rows = await get(`/v1/explain?url=${encodeURIComponent(target)}&region=${encodeURIComponent(only ?? "")}`, signal);
+    const first = rows.findIndex(({ explanation }) => explanation);
+    if (first < 0) throw new Error(rows[0].error);
+    const title = (row) => (only ? row.edge : cityOf(row.region));
+    place.replaceChildren(...rows.map((row, n) => (row.explanation ? answer(title(row), row.explanation, narrow.matches ? n === first : rows.length <= OPEN) : silent(title(row), row.error))));
     const lines = [...place.children].map((section) => section.appendChild(h("p", { class: "quiet" })));
-    const show = (describe) => lines.forEach((line, n) => { line.textContent = `In an outage: ${describe(nodes[n].region)}`; });
+    const show = (describe) => lines.forEach((line, n) => { line.textContent = `In an outage: ${describe(rows[n].region)}`; });
     if (live.cluster.may_change) {
       get(`/v1/outage?url=${encodeURIComponent(target)}`, signal)
         .then((report) => show((region) => describeOutage(report, region)), (error) => show(() => `unknown (${error.message})`));

@@ -74,4 +74,4 @@ export function answer(name, told, open) {
     h("h3", {}, name), h("p", { class: `from ${kind}` }, who), h("p", { class: "quiet" }, why), stored ? life(stored) : h("div", { class: "life-of" }),
     h("details", { open }, h("summary", {}, "Details"), h("dl", {}, reasons(told).map(([what, text]) => [h("dt", {}, what), h("dd", {}, text)]))));
 }
-export const silent = (name, error) => h("section", { class: "answer" }, h("h3", {}, name), h("p", { class: "fail" }, `✕ ${error.message}`));
+export const silent = (name, error) => h("section", { class: "answer" }, h("h3", {}, name), h("p", { class: "fail" }, `✕ ${error}`));

@@ -28,6 +28,5 @@ export const edgesOf = (region) => (live.cluster?.nodes ?? []).filter((node) => 
 export const names = (nodes) => nodes.map(({ name }) => name);
 export const isDown = ({ state }) => state !== "healthy" && state !== "draining" && state !== "starting";
 /// An edge that control does not hear still answers: its clients, and the console.
-export const isReached = ({ state }) => state !== "unreachable";
 /// Seconds over which ratios are shown: those of the effects in the banner.
 export const RATIO_SECONDS = 30;

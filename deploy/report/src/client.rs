@@ -1,31 +1,35 @@
-//! The API client for CLI commands: takes URLs, fails over between replicas, and returns
+//! The client for the APIs of nodes: takes URLs, fails over between replicas, and returns
 //! human-readable errors.
 //!
-//! Each call opens a new connection, since a command makes only a few calls. With `https`, the node
-//! must present a certificate from the cluster's CA: see `MERIDIAN_AUTHORITY`.
+//! Each call opens a new connection, unless the client is for polling. With `https`, the node must
+//! present a certificate from the cluster's CA: see `MERIDIAN_AUTHORITY`.
 //!
 //! # Invariants
 //! - Each call has a timeout, by default 5 s, and a max response size, by default
 //!   16 MiB.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{
-    ACCEPT, AsHeaderName, CONTENT_RANGE, ETAG, HOST, HeaderName, IF_MATCH, LOCATION, USER_AGENT,
+    ACCEPT, AUTHORIZATION, AsHeaderName, CONTENT_RANGE, ETAG, HOST, HeaderName, IF_MATCH, LOCATION,
+    USER_AGENT,
 };
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use meridian_control_client::client::error_body::ErrorBody;
+use meridian_control_client::client::pool::{Pool, Retry};
 use meridian_control_client::client::request::{BuilderExt, CONSISTENCY};
 use meridian_control_client::client::{ApiClient, CallError, ClusterCa};
 use meridian_control_client::traces;
 use meridian_control_client::traces::span::Span;
 use meridian_control_node::generated_token::read_named_token;
 use meridian_control_node::sys;
+use meridian_control_node::tokens::format_bearer;
 use meridian_control_node::trace_context::{TraceContext, write_headers};
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
@@ -34,6 +38,7 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::uncounted::UNCOUNTED;
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -72,8 +77,24 @@ pub fn load_cluster_ca() -> Result<Option<ClusterCa>, String> {
     read.transpose().map_err(|error| format!("{CA_VARIABLE}: {error}"))
 }
 
+/// The `User-Agent`, which appears in the logs of nodes.
+pub const AGENT: HeaderValue =
+    HeaderValue::from_static(concat!("meridian/", env!("CARGO_PKG_VERSION")));
+
 /// Makes repeated requests take effect only once.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
+/// Max entries in [`ACCEPTED_TOKENS`].
+const MAX_ACCEPTED_TOKENS: usize = 4_096;
+
+/// The idle connections of polling clients. A request with side effects gets a connection of its own.
+static POOL: LazyLock<Pool> = LazyLock::new(|| Pool::new(Retry::SafeMethods));
+
+/// For polling clients, the token that a listener has accepted after a 401. The key is its URL and
+/// the tokens of the client, so that a reader never sends the token of an operator.
+static ACCEPTED_TOKENS: Mutex<BTreeMap<TokenKey, String>> = Mutex::new(BTreeMap::new());
+
+type TokenKey = (String, Option<String>, Vec<String>);
 
 /// The value of `Client::responding` before a probe.
 const NOT_PROBED: usize = usize::MAX;
@@ -101,6 +122,7 @@ pub struct Client {
     timeout: Duration,
     max_size: usize,
     is_uncounted: bool,
+    is_polling: bool,
 }
 
 /// What a web server has at a URL.
@@ -151,6 +173,7 @@ impl Client {
             timeout: CALL_TIMEOUT,
             max_size: MAX_RESPONSE_SIZE,
             is_uncounted: false,
+            is_polling: false,
         })
     }
 
@@ -235,6 +258,13 @@ impl Client {
         Self { is_uncounted, ..self }
     }
 
+    /// For calls that are repeated all the time: they are uncounted, and reuse their connection and
+    /// the token that has worked.
+    #[must_use]
+    pub fn for_polling(self) -> Self {
+        Self { is_uncounted: true, is_polling: true, ..self }
+    }
+
     /// Sets the `Host` of the requests.
     #[must_use]
     pub fn with_host(self, host: &str) -> Self {
@@ -250,6 +280,11 @@ impl Client {
         self.fetch_json(Call::new(Method::GET, target)).await
     }
 
+    /// Like `get`, from the state of one replica, which needs no quorum.
+    pub async fn get_local<T: DeserializeOwned>(&self, target: &str) -> Result<T, ClientError> {
+        self.fetch_json(Call::new(Method::GET, target).header(CONSISTENCY, "local")).await
+    }
+
     /// Like `get`, for the state of edges. Prefers a quorum read, and falls back to a local read
     /// from one replica, which is more useful to the user than an error.
     pub async fn get_edge_state<T: DeserializeOwned>(
@@ -257,9 +292,7 @@ impl Client {
         target: &str,
     ) -> Result<T, ClientError> {
         match self.get(target).await {
-            Err(error) if error.is_no_quorum() => {
-                self.fetch_json(Call::new(Method::GET, target).header(CONSISTENCY, "local")).await
-            }
+            Err(error) if error.is_no_quorum() => self.get_local(target).await,
             response => response,
         }
     }
@@ -463,7 +496,8 @@ impl Client {
         self.check_status(call.target, self.send_with_token(call).await?)
     }
 
-    fn check_status(
+    /// Turns an error status into an error.
+    pub fn check_status(
         &self,
         target: &str,
         response: Response<Bytes>,
@@ -490,29 +524,74 @@ impl Client {
         let request = request.header(HOST, self.host()).body(body);
         let mut request = request.map_err(|error| self.invalid_target(target, &error))?;
         request.headers_mut().extend(extra.clone());
-        let (head, body) = self.send(target, request).await?.into_parts();
+        let (head, body) = self.send(request).await?.into_parts();
         Ok((head.status, head.headers, body))
     }
 
     async fn send_with_token(&self, call: &Call<'_>) -> Result<Response<Bytes>, ClientError> {
-        let request = self.build_request(call, self.token.as_deref())?;
-        let mut response = self.send(call.target, request).await?;
+        self.send_to_api(&self.build_request(call)?).await
+    }
+
+    /// Sends `request` with the token that the node accepts. Error statuses are returned as responses.
+    pub async fn send_to_api(
+        &self,
+        request: &Request<Bytes>,
+    ) -> Result<Response<Bytes>, ClientError> {
+        let key = (self.url(""), self.token.clone(), self.challenge_tokens.clone());
+        let accepted = ACCEPTED_TOKENS.lock().get(&key).cloned();
+        if let Some(token) = accepted {
+            let response = self.send_as(request, Some(&token)).await?;
+            if response.status() != StatusCode::UNAUTHORIZED {
+                return Ok(response);
+            }
+            ACCEPTED_TOKENS.lock().remove(&key);
+        }
+        let mut response = self.send_as(request, self.token.as_deref()).await?;
+        let mut last_token = None;
         for token in &self.challenge_tokens {
             if response.status() != StatusCode::UNAUTHORIZED {
                 break;
             }
-            response = self.send(call.target, self.build_request(call, Some(token))?).await?;
+            response = self.send_as(request, Some(token)).await?;
+            last_token = Some(token.clone());
         }
         if let Some(token) = self.read_generated_token(&response) {
-            response = self.send(call.target, self.build_request(call, Some(&token))?).await?;
+            response = self.send_as(request, Some(&token)).await?;
+            last_token = Some(token);
+        }
+        let mut accepted = ACCEPTED_TOKENS.lock();
+        if self.is_polling
+            && response.status() != StatusCode::UNAUTHORIZED
+            && accepted.len() < MAX_ACCEPTED_TOKENS
+        {
+            accepted.extend(last_token.map(|token| (key, token)));
         }
         Ok(response)
+    }
+
+    async fn send_as(
+        &self,
+        request: &Request<Bytes>,
+        token: Option<&str>,
+    ) -> Result<Response<Bytes>, ClientError> {
+        let mut request = request.clone();
+        let headers = request.headers_mut();
+        headers.insert(USER_AGENT, AGENT);
+        if self.is_uncounted {
+            headers.insert(UNCOUNTED, HeaderValue::from_static("yes"));
+        }
+        if let Some(token) = token {
+            let invalid =
+                || self.url_error("the token has a character that no header allows".to_owned());
+            headers.insert(AUTHORIZATION, format_bearer(token).ok_or_else(invalid)?);
+        }
+        self.send(request).await
     }
 
     /// The token that this node has generated, if this account can read it.
     pub async fn find_generated_token(&self) -> Option<String> {
         let call = Call::new(Method::GET, "/v1/status");
-        let response = self.send(call.target, self.build_request(&call, None).ok()?).await.ok()?;
+        let response = self.send_as(&self.build_request(&call).ok()?, None).await.ok()?;
         self.read_generated_token(&response)
     }
 
@@ -523,16 +602,25 @@ impl Client {
         read_named_token(&self.base.address(), response.headers())
     }
 
-    async fn send(
-        &self,
-        target: &str,
-        mut request: Request<Bytes>,
-    ) -> Result<Response<Bytes>, ClientError> {
+    /// Whether the listener accepts connections.
+    pub async fn is_reachable(&self) -> bool {
+        let Ok(client) = self.build_client() else { return false };
+        client.connect(sys::now() + self.timeout).await.is_ok()
+    }
+
+    /// Sends `request` as it is, without a token. Error statuses are returned as responses.
+    pub async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, ClientError> {
+        let target = request.uri().to_string();
         let client = self.build_client()?;
         let method = request.method().clone();
         let span = start_request_span(&method, request.headers_mut());
-        let result = client.call(request, self.max_size, sys::now() + self.timeout).await;
-        let response = result.map_err(|error| self.map_call_error(target, error))?;
+        let deadline = sys::now() + self.timeout;
+        let result = if self.is_polling {
+            POOL.call(&self.url(""), &client, request, self.max_size, deadline).await
+        } else {
+            client.call(request, self.max_size, deadline).await
+        };
+        let response = result.map_err(|error| self.map_call_error(&target, error))?;
         if let Some(mut span) = span {
             span.record_status(response.status());
         }
@@ -579,21 +667,12 @@ impl Client {
         }
     }
 
-    fn build_request(
-        &self,
-        call: &Call<'_>,
-        token: Option<&str>,
-    ) -> Result<Request<Bytes>, ClientError> {
+    fn build_request(&self, call: &Call<'_>) -> Result<Request<Bytes>, ClientError> {
         let mut builder = Request::builder()
             .method(&call.method)
             .uri(call.target)
             .header(HOST, self.host())
-            .header(ACCEPT, "application/json, application/problem+json, text/plain, */*")
-            .header(USER_AGENT, concat!("meridian/", env!("CARGO_PKG_VERSION")))
-            .bearer_auth(token);
-        if self.is_uncounted {
-            builder = builder.header(UNCOUNTED, "yes");
-        }
+            .header(ACCEPT, "application/json, application/problem+json, text/plain, */*");
         if let Some((name, value)) = &call.header {
             builder = builder.header(name, *value);
         }

@@ -12,7 +12,7 @@
 
 pub mod advice;
 pub mod report;
-mod steering;
+pub(crate) mod steering;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -29,10 +29,11 @@ use meridian_control_wire::traffic::EdgeTraffic;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::traffic::Unreachable;
+use crate::client::Client;
+use crate::edges::Unreachable;
 
 /// The timeout of one query, for which an edge may read a thousand responses from its disk.
-pub const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The admin listener of an edge. Errors are messages for the user.
 pub trait EdgeApi: Clone + Send + Sync + 'static {
@@ -50,15 +51,19 @@ pub trait EdgeApi: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<OutageVerdicts, String>> + Send;
 }
 
-/// An edge to query.
-#[derive(Debug, Clone)]
-pub struct Edge<A> {
-    /// Its name, by which other edges refer to it as an owner or a shield.
-    pub name: String,
-    /// Its region.
-    pub region: String,
-    /// Its admin listener.
-    pub api: A,
+impl EdgeApi for Client {
+    async fn get_traffic(&self, target: &str) -> Result<EdgeTraffic, String> {
+        self.get(target).await.map_err(|error| error.to_string())
+    }
+
+    async fn get_policies(&self) -> Result<QueryPolicies, String> {
+        self.get("/v1/query-policies").await.map_err(|error| error.to_string())
+    }
+
+    async fn post_query(&self, query: &OutageQuery) -> Result<OutageVerdicts, String> {
+        let client = self.clone().with_timeout(QUERY_TIMEOUT);
+        client.post("/v1/outage", query).await.map_err(|error| error.to_string())
+    }
 }
 
 /// Options of an outage report.

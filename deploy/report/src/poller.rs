@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_config::shared::Scope;
 use meridian_control_node::tasks::Tasks;
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::replica_status::ReplicaStatus;
@@ -20,8 +21,8 @@ use meridian_control_wire::{EdgeState, EdgeView, Edges};
 use meridian_links::view::Cuts;
 use serde::Deserialize;
 
+use crate::client::Client;
 use crate::cluster::{Cluster, DescribeCluster, Node, Role};
-use crate::node_client::{NodeClient, NodeError, ReadConsistency};
 use crate::request_rates::RequestCounts;
 
 /// Timeout of all requests of a round.
@@ -35,25 +36,25 @@ const MAX_DIRECT: usize = 64;
 
 /// The latest reports of the nodes; some may be from an earlier round.
 #[derive(Debug, Default)]
-pub struct ClusterSnapshot {
+pub(crate) struct ClusterSnapshot {
     /// The topology, including the edges that only the control plane knows.
-    pub cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
     /// The replicas that responded, by name.
-    pub replicas: BTreeMap<String, ReplicaStatus>,
+    pub(crate) replicas: BTreeMap<String, ReplicaStatus>,
     /// The control plane's view of the edges, by name.
-    pub edges: BTreeMap<String, EdgeView>,
+    pub(crate) edges: BTreeMap<String, EdgeView>,
     /// The edges that were polled directly.
-    pub probed: BTreeMap<String, EdgeProbe>,
-    pub cuts: Cuts,
+    pub(crate) probed: BTreeMap<String, EdgeProbe>,
+    pub(crate) cuts: Cuts,
     /// The origins that responded, with the number of their faults.
-    pub faults: BTreeMap<String, usize>,
+    pub(crate) faults: BTreeMap<String, usize>,
     /// Whether the front door accepts connections.
-    pub is_front_up: bool,
+    pub(crate) is_front_up: bool,
 }
 
 /// The result of polling an edge directly.
 #[derive(Debug)]
-pub enum EdgeProbe {
+pub(crate) enum EdgeProbe {
     Status(Box<EdgeStatus>),
     /// The edge responds with an error, such as for a wrong token.
     Rejected,
@@ -77,22 +78,20 @@ struct Faults {
 }
 
 /// Polls the nodes.
-pub struct ClusterPoller {
-    client: Arc<NodeClient>,
+pub(crate) struct ClusterPoller {
     describe: DescribeCluster,
     described: Cluster,
     /// The name and region that each replica has reported, by URL. `described` may have only the
     /// URL.
     names: BTreeMap<String, (String, String)>,
-    pub snapshot: ClusterSnapshot,
+    pub(crate) snapshot: ClusterSnapshot,
     /// Edges to poll directly in the next round.
     direct: BTreeSet<String>,
 }
 
 impl ClusterPoller {
-    pub fn new(client: Arc<NodeClient>, describe: DescribeCluster) -> Self {
+    pub(crate) fn new(describe: DescribeCluster) -> Self {
         Self {
-            client,
             describe,
             described: Cluster::default(),
             names: BTreeMap::new(),
@@ -102,9 +101,8 @@ impl ClusterPoller {
     }
 
     /// Polls all nodes, and updates [`Self::snapshot`].
-    pub async fn poll_nodes(&mut self) {
+    pub(crate) async fn poll_nodes(&mut self) {
         if let Some(described) = (self.describe)() {
-            self.client.set_read_tokens(&described);
             self.described = described;
         }
         let mut tasks = self.spawn_requests();
@@ -157,34 +155,35 @@ impl ClusterPoller {
         let leader = leader.filter(|_| self.direct.is_empty());
         let cluster = self.resolve_cluster();
         for node in &cluster.nodes {
-            let client = Arc::clone(&self.client);
-            let role = node.role;
             let name = node.name.clone();
-            let url = node.api.clone();
-            match (role, url) {
-                (Role::Control, Some(url)) => {
+            // A front door is checked where clients connect.
+            let listener =
+                if node.role == Role::Front { &node.clone().with_api(&node.url) } else { node };
+            let Ok(client) = cluster.connect(listener, Scope::Read, POLL_TIMEOUT) else { continue };
+            match node.role {
+                Role::Control => {
                     if leader.is_none_or(|leader| leader == name) {
-                        tasks.spawn(poll_registry(Arc::clone(&client), name, url.clone()));
+                        tasks.spawn(poll_registry(client.clone(), name));
                     }
-                    tasks.spawn(poll_replica(client, url));
+                    tasks.spawn(poll_replica(client, node.url.clone()));
                 }
-                (Role::Origin, Some(url)) => {
-                    tasks.spawn(poll_faults(client, name, url));
+                Role::Origin => {
+                    tasks.spawn(poll_faults(client, name));
                 }
-                (Role::Edge, Some(url)) if self.direct.contains(&name) => {
-                    tasks.spawn(poll_edge(client, name, url));
+                Role::Edge if self.direct.contains(&name) => {
+                    tasks.spawn(poll_edge(client, name));
                 }
-                (Role::Front, _) => {
-                    let url = node.url.clone();
-                    tasks.spawn(async move {
-                        PollResult::Front(client.is_reachable(role, &url, POLL_TIMEOUT).await)
-                    });
+                Role::Edge => {}
+                Role::Front => {
+                    tasks.spawn(async move { PollResult::Front(client.is_reachable().await) });
                 }
-                (Role::Control | Role::Origin | Role::Edge, _) => {}
             }
         }
-        if let Some(url) = cluster.net {
-            tasks.spawn(poll_cuts(Arc::clone(&self.client), url));
+        let links = cluster.find_links();
+        if let Some(Ok(client)) =
+            links.map(|node| cluster.connect(&node, Scope::Read, POLL_TIMEOUT))
+        {
+            tasks.spawn(async move { PollResult::Cuts(client.get("/v1/cuts").await.ok()) });
         }
         tasks
     }
@@ -203,15 +202,7 @@ impl ClusterPoller {
             .edges
             .values()
             .filter(|edge| cluster.nodes.iter().all(|node| node.name != edge.name.as_str()));
-        let new: Vec<Node> = new
-            .map(|edge| Node {
-                name: edge.name.to_string(),
-                role: Role::Edge,
-                region: Some(edge.region.to_string()),
-                url: edge.url.to_string(),
-                api: Some(edge.admin.to_string()),
-            })
-            .collect();
+        let new: Vec<Node> = new.map(Node::from_view).collect();
         cluster.nodes.extend(new);
         cluster
     }
@@ -226,7 +217,7 @@ impl ClusterPoller {
                 is_fresh && edge.hits_total.is_some() && edge.state == EdgeState::Healthy
             })
         };
-        let edges = self.snapshot.cluster.nodes.iter().filter(|node| node.role == Role::Edge);
+        let edges = self.snapshot.cluster.list_nodes(Role::Edge);
         let mut pending: Vec<&str> =
             edges.map(|node| node.name.as_str()).filter(|name| !is_reported(name)).collect();
         pending.sort_by_key(|name| polled.contains(*name)); // edges that were skipped come first
@@ -234,58 +225,38 @@ impl ClusterPoller {
     }
 }
 
-async fn poll_replica(client: Arc<NodeClient>, url: String) -> PollResult {
-    let status = client
-        .get_json(Role::Control, &url, "/v1/status", ReadConsistency::Local, POLL_TIMEOUT)
-        .await;
-    PollResult::Replica(url, status.ok().map(Box::new))
+async fn poll_replica(client: Client, url: String) -> PollResult {
+    PollResult::Replica(url, client.get_local("/v1/status").await.ok())
 }
 
-async fn poll_registry(client: Arc<NodeClient>, name: String, url: String) -> PollResult {
-    let edges = client
-        .get_json(Role::Control, &url, "/v1/edges", ReadConsistency::Local, POLL_TIMEOUT)
-        .await;
-    PollResult::Registry(name, edges.ok())
+async fn poll_registry(client: Client, name: String) -> PollResult {
+    PollResult::Registry(name, client.get_local("/v1/edges").await.ok())
 }
 
-async fn poll_edge(client: Arc<NodeClient>, name: String, url: String) -> PollResult {
-    let probe = match client
-        .get_json(Role::Edge, &url, "/v1/status", ReadConsistency::Local, POLL_TIMEOUT)
-        .await
-    {
-        Ok(status) => EdgeProbe::Status(Box::new(status)),
-        Err(NodeError::Status(_)) => EdgeProbe::Rejected,
+async fn poll_edge(client: Client, name: String) -> PollResult {
+    let probe = match client.get("/v1/status").await {
+        Ok(status) => EdgeProbe::Status(status),
+        Err(error) if error.status().is_some() => EdgeProbe::Rejected,
         Err(_) => EdgeProbe::Unreachable,
     };
     PollResult::Edge(name, probe)
 }
 
-async fn poll_faults(client: Arc<NodeClient>, name: String, url: String) -> PollResult {
-    let list = client
-        .get_json::<Faults>(Role::Origin, &url, "/v1/faults", ReadConsistency::Local, POLL_TIMEOUT)
-        .await;
+async fn poll_faults(client: Client, name: String) -> PollResult {
+    let list = client.get::<Faults>("/v1/faults").await;
     PollResult::Origin(name, list.ok().map(|list| list.faults.len()))
-}
-
-async fn poll_cuts(client: Arc<NodeClient>, url: String) -> PollResult {
-    PollResult::Cuts(
-        client
-            .get_json(Role::Control, &url, "/v1/cuts", ReadConsistency::Local, POLL_TIMEOUT)
-            .await
-            .ok(),
-    )
 }
 
 impl ClusterSnapshot {
     /// The leader; if several replicas claim to lead, the one with the highest term.
-    pub fn leader(&self) -> Option<&ReplicaStatus> {
+    pub(crate) fn leader(&self) -> Option<&ReplicaStatus> {
         let is_leader =
             |status: &&ReplicaStatus| matches!(status.role.as_str(), "leader" | "single");
         self.replicas.values().filter(is_leader).max_by_key(|status| status.term)
     }
 
     /// The most recent counters of all edges.
-    pub fn counters(&self) -> Vec<(String, RequestCounts)> {
+    pub(crate) fn counters(&self) -> Vec<(String, RequestCounts)> {
         let by_replicas = self.edges.iter().map(|(name, edge)| {
             let counts = RequestCounts {
                 requests: edge.requests_total,

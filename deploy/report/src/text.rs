@@ -1,5 +1,10 @@
 //! Text for people.
 
+/// Quotes `word` for a POSIX shell or fish.
+pub fn quote_word(word: &str) -> String {
+    shlex::Quoter::new().allow_nul(true).quote(word).expect("only NUL can fail").into_owned()
+}
+
 /// Rounds the durations that `Debug` has written into `text`, such as `136.124516ms`, to three
 /// digits. A duration is a whole word, or the whole value of a `name=value` field.
 pub fn round_durations(text: &str) -> String {

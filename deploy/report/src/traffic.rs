@@ -2,13 +2,14 @@
 //!
 //! - `sum` adds up the responses of the edges · `advice` derives settings from the evidence ·
 //!   [`remedy`] lists their kinds ·
-//!   [`wording`] describes the causes
+//!   [`wording`] describes the causes · [`tail`] follows requests
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
 
 pub mod advice;
 pub mod remedy;
 mod sum;
+pub mod tail;
 #[cfg(test)]
 mod tests;
 pub mod wording;
@@ -22,11 +23,9 @@ use meridian_control_wire::traffic::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::edges::{Edge, Parameters, Unreachable, build_target, call_edges, split_responses};
 use crate::traffic::advice::{Advisor, advise_on_edges};
 use crate::traffic::remedy::{Advice, Remedy};
-
-/// The parameter of `/v1/traffic` that leaves out the misses from before a site's last change.
-pub const SINCE_CHANGE: &str = "since=change";
 
 /// The traffic of all edges. `hits`, `local` and the requests of `causes` add up to `requests`.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
@@ -67,16 +66,6 @@ pub struct Report {
     pub minutes: Vec<Minute>,
 }
 
-/// An edge that gave no usable answer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-#[schemars(rename = "UnreachableEdge")]
-pub struct Unreachable {
-    /// Its name.
-    pub edge: String,
-    /// What went wrong.
-    pub error: String,
-}
-
 /// Requests that missed for the same reason.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub struct CauseRow {
@@ -99,16 +88,32 @@ pub struct CauseRow {
     pub hint: Option<String>,
 }
 
+impl Report {
+    /// The sites with requests, the busiest first.
+    pub fn list_busy_sites(&self) -> Vec<String> {
+        let mut sites: Vec<_> = self.sites.iter().filter(|(_, requests)| **requests > 0).collect();
+        sites.sort_by_key(|(_, requests)| Reverse(**requests));
+        sites.into_iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The site to get advice for, if no other has requests.
+    pub fn find_only_site(&self) -> Option<String> {
+        <[String; 1]>::try_from(self.list_busy_sites()).ok().map(|[site]| site)
+    }
+}
+
+/// The traffic of all `edges`. `parameters` are those of their `/v1/traffic`.
+pub async fn fetch_report(edges: &[Edge], parameters: &Parameters<'_>) -> Report {
+    let target = build_target("/v1/traffic", parameters);
+    let responses = call_edges(edges, |edge| edge.api.get(&target)).await;
+    let responses = responses.into_iter().map(|(edge, it)| (edge, it.map_err(|it| it.to_string())));
+    merge(responses.collect(), parameters.get("site").map(String::as_str))
+}
+
 /// Merges the responses of the named `edges` to a query about `site`, or about all sites.
 pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&str>) -> Report {
-    let mut responses = Vec::new();
-    let mut unreachable = Vec::new();
-    for (edge, response) in edges {
-        match response {
-            Ok(traffic) => responses.push(traffic),
-            Err(error) => unreachable.push(Unreachable { edge, error }),
-        }
-    }
+    let (responses, unreachable) = split_responses(edges);
+    let responses = Vec::from_iter(responses.into_iter().map(|(_, traffic)| traffic));
     let all = sum::add_edges(&responses);
     let causes = list_causes(&all, site.is_some());
     Report {

@@ -167,10 +167,9 @@ pub struct ActiveFault {
 /// respond.
 pub(crate) fn build_view(snapshot: &ClusterSnapshot, before: &ClusterView) -> ClusterView {
     let cluster = &snapshot.cluster;
-    let with_role = |role| cluster.nodes.iter().filter(move |node| node.role == role);
     let cut: BTreeSet<&str> = snapshot.cuts.regions.iter().map(|region| region.as_str()).collect();
     let nodes: Vec<NodeView> = cluster.nodes.iter().map(|node| node_view(snapshot, node)).collect();
-    let origins = with_role(Role::Origin).map(|origin| OriginView {
+    let origins = cluster.list_nodes(Role::Origin).map(|origin| OriginView {
         name: origin.name.clone(),
         region: origin.region.clone(),
         spot: locate_region(origin.region.as_deref().unwrap_or_default(), None),
@@ -178,11 +177,12 @@ pub(crate) fn build_view(snapshot: &ClusterSnapshot, before: &ClusterView) -> Cl
     });
     ClusterView {
         direct: cluster.net.is_none(),
-        foreign_origin: with_role(Role::Origin).any(|origin| origin.api.is_none()),
+        foreign_origin: cluster.list_nodes(Role::Origin).any(|origin| origin.api.is_none()),
         consistency: describe_consistency(snapshot),
         site: cluster.site.clone(),
         regions: region_views(snapshot, &nodes, &cut),
-        replicas: with_role(Role::Control)
+        replicas: cluster
+            .list_nodes(Role::Control)
             .map(|node| replica_view(snapshot, node, before))
             .collect(),
         origins: origins.collect(),
@@ -217,7 +217,7 @@ fn node_view(snapshot: &ClusterSnapshot, node: &Node) -> NodeView {
         region: node.region.clone(),
         state,
         url: node.url.clone(),
-        admin: node.api.clone(),
+        admin: node.api.clone().filter(|_| node.role != Role::Front),
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_config::control::consistency::Engine;
-use meridian_control_client::client::ClusterCa;
+use meridian_config::shared::Scope;
 use meridian_control_wire::EdgeView;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::purge::PurgeHistory;
@@ -15,8 +15,8 @@ use serde::Serialize;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::changes::{Change, diff_breakers, diff_views};
-use crate::cluster::{Cluster, DescribeCluster, Role};
-use crate::node_client::{NodeClient, ReadConsistency};
+use crate::client::Client;
+use crate::cluster::{Cluster, DescribeCluster};
 use crate::poller::{ClusterPoller, ClusterSnapshot};
 use crate::request_rates::{RateMeter, RequestCounts};
 use crate::view::{ClusterView, build_view};
@@ -42,7 +42,6 @@ pub struct Topology {
 /// Polls the cluster once a second.
 pub struct ClusterWatcher {
     poller: ClusterPoller,
-    client: Arc<NodeClient>,
     meter: RateMeter,
     ticker: Interval,
     view: ClusterView,
@@ -67,18 +66,12 @@ pub struct ClusterTick {
 }
 
 impl ClusterWatcher {
-    /// Watches the cluster that `describe` returns. Must be called within a runtime. Nodes with
-    /// HTTPS need `ca`.
-    pub fn new(describe: DescribeCluster, ca: Option<ClusterCa>) -> Self {
-        Self::with_client(Arc::new(NodeClient::new(ca)), describe)
-    }
-
-    pub fn with_client(client: Arc<NodeClient>, describe: DescribeCluster) -> Self {
+    /// Watches the cluster that `describe` returns. Must be called within a runtime.
+    pub fn new(describe: DescribeCluster) -> Self {
         let mut ticker = interval(POLL_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
         Self {
-            poller: ClusterPoller::new(Arc::clone(&client), describe),
-            client,
+            poller: ClusterPoller::new(describe),
             meter: RateMeter::default(),
             ticker,
             view: ClusterView::default(),
@@ -104,11 +97,11 @@ impl ClusterWatcher {
     }
 
     /// The reports of the last poll.
-    pub const fn snapshot(&self) -> &ClusterSnapshot {
+    pub(crate) const fn snapshot(&self) -> &ClusterSnapshot {
         &self.poller.snapshot
     }
 
-    /// The current nodes and leader, for other parts of the console.
+    /// The current nodes and leader.
     pub fn topology(&self) -> Topology {
         let snapshot = &self.poller.snapshot;
         // `ap` mode has no leader, so use any replica that responds.
@@ -127,9 +120,10 @@ impl ClusterWatcher {
         let is_ordered = replica.consistency.config == Engine::Cp;
         let nodes = &snapshot.cluster.nodes;
         let node = nodes.iter().find(|node| node.name == replica.name.as_str());
-        let Some(url) = node.and_then(|node| node.api.clone()) else { return Vec::new() };
+        let connect = |node| snapshot.cluster.connect(node, Scope::Operate, LOG_TIMEOUT).ok();
+        let Some(client) = node.and_then(connect) else { return Vec::new() };
         let last = replica.journal.last.clone();
-        let token = snapshot.cluster.token.clone();
+        let has_token = snapshot.cluster.token.is_some();
         let since = self.cursor.replace((log.clone(), last.clone()));
         let since = since.filter(|(owner, _)| *owner == log).map(|(_, position)| position);
         if since.as_ref().is_some_and(|since| *since >= last) {
@@ -137,63 +131,41 @@ impl ClusterWatcher {
         }
         let mut changes = Vec::new();
         if let Some(since) = &since {
-            changes.extend(self.fetch_new_purges(&url, since).await);
+            changes.extend(fetch_new_purges(&client, since).await);
         }
-        match (token, since) {
-            (Some(token), Some(since)) if is_ordered => {
-                changes.extend(self.fetch_new_registers(&url, &token, &since).await);
-            }
-            (Some(token), _) if !is_ordered => {
-                changes.extend(self.compare_registers(&url, &token).await);
-            }
-            _ => {}
+        if has_token && !is_ordered {
+            changes.extend(self.compare_registers(&client).await);
+        } else if has_token && let Some(since) = &since {
+            changes.extend(fetch_new_registers(&client, since).await);
         }
         changes
     }
 
-    async fn fetch_new_purges(&self, url: &str, since: &Position) -> Vec<Change> {
-        let target = format!("/v1/purges?most={MAX_CHANGES}");
-        let consistency = ReadConsistency::Consistent(None);
-        let purges = self.client.get_json::<PurgeHistory>(
-            Role::Control,
-            url,
-            &target,
-            consistency,
-            LOG_TIMEOUT,
-        );
-        let purges = purges.await.map(|history| history.purges).unwrap_or_default();
-        let new = purges.iter().map(|listed| &listed.purge).filter(|entry| entry.position > *since);
-        new.map(|purge| Change::new("purge", &purge.id, "accepted")).collect()
-    }
-
-    async fn fetch_new_registers(&self, url: &str, token: &str, since: &Position) -> Vec<Change> {
-        let target = "/v1/config?only=keys";
-        let consistency = ReadConsistency::Consistent(Some(token));
-        let keys =
-            self.client.get_json::<Registers>(Role::Control, url, target, consistency, LOG_TIMEOUT);
-        let keys = keys.await.ok().and_then(|registers| registers.keys).unwrap_or_default();
-        let new = keys.iter().filter(|entry| entry.position > *since).take(MAX_CHANGES);
-        new.map(|entry| Change::new("config", &entry.key, "changed")).collect()
-    }
-
     /// Finds changed registers by comparing their values, for modes in which registers have no log
     /// positions.
-    async fn compare_registers(&mut self, url: &str, token: &str) -> Vec<Change> {
-        let consistency = ReadConsistency::Consistent(Some(token));
-        let all = self.client.get_json::<Registers>(
-            Role::Control,
-            url,
-            "/v1/config",
-            consistency,
-            LOG_TIMEOUT,
-        );
-        let Ok(all) = all.await else { return Vec::new() }; // the next response is compared instead
+    async fn compare_registers(&mut self, client: &Client) -> Vec<Change> {
+        // After a failure, the next response is compared instead.
+        let Ok(all) = client.get::<Registers>("/v1/config").await else { return Vec::new() };
         let now =
             all.registers.iter().map(|entry| (entry.key().key, hash_register(entry))).collect();
         let before = self.registers.replace(now);
         let (Some(before), Some(now)) = (before, &self.registers) else { return Vec::new() };
         diff_hashes(&before, now)
     }
+}
+
+async fn fetch_new_purges(client: &Client, since: &Position) -> Vec<Change> {
+    let history = client.get::<PurgeHistory>(&format!("/v1/purges?most={MAX_CHANGES}")).await;
+    let purges = history.map(|history| history.purges).unwrap_or_default();
+    let new = purges.iter().map(|listed| &listed.purge).filter(|entry| entry.position > *since);
+    new.map(|purge| Change::new("purge", &purge.id, "accepted")).collect()
+}
+
+async fn fetch_new_registers(client: &Client, since: &Position) -> Vec<Change> {
+    let registers = client.get::<Registers>("/v1/config?only=keys").await;
+    let keys = registers.ok().and_then(|registers| registers.keys).unwrap_or_default();
+    let new = keys.iter().filter(|entry| entry.position > *since).take(MAX_CHANGES);
+    new.map(|entry| Change::new("config", &entry.key, "changed")).collect()
 }
 
 /// The registers that are new or have changed, by the hashes of their values.

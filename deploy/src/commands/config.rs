@@ -17,6 +17,7 @@ use meridian_config::violation::describe_toml_error;
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, Register};
 use meridian_report::client::error::ClientError;
 use meridian_report::client::{Client, encode_query};
+use meridian_report::sites::SITE_PREFIX;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -26,7 +27,7 @@ use crate::cli::config::{
 };
 use crate::commands::config::assign::assign_field;
 use crate::commands::config::example::print_example;
-use crate::commands::config::site::{SITE_PREFIX, WITH_SECRETS, check_origins, fetch_edge_site};
+use crate::commands::config::site::{WITH_SECRETS, check_origins, fetch_edge_site};
 use crate::commands::run::runtime;
 use crate::commands::site::home::Home;
 use crate::commands::site::loss::check_change;

@@ -1,10 +1,5 @@
 //! `meridian explain`: shows what edges have cached for a URL, and how they will handle the next
 //! request.
-//!
-//! JSON output contains the unchanged responses of the edges, including fields that this version
-//! does not know. Only the prediction for an outage is replaced, to include other edges.
-
-use std::collections::BTreeMap;
 
 use meridian_config::shared::Scope;
 use meridian_control_wire::explain::{
@@ -12,17 +7,18 @@ use meridian_control_wire::explain::{
     INHERITED_BYPASS, MatchingRule, RejectedTag, StoredVariant,
 };
 use meridian_control_wire::outage::{Verdict, is_unknown};
-use meridian_report::client::encode_query;
-use meridian_report::outage::tiers::combine_verdicts;
+use meridian_report::edges::split_responses;
+use meridian_report::explain::{Explanations, explain_url};
 use meridian_report::traffic::wording::explain_reason;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cli::ExplainArgs;
 use crate::cluster::Cluster;
 use crate::commands::function::names::short_name;
 use crate::commands::run::runtime;
-use crate::error::{CommandError, error_chain};
+use crate::commands::traffic::edges::connect_single;
+use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
@@ -34,115 +30,48 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
     if url_input::is_prefix(&args.url) {
         print_notice("explain shows one URL: * is not a wildcard here");
     }
-    let headers: String =
-        args.headers.iter().map(|header| format!("&header={}", encode_query(header))).collect();
-    let path = format!("/v1/explain?url={}{headers}", encode_query(&url));
-    let EdgeResponses { responses, failed, cluster } =
-        runtime(1)?.block_on(query_edges(args, &path))?;
+    let (Explanations { responses, unchecked }, cluster) =
+        runtime(1)?.block_on(query_edges(args, &url))?;
+    let (responses, failed) = split_responses(responses);
+    failed.iter().for_each(|it| print_notice(&format!("{}: {}", it.edge, it.error)));
+    for name in unchecked.iter().map(|name| show_separators(name)) {
+        print_notice(&format!("note: in an outage, {name} may have a copy that is not counted"));
+    }
+    let responses = Vec::from_iter(responses.into_iter().map(|(_, response)| response));
     write_result(&responses, Format::from_flag(args.target.json), |responses| {
         let texts = responses.iter().map(|response| format_response(response, cluster.as_ref()));
         texts.collect::<Vec<_>>().join("\n")
     })?;
-    match failed {
+    match failed.len() {
         0 => Ok(()),
         1 => Err(CommandError::Failed("one edge did not respond".to_owned())),
         more => Err(CommandError::Failed(format!("{more} edges did not respond"))),
     }
 }
 
-struct EdgeResponses {
-    responses: Vec<Value>,
-    /// The number of edges that did not respond.
-    failed: usize,
-    /// The local CDN that the edges belong to.
-    cluster: Option<Cluster>,
-}
-
-async fn query_edges(args: &ExplainArgs, path: &str) -> Result<EdgeResponses, CommandError> {
+/// Also returns the local CDN that the edges belong to.
+async fn query_edges(
+    args: &ExplainArgs,
+    url: &str,
+) -> Result<(Explanations, Option<Cluster>), CommandError> {
     if let Some(edge) = SingleEdge::find(args.single.edge.as_deref(), &args.target).await? {
         if args.region.is_some() {
             return Err(edge.refuse("--region"));
         }
-        let response: Value = edge.connect(Scope::Read).await?.get(path).await?;
-        edge.check_name(response.get("edge").and_then(Value::as_str).unwrap_or_default())?;
-        if let Some(own) = read_verdict(&response).filter(|own| !own.survives) {
-            combine_verdicts(&own, &mut |name| {
-                warn_of_unchecked(name);
-                None
-            });
+        let edges = [connect_single(&edge, Scope::Read).await?];
+        let mut found = explain_url(&edges, &edges, url, &args.headers).await;
+        if let Some((name, response)) = found.responses.pop() {
+            let response = response?;
+            edge.check_name(response.get("edge").and_then(Value::as_str).unwrap_or_default())?;
+            found.responses.push((name, Ok(response)));
         }
-        return Ok(EdgeResponses { responses: vec![response], failed: 0, cluster: None });
+        return Ok((found, None));
     }
     let target = Target::discover(&args.target)?;
-    let mut responses = Vec::new();
-    let mut failed = 0;
-    let mut verdicts = BTreeMap::new();
-    for edge in target.edges_in(args.region.as_ref().map(|region| region.as_str())).await? {
-        let response = target.edge_reader(&edge)?.get(path).await;
-        verdicts.insert(edge.name.to_string(), response.as_ref().ok().and_then(read_verdict));
-        match response {
-            Ok(response) => responses.push(response),
-            Err(error) => {
-                failed += 1;
-                print_notice(&format!("{}: {}", edge.name, error_chain(&error)));
-            }
-        }
-    }
-    for response in &mut responses {
-        add_other_copies(response, &mut verdicts, &target, path).await?;
-    }
-    Ok(EdgeResponses { responses, failed, cluster: target.cluster })
-}
-
-fn read_verdict(response: &Value) -> Option<Verdict> {
-    Verdict::deserialize(response.get("outage")?).ok()
-}
-
-/// Completes the `outage` of a response. Queries the edges that `verdicts` lacks, such as a shield
-/// in another region.
-async fn add_other_copies(
-    response: &mut Value,
-    verdicts: &mut BTreeMap<String, Option<Verdict>>,
-    target: &Target,
-    path: &str,
-) -> Result<(), CommandError> {
-    let (Some(own), Some(field)) = (read_verdict(response), response.get_mut("outage")) else {
-        return Ok(());
-    };
-    loop {
-        let mut missing = None;
-        let combined = combine_verdicts(&own, &mut |name| {
-            if missing.is_none() && !verdicts.contains_key(name) {
-                missing = Some(name.to_owned());
-            }
-            verdicts.get(name)?.clone()
-        });
-        let Some(name) = missing else {
-            *field = json!(combined);
-            if !combined.survives
-                && let Some(flag) = response.pointer_mut("/next/stale_may_stand_in")
-            {
-                *flag = false.into();
-            }
-            return Ok(());
-        };
-        let other = match target.edges().await?.iter().find(|edge| edge.name.as_str() == name) {
-            Some(edge) => target.edge_reader(edge)?.get(path).await.ok(),
-            None => None,
-        };
-        let verdict = other.as_ref().and_then(read_verdict);
-        if verdict.is_none() {
-            warn_of_unchecked(&name);
-        }
-        verdicts.insert(name, verdict);
-    }
-}
-
-fn warn_of_unchecked(name: &str) {
-    print_notice(&format!(
-        "note: in an outage, {} may have a copy that is not counted",
-        show_separators(name)
-    ));
+    let wanted = target.edges_in(args.region.as_ref().map(|region| region.as_str())).await?;
+    let wanted = target.connect_edges(&wanted, Scope::Read)?;
+    let all = target.connect_edges(&target.edges().await?, Scope::Read)?;
+    Ok((explain_url(&wanted, &all, url, &args.headers).await, target.cluster))
 }
 
 /// What the next request gets if the origin is down.

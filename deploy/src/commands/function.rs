@@ -16,10 +16,11 @@ mod rollout;
 mod site_function;
 mod versions;
 
+use meridian_report::sites::SITE_PREFIX;
+
 use crate::cli::function::{
     FunctionArgs, FunctionCommand, FunctionDeployArgs, FunctionListArgs, FunctionRollbackArgs,
 };
-use crate::commands::config::site::SITE_PREFIX;
 use crate::commands::function::module::Module;
 use crate::commands::function::rollout::{Rollout, fetch_views};
 use crate::commands::function::site_function::{Change, SiteFunction};

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 use meridian_control_wire::join::{InviteRequest, InviteResponse};
-use meridian_report::outage::advice::quote_word;
+use meridian_report::text::quote_word;
 
 use crate::cli::join::InviteArgs;
 use crate::commands::run::runtime;

@@ -15,13 +15,9 @@ mod urls;
 use std::time::Duration;
 
 use meridian_config::units::HumanDuration;
-use meridian_control_wire::outage::{OutageQuery, OutageVerdicts};
-use meridian_control_wire::steering::QueryPolicies;
-use meridian_control_wire::traffic::EdgeTraffic;
 use meridian_control_wire::{EdgeView, Edges};
-use meridian_report::client::Client;
 use meridian_report::outage::report::build_report;
-use meridian_report::outage::{EdgeApi, Options, QUERY_TIMEOUT, RegionRow, Report, UrlList};
+use meridian_report::outage::{Options, RegionRow, Report, UrlList};
 use tokio::time::timeout;
 
 use crate::cli::outage::OutageArgs;
@@ -34,7 +30,7 @@ use crate::commands::traffic::edges::{
 use crate::commands::traffic::steps::{format_flags, format_steps};
 use crate::commands::traffic::text::escape_text;
 use crate::discovery::Search;
-use crate::error::{CommandError, error_chain};
+use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
 use crate::output::{Format, print_notice, write_file, write_result};
 use crate::target::Target;
@@ -133,21 +129,6 @@ async fn fetch_registry(target: &Target) -> Vec<EdgeView> {
     }
     print_notice("warning: cannot read the control plane: assuming that no edge is drained");
     Vec::new()
-}
-
-impl EdgeApi for Client {
-    async fn get_traffic(&self, target: &str) -> Result<EdgeTraffic, String> {
-        self.get(target).await.map_err(|error| error_chain(&error))
-    }
-
-    async fn get_policies(&self) -> Result<QueryPolicies, String> {
-        self.get("/v1/query-policies").await.map_err(|error| error_chain(&error))
-    }
-
-    async fn post_query(&self, query: &OutageQuery) -> Result<OutageVerdicts, String> {
-        let client = self.clone().with_timeout(QUERY_TIMEOUT);
-        client.post("/v1/outage", query).await.map_err(|error| error_chain(&error))
-    }
 }
 
 fn check_min(

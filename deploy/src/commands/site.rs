@@ -10,23 +10,23 @@ mod site_file;
 pub(crate) mod test;
 mod trial;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::{site_from_json, without_defaults};
 use meridian_config::load::parse_site;
+use meridian_config::shared::Scope;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{HumanDuration, SiteName};
 use meridian_control_wire::purge::PurgeSpec;
-use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_change::{HOME_PREFIX, SiteInFile};
 use meridian_control_wire::site_purge::pick_host;
 use meridian_control_wire::wait::PurgeWait;
 use meridian_edge::fingerprint::ALL_PATHS;
-use meridian_report::client::encode_query;
+use meridian_report::sites::home::{list_file_sites, read_home};
 use meridian_report::sites::secrets::Secrets;
+use meridian_report::sites::{self, Source, is_same_site};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -35,12 +35,12 @@ use crate::cli::site::{
     SiteWriteArgs,
 };
 use crate::cli::target::TargetArgs;
-use crate::commands::config::site::{SITE_PREFIX, check_origins, fetch_edge_site};
+use crate::commands::config::site::{check_origins, fetch_edge_site, list_visible_edges};
 use crate::commands::config::{fetch_ap_etag, fetch_value, register_path, write_register};
 use crate::commands::purge::{check_outcome, random_key, send_purge};
 use crate::commands::run::runtime;
-use crate::commands::site::confirm::{Confirmation, normalize_site};
-use crate::commands::site::home::{Home, list_file_sites, read_home};
+use crate::commands::site::confirm::Confirmation;
+use crate::commands::site::home::{Home, connect_edges};
 use crate::commands::site::loss::check_change;
 use crate::commands::site::preview::Preview;
 use crate::commands::site::site_file::{LoadedSite, export_site, format_key, read_site};
@@ -95,7 +95,7 @@ async fn move_site(args: &SiteMoveArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.write.target)?;
     let name = &args.name;
     let key = format_key(name);
-    if let Some(Value::String(file)) = read_home(&target, name.as_str()).await {
+    if let Some(Value::String(file)) = read_home(&target.control, name.as_str()).await? {
         write_home(&target, name, &json!(false)).await?;
         return write_result(
             &json!({"site": name}),
@@ -113,13 +113,12 @@ async fn move_site(args: &SiteMoveArgs) -> Result<(), CommandError> {
              `meridian site get {name}` there, reload, and run `meridian site remove {name}`"
         )));
     }
-    let mut copies = list_file_sites(&target, name.as_str()).await.into_iter();
+    let mut copies =
+        list_file_sites(&connect_edges(&target).await, name.as_str()).await.into_iter();
     let Some((edge, SiteInFile { value, is_initial, .. })) = copies.next() else {
         return Err(CommandError::Failed(format!("no edge reports a site {name} in its files")));
     };
-    let public = normalize_site(value.clone());
-    if let Some((other, _)) = copies.find(|(_, copy)| normalize_site(copy.value.clone()) != public)
-    {
+    if let Some((other, _)) = copies.find(|(_, copy)| !is_same_site(&copy.value, &value)) {
         return Err(CommandError::Failed(format!(
             "site {name} differs between the files of {edge} and {other}: make them the same first"
         )));
@@ -159,7 +158,7 @@ async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
         return preview::print_preview(&target, args, &value).await;
     }
     let mut home = None;
-    match (&args.home, read_home(&target, args.name.as_str()).await) {
+    match (&args.home, read_home(&target.control, args.name.as_str()).await?) {
         (Some(_), Some(Value::String(_))) => {}
         (Some(file), Some(_moved)) => {
             return Err(CommandError::Failed(format!(
@@ -333,12 +332,13 @@ async fn remove_site(args: &SiteEndArgs) -> Result<(), CommandError> {
         check_change(&target, &key, None, false).await?;
     }
     target.control.delete_if(&register_path(&key), etag.as_deref()).await?; // edges purge a removed site themselves
-    if read_home(&target, name.as_str()).await.is_some() {
+    if read_home(&target.control, name.as_str()).await?.is_some() {
         let key = format!("{HOME_PREFIX}{name}");
         let etag = fetch_ap_etag(&target.control, &key).await?;
         target.control.delete_if(&register_path(&key), etag.as_deref()).await?;
     }
-    let is_in_file = !list_file_sites(&target, name.as_str()).await.is_empty();
+    let is_in_file =
+        !list_file_sites(&connect_edges(&target).await, name.as_str()).await.is_empty();
     write_result(&json!({"removed": name}), Format::from_flag(args.target.json), |_| {
         if is_in_file {
             return format!("removed site {name} from the control plane; edges use their files");
@@ -353,12 +353,11 @@ struct ListedSite {
     name: String,
     hosts: Vec<String>,
     origins: Vec<String>,
-    /// `control`, `file` or `conflict`.
-    source: &'static str,
+    source: Source,
 }
 
 impl ListedSite {
-    fn new(name: &str, site: &Value, source: &'static str) -> Self {
+    fn new(name: &str, site: &Value, source: Source) -> Self {
         let list = |keys: &[&str]| -> Vec<String> {
             let values = keys.iter().filter_map(|key| site.get(key));
             let entries = values.flat_map(|value| {
@@ -379,32 +378,18 @@ impl ListedSite {
 
 async fn list_sites(args: &TargetArgs) -> Result<(), CommandError> {
     let target = Target::discover(args)?;
-    let mut sites = BTreeMap::new();
-    let mut after = Some(SITE_PREFIX.to_owned());
-    while let Some(key) = after.take().filter(|key| key.starts_with(SITE_PREFIX)) {
-        let page: Registers =
-            target.control.get(&format!("/v1/config?after={}", encode_query(&key))).await?;
-        for register in &page.registers {
-            let (key, value, source) = match register {
-                Register::Single(single) => (&single.key, &single.value, "control"),
-                Register::Conflict(conflict) => (&conflict.key, &Value::Null, "conflict"),
-            };
-            sites.extend(
-                key.strip_prefix(SITE_PREFIX)
-                    .map(|name| (name.to_owned(), ListedSite::new(name, value, source))),
-            );
+    let edges = list_visible_edges(&target).await?;
+    let readers = target.connect_edges(&edges, Scope::Read)?;
+    let operators = target.connect_edges(&edges, Scope::Operate)?;
+    let mut sites = Vec::new();
+    for (name, (source, site)) in
+        sites::list_sites(&target.control, &readers, &operators, usize::MAX).await?
+    {
+        if source == Source::File && site.is_null() {
+            print_notice(&format!("cannot read the hosts and origins of site {name} from an edge"));
         }
-        after = page.next;
+        sites.push(ListedSite::new(&name, &site, source));
     }
-    for name in confirm::list_site_names(&target).await? {
-        if !sites.contains_key(&name)
-            && let Some((_, site)) =
-                fetch_edge_site(&target, &format!("{SITE_PREFIX}{name}"), "").await?
-        {
-            sites.insert(name.clone(), ListedSite::new(&name, &site, "file"));
-        }
-    }
-    let sites: Vec<ListedSite> = sites.into_values().collect();
     write_result(&json!({ "sites": sites }), Format::from_flag(args.json), |_| {
         let mut table = Table::default()
             .text_col("site")
@@ -412,7 +397,8 @@ async fn list_sites(args: &TargetArgs) -> Result<(), CommandError> {
             .text_col("origins")
             .text_col("source");
         for ListedSite { name, hosts, origins, source } in &sites {
-            table.add_row([name.clone(), hosts.join(" "), origins.join(" "), (*source).to_owned()]);
+            let source = json!(source).as_str().unwrap_or_default().to_owned();
+            table.add_row([name.clone(), hosts.join(" "), origins.join(" "), source]);
         }
         table.to_string()
     })

@@ -1,17 +1,8 @@
 //! `meridian status`: nodes, regions, health, requests, hit ratios, stores, and problems.
-//!
-//! Queries every node directly, in addition to the control plane: so most of the status is available
-//! without the control plane.
 
 pub(crate) mod certificates;
-pub(crate) mod console_check;
-mod control_plane;
-mod nodes;
-pub(crate) mod origins;
 mod pacelc;
-mod problems;
 mod replicas;
-mod summary;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -19,29 +10,24 @@ use std::collections::BTreeMap;
 use meridian_config::shared::Scope;
 use meridian_config::units::ByteSize;
 use meridian_control_node::sys;
+use meridian_control_wire::RegionView;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryPressure, MemoryStatus};
-use meridian_control_wire::node_problem::STATUS_UNKNOWN;
+use meridian_control_wire::node_problem::{NodeProblem, STATUS_UNKNOWN};
 use meridian_control_wire::replica_status::CertificateStatus;
-use meridian_control_wire::{EdgeView, Intent, RegionView};
-use meridian_report::client::error::ClientError;
+use meridian_report::client::Client;
+use meridian_report::cluster::{Node, Role};
+use meridian_report::edges::Edge;
+use meridian_report::problems::summarize_problems;
+use meridian_report::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic};
+use meridian_report::status::origins::OriginView;
+use meridian_report::status::problems::Problem;
+use meridian_report::status::{Caller, Check, check_cluster, check_edge};
 use serde::Serialize;
-use tokio::task::JoinSet;
 
 use crate::cli::StatusArgs;
-use crate::cli::target::TargetArgs;
-use crate::cluster::Cluster;
 use crate::commands::publish::current::describe_served;
 use crate::commands::run::runtime;
-use crate::commands::status::control_plane::{
-    ControlView, list_replicas, read_view, select_replica,
-};
-use crate::commands::status::nodes::{
-    NODE_TIMEOUT, NodeStatus, Probe, Traffic, add_series, new_status, query_node,
-};
-use crate::commands::status::origins::OriginView;
-use crate::commands::status::problems::{Problem, collect_problems, format_problems};
 use crate::commands::status::replicas::Replica;
-use crate::commands::status::summary::summarize_status;
 use crate::commands::status::watch::watch_cluster;
 use crate::error::{CommandError, error_chain};
 use crate::numbers::{format_count, format_percent, format_size};
@@ -50,6 +36,10 @@ use crate::service_manager::local_url;
 use crate::table::Table;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
+use crate::topology::describe_target;
+
+/// Max nodes named in one line.
+const MAX_NAMES: usize = 5;
 
 /// The status of a cluster.
 #[derive(Debug, Default, Serialize)]
@@ -67,25 +57,14 @@ struct Status {
     serves: Option<String>,
     /// The URL of the first control replica; `None` for a single edge.
     control: Option<String>,
-    nodes: Vec<NodeStatus>,
-    /// Empty if the control plane did not respond.
-    regions: Vec<RegionView>,
-    /// Missing information and disk caches that accept no writes, with the reasons.
-    notes: Vec<String>,
-    /// Everything that is wrong. `--check` fails unless it is empty.
-    problems: Vec<Problem>,
+    #[serde(flatten)]
+    check: Check,
+    /// What visitors get, if there are problems.
+    #[serde(skip)]
+    summary: Option<String>,
     /// Whether `meridian logs` has the logs of the nodes.
     #[serde(skip)]
     has_logs: bool,
-}
-
-/// Who wants the status.
-#[derive(Clone, Copy)]
-enum Caller<'c> {
-    /// The command, with the admin URLs of further front doors.
-    Command(&'c [String]),
-    /// The console, whose frequent checks must not appear in the statistics that it shows.
-    Console,
 }
 
 /// Collects and prints the status.
@@ -103,8 +82,8 @@ pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
         None => {
             let target = Target::discover(&args.target)?;
             if args.pacelc {
-                let replicas = list_replicas(&target, &args.target)?;
-                let urls = replicas.into_iter().map(|replica| replica.url).collect();
+                let cluster = describe_target(&target, &args.target)?;
+                let urls = cluster.list_nodes(Role::Control).map(|node| node.url.clone()).collect();
                 let report = runtime.block_on(pacelc::fetch_report(&target, urls, NODE_TIMEOUT))?;
                 return write_result(
                     &report,
@@ -113,17 +92,23 @@ pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
                 );
             }
             is_remote = target.cluster.is_none();
-            let status = collect_cluster(&target, &args.target, Caller::Command(&args.front));
+            let status = collect_cluster(&target, args);
             (runtime.block_on(status), target.control_url)
         }
     };
     let status = match result {
         // A monitor expects a list of problems, especially when no node responds.
         Err(CommandError::Client(error)) if args.check => {
-            let has_responded = matches!(error, ClientError::Rejected { .. });
-            let code = if has_responded { STATUS_UNKNOWN } else { "node_down" };
+            let code = if error.status().is_some() { STATUS_UNKNOWN } else { "node_down" };
             let problems = vec![Problem::detected(&address, code, &error_chain(&error))];
-            Status { control: edge.is_none().then_some(address), problems, ..Status::default() }
+            let check = Check { problems, ..Check::default() };
+            let summary = Some("No node sends its status.".to_owned());
+            Status {
+                control: edge.is_none().then_some(address),
+                check,
+                summary,
+                ..Status::default()
+            }
         }
         result => result?,
     };
@@ -131,11 +116,11 @@ pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
         format_status(all, args.all)
     });
     // Checked before `written`, because a closed pipe is treated as success.
-    match status.problems.len() {
+    match status.check.problems.len() {
         1 if args.check => Err(CommandError::Failed("found 1 problem".to_owned())),
         count @ 2.. if args.check => Err(CommandError::Failed(format!("found {count} problems"))),
-        _ if is_remote && select_replica(&status.nodes).is_none() => {
-            Err(explain_no_replica(&status.nodes))
+        _ if is_remote && status.check.nodes.iter().all(|node| node.replica.is_none()) => {
+            Err(explain_no_replica(&status.check.nodes))
         }
         _ => written,
     }
@@ -143,7 +128,7 @@ pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
 
 /// The error of a command that could read no replica, and so does not know the cluster.
 fn explain_no_replica(nodes: &[NodeStatus]) -> CommandError {
-    let replica = nodes.iter().find(|node| node.role == "control");
+    let replica = nodes.iter().find(|node| node.role == Role::Control);
     let reason = replica.map_or("", |node| node.status_error.as_ref().unwrap_or(&node.health));
     CommandError::Failed(format!("no control replica sends its status: {reason}"))
 }
@@ -155,62 +140,31 @@ async fn collect_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
     let config = edge.config.as_deref();
     let url = config.map(|file| file.public_url.clone().unwrap_or_else(|| local_url(file.listen)));
     let region = config.map(|file| file.region.as_str());
-    let mut entry = new_status(&status.name, "edge", region, url.as_deref().unwrap_or(&edge.admin));
-    entry.admin = Some(edge.admin.clone());
-    entry.check_health(&client, "/readyz").await;
+    let node = Node::new(&status.name, Role::Edge, region, url.as_deref().unwrap_or(&edge.admin));
     let hint = status.control.is_some().then(|| {
         format!("this is one edge of a cluster; for all nodes, use {}", edge.suggest_control())
     });
-    entry.record_edge(status);
-    if entry.problems.as_ref().is_some_and(|problems| !problems.is_empty()) {
-        entry.series = client.get("/v1/series").await.ok();
-    }
-    let notes = hint.into_iter().chain(entry.note.clone()).collect();
-    let nodes = vec![entry];
-    Ok(Status { problems: collect_problems(&nodes, None), nodes, notes, ..Status::default() })
+    let edges = [Edge { name: status.name.clone(), region: String::new(), api: client.clone() }];
+    let mut check = check_edge(node.with_api(&edge.admin), &client, status).await;
+    check.notes.splice(..0, hint);
+    Ok(Status { summary: summarize_problems(&check, &edges).await, check, ..Status::default() })
 }
 
-async fn collect_cluster(
-    target: &Target,
-    args: &TargetArgs,
-    caller: Caller<'_>,
-) -> Result<Status, CommandError> {
-    let is_console = matches!(caller, Caller::Console);
-    let replicas = list_replicas(target, args)?;
-    let mut known = match &target.cluster {
-        Some(cluster) => local_nodes(cluster, replicas),
-        None => replicas,
-    };
-    match caller {
-        Caller::Command(fronts) => known.extend(fronts.iter().map(|url| NodeStatus {
-            admin: Some(url.clone()),
-            ..new_status(url, "front", None, url)
-        })),
-        // Checks the admin listener, and requests no page.
-        Caller::Console => known.iter_mut().filter(|node| node.role == "front").for_each(|front| {
-            front.url = front.admin.as_ref().unwrap_or(&front.url).clone();
-        }),
+async fn collect_cluster(target: &Target, args: &StatusArgs) -> Result<Status, CommandError> {
+    let mut cluster = describe_target(target, &args.target)?;
+    cluster
+        .fronts
+        .extend(args.front.iter().map(|url| Node::new(url, Role::Front, None, url).with_api(url)));
+    let check = check_cluster(&cluster, Caller::Command).await;
+    let mut edges = Vec::new();
+    for node in check.nodes.iter().filter(|node| node.traffic.is_some()) {
+        let client = Client::for_edge(node.admin.as_ref().unwrap_or(&node.url), None)?;
+        let api = client.with_timeout(NODE_TIMEOUT).with_challenge_token(target.read_token());
+        edges.push(Edge { name: node.name.clone(), region: String::new(), api });
     }
-    let mut nodes = query_nodes(target, known).await?;
-    let mut view = match select_replica(&nodes) {
-        Some(replica) => read_view(target, replica, is_console).await?,
-        None => describe_outage(&nodes, args),
-    };
-    if !target.is_run_by_up() {
-        nodes = add_discovered(target, nodes, &mut view).await?;
-    }
-    let registry = view.edges.as_ref().map(|edges| edges.edges.as_slice());
-    let mut problems = collect_problems(&nodes, registry);
-    problems.append(&mut view.problems);
-    if !problems.is_empty() && !is_console {
-        add_series(&mut nodes, target.read_token().as_ref()).await;
-    }
-    let notes = list_notes(&nodes, &view);
-    let edges = registry.unwrap_or_default();
-    let nodes = nodes.into_iter().map(|node| with_control_state(node, edges)).collect();
     let serves = match &target.cluster {
-        Some(cluster) if !is_console => describe_served(cluster).await,
-        _ => None,
+        Some(cluster) => describe_served(cluster).await,
+        None => None,
     };
     Ok(Status {
         front: target.cluster.as_ref().map(|cluster| cluster.front.clone()),
@@ -218,148 +172,19 @@ async fn collect_cluster(
         https: target.cluster.as_ref().and_then(|cluster| cluster.https.clone()),
         serves,
         control: Some(target.control_url.clone()),
-        nodes,
-        regions: view.regions,
-        notes,
-        problems,
+        summary: summarize_problems(&check, &edges).await,
+        check,
         has_logs: target.is_run_by_up(),
     })
-}
-
-/// What can be said if no replica has sent its status. With `--control`, the others may be running.
-fn describe_outage(nodes: &[NodeStatus], args: &TargetArgs) -> ControlView {
-    let mut replicas = nodes.iter().filter(|node| node.role == "control");
-    let is_down = args.control.is_none() && replicas.all(|node| node.probe == Probe::Failed);
-    let message = "no replica answers: running edges keep serving, but get no purges or changes";
-    let problem = is_down.then(|| Problem::detected("control", "control_plane_down", message));
-    let note = "no information from the control plane; for one edge, use --edge ADDRESS";
-    ControlView {
-        notes: vec![note.to_owned()],
-        problems: problem.into_iter().collect(),
-        ..ControlView::default()
-    }
-}
-
-/// Queries the nodes that only the control plane knows, and sorts all by role and name.
-async fn add_discovered(
-    target: &Target,
-    mut nodes: Vec<NodeStatus>,
-    view: &mut ControlView,
-) -> Result<Vec<NodeStatus>, CommandError> {
-    let edges = view.edges.iter().flat_map(|edges| &edges.edges).map(|edge| NodeStatus {
-        admin: Some(edge.admin.to_string()),
-        is_discovered: true,
-        ..new_status(edge.name.as_str(), "edge", Some(edge.region.as_str()), edge.url.as_str())
-    });
-    let mut added = Vec::new();
-    // Registered edges come first: only their registration has the URL for clients.
-    for new in edges.chain(view.discovered.drain(..)) {
-        let is_same = |node: &&mut NodeStatus| {
-            node.role == new.role
-                && (node.name == new.name || (node.url == new.url && node.role != "edge"))
-        };
-        match nodes.iter_mut().chain(&mut added).find(is_same) {
-            Some(node) => node.region = node.region.take().or(new.region),
-            None => added.push(new),
-        }
-    }
-    nodes.extend(query_nodes(target, added).await?);
-    let rank = |node: &NodeStatus| {
-        ["front", "control", "origin"].iter().take_while(|role| **role != node.role).count()
-    };
-    nodes.sort_by(|one, other| (rank(one), &one.name).cmp(&(rank(other), &other.name)));
-    Ok(nodes)
-}
-
-fn list_notes(nodes: &[NodeStatus], view: &ControlView) -> Vec<String> {
-    let mut notes = view.notes.clone();
-    notes.extend(view.edges.iter().flat_map(|edges| &edges.refused).map(|edge| {
-        format!(
-            "the control plane refuses {edge}, which gets no purges: check its control.token_file"
-        )
-    }));
-    let edges = view.edges.iter().flat_map(|edges| &edges.edges);
-    for edge in edges.filter(|edge| edge.intent == Intent::Drained) {
-        if view
-            .regions
-            .iter()
-            .any(|view| view.region == edge.region && view.intent == Intent::Active)
-        {
-            notes.push(format!("{0} is drained: meridian node undrain {0}", edge.name));
-        }
-    }
-    notes.extend(nodes.iter().filter_map(|node| node.note.clone()));
-    notes.dedup();
-    // These nodes have no problem that would show the error.
-    let hidden = nodes.iter().filter(|node| node.is_discovered && node.probe == Probe::Failed);
-    let hidden = hidden.filter(|node| node.role != "front");
-    notes.extend(
-        hidden.map(|node| format!("only replicas report on {}: {}", node.name, node.health)),
-    );
-    notes
-}
-
-/// All nodes of a local cluster.
-fn local_nodes(cluster: &Cluster, replicas: Vec<NodeStatus>) -> Vec<NodeStatus> {
-    let front = NodeStatus {
-        https: cluster.https.clone(),
-        admin: cluster.front_admin.clone(),
-        ..new_status("front", "front", None, &cluster.front)
-    };
-    let fronts = cluster.fronts.iter().map(|front| NodeStatus {
-        admin: Some(front.admin.clone()),
-        ..new_status(front.name.as_str(), "front", None, &front.admin)
-    });
-    let origins = cluster.origins.iter().map(|origin| NodeStatus {
-        admin: origin.admin.clone(),
-        pid: origin.pid,
-        ..new_status(origin.name.as_str(), "origin", Some(origin.region.as_str()), &origin.url)
-    });
-    let edges = cluster.edges.iter().map(|edge| NodeStatus {
-        https: edge.https.clone(),
-        admin: Some(edge.admin.clone()),
-        pid: edge.pid,
-        ..new_status(edge.name.as_str(), "edge", Some(edge.region.as_str()), &edge.url)
-    });
-    std::iter::once(front).chain(fronts).chain(replicas).chain(origins).chain(edges).collect()
-}
-
-/// Adds the control plane's state of the node.
-fn with_control_state(node: NodeStatus, edges: &[EdgeView]) -> NodeStatus {
-    let view = edges.iter().find(|edge| edge.name.as_str() == node.name);
-    NodeStatus { state: view.map(|view| view.state.as_str()), ..node }
-}
-
-/// Queries all nodes concurrently. Keeps their order.
-async fn query_nodes(
-    target: &Target,
-    nodes: Vec<NodeStatus>,
-) -> Result<Vec<NodeStatus>, CommandError> {
-    let mut queries = JoinSet::new();
-    for (index, node) in nodes.into_iter().enumerate() {
-        let token = match node.role {
-            // The operator's token goes to a discovered address only if TLS proves it a replica.
-            "control" if node.url.starts_with("https:") => target.token.clone(),
-            role if role == "edge" || node.is_discovered => target.read_token(),
-            "front" => target.read_token().or_else(|| target.token.clone()),
-            _ => target.token.clone(),
-        };
-        queries.spawn(async move { (index, query_node(node, token).await) });
-    }
-    let mut results = BTreeMap::new();
-    while let Some(joined) = queries.join_next().await {
-        let (index, node) = joined.map_err(|error| CommandError::Failed(error.to_string()))?;
-        results.insert(index, node);
-    }
-    Ok(results.into_values().collect())
 }
 
 /// Formats the nodes and anything abnormal; with `all`, everything.
 fn format_status(status: &Status, all: bool) -> String {
     let replicas: Vec<_> = status
+        .check
         .nodes
         .iter()
-        .filter(|node| all && node.role == "control")
+        .filter(|node| all && node.role == Role::Control)
         .map(|node| Replica { name: &node.name, status: node.replica.as_ref() })
         .collect();
     let replicas = replicas::format_replicas(&replicas);
@@ -369,40 +194,55 @@ fn format_status(status: &Status, all: bool) -> String {
         (None, Some(serves)) => format!("The site serves {serves}\n\n"),
         (None, None) => String::new(),
     };
-    let notes: String = status.notes.iter().map(|note| format!("\nnote: {note}")).collect();
-    let expiries = status.nodes.iter();
+    let notes: String = status.check.notes.iter().map(|note| format!("\nnote: {note}")).collect();
+    let expiries = status.check.nodes.iter();
     let expiries =
         expiries.filter_map(|node| Some((node.name.as_str(), node.certificate_expires?)));
     format!(
         "{}{}\n\n{serves}{}{}{replicas}{}{}{}{}{}{notes}",
         format_headline(status),
-        format_problems(&status.problems),
-        node_table(&status.nodes, all),
-        format_https(&status.nodes, all),
-        format_memory(&status.nodes, all),
-        format_breakers(&status.nodes, all),
-        certificates::format_acme(acme_certificates(&status.nodes), all),
+        format_problems(&status.check.problems),
+        node_table(&status.check.nodes, all),
+        format_https(&status.check.nodes, all),
+        format_memory(&status.check.nodes, all),
+        format_breakers(&status.check.nodes, all),
+        certificates::format_acme(acme_certificates(&status.check.nodes), all),
         certificates::format_node_expiry(expiries, sys::wall(), all),
-        format_regions(&status.regions, all),
+        format_regions(&status.check.regions, all),
     )
 }
 
 /// What visitors get, and the next step if there are problems.
 fn format_headline(status: &Status) -> String {
-    let checked = status.nodes.iter().filter(|node| node.probe != Probe::None);
+    let checked = status.check.nodes.iter().filter(|node| node.probe != Probe::None);
     let ready = checked.clone().filter(|node| node.probe == Probe::Ready).count();
     let nodes = format!("{ready} of {} ready", format_count(checked.count() as u64, "node"));
-    let summary = match summarize_status(&status.nodes, &status.problems) {
-        None => return format!("No problems, {nodes}."),
-        Some(_) if status.nodes.is_empty() => "No node sends its status.".to_owned(),
-        Some(summary) => summary,
-    };
-    let Some(down) = status.problems.iter().find(|it| it.problem.code == "node_down") else {
+    let Some(summary) = &status.summary else { return format!("No problems, {nodes}.") };
+    let Some(down) = status.check.problems.iter().find(|it| it.problem.code == "node_down") else {
         return format!("{summary}\nFor what to do: meridian help problems");
     };
     let name = &down.node;
     let log = if status.has_logs { &format!(": meridian logs {name}") } else { "." };
     format!("{summary}\nTo see why {name} is down, read its log{log}")
+}
+
+/// One line per problem. Nodes with the same problem share a line.
+fn format_problems(problems: &[Problem]) -> String {
+    let mut lines: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for Problem { node, problem: NodeProblem { code, subject, message, more } } in problems {
+        lines.entry((code, subject, message, more)).or_default().push(node);
+    }
+    let mut text = String::new();
+    for ((code, subject, message, more), nodes) in lines {
+        let mut names = nodes.get(..MAX_NAMES).unwrap_or(&nodes).join(", ");
+        if nodes.len() > MAX_NAMES {
+            names += &format!(" and {} more", nodes.len() - MAX_NAMES);
+        }
+        let subject = if subject.is_empty() { String::new() } else { format!(" {subject}") };
+        let more = if *more == 0 { String::new() } else { format!(" (and {more} more)") };
+        text += &format!("\nproblem: {code}{subject}{more} at {names}: {message}");
+    }
+    text
 }
 
 /// The certificates, as reported by the first replica that has the encryption key.
@@ -436,7 +276,7 @@ fn node_table(nodes: &[NodeStatus], all: bool) -> Table {
         let ratio = |traffic: &Traffic| traffic.hit_ratio.map_or(String::new(), format_percent);
         let cells = [
             node.name.clone(),
-            node.role.to_owned(),
+            node.role.as_str().to_owned(),
             node.region.clone().unwrap_or_else(|| "-".to_owned()),
             node.url.clone(),
             format_health(node),
@@ -589,4 +429,50 @@ fn format_memory(nodes: &[NodeStatus], all: bool) -> String {
         );
     }
     table.format_section()
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_report::status::nodes::{new_status, query_node};
+    use serde_json::json;
+
+    use super::*;
+    use crate::scripted::{Reaction, Scripted, ok};
+
+    #[test]
+    fn nodes_with_the_same_problem_share_a_line() {
+        let problem = NodeProblem { more: 2, ..NodeProblem::new("site_rejected", "shop", "why") };
+        let all: Vec<_> =
+            (1..=7).map(|n| Problem { node: format!("e{n}"), problem: problem.clone() }).collect();
+        let want =
+            "\nproblem: site_rejected shop (and 2 more) at e1, e2, e3, e4, e5 and 2 more: why";
+        assert_eq!(format_problems(&all), want);
+    }
+
+    #[tokio::test]
+    async fn explains_missing_status() {
+        let missing = Reaction::Answer(404, "", json!({"detail": "no endpoint at /v1/status"}));
+        let admin = Scripted::start([ok(json!("ready")), missing]).await;
+        let edge = new_status(Node::new("fra-1", Role::Edge, None, "http://127.0.0.1:1"));
+        let edge =
+            query_node(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
+        assert_eq!((edge.health.as_str(), &edge.traffic), ("ready", &None));
+        let note = edge.note.unwrap();
+        assert!(note.starts_with("no counters of fra-1: "), "{note}");
+        assert!(note.contains("no endpoint at /v1/status"), "{note}");
+    }
+
+    #[tokio::test]
+    async fn says_why_a_disk_takes_nothing() {
+        for reason in [None, Some("it is full".to_owned())] {
+            let want = reason.is_some().then(|| "the disk of fra-1 is off: it is full".to_owned());
+            let disk = DiskStatus { state: "off".to_owned(), reason, ..DiskStatus::default() };
+            let status = EdgeStatus { disk: Some(disk), ..EdgeStatus::default() };
+            let admin = Scripted::start([ok(json!("ready")), ok(json!(status))]).await;
+            let edge = new_status(Node::new("fra-1", Role::Edge, None, "http://127.0.0.1:1"));
+            let edge =
+                query_node(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
+            assert_eq!(edge.note, want);
+        }
+    }
 }

@@ -196,7 +196,7 @@ export class Fake {
   }
 
   // What a node answers: `[status, body]`.
-  node (method, name, target, query, body) {
+  node (method, name, target, body) {
     const [, origin] = /^v1\/origins\/(.+)\/breaker$/.exec(target) ?? []
     if (origin) {
       if (body) { this.breakers.set(name, body.state); this.say('change', { what: 'breaker', of: name, to: body.state }); this.say('cluster', this.cluster()) }
@@ -207,7 +207,7 @@ export class Fake {
       return [200, { faults: this.faults }]
     }
     if (name === 'control') return this.#control(method, target, body)
-    return [200, target === 'v1/explain' ? this.#explain(name, query.get('url')) : this.#status(name)]
+    return [200, this.#status(name)]
   }
 
   #control (method, target, body) {
@@ -262,7 +262,7 @@ export class Fake {
   // The console's own API: `[status, body]`, or nothing for an unknown path.
   answer (method, url, body) {
     const [, name, target] = /^\/v1\/nodes\/([^/]+)\/(.+)$/.exec(url.pathname) ?? []
-    if (name) return this.node(method, decodeURIComponent(name), target, url.searchParams, body)
+    if (name) return this.node(method, decodeURIComponent(name), target, body)
     if (url.pathname === '/v1/ask') {
       const hit = this.asked.has(body.from + body.path)
       this.asked.add(body.from + body.path)
@@ -283,6 +283,11 @@ export class Fake {
     if (url.pathname.startsWith('/v1/traffic')) return this.traffic.answer(url)
     if (url.pathname === '/v1/lab') return [200, null] // none was begun
     const edges = this.nodes.filter(({ role }) => role === 'edge')
+    if (url.pathname === '/v1/explain') {
+      const only = url.searchParams.get('region')
+      const asked = only ? edges.filter(({ region }) => region === only) : this.codes.flatMap(code => edges.find(({ region }) => region === code) ?? [])
+      return [200, asked.slice(0, 12).map(({ name, region }) => ({ edge: name, region, explanation: this.#explain(name, url.searchParams.get('url')), error: null }))]
+    }
     if (url.pathname === '/v1/problems') {
       const down = edges.filter(({ state }) => state !== 'healthy').map(({ name }) => describeDown(name))
       const problems = [...this.failures.flatMap(kind => FAILURES[kind]?.(edges.map(({ name }) => name)) ?? []), ...down]

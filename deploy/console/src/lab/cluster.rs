@@ -16,13 +16,12 @@ use meridian_control_node::sys;
 use meridian_lab::cluster::PrivateCluster;
 use meridian_lab::workdir::Workdir;
 use meridian_report::cluster::{DescribeClusterAt, LAB_DIR_PREFIX, Node, Role};
-use meridian_report::node_client::NodeClient;
 use meridian_report::watch::Topology;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::lab::record::format_duration;
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, send_as_client};
 
 const START_TIMEOUT: Duration = Duration::from_secs(80);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -30,12 +29,11 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Max characters of the log that the error of a failed start shows.
 const MAX_LOG_CHARS: usize = 300;
 
-/// Settings and client for starting a private cluster.
+/// Settings for starting a private cluster.
 #[derive(Clone)]
 pub(crate) struct Launcher {
     pub(crate) program: PathBuf,
     pub(crate) describe_at: DescribeClusterAt,
-    pub(crate) calls: Arc<NodeClient>,
 }
 
 pub(crate) struct LabCluster {
@@ -145,7 +143,7 @@ impl LabCluster {
             private.stop().await;
             return Err(to_problem(&reason));
         };
-        let nodes = Nodes::new(Arc::clone(&launcher.calls));
+        let nodes = Nodes::default();
         nodes.set_topology(Topology { cluster: Arc::new(cluster), ..Topology::default() });
         Ok(Self { nodes: Arc::new(nodes), private: Mutex::new(Some(private)) })
     }
@@ -176,7 +174,7 @@ impl LabCluster {
     }
 
     pub(crate) fn nodes_with_role(&self, role: Role) -> Vec<Node> {
-        self.nodes.cluster().nodes.iter().filter(|node| node.role == role).cloned().collect()
+        self.nodes.cluster().list_nodes(role).cloned().collect()
     }
 
     /// Calls the admin API of a node, with the cluster's token. An invalid request gets no response.
@@ -209,11 +207,7 @@ impl LabCluster {
             return NodeResponse::new(visited.response.ok(), visited.elapsed);
         }
         let started = sys::now();
-        let response = self
-            .nodes
-            .client
-            .send(node.role, &node.url, request, MAX_RESPONSE_BYTES, timeout)
-            .await;
+        let response = send_as_client(node, request, MAX_RESPONSE_BYTES, timeout).await;
         NodeResponse::new(response.ok(), sys::now().saturating_duration_since(started))
     }
 

@@ -23,7 +23,7 @@ use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;
 use crate::lab::record::{Arrow, Cell, Outcome, Participant, ParticipantState, Record, Row, Step};
 use crate::lab::undo::UndoAction;
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, send_as_client};
 
 /// Timeout of one order, including the edge's retries.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -65,7 +65,7 @@ pub(crate) async fn has_orders(nodes: &Nodes) -> bool {
     let Some(origin) = cluster.nodes.iter().find(is_managed) else { return false };
     // A site of the user may answer any GET, but only the order service allows POST.
     let Ok(request) = Request::options(ORDERS).body(Bytes::new()) else { return false };
-    let response = nodes.client.send(Role::Origin, &origin.url, request, 1 << 16, TIMEOUT).await;
+    let response = send_as_client(origin, request, 1 << 16, TIMEOUT).await;
     response.is_ok_and(|response| {
         let allowed = response.headers().get(http::header::ALLOW);
         allowed.and_then(|methods| methods.to_str().ok()).is_some_and(|all| all.contains("POST"))

@@ -1,25 +1,20 @@
 //! Asks for a confirmation before a whole site is purged while its origins are down. Edges decide
 //! that, as for commands. The page repeats a confirmed request with the header `Meridian-Force`.
 
-use std::time::Duration;
-
+use http::Method;
 use http::request::Parts;
-use http::{Method, Request};
+use meridian_config::shared::Scope;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::register::NewValue;
-use meridian_control_wire::site_change::{LossQuery, LossVerdict};
+use meridian_control_wire::site_change::LossQuery;
 use meridian_control_wire::site_history::{RollbackRequest, SiteHistory};
-use serde::Deserialize;
+use meridian_report::sites::loss::find_loss;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::edge_admin::call_edges;
 use crate::nodes::Nodes;
-use crate::sites::stored::call_control;
-
-/// Includes an edge's probe of the origin, which takes up to a second.
-const EDGE_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::sites::stored::read_control;
 
 pub(crate) fn is_forced(head: &Parts) -> bool {
     head.headers.get("meridian-force").is_some_and(|value| value == "true")
@@ -66,9 +61,9 @@ pub(crate) async fn check_proxied(
             None => Ok(()),
         },
         ["v1", "sites", name, "rollout", "abort"] => {
-            let head = Request::get(format!("/v1/config/site/{name}"));
-            let stored = call_control(nodes, head, None).await?.unwrap_or_default();
-            check_change(nodes, name, stored.body.get("value"), false).await
+            let stored: Option<Value> =
+                read_control(nodes, &format!("/v1/config/site/{name}")).await?;
+            check_change(nodes, name, stored.unwrap_or_default().get("value"), false).await
         }
         _ => Ok(()),
     }
@@ -83,21 +78,15 @@ async fn check_rollback(
     name: &str,
     request: &RollbackRequest,
 ) -> Result<(), Problem> {
-    let head = Request::get(format!("/v1/sites/{name}/history"));
-    let response = call_control(nodes, head, None).await?.unwrap_or_default();
-    let Ok(history) = SiteHistory::deserialize(response.body) else { return Ok(()) };
+    let history = read_control::<SiteHistory>(nodes, &format!("/v1/sites/{name}/history")).await?;
+    let Some(history) = history else { return Ok(()) };
     let restored = history.revisions.into_iter().find(|entry| entry.revision == request.to);
     let Some(value) = restored.and_then(|entry| entry.value) else { return Ok(()) };
     check_change(nodes, name, Some(&value), !request.keep_cached).await
 }
 
 async fn check_edges(nodes: &Nodes, query: &LossQuery) -> Result<(), Problem> {
-    let body = json!(query).to_string();
-    let responses = call_edges(nodes, EDGE_TIMEOUT, |_, edge| {
-        let body = body.clone();
-        async move { edge.call::<LossVerdict>(Request::post("/v1/loss-checks"), body.into()).await }
-    });
-    match responses.await.into_iter().find_map(|(_, verdict)| verdict.ok()?.loss) {
+    match find_loss(&nodes.connect_edges(Scope::Operate), query).await {
         Some(loss) => Err(Problem::new(Code::Unconfirmed, loss)),
         None => Ok(()),
     }

@@ -1,45 +1,30 @@
 //! Reads and writes the registers of a site: `site/NAME`, and `site_comments/NAME`, which only the console uses.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
+use http::Request;
 use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
-use http::request::Builder;
-use http::{HeaderValue, Request, StatusCode};
 use meridian_config::host_pattern::HostPattern;
+use meridian_config::shared::Scope;
 use meridian_config::site_secrets::redact_site;
 use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_control_wire::problem::RuleViolation;
-use meridian_control_wire::register::{Register, Registers};
-use meridian_control_wire::site_change::{HOME_PREFIX, format_refusal};
+use meridian_report::sites::home::{SiteHome, find_stored_home, find_unstored_home};
 use meridian_report::sites::secrets::compute_id;
+use meridian_report::sites::{self, SITE_PREFIX, Source, locate_sites};
 use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, to_problem};
 use crate::sites::comments::{CommentHistory, Comments};
 use crate::sites::draft::Draft;
-use crate::sites::edge_queries::{self, EdgeSite};
 
-const SITE_PREFIX: &str = "site/";
 const COMMENTS_PREFIX: &str = "site_comments/";
-const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where a site is defined.
-#[derive(Clone, Copy, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Source {
-    /// In the control plane.
-    Control,
-    /// In the control plane, with several values.
-    Conflict,
-    /// In the files of edges.
-    File,
-    /// Nowhere yet.
-    New,
-}
+/// Max sites from edge files whose details, such as hosts, are fetched for the list.
+const MAX_DETAILS: usize = 20;
 
 /// A site, with the ETags for a conditional write.
 #[derive(Clone)]
@@ -49,18 +34,9 @@ pub(super) struct StoredSite {
     /// The site's settings. May contain plaintext secrets if they come from an edge's file.
     pub(super) site: Value,
     pub(super) comments: CommentHistory,
-    /// Why it must not be written: it lives in a file.
-    pub(super) refusal: Option<String>,
-    /// The site of `up`, if the control plane does not have it yet.
-    pub(super) initial: Option<Value>,
-    site_etag: Option<HeaderValue>,
-    comments_etag: Option<HeaderValue>,
-}
-
-#[derive(Default)]
-pub(crate) struct ControlResponse {
-    pub(crate) body: Value,
-    etag: Option<HeaderValue>,
+    pub(super) home: SiteHome,
+    site_etag: Option<String>,
+    comments_etag: Option<String>,
 }
 
 /// All sites.
@@ -101,38 +77,30 @@ impl SiteList {
 
 impl StoredSite {
     pub(super) async fn read(nodes: &Nodes, name: SiteName) -> Result<Self, Problem> {
-        let read = |prefix: &str| {
-            call_control(nodes, Request::get(format!("/v1/config/{prefix}{name}")), None)
-        };
-        let (site, comments, home) =
-            tokio::try_join!(read(SITE_PREFIX), read(COMMENTS_PREFIX), read(HOME_PREFIX))?;
-        let file = home.as_ref().and_then(|home| home.body.get("value")?.as_str());
-        let mut refusal =
-            file.map(|file| format_refusal(name.as_str(), &format!("{file}: edit that file")));
-        let mut initial = None;
+        let (site, comments) = tokio::try_join!(
+            read_register(nodes, SITE_PREFIX, &name),
+            read_register(nodes, COMMENTS_PREFIX, &name)
+        )?;
         let (source, site, site_etag) = match site {
-            Some(ControlResponse { body, etag }) => {
+            Some((body, etag)) => {
                 let detail =
                     format!("site {name} has conflicting values: choose one on the Control page");
-                (
-                    Source::Control,
-                    body.get("value").cloned().ok_or(Problem::new(Code::Conflict, detail))?,
-                    etag,
-                )
+                let site =
+                    body.get("value").cloned().ok_or(Problem::new(Code::Conflict, detail))?;
+                (Source::Control, site, etag)
             }
-            None => match edge_queries::find_site(nodes, &name).await? {
-                Some(EdgeSite { edge, site, in_file }) => {
-                    if let Some(in_file) = in_file {
-                        let file_of_up = nodes.cluster().site_file.clone();
-                        refusal = in_file.find_refusal(name.as_str(), &edge, file_of_up.as_deref());
-                        initial = in_file.is_initial.then_some(in_file.value);
-                    }
-                    (Source::File, site, None)
-                }
+            None => match fetch_edge_site(nodes, &name).await? {
+                Some(site) => (Source::File, site, None),
                 None => (Source::New, Value::Null, None),
             },
         };
-        let ControlResponse { body, etag } = comments.unwrap_or_default();
+        let home = if source == Source::Control {
+            find_stored_home(&nodes.connect_control()?, name.as_str()).await.map_err(to_problem)?
+        } else {
+            let edges = nodes.connect_edges(Scope::Operate);
+            find_unstored_home(&edges, name.as_str(), nodes.cluster().site_file.as_deref()).await
+        };
+        let (body, etag) = comments.unwrap_or_default();
         let comments = body.get("value").or(body.pointer("/siblings/0/value"));
         let comments = comments.and_then(|value| CommentHistory::deserialize(value).ok());
         // Drop the ETag if the register holds anything but comments, so that it is never
@@ -143,8 +111,7 @@ impl StoredSite {
             source,
             site,
             comments: comments.unwrap_or_default(),
-            refusal,
-            initial,
+            home,
             site_etag,
             comments_etag,
         })
@@ -191,75 +158,71 @@ async fn write_register(
     nodes: &Nodes,
     key: &str,
     value: &Value,
-    etag: &mut Option<HeaderValue>,
+    etag: &mut Option<String>,
 ) -> Result<(), Problem> {
     let head = Request::put(format!("/v1/config/{key}"));
     let head = match &*etag {
-        Some(etag) => head.header(IF_MATCH, etag),
+        Some(etag) => head.header(IF_MATCH, etag.as_str()),
         None => head.header(IF_NONE_MATCH, "*"),
     };
-    let response = call_control(nodes, head, Some(json!({ "value": value }))).await?;
-    *etag = response.and_then(|response| response.etag);
+    let body = json!({ "value": value }).to_string();
+    let request = head.header(CONTENT_TYPE, "application/json").body(body.into());
+    let request = request.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
+    let control = nodes.connect_control()?;
+    let response = control.send_to_api(&request).await;
+    let response =
+        response.and_then(|response| control.check_status("", response)).map_err(to_problem)?;
+    *etag = response.headers().get(ETAG).and_then(|etag| etag.to_str().ok()).map(str::to_owned);
     Ok(())
 }
 
-/// Sends a request to the leader. Returns `None` if a read gets a 404.
-pub(crate) async fn call_control(
+/// A register of a site with its ETag, if it exists.
+async fn read_register(
     nodes: &Nodes,
-    head: Builder,
-    body: Option<Value>,
-) -> Result<Option<ControlResponse>, Problem> {
-    let node = nodes
-        .find("control")
-        .ok_or_else(|| Problem::new(Code::NotReady, "the cluster is not known yet"))?;
-    let is_read = body.is_none();
-    let body = body.map(|body| body.to_string()).unwrap_or_default();
-    let request = head.header(CONTENT_TYPE, "application/json").body(body.into());
-    let request = request.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
-    let response = nodes.send(&node, request, TIMEOUT).await?;
-    let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-    let code = match response.status() {
-        status if status.is_success() => {
-            return Ok(Some(ControlResponse { body, etag: response.headers().get(ETAG).cloned() }));
-        }
-        StatusCode::NOT_FOUND if is_read => return Ok(None),
-        StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => Code::Conflict,
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Code::Forbidden,
-        StatusCode::NOT_IMPLEMENTED => Code::NotOffered,
-        status if status.is_client_error() => Code::BadRequest,
-        _ => Code::Unreachable,
-    };
-    let detail = body.get("detail").and_then(Value::as_str);
-    let mut detail = detail.map_or_else(|| response.status().to_string(), str::to_owned);
-    let violations =
-        body.get("violations").and_then(|all| Vec::<RuleViolation>::deserialize(all).ok());
-    detail.extend(violations.iter().flatten().map(|item| format!("\n{}: {}", item.key, item.rule)));
-    Err(Problem::new(code, detail))
+    prefix: &str,
+    name: &SiteName,
+) -> Result<Option<(Value, Option<String>)>, Problem> {
+    match nodes.connect_control()?.get_with_etag(&format!("/v1/config/{prefix}{name}")).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some).map_err(to_problem),
+    }
+}
+
+/// Reads `target` from the leader, if it exists.
+pub(super) async fn read_control<T: DeserializeOwned>(
+    nodes: &Nodes,
+    target: &str,
+) -> Result<Option<T>, Problem> {
+    match nodes.connect_control()?.get(target).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some).map_err(to_problem),
+    }
+}
+
+/// A site that only edges have, with its secrets, which are needed to move it to the control plane.
+async fn fetch_edge_site(nodes: &Nodes, name: &SiteName) -> Result<Option<Value>, Problem> {
+    let operators = nodes.connect_edges(Scope::Operate);
+    let sites = locate_sites(&nodes.connect_edges(Scope::Read), &operators).await;
+    let Some(edge) = sites.get(name.as_str()) else { return Ok(None) };
+    let site = edge.api.get(&format!("/v1/sites/{name}?secrets=stored")).await;
+    site.map(Some).map_err(|error| {
+        Problem::new(
+            Code::Unreachable,
+            format!("cannot read site {name} from {}: {error}", edge.name),
+        )
+    })
 }
 
 pub(crate) async fn list_sites(nodes: &Nodes) -> Result<SiteList, Problem> {
-    let summarize = |source, site: &Value| {
+    let [readers, operators] =
+        [Scope::Read, Scope::Operate].map(|scope| nodes.connect_edges(scope));
+    let found =
+        sites::list_sites(&nodes.connect_control()?, &readers, &operators, MAX_DETAILS).await;
+    let mut sites = BTreeMap::new();
+    for (name, (source, site)) in found.map_err(to_problem)? {
         let keys = ["hosts", "default", "origin", "origins"].into_iter();
         let settings = keys.filter_map(|key| Some((key.to_owned(), site.get(key)?.clone())));
-        ListedSite { source, settings: settings.collect() }
-    };
-    let mut sites = BTreeMap::new();
-    let mut after = Some(SITE_PREFIX.to_owned());
-    while let Some(key) = after.take().filter(|key| key.starts_with(SITE_PREFIX)) {
-        let response =
-            call_control(nodes, Request::get(format!("/v1/config?after={key}")), None).await?;
-        let page = Registers::deserialize(response.unwrap_or_default().body);
-        let page = page.map_err(|error| Problem::new(Code::Unreachable, error.to_string()))?;
-        for register in page.registers {
-            let (key, site) = match register {
-                Register::Single(single) => (single.key, summarize(Source::Control, &single.value)),
-                Register::Conflict(all) => (all.key, summarize(Source::Conflict, &Value::Null)),
-            };
-            sites.extend(key.strip_prefix(SITE_PREFIX).map(|name| (name.to_owned(), site)));
-        }
-        after = page.next;
+        sites.insert(name, ListedSite { source, settings: settings.collect() });
     }
-    let others = edge_queries::list_sites(nodes, |name| !sites.contains_key(name)).await;
-    sites.extend(others.into_iter().map(|(name, site)| (name, summarize(Source::File, &site))));
     Ok(SiteList { sites })
 }

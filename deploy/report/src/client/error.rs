@@ -19,7 +19,7 @@ pub enum ClientError {
         rule: String,
     },
     /// The connection failed.
-    #[error("{url} does not accept connections (is it running?)")]
+    #[error("{url} does not accept connections (is it running?): {source}")]
     Unreachable {
         url: String,
         /// The system error.
@@ -36,7 +36,7 @@ pub enum ClientError {
     #[error("{url} did not answer within {}", round_durations(&format!("{limit:?}")))]
     Timeout { url: String, limit: Duration },
     /// The response was incomplete or invalid.
-    #[error("{url} sent an incomplete or invalid response")]
+    #[error("{url} sent an incomplete or invalid response: {source}")]
     Protocol {
         url: String,
         /// The HTTP error.
@@ -80,7 +80,15 @@ impl ClientError {
 
     /// Whether the requested resource does not exist.
     pub fn is_not_found(&self) -> bool {
-        matches!(self, Self::Rejected { status: StatusCode::NOT_FOUND, .. })
+        self.status() == Some(StatusCode::NOT_FOUND)
+    }
+
+    /// The status of the response, if there was one.
+    pub fn status(&self) -> Option<StatusCode> {
+        match self {
+            Self::Rejected { status, .. } => Some(*status),
+            _ => None,
+        }
     }
 
     /// Whether the replica has no quorum.

@@ -11,6 +11,7 @@ use meridian_control_wire::outage::{
 
 use crate::outage::steering::find_path;
 use crate::outage::{IncompletePage, Options};
+use crate::text::quote_word;
 use crate::traffic::advice::{PAGES_AND_ASSETS, format_list, is_literal, is_valid};
 use crate::traffic::wording::explain_reason;
 
@@ -196,9 +197,4 @@ pub(super) fn format_check(url: &str, options: &Options) -> String {
     let site = site.as_ref().map(|site| format!(" {}", quote_word(site))).unwrap_or_default();
     let after = if *after_seconds > 0 { &format!(" --after {after_seconds}s") } else { "" };
     format!("meridian outage{site}{flags}{after} --url {}", quote_word(url))
-}
-
-/// Quotes `word` for a POSIX shell or fish.
-pub fn quote_word(word: &str) -> String {
-    shlex::Quoter::new().allow_nul(true).quote(word).expect("only NUL can fail").into_owned()
 }

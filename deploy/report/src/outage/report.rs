@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_control_wire::Intent;
 use meridian_control_wire::outage::{Fix, Part, REDIRECT_TARGET, UNRECORDED, Verdict, is_unknown};
 
+use crate::edges::Edge;
 use crate::outage::advice::{
     PURGE_AND_SEED, RuleNeeds, advise_on_assets, build_advice, format_check, summarize_failure,
 };
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
 use crate::outage::views::{PageViews, may_be_view};
 use crate::outage::{
-    Edge, EdgeApi, Failure, IncompletePage, Options, PageSummary, RegionRow, Report, UrlRow,
-    WeightedUrl,
+    EdgeApi, Failure, IncompletePage, Options, PageSummary, RegionRow, Report, UrlRow, WeightedUrl,
 };
 use crate::traffic::compute_share;
 

@@ -13,19 +13,40 @@ use meridian_control_wire::peers::rendezvous_score;
 use meridian_control_wire::{EdgeView, Intent};
 use meridian_edge_url::key_targets::KeyTargets;
 
-use crate::outage::{Edge, UrlList};
+use crate::edges::Edge;
+use crate::outage::{EdgeApi, UrlList};
 
 /// What a front door needs to select an edge.
 #[derive(Default)]
-pub(super) struct Steering<'a> {
-    pub(super) targets: KeyTargets,
+pub(crate) struct Steering<'a> {
+    targets: KeyTargets,
     /// The site of all URLs, if their hosts do not decide.
-    pub(super) site: Option<&'a str>,
-    pub(super) registry: &'a [EdgeView],
-    pub(super) unreachable: BTreeSet<&'a str>,
+    site: Option<&'a str>,
+    registry: &'a [EdgeView],
+    unreachable: BTreeSet<&'a str>,
 }
 
-impl Steering<'_> {
+impl<'a> Steering<'a> {
+    /// Takes the query policies of the first edge that reports them. Without any, front doors also
+    /// hash the whole query.
+    pub(crate) async fn fetch<A: EdgeApi>(
+        edges: &[Edge<A>],
+        site: Option<&'a str>,
+        registry: &'a [EdgeView],
+        unreachable: BTreeSet<&'a str>,
+    ) -> Self {
+        let mut steering = Self { targets: KeyTargets::default(), site, registry, unreachable };
+        for edge in edges {
+            if !steering.unreachable.contains(edge.name.as_str())
+                && let Ok(policies) = edge.api.get_policies().await
+            {
+                steering.targets = KeyTargets::new(policies);
+                break;
+            }
+        }
+        steering
+    }
+
     fn find_view(&self, name: &str) -> Option<&EdgeView> {
         self.registry.iter().find(|view| view.name.as_str() == name)
     }
@@ -103,7 +124,7 @@ pub(super) fn split_assets<A>(
 }
 
 /// The edges of each region that have clients, or all if none has.
-fn group_edges<'e, A>(
+pub(crate) fn group_edges<'e, A>(
     edges: &'e [Edge<A>],
     steering: &Steering<'_>,
 ) -> BTreeMap<&'e str, Vec<&'e str>> {
@@ -119,7 +140,7 @@ fn group_edges<'e, A>(
     regions
 }
 
-pub(super) fn select_edge<'n>(names: &[&'n str], url: &str, steering: &Steering<'_>) -> &'n str {
+pub(crate) fn select_edge<'n>(names: &[&'n str], url: &str, steering: &Steering<'_>) -> &'n str {
     if let [only] = names {
         return only;
     }

@@ -10,14 +10,13 @@ use meridian_control_wire::outage::{
     AT_SHIELD, MAX_URLS, OutageQuery, Part, REDIRECT, REDIRECT_TARGET, Verdict, is_unknown,
 };
 use meridian_control_wire::traffic::{EdgeTraffic, TopList};
-use meridian_edge_url::key_targets::KeyTargets;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::task::JoinSet;
 
+use crate::client::encode_query;
+use crate::edges::{Edge, Unreachable};
 use crate::outage::steering::{Steering, select_edge, split_assets, split_urls};
 use crate::outage::tiers::combine_verdicts;
-use crate::outage::{Edge, EdgeApi, Options, UrlList, WeightedUrl};
-use crate::traffic::Unreachable;
+use crate::outage::{EdgeApi, Options, UrlList, WeightedUrl};
 
 /// Rows of each edge's top list.
 const MAX_TOP_ROWS: usize = 4_096;
@@ -80,12 +79,8 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
         .collect::<Vec<_>>();
     let failed = survey.errors.keys().filter_map(|index| edges.get(*index));
     let unreachable = failed.map(|edge| &*edge.name).collect();
-    let steering = &Steering {
-        targets: survey.fetch_key_targets().await,
-        site: options.site.as_deref(),
-        registry: &options.registry,
-        unreachable,
-    };
+    let site = options.site.as_deref();
+    let steering = &Steering::fetch(edges, site, &options.registry, unreachable).await;
     let mut lists =
         options.urls.as_ref().map_or(top_lists, |list| split_urls(edges, list, steering));
     let urls = lists.iter().map(|list| list.urls.iter().map(|entry| entry.url.clone()).collect());
@@ -151,8 +146,7 @@ impl<A: EdgeApi> Survey<'_, A> {
     }
 
     async fn fetch_traffic(&mut self, site: Option<&str>, rows: usize) -> Vec<EdgeTraffic> {
-        let site =
-            site.map(|site| format!("&site={}", utf8_percent_encode(site, NON_ALPHANUMERIC)));
+        let site = site.map(|site| format!("&site={}", encode_query(site)));
         let target = format!("/v1/traffic?top={rows}&minutes=0{}", site.unwrap_or_default());
         let calls = self.edges.iter().map(|edge| {
             let api = edge.api.clone();
@@ -160,19 +154,6 @@ impl<A: EdgeApi> Survey<'_, A> {
             async move { api.get_traffic(&target).await }
         });
         self.run_calls(calls.collect()).await
-    }
-
-    /// The query policies of the first edge that reports them. Without any, front
-    /// doors also hash the whole query.
-    async fn fetch_key_targets(&self) -> KeyTargets {
-        for (index, edge) in self.edges.iter().enumerate() {
-            if !self.errors.contains_key(&index)
-                && let Ok(policies) = edge.api.get_policies().await
-            {
-                return KeyTargets::new(policies);
-            }
-        }
-        KeyTargets::default()
     }
 
     async fn query_edges(

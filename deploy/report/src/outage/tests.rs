@@ -8,6 +8,7 @@ use serde_json::json;
 use super::advice::{RuleNeeds, build_advice};
 use super::report::build_report;
 use super::*;
+use crate::edges::Edge;
 
 /// An edge that gives a verdict for each URL, or none.
 #[derive(Debug, Clone)]

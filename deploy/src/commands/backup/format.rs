@@ -17,10 +17,10 @@ use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_control_wire::{Intent, Regions};
 use meridian_report::client::{Client, encode_query};
+use meridian_report::sites::SITE_PREFIX;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::commands::config::site::SITE_PREFIX;
 use crate::error::CommandError;
 
 /// The newest format version of backup files.

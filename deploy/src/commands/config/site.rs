@@ -9,14 +9,12 @@ use http::StatusCode;
 use meridian_config::stored_site::upgrade_site;
 use meridian_report::client::encode_query;
 use meridian_report::client::error::ClientError;
+use meridian_report::sites::SITE_PREFIX;
 use serde_json::Value;
 
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::target::{EdgeAddress, Target};
-
-/// Prefix of the keys that hold sites.
-pub(crate) const SITE_PREFIX: &str = "site/";
 
 /// The query string that returns a site with its stored secrets instead of placeholders. The result
 /// is written to the control plane, and never printed.

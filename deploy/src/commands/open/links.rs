@@ -4,9 +4,7 @@ use std::path::PathBuf;
 
 use http::Uri;
 use meridian_control_wire::outage::{REHEARSAL_PATH, Rehearsal, RehearsalRequest, STOP};
-use meridian_report::client::Client;
-use meridian_report::outage::Edge;
-use meridian_report::traffic::Unreachable;
+use meridian_report::edges::{Edge, Unreachable};
 use serde::Serialize;
 
 use crate::cli::OpenArgs;
@@ -70,7 +68,7 @@ fn find_base(url: &str) -> Option<String> {
 
 /// Requests a signed rehearsal token from each edge in turn, and returns the first one issued.
 async fn request_mark(
-    edges: &[Edge<Client>],
+    edges: &[Edge],
     request: &RehearsalRequest,
 ) -> Result<Rehearsal, CommandError> {
     let mut failed = Vec::new();

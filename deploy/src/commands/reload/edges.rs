@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use http::StatusCode;
 use meridian_config::shared::Scope;
 use meridian_control_node::sys;
@@ -15,7 +16,6 @@ use meridian_report::client::error::ClientError;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::commands::traffic::edges::run_calls;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::retry::retry_call;
@@ -50,7 +50,7 @@ pub(super) async fn reload_edges(
         }
         let mut pending = Vec::new();
         let mut skipped = Vec::new();
-        for (edge, result) in run_calls(calls.into_iter()).await {
+        for (edge, result) in join_all(calls).await {
             match result {
                 Ok(receipt) => drop(receipts.insert(edge.name.to_string(), receipt)),
                 Err(error @ ClientError::Rejected { status: StatusCode::UNAUTHORIZED, .. }) => {

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
+use meridian_config::shared::Scope;
 use meridian_config::units::SiteName;
 use meridian_control_wire::site_change::{DroppedPaths, SitePreview};
 use meridian_edge::fingerprint::ALL_PATHS;
-use meridian_report::client::error::ClientError;
+use meridian_report::edges::call_edges;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::cli::site::SitePutArgs;
 use crate::commands::config::site::list_visible_edges;
-use crate::commands::traffic::edges::run_calls;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, print_notice, write_result};
 use crate::target::Target;
@@ -53,17 +53,10 @@ impl Preview {
         value: &Value,
         purge: bool,
     ) -> Result<Self, CommandError> {
-        let mut calls = Vec::new();
-        for edge in list_visible_edges(target).await? {
-            let client = target.edge_operator(&edge)?;
-            let path = format!("/v1/sites/{site}/preview");
-            let value = value.clone();
-            calls.push(async move {
-                (edge.name.to_string(), client.post::<SitePreview>(&path, &value).await)
-            });
-        }
+        let edges = target.connect_edges(&list_visible_edges(target).await?, Scope::Operate)?;
+        let path = format!("/v1/sites/{site}/preview");
         let mut all = Self { site: site.to_string(), ..Self::default() };
-        for (edge, result) in run_calls(calls.into_iter()).await {
+        for (edge, result) in call_edges(&edges, |edge| edge.api.post(&path, value)).await {
             match result {
                 Ok(SitePreview { changed, dropped }) => {
                     all.changed.extend(changed);
@@ -71,10 +64,7 @@ impl Preview {
                     all.edges.push(edge);
                 }
                 Err(error) => {
-                    let is_rejection = matches!(
-                        error,
-                        ClientError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. }
-                    );
+                    let is_rejection = error.status() == Some(StatusCode::UNPROCESSABLE_ENTITY);
                     let error = error_chain(&error);
                     all.unknown.push(UnknownEdge { edge, error, is_rejection });
                 }

@@ -16,10 +16,10 @@ use meridian_config::parse_limits::check_parse_limits;
 use meridian_config::text::read_text_file;
 use meridian_config::units::SiteName;
 use meridian_config::violation::KeyPath;
+use meridian_report::sites::SITE_PREFIX;
 use meridian_report::sites::secrets::Secrets;
 use serde_json::Value;
 
-use crate::commands::config::site::SITE_PREFIX;
 use crate::commands::config::{MAX_FILE_SIZE, fetch_value};
 use crate::commands::up::local_site::{adapt_to_up, find_source, restore_source};
 use crate::error::CommandError;

@@ -1,7 +1,4 @@
 //! `meridian site try`: the edges evaluate a proposed site on live traffic, without applying it.
-//!
-//! # Invariants
-//! - The command only deletes the trial that it has started. If that fails, the trial expires.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,23 +10,21 @@ use meridian_config::site_rule::SetCookie;
 use meridian_config::violation::KeyPath;
 use meridian_control_wire::traffic::SET_COOKIE;
 use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
-use meridian_report::client::error::ClientError;
+use meridian_report::edges::{Edge, Unreachable};
+use meridian_report::sites::trial::{self, TrialError, poll_trial};
+use meridian_report::traffic::compute_share;
 use meridian_report::traffic::wording::describe_inputs;
-use meridian_report::traffic::{Unreachable, compute_share};
 use serde::Serialize;
-use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::site::SiteTryArgs;
 use crate::commands::purge::random_key;
 use crate::commands::run::Signals;
 use crate::commands::site::site_file::LoadedSite;
-use crate::commands::traffic::edges::{
-    Deployment, Edge, find_deployment, run_calls, warn_of_edges,
-};
+use crate::commands::traffic::edges::{Deployment, find_deployment, warn_of_edges};
 use crate::commands::traffic::text::{escape_text, format_unstable};
 use crate::discovery::Search;
-use crate::error::{CommandError, error_chain};
+use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
@@ -42,8 +37,10 @@ const MAX_EXAMPLES: usize = 10;
 
 /// The trial at all edges.
 struct Trial {
-    path: String,
+    site: String,
     id: String,
+    /// The edges at which it has started, in the order of `trials`.
+    edges: Vec<Edge>,
     trials: Vec<EdgeTrial>,
     /// Edges at which the trial never started.
     absent: Vec<Unreachable>,
@@ -51,7 +48,6 @@ struct Trial {
 
 /// The trial at one edge.
 struct EdgeTrial {
-    edge: Edge,
     /// The last report received, so that an edge that fails later does not hide its conflicts.
     report: TrialReport,
     /// Why the last call failed.
@@ -123,8 +119,8 @@ pub(super) async fn try_site(args: &SiteTryArgs, loaded: LoadedSite) -> Result<(
         () = trial.wait_for_end(duration, args.requests.map_or(u64::MAX, u64::from)) => {}
         _ = signals.recv() => {}
     }
-    trial.stop().await;
-    let outcome = trial.summarize(args.name.as_str());
+    trial.poll(true).await;
+    let outcome = trial.summarize();
     warn_of_edges(&outcome.unreachable);
     write_result(&outcome, Format::from_flag(args.target.json), format_outcome)?;
     if site.rule.iter().any(|rule| rule.set_cookie == Some(SetCookie::Strip)) {
@@ -144,31 +140,30 @@ impl Trial {
         site: &str,
         request: &TrialRequest,
     ) -> Result<Self, CommandError> {
-        let path = format!("/v1/trials/{site}");
-        let calls = edges.into_iter().map(|edge| {
-            let path = path.clone();
-            let request = json!(request);
-            async move { (edge.api.put(&path, &request).await, edge) }
-        });
-        let responses = run_calls(calls).await;
-        let mut trial =
-            Self { path, id: request.id.clone(), trials: Vec::new(), absent: Vec::new() };
+        let responses = trial::start_trial(&edges, site, request).await;
+        let id = request.id.clone();
+        let mut trial = Self {
+            site: site.to_owned(),
+            id,
+            edges: Vec::new(),
+            trials: Vec::new(),
+            absent: Vec::new(),
+        };
         let mut is_rejected = false;
-        for (response, edge) in responses {
+        for (edge, (name, response)) in edges.into_iter().zip(responses) {
             match response {
-                Ok(_) => {
-                    let report = TrialReport { running: true, ..TrialReport::default() };
-                    trial.trials.push(EdgeTrial { edge, report, error: None });
+                Ok(report) => {
+                    trial.edges.push(edge);
+                    trial.trials.push(EdgeTrial { report, error: None });
                 }
                 Err(error) => {
                     is_rejected |= !error.is_retryable() && !error.is_not_found();
-                    let error = error_chain(&error);
-                    trial.absent.push(Unreachable { edge: edge.name, error });
+                    trial.absent.push(Unreachable { edge: name, error: error.to_string() });
                 }
             }
         }
         if is_rejected || trial.trials.is_empty() {
-            trial.stop().await;
+            trial.poll(true).await;
             warn_of_edges(&trial.absent);
             return Err(CommandError::Failed("the trial did not start".to_owned()));
         }
@@ -182,44 +177,27 @@ impl Trial {
             && self.trials.iter().map(|trial| trial.report.requests).sum::<u64>() < requests
         {
             sleep(POLL_INTERVAL).await;
-            self.poll().await;
+            self.poll(false).await;
         }
     }
 
-    async fn poll(&mut self) {
-        let calls = self.trials.iter().map(|trial| {
-            let client = trial.edge.api.clone();
-            let path = self.path.clone();
-            async move { client.get(&path).await }
-        });
-        let responses = run_calls(calls).await;
-        for (trial, response) in self.trials.iter_mut().zip(responses) {
-            trial.record_response(response, &self.id);
+    async fn poll(&mut self, stops: bool) {
+        let responses = poll_trial(&self.edges, &self.site, &self.id, stops).await;
+        for (trial, (_, response)) in self.trials.iter_mut().zip(responses) {
+            trial.report.running &= !matches!(response, Err(TrialError::Gone));
+            match response {
+                Ok(report) => *trial = EdgeTrial { report, error: None },
+                Err(error) => trial.error = Some(error.to_string()),
+            }
         }
     }
 
-    /// Stops the trial. Polls first, because a DELETE would also end a trial that has replaced this
-    /// one.
-    async fn stop(&mut self) {
-        self.poll().await;
-        let ours: Vec<_> = self.trials.iter_mut().filter(|trial| trial.error.is_none()).collect();
-        let calls = ours.iter().map(|trial| {
-            let client = trial.edge.api.clone();
-            let path = self.path.clone();
-            async move { client.delete(&path).await }
-        });
-        let responses = run_calls(calls).await;
-        for (trial, response) in ours.into_iter().zip(responses) {
-            trial.record_response(response, &self.id);
-        }
-    }
-
-    fn summarize(self, site: &str) -> TrialOutcome {
-        let site = site.to_owned();
+    fn summarize(self) -> TrialOutcome {
+        let site = self.site;
         let edges = self.trials.len();
         let unreachable = self.absent;
         let mut sum = TrialOutcome { site, edges, unreachable, ..TrialOutcome::default() };
-        for EdgeTrial { edge, report, error } in self.trials {
+        for (edge, EdgeTrial { report, error }) in self.edges.into_iter().zip(self.trials) {
             sum.unreachable.extend(error.map(|error| Unreachable { edge: edge.name, error }));
             sum.requests += report.requests;
             sum.skipped += report.skipped;
@@ -235,19 +213,6 @@ impl Trial {
         let mut seen = BTreeSet::new();
         sum.examples.retain(|one| seen.insert(one.url.clone()));
         sum
-    }
-}
-
-impl EdgeTrial {
-    fn record_response(&mut self, response: Result<TrialReport, ClientError>, id: &str) {
-        match response {
-            Ok(report) if report.id == id => (self.report, self.error) = (report, None),
-            Err(error) if !error.is_not_found() => self.error = Some(error_chain(&error)),
-            Ok(_) | Err(_) => {
-                self.report.running = false;
-                self.error = Some("it no longer has the trial; has it restarted?".to_owned());
-            }
-        }
     }
 }
 
@@ -355,6 +320,7 @@ fn format_condition(outcome: &TrialOutcome) -> String {
 #[cfg(test)]
 mod tests {
     use meridian_report::client::Client;
+    use serde_json::json;
 
     use super::*;
     use crate::scripted::{Reaction, Scripted, ok};
@@ -394,10 +360,10 @@ mod tests {
         let replaced = Scripted::start([seen.clone(), seen, answer_with("other", 0, 0, 0)]).await;
         let old = Scripted::start([Reaction::Answer(404, "", json!({}))]).await;
         let mut trial = start_trial(&[&steady, &replaced, &old]).await.unwrap();
-        trial.poll().await;
-        trial.stop().await;
+        trial.poll(false).await;
+        trial.poll(true).await;
         assert_eq!((was_deleted(&steady), was_deleted(&replaced)), (true, false));
-        let outcome = trial.summarize("shop");
+        let outcome = trial.summarize();
         assert_eq!((outcome.requests, outcome.proposed.hit_ratio), (40, 0.75));
         assert!(outcome.unreachable.iter().map(|one| &one.edge).eq(["edge-2", "edge-1"]));
         assert!(check_outcome(&outcome).unwrap_err().contains("2 requests"));

@@ -5,18 +5,18 @@ use std::collections::VecDeque;
 
 use meridian_config::timestamp;
 use meridian_control_node::sys;
-use meridian_report::client::load_cluster_ca;
 use meridian_report::request_rates::RequestCounts;
 use meridian_report::view::{ClusterView, NodeState};
 use meridian_report::watch::{ClusterTick, ClusterWatcher};
 use serde::Serialize;
 
 use crate::cli::target::TargetArgs;
-use crate::commands::console::running_source;
 use crate::commands::run::runtime;
+use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::output::{write_screen, write_text};
 use crate::table::Table;
+use crate::topology::follow_cluster;
 
 /// Max edges in the table. If there are more, unhealthy ones come first, then the busiest.
 const MAX_EDGES: usize = 30;
@@ -34,11 +34,9 @@ struct JsonLine<'m> {
 
 /// Prints the state of the cluster every second, until a signal ends the program.
 pub(crate) fn watch_cluster(args: &TargetArgs) -> Result<(), CommandError> {
-    let controls = args.control.as_slice();
-    let describe = running_source(&args.dir, controls)?;
-    let trusted = load_cluster_ca().map_err(CommandError::Usage)?;
+    let describe = follow_cluster(args.dir.as_deref(), args.control.as_slice(), Search::Machine)?;
     runtime(1)?.block_on(async {
-        let mut watch = ClusterWatcher::new(describe, trusted);
+        let mut watch = ClusterWatcher::new(describe);
         let mut changes = VecDeque::new();
         loop {
             let snapshot = watch.next_tick().await;

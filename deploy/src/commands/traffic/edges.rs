@@ -1,22 +1,16 @@
-//! Queries the admin listeners of all edges concurrently.
+//! Finds the edges that a report is about, and prints which of them have failed.
 
 use meridian_config::shared::Scope;
-use meridian_control_wire::traffic::EdgeTraffic;
-use meridian_report::client::{Client, encode_query};
-use meridian_report::outage;
-use meridian_report::traffic::{Report, SINCE_CHANGE, Unreachable, merge};
-use tokio::task::JoinSet;
+use meridian_report::edges::{Edge, Parameters, Unreachable};
+use meridian_report::traffic::{self, Report};
 
 use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 use crate::commands::traffic::text::escape_text;
 use crate::discovery::Search;
-use crate::error::{CommandError, error_chain};
+use crate::error::CommandError;
 use crate::output::print_notice;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
-
-/// An edge, with an admin client that has the scope `operate`.
-pub(crate) type Edge = outage::Edge<Client>;
 
 /// The single edge that the arguments select, or else all edges of the cluster. Only for commands
 /// that change nothing.
@@ -35,39 +29,29 @@ pub(crate) struct Deployment {
     pub(crate) target: Option<Target>,
 }
 
-/// Finds the cluster or single edge that the arguments select. An edge that is known only by its
-/// address uses that as its name and region.
+/// Finds the cluster or single edge that the arguments select.
 pub(crate) async fn find_deployment(
     single: &SingleEdgeArgs,
     args: &TargetArgs,
     search: Search,
 ) -> Result<Deployment, CommandError> {
     if let Some(edge) = SingleEdge::find(single.edge.as_deref(), args).await? {
-        let api = edge.connect(Scope::Operate).await?;
-        let (name, region) = match edge.config {
-            Some(config) => (config.name.to_string(), config.region.to_string()),
-            None => (edge.admin.clone(), edge.admin),
-        };
-        return Ok(Deployment { edges: vec![Edge { name, region, api }], target: None });
+        let edges = vec![connect_single(&edge, Scope::Operate).await?];
+        return Ok(Deployment { edges, target: None });
     }
     let target = Target::search(args, search)?;
-    let mut edges = Vec::new();
-    for edge in target.edges_in(None).await? {
-        let api = target.edge_operator(&edge)?;
-        edges.push(Edge { name: edge.name.to_string(), region: edge.region.to_string(), api });
-    }
+    let edges = target.connect_edges(&target.edges_in(None).await?, Scope::Operate)?;
     Ok(Deployment { edges, target: Some(target) })
 }
 
-/// Runs `calls` concurrently, so that the delays of slow edges do not add up. Results keep their
-/// order.
-pub(crate) async fn run_calls<T: Send + 'static>(
-    calls: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
-) -> Vec<T> {
-    let numbered = calls.enumerate().map(|(index, call)| async move { (index, call.await) });
-    let mut results = numbered.collect::<JoinSet<_>>().join_all().await;
-    results.sort_by_key(|(index, _)| *index);
-    results.into_iter().map(|(_, result)| result).collect()
+/// An edge that is known only by its address uses that as its name and region.
+pub(crate) async fn connect_single(edge: &SingleEdge, scope: Scope) -> Result<Edge, CommandError> {
+    let config = edge.config.as_ref();
+    Ok(Edge {
+        name: config.map_or_else(|| edge.admin.clone(), |config| config.name.to_string()),
+        region: config.map_or_else(|| edge.admin.clone(), |config| config.region.to_string()),
+        api: edge.connect(scope).await?,
+    })
 }
 
 /// Prints a warning for each edge that is missing from a result.
@@ -110,20 +94,16 @@ pub(super) async fn fetch_report(
 }
 
 async fn query_edges(edges: &[Edge], site: Option<&str>, rows: usize) -> Report {
-    let site_param = site.map(|site| format!("&site={}", encode_query(site))).unwrap_or_default();
-    let calls =
-        edges.iter().cloned().map(|Edge { name, api, .. }| {
-            let since = if rows == 0 { format!("&{SINCE_CHANGE}") } else { String::new() };
-            let path = format!("/v1/traffic?top={rows}&minutes=0{site_param}{since}");
-            async move {
-                (name, api.get::<EdgeTraffic>(&path).await.map_err(|error| error_chain(&error)))
-            }
-        });
-    merge(run_calls(calls).await, site)
+    let mut parameters = Parameters::from([("top", rows.to_string()), ("minutes", "0".to_owned())]);
+    parameters.extend(site.map(|site| ("site", site.to_owned())));
+    parameters.extend((rows == 0).then(|| ("since", "change".to_owned())));
+    traffic::fetch_report(edges, &parameters).await
 }
 
 #[cfg(test)]
 mod tests {
+    use meridian_control_wire::traffic::EdgeTraffic;
+    use meridian_report::client::Client;
     use serde_json::json;
 
     use super::*;

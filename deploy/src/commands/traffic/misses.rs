@@ -7,15 +7,14 @@ use std::time::Duration;
 use meridian_config::timestamp;
 use meridian_config::units::SiteName;
 use meridian_control_wire::traffic::{Cause, Detail, UnstablePage};
+use meridian_report::edges::{Edge, call_edges};
 use meridian_report::traffic::remedy::Remedy;
 use meridian_report::traffic::wording::{COMPRESSION_REMEDY, summarize_cause};
 use meridian_report::traffic::{CauseRow, Report, compute_share, format_share};
 use tokio::time::timeout;
 
 use crate::cli::traffic::TrafficSource;
-use crate::commands::traffic::edges::{
-    Deployment, Edge, fetch_report, find_deployment, run_calls, warn_of_edges,
-};
+use crate::commands::traffic::edges::{Deployment, fetch_report, find_deployment, warn_of_edges};
 use crate::commands::traffic::steps::format_steps;
 use crate::commands::traffic::text::{ReportText, format_unstable};
 use crate::commands::up::outage::confirm_outage;
@@ -39,8 +38,7 @@ pub(super) async fn print_misses(args: &TrafficSource, details: bool) -> Result<
         find_deployment(&args.single, &args.target, Search::Machine).await?;
     let mut report = fetch_report(&edges, args.site.as_ref().map(SiteName::as_str), 0).await?;
     // Advice needs a site.
-    let only_site = <[String; 1]>::try_from(list_busy_sites(&report)).ok().map(|[site]| site);
-    if let Some(site) = report.site.take().or(only_site) {
+    if let Some(site) = report.site.take().or_else(|| report.find_only_site()) {
         compare_pages(&edges, &site).await;
         report = fetch_report(&edges, Some(&site), 0).await?;
     }
@@ -75,19 +73,8 @@ async fn is_origin_failing(report: &Report, target: Option<&Target>) -> bool {
 /// Makes the edges check whether the pages that differed do so for identical requests, too. Where
 /// that fails, those differences still withhold advice.
 async fn compare_pages(edges: &[Edge], site: &str) {
-    let calls = edges.iter().map(|edge| {
-        let api = edge.api.clone();
-        let path = format!("/v1/comparisons/{site}");
-        async move { drop(api.post::<Vec<UnstablePage>>(&path, &()).await) }
-    });
-    run_calls(calls).await;
-}
-
-/// The sites with requests, the busiest first.
-fn list_busy_sites(report: &Report) -> Vec<String> {
-    let mut sites: Vec<_> = report.sites.iter().filter(|(_, requests)| **requests > 0).collect();
-    sites.sort_by_key(|(_, requests)| Reverse(**requests));
-    sites.into_iter().map(|(name, _)| name.clone()).collect()
+    let path = format!("/v1/comparisons/{site}");
+    call_edges(edges, |edge| edge.api.post::<Vec<UnstablePage>>(&path, &())).await;
 }
 
 fn add_headline(text: &mut ReportText, report: &Report) {
@@ -100,7 +87,7 @@ fn add_headline(text: &mut ReportText, report: &Report) {
     let requests = format_count(report.requests, "request");
     text.add_prose(&format!("{share} of {requests} were cache hits ({subject}, since {since})."));
     if report.site.is_none() {
-        let sites = Vec::from_iter(list_busy_sites(report).into_iter().take(MAX_NAMES));
+        let sites = Vec::from_iter(report.list_busy_sites().into_iter().take(MAX_NAMES));
         text.add_prose(&format!("For advice, name a site: {}", sites.join(", ")));
     }
 }

@@ -1,10 +1,10 @@
 //! The steps that get advice into a site. They depend on where the site comes from.
 
-use meridian_report::outage::advice::quote_word;
+use meridian_report::sites::SITE_PREFIX;
+use meridian_report::text::quote_word;
 
 use crate::cli::traffic::TrafficSource;
 use crate::commands::config::fetch_value;
-use crate::commands::config::site::SITE_PREFIX;
 use crate::commands::site::home::Home;
 use crate::commands::up::local_site::{find_source, find_watched_file, name_new_file};
 use crate::error::CommandError;

@@ -1,73 +1,43 @@
 //! `meridian traffic tail`: prints the requests of all edges as they complete.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use meridian_config::timestamp;
-use meridian_control_wire::traffic::{Cause, TailLine, TailPage};
-use meridian_report::client::encode_query;
-use meridian_report::traffic::Unreachable;
-use serde::Serialize;
+use meridian_control_wire::traffic::{Cause, TailLine};
+use meridian_report::edges::{Parameters, Unreachable};
+use meridian_report::traffic::tail::{EdgeLine, Poll, poll_tail};
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::traffic::TailArgs;
-use crate::commands::traffic::edges::{
-    Edge, fetch_report, find_edges, no_response_error, run_calls, warn_of_edges,
-};
+use crate::commands::traffic::edges::{fetch_report, find_edges, no_response_error, warn_of_edges};
 use crate::commands::traffic::text::escape_text;
-use crate::error::{CommandError, error_chain};
+use crate::error::CommandError;
 use crate::numbers::{format_count, format_micros, format_size};
 use crate::output::{print_notice, write_text};
 
 /// Pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Timeout of one poll. Short, because edges stop recording if a hung edge delays their next poll
-/// for too long.
-const POLL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// An edge whose requests are read.
-struct Source {
-    edge: Edge,
-    /// The position of its next line.
-    next: Option<u64>,
-    /// Its last poll failed, which has been reported.
-    is_failing: bool,
-}
-
-#[derive(Debug, Serialize)]
-struct EdgeLine {
-    edge: String,
-    #[serde(flatten)]
-    request: TailLine,
-}
-
-/// The result of one poll of all edges.
-#[derive(Debug, Default)]
-struct PollResult {
-    lines: Vec<EdgeLine>,
-    /// Edges that have begun to fail or have lost lines.
-    problems: Vec<Unreachable>,
-}
-
 pub(super) async fn follow_requests(args: &TailArgs) -> Result<(), CommandError> {
     let edges = find_edges(&args.source.single, &args.source.target).await?;
     if let Some(site) = &args.source.site {
         fetch_report(&edges, Some(site.as_str()), 0).await?; // a typo would just print nothing
     }
-    let mut sources: Vec<Source> =
-        edges.into_iter().map(|edge| Source { edge, next: None, is_failing: false }).collect();
     let filters = list_filters(args);
-    let mut poll = poll_edges(&mut sources, &filters).await;
-    let responding = sources.iter().filter(|source| !source.is_failing).count();
+    let mut positions = BTreeMap::new();
+    let mut failing = BTreeSet::new();
+    let mut poll = poll_tail(&edges, &filters, &mut positions).await;
+    let responding = positions.len();
     if responding == 0 {
-        return Err(no_response_error(&poll.problems));
+        return Err(no_response_error(&poll.unreachable));
     }
     print_notice(&format!("following the requests of {}", format_count(responding as u64, "edge")));
     let mut remaining = args.lines.map_or(u64::MAX, NonZeroU64::get);
     loop {
-        warn_of_edges(&poll.problems);
+        warn_of_edges(&list_problems(&poll, &mut failing));
         for line in &poll.lines {
             if args.source.target.json {
                 write_text(&json!(line).to_string())?;
@@ -80,12 +50,12 @@ pub(super) async fn follow_requests(args: &TailArgs) -> Result<(), CommandError>
             }
         }
         sleep(POLL_INTERVAL).await;
-        poll = poll_edges(&mut sources, &filters).await;
+        poll = poll_tail(&edges, &filters, &mut positions).await;
     }
 }
 
 /// The parameters of `TailFilter`, except `from`.
-fn list_filters(args: &TailArgs) -> Vec<String> {
+fn list_filters(args: &TailArgs) -> Parameters<'static> {
     let filters = [
         ("site", args.source.site.as_ref().map(ToString::to_string)),
         ("outcome", args.outcome.clone()),
@@ -94,41 +64,22 @@ fn list_filters(args: &TailArgs) -> Vec<String> {
         ("path", args.path.clone()),
         ("client", args.client.map(|client| client.to_canonical().to_string())),
     ];
-    let given = filters.into_iter().filter_map(|(name, value)| Some((name, value?)));
-    given.map(|(name, value)| format!("{name}={}", encode_query(&value))).collect()
+    filters.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
-/// Fetches the lines since the last call, sorted by time.
-async fn poll_edges(sources: &mut [Source], filters: &[String]) -> PollResult {
-    let calls = sources.iter().map(|source| {
-        let mut query = filters.to_vec();
-        query.extend(source.next.map(|next| format!("from={next}")));
-        let path = format!("/v1/traffic/tail?{}", query.join("&"));
-        let client = source.edge.api.clone().with_timeout(POLL_TIMEOUT);
-        async move { client.get::<TailPage>(path.trim_end_matches('?')).await }
-    });
-    let pages = run_calls(calls).await;
-    let mut poll = PollResult::default();
-    for (source, page) in sources.iter_mut().zip(pages) {
-        let edge = &source.edge.name;
-        let was_failing = std::mem::replace(&mut source.is_failing, page.is_err());
-        let problem = match page {
-            Ok(page) => {
-                source.next = Some(page.next);
-                let lines = page.lines.into_iter();
-                poll.lines.extend(lines.map(|request| EdgeLine { edge: edge.clone(), request }));
-                let lost = format_count(page.lost, "line");
-                (page.lost > 0).then(|| format!("{lost} lost; narrow the filters"))
-            }
-            Err(error) => (!was_failing).then(|| error_chain(&error)),
-        };
-        poll.problems.extend(problem.map(|error| Unreachable { edge: edge.clone(), error }));
+/// The edges that have begun to fail or have lost lines. `failing` are those of the previous poll.
+fn list_problems(poll: &Poll, failing: &mut BTreeSet<String>) -> Vec<Unreachable> {
+    let mut problems = poll.unreachable.clone();
+    problems.retain(|problem| !failing.contains(&problem.edge));
+    *failing = poll.unreachable.iter().map(|problem| problem.edge.clone()).collect();
+    for (edge, count) in &poll.lost {
+        let error = format!("{} lost; narrow the filters", format_count(*count, "line"));
+        problems.push(Unreachable { edge: edge.clone(), error });
     }
-    poll.lines.sort_by_key(|line| line.request.at_ms);
-    poll
+    problems
 }
 
-fn format_line(EdgeLine { edge, request }: &EdgeLine) -> String {
+fn format_line(EdgeLine { edge, line: request }: &EdgeLine) -> String {
     let TailLine { client, method, url, status, outcome, .. } = request;
     escape_text(&format!(
         "{}  {edge}  {client}  {status}  {outcome:<9}  {:<10}  {:>9}  {:>9}  {method} {url}",
@@ -141,7 +92,9 @@ fn format_line(EdgeLine { edge, request }: &EdgeLine) -> String {
 
 #[cfg(test)]
 mod tests {
+    use meridian_control_wire::traffic::TailPage;
     use meridian_report::client::Client;
+    use meridian_report::edges::Edge;
 
     use super::*;
     use crate::scripted::{Reaction, Scripted, ok};
@@ -152,15 +105,18 @@ mod tests {
         let page = TailPage { lines: vec![line], next: 7, lost: 3 };
         let listener = Scripted::start([ok(json!(page)), Reaction::Lost]).await;
         let client = Client::for_edge(listener.url(), None).unwrap();
-        let edge = Edge { name: "fra-1".to_owned(), region: "fra".to_owned(), api: client };
-        let mut sources = [Source { edge, next: None, is_failing: false }];
-        let filters = ["status=5xx".to_owned()];
+        let edges = [Edge { name: "fra-1".to_owned(), region: "fra".to_owned(), api: client }];
+        let filters = Parameters::from([("status", "5xx".to_owned())]);
+        let mut positions = BTreeMap::new();
+        let mut failing = BTreeSet::new();
 
-        let poll = poll_edges(&mut sources, &filters).await;
+        let poll = poll_tail(&edges, &filters, &mut positions).await;
         assert!(format_line(&poll.lines[0]).ends_with(r"a/\u001b[2J\u000a"), "{poll:?}");
-        assert_eq!(poll.problems[0].error, "3 lines lost; narrow the filters");
-        assert_eq!(poll_edges(&mut sources, &filters).await.problems.len(), 1);
-        assert!(poll_edges(&mut sources, &filters).await.problems.is_empty());
-        assert!(listener.requests()[1].starts_with("GET /v1/traffic/tail?status=5xx&from=7 "));
+        assert_eq!(list_problems(&poll, &mut failing)[0].error, "3 lines lost; narrow the filters");
+        for problems in [1, 0] {
+            let poll = poll_tail(&edges, &filters, &mut positions).await;
+            assert_eq!(list_problems(&poll, &mut failing).len(), problems);
+        }
+        assert!(listener.requests()[2].starts_with("GET /v1/traffic/tail?from=7&status=5xx "));
     }
 }

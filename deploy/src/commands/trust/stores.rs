@@ -17,7 +17,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use meridian_report::outage::advice::quote_word;
+use meridian_report::text::quote_word;
 use rustix::fs::{Access, access};
 
 use crate::local_authority::LocalAuthority;

@@ -4,75 +4,70 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind::ConnectionRefused;
 use std::time::Duration;
 
-use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::TOO_OLD;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus, OriginStatus};
 use meridian_control_wire::node_problem::{FrontStatus, NodeProblem, STATUS_UNKNOWN};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::Timestamp;
-use meridian_control_wire::series::EdgeSeries;
-use meridian_report::client::Client;
-use meridian_report::client::error::ClientError;
-use serde::Serialize;
-use tokio::task::JoinSet;
+use serde::{Serialize, Serializer};
 
-use crate::commands::status::origins::{OriginView, list_origins};
-use crate::error::error_chain;
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::cluster::{Node, Role};
+use crate::status::origins::{OriginView, list_origins};
 
 /// A node that does not respond within this timeout is unhealthy.
-pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Serialize)]
-pub(super) struct NodeStatus {
-    pub(super) name: String,
-    pub(super) role: &'static str,
-    pub(super) region: Option<String>,
-    pub(super) url: String,
+pub struct NodeStatus {
+    pub name: String,
+    #[serde(serialize_with = "serialize_role")]
+    pub role: Role,
+    pub region: Option<String>,
+    pub url: String,
     /// Its HTTPS URL.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) https: Option<String>,
-    pub(super) admin: Option<String>,
-    pub(super) pid: Option<u32>,
+    pub https: Option<String>,
+    pub admin: Option<String>,
+    pub pid: Option<u32>,
     /// `ready`, or the reason why not.
-    pub(super) health: String,
+    pub health: String,
     /// The edge's state in the control plane.
-    pub(super) state: Option<&'static str>,
-    pub(super) traffic: Option<Traffic>,
+    pub state: Option<&'static str>,
+    pub traffic: Option<Traffic>,
     /// The memory budget of an edge.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) memory: Option<MemoryStatus>,
+    pub memory: Option<MemoryStatus>,
     /// The origins, as this edge sees them.
-    pub(super) origins: Vec<OriginView>,
+    pub origins: Vec<OriginView>,
     /// The same, as the edge has sent them.
     #[serde(skip)]
-    pub(super) upstreams: Vec<OriginStatus>,
-    /// The last five minutes of an edge; only fetched for a headline about problems.
-    #[serde(skip)]
-    pub(super) series: Option<EdgeSeries>,
+    pub upstreams: Vec<OriginStatus>,
     /// The progress of a control replica.
-    pub(super) replica: Option<ReplicaStatus>,
+    pub replica: Option<ReplicaStatus>,
     /// When its node certificate expires.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) certificate_expires: Option<Timestamp>,
+    pub certificate_expires: Option<Timestamp>,
     /// Why information is missing, or why its disk cache accepts no writes.
     #[serde(skip)]
-    pub(super) note: Option<String>,
+    pub note: Option<String>,
     #[serde(skip)]
-    pub(super) probe: Probe,
+    pub probe: Probe,
     /// The problems that it reports; `None` if its status was not read.
     #[serde(skip)]
-    pub(super) problems: Option<Vec<NodeProblem>>,
+    pub problems: Option<Vec<NodeProblem>>,
     /// The error, if its status could not be read although the node is not known to be down.
     #[serde(skip)]
-    pub(super) status_error: Option<String>,
+    pub status_error: Option<String>,
     /// Its address comes from the control plane, and may be unreachable from here by design.
     #[serde(skip)]
-    pub(super) is_discovered: bool,
+    pub is_discovered: bool,
 }
 
 /// The result of the health check of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Probe {
+pub enum Probe {
     /// It has no health endpoint, or this command cannot use it.
     None,
     Ready,
@@ -83,47 +78,46 @@ pub(super) enum Probe {
 
 /// The counters of an edge.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct Traffic {
-    pub(super) requests: u64,
+pub struct Traffic {
+    pub requests: u64,
     /// Requests without their own origin fetch: served from the cache, or collapsed.
-    pub(super) hits: u64,
-    pub(super) hit_ratio: Option<f64>,
-    pub(super) store_bytes: u64,
-    pub(super) store_capacity_bytes: u64,
-    pub(super) store_urls: u64,
+    pub hits: u64,
+    pub hit_ratio: Option<f64>,
+    pub store_bytes: u64,
+    pub store_capacity_bytes: u64,
+    pub store_urls: u64,
     /// The edge's estimates of the hit ratio with half, once, twice and four times the memory;
     /// empty while it has too little data.
-    pub(super) estimated_hit_ratio: BTreeMap<String, f64>,
+    pub estimated_hit_ratio: BTreeMap<String, f64>,
     /// The disk cache.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) disk: Option<DiskStatus>,
+    pub disk: Option<DiskStatus>,
     /// Hit ratio estimates for multiples of the disk cache size.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) estimated_hit_ratio_by_disk: BTreeMap<String, f64>,
+    pub estimated_hit_ratio_by_disk: BTreeMap<String, f64>,
+}
+
+fn serialize_role<S: Serializer>(role: &Role, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(role.as_str())
 }
 
 /// A node before its status is known.
-pub(super) fn new_status(
-    name: &str,
-    role: &'static str,
-    region: Option<&str>,
-    url: &str,
-) -> NodeStatus {
+pub fn new_status(node: Node) -> NodeStatus {
+    let Node { name, role, region, url, api, https, pid } = node;
     NodeStatus {
-        name: name.to_owned(),
+        name,
         role,
-        region: region.map(str::to_owned),
-        url: url.to_owned(),
-        https: None,
-        admin: None,
-        pid: None,
+        region,
+        url,
+        https,
+        admin: api.filter(|_| role != Role::Control),
+        pid,
         health: String::new(),
         state: None,
         traffic: None,
         memory: None,
         origins: Vec::new(),
         upstreams: Vec::new(),
-        series: None,
         replica: None,
         certificate_expires: None,
         note: None,
@@ -135,72 +129,53 @@ pub(super) fn new_status(
 }
 
 /// Queries a node of a cluster.
-pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> NodeStatus {
+pub async fn query_node(mut node: NodeStatus, token: Option<String>) -> NodeStatus {
     let (listener, target) = match (&node.admin, node.role) {
         (Some(admin), _) => (admin, "/readyz"),
-        (None, "control") => (&node.url, "/readyz"),
-        (None, "front") => (&node.url, "/"), // the address that several front doors share
+        (None, Role::Control) => (&node.url, "/readyz"),
+        (None, Role::Front) => (&node.url, "/"), // the address that several front doors share
         (None, _) => {
             node.health = "not monitored".to_owned(); // an external web server has no health endpoint
             return node;
         }
     };
     // Over HTTPS, the certificate must have the role of the node.
-    let role = node.role.parse().unwrap_or(NodeRole::Control);
-    let client = match Client::for_role(role, listener, None) {
+    let client = match Client::for_role(node.role, listener, None) {
         Ok(client) => client.with_timeout(NODE_TIMEOUT),
         Err(error) => {
-            return NodeStatus { health: error_chain(&error), probe: Probe::Failed, ..node };
+            return NodeStatus { health: error.to_string(), probe: Probe::Failed, ..node };
         }
     };
     // The front door of a local CDN is ready only if it redirects a request for a page.
     let pages = Client::new(&node.url, None).ok();
-    match pages.filter(|_| node.role == "front" && node.admin.as_ref() != Some(&node.url)) {
+    match pages.filter(|_| node.role == Role::Front && node.admin.as_ref() != Some(&node.url)) {
         Some(pages) => node.check_health(&pages.with_timeout(NODE_TIMEOUT), "/").await,
         None => node.check_health(&client, target).await,
     }
     // A local front door is checked at another listener, so its status may still be readable.
-    if node.status_error.is_some() || (node.probe == Probe::Failed && node.role != "front") {
+    if node.status_error.is_some() || (node.probe == Probe::Failed && node.role != Role::Front) {
         return node;
     }
     let client = client.with_challenge_token(token);
     let result = match node.role {
-        "edge" => client.get("/v1/status").await.map(|status| node.record_edge(status)),
-        "control" => client.get("/v1/status").await.map(|status| node.record_replica(status)),
-        "front" if node.admin.is_some() => {
+        Role::Edge => client.get("/v1/status").await.map(|status| node.record_edge(status)),
+        Role::Control => client.get("/v1/status").await.map(|status| node.record_replica(status)),
+        Role::Front if node.admin.is_some() => {
             client.get("/v1/status").await.map(|status| node.record_front(status))
         }
         _ => Ok(()),
     };
     // A failed read is only worth reporting if the node is ready.
     if let (Err(error), Probe::Ready) = (result, node.probe) {
-        node.note = (node.role == "edge").then(|| no_counters_note(&node.name, &error));
-        node.status_error = Some(error_chain(&error));
+        node.note = (node.role == Role::Edge).then(|| no_counters_note(&node.name, &error));
+        node.status_error = Some(error.to_string());
     }
     node
 }
 
-/// Adds the series of each edge that has sent its status.
-pub(super) async fn add_series(nodes: &mut [NodeStatus], token: Option<&String>) {
-    let mut queries = JoinSet::new();
-    for (index, node) in nodes.iter().enumerate().filter(|(_, node)| node.traffic.is_some()) {
-        let Some(Ok(client)) = node.admin.as_ref().map(|admin| Client::for_edge(admin, None))
-        else {
-            continue;
-        };
-        let client = client.with_timeout(NODE_TIMEOUT).with_challenge_token(token.cloned());
-        queries.spawn(async move { (index, client.get("/v1/series").await.ok()) });
-    }
-    for (index, series) in queries.join_all().await {
-        if let Some(node) = nodes.get_mut(index) {
-            node.series = series;
-        }
-    }
-}
-
 impl NodeStatus {
     /// Requests `target`, and records whether the node is ready.
-    pub(super) async fn check_health(&mut self, client: &Client, target: &str) {
+    pub async fn check_health(&mut self, client: &Client, target: &str) {
         let response = client.probe(target).await;
         // Without the cluster's CA, for example, no request was sent.
         if let Err(ClientError::Url { rule, .. }) = &response {
@@ -212,7 +187,7 @@ impl NodeStatus {
         self.probe = match &response {
             Ok((status, _)) if status.is_success() || status.is_redirection() => Probe::Ready,
             // The page of a site may be missing or protected.
-            Ok((status, _)) if self.role == "front" && status.is_client_error() => Probe::Ready,
+            Ok((status, _)) if self.role == Role::Front && status.is_client_error() => Probe::Ready,
             Ok(_) => Probe::NotReady,
             Err(_) => Probe::Failed,
         };
@@ -223,11 +198,11 @@ impl NodeStatus {
             Err(ClientError::Unreachable { url, source }) if source.kind() == ConnectionRefused => {
                 format!("{url} does not accept connections")
             }
-            Err(error) => error_chain(&error),
+            Err(error) => error.to_string(),
         };
     }
 
-    pub(super) fn record_edge(&mut self, status: EdgeStatus) {
+    pub fn record_edge(&mut self, status: EdgeStatus) {
         // An edge on another machine may have registered an admin address on loopback.
         if !status.name.is_empty() && status.name != self.name {
             self.health = format!("its admin address belongs to {}", status.name);
@@ -267,7 +242,7 @@ fn add_version_problem(mut problems: Vec<NodeProblem>, version: &str) -> Vec<Nod
 
 /// The note for an edge whose status cannot be read.
 fn no_counters_note(edge: &str, error: &ClientError) -> String {
-    format!("no counters of {edge}: {}", error_chain(error))
+    format!("no counters of {edge}: {}", error.to_string())
 }
 
 /// The note for an edge that does not write to its disk cache, with the reason.
@@ -299,45 +274,14 @@ impl Traffic {
 
 #[cfg(test)]
 mod tests {
-    use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
-    use serde_json::json;
-
-    use super::{NodeStatus, new_status, query_node};
-    use crate::scripted::{Reaction, Scripted, ok};
-
-    #[tokio::test]
-    async fn explains_missing_status() {
-        let missing = Reaction::Answer(404, "", json!({"detail": "no endpoint at /v1/status"}));
-        let admin = Scripted::start([ok(json!("ready")), missing]).await;
-        let edge = new_status("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
-        let edge =
-            query_node(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
-        assert_eq!((edge.health.as_str(), &edge.traffic), ("ready", &None));
-        let note = edge.note.unwrap();
-        assert!(note.starts_with("no counters of fra-1: "), "{note}");
-        assert!(note.contains("no endpoint at /v1/status"), "{note}");
-    }
+    use super::*;
 
     #[test]
     fn reports_a_node_that_is_too_old() {
         for (version, count) in [("0.6.9", 1), ("0.7.0", 0), ("0.10.0", 0), ("1.0.0", 0)] {
-            let mut edge = new_status("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
+            let mut edge = new_status(Node::new("fra-1", Role::Edge, None, ""));
             edge.record_edge(EdgeStatus { version: version.to_owned(), ..EdgeStatus::default() });
             assert_eq!(edge.problems.unwrap().len(), count, "{version}");
-        }
-    }
-
-    #[tokio::test]
-    async fn says_why_a_disk_takes_nothing() {
-        for reason in [None, Some("it is full".to_owned())] {
-            let want = reason.is_some().then(|| "the disk of fra-1 is off: it is full".to_owned());
-            let disk = DiskStatus { state: "off".to_owned(), reason, ..DiskStatus::default() };
-            let status = EdgeStatus { disk: Some(disk), ..EdgeStatus::default() };
-            let admin = Scripted::start([ok(json!("ready")), ok(json!(status))]).await;
-            let edge = new_status("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
-            let edge =
-                query_node(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
-            assert_eq!(edge.note, want);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Collects the problems of all nodes in one list. Nodes detect their own problems; the command
+//! Collects the problems of all nodes in one list. Nodes detect their own problems; the check
 //! adds only those that no node can report.
 
 use std::collections::BTreeMap;
@@ -8,17 +8,15 @@ use meridian_control_wire::node_problem::{NodeProblem, STATUS_UNKNOWN};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use serde::Serialize;
 
-use crate::commands::status::nodes::{NodeStatus, Probe};
-
-/// Max nodes named in one line.
-const MAX_NAMES: usize = 5;
+use crate::cluster::Role;
+use crate::status::nodes::{NodeStatus, Probe};
 
 /// A problem, and the node that has or reports it.
 #[derive(Debug, Serialize)]
-pub(super) struct Problem {
-    pub(super) node: String,
+pub struct Problem {
+    pub node: String,
     #[serde(flatten)]
-    pub(super) problem: NodeProblem,
+    pub problem: NodeProblem,
 }
 
 impl Problem {
@@ -26,14 +24,14 @@ impl Problem {
         Self { node: node.to_owned(), problem }
     }
 
-    /// A problem that the command itself has detected.
-    pub(super) fn detected(node: &str, code: &str, message: &str) -> Self {
+    /// A problem that the check itself has detected.
+    pub fn detected(node: &str, code: &str, message: &str) -> Self {
         Self::new(node, NodeProblem::new(code, "", message))
     }
 }
 
 /// Lists the problems of `nodes`. `registered` is `None` if the control plane did not list its edges.
-pub(super) fn collect_problems(
+pub(crate) fn collect_problems(
     nodes: &[NodeStatus],
     registered: Option<&[EdgeView]>,
 ) -> Vec<Problem> {
@@ -46,7 +44,7 @@ pub(super) fn collect_problems(
     for node in nodes {
         let name = node.name.as_str();
         // Replicas report on edges and on each other, but not on front doors.
-        let is_relayed = node.is_discovered && node.role != "front" && node.problems.is_none();
+        let is_relayed = node.is_discovered && node.role != Role::Front && node.problems.is_none();
         match node.probe {
             Probe::Failed if !is_relayed => {
                 all.push(Problem::detected(name, "node_down", &node.health))
@@ -62,7 +60,7 @@ pub(super) fn collect_problems(
         }
         let is_registered =
             |edges: &[EdgeView]| edges.iter().any(|edge| edge.name.as_str() == name);
-        if node.role == "edge" && registered.is_some_and(|edges| !is_registered(edges)) {
+        if node.role == Role::Edge && registered.is_some_and(|edges| !is_registered(edges)) {
             let message = "the control plane does not know it, so it gets no clients or purges";
             all.push(Problem::detected(name, "edge_not_registered", message));
         }
@@ -90,36 +88,16 @@ fn compare_replicas(replicas: &[&ReplicaStatus]) -> Vec<Problem> {
     differences.collect()
 }
 
-/// One line per problem. Nodes with the same problem share a line.
-pub(super) fn format_problems(problems: &[Problem]) -> String {
-    let mut lines: BTreeMap<_, Vec<&str>> = BTreeMap::new();
-    for Problem { node, problem: NodeProblem { code, subject, message, more } } in problems {
-        lines.entry((code, subject, message, more)).or_default().push(node);
-    }
-    let mut text = String::new();
-    for ((code, subject, message, more), nodes) in lines {
-        let mut names = nodes.get(..MAX_NAMES).unwrap_or(&nodes).join(", ");
-        if nodes.len() > MAX_NAMES {
-            names += &format!(" and {} more", nodes.len() - MAX_NAMES);
-        }
-        let subject = if subject.is_empty() { String::new() } else { format!(" {subject}") };
-        let more = if *more == 0 { String::new() } else { format!(" (and {more} more)") };
-        text += &format!("\nproblem: {code}{subject}{more} at {names}: {message}");
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
-    use meridian_control_wire::node_problem::NodeProblem;
-
-    use super::{Problem, collect_problems, format_problems};
-    use crate::commands::status::nodes::{NodeStatus, Probe, new_status};
+    use super::collect_problems;
+    use crate::cluster::{Node, Role};
+    use crate::status::nodes::{NodeStatus, Probe, new_status};
 
     #[test]
     fn unreachable_admin_listeners_are_a_problem_only_in_a_local_cluster() {
         let codes = |is_discovered| {
-            let edge = new_status("fra-1", "edge", None, "");
+            let edge = new_status(Node::new("fra-1", Role::Edge, None, ""));
             let all = collect_problems(
                 &[NodeStatus { probe: Probe::Failed, is_discovered, ..edge }],
                 None,
@@ -127,15 +105,5 @@ mod tests {
             all.into_iter().map(|one| one.problem.code).collect::<Vec<_>>()
         };
         assert_eq!((codes(false), codes(true)), (vec!["node_down".to_owned()], vec![]));
-    }
-
-    #[test]
-    fn nodes_with_the_same_problem_share_a_line() {
-        let problem = NodeProblem { more: 2, ..NodeProblem::new("site_rejected", "shop", "why") };
-        let all: Vec<_> =
-            (1..=7).map(|n| Problem::new(&format!("e{n}"), problem.clone())).collect();
-        let want =
-            "\nproblem: site_rejected shop (and 2 more) at e1, e2, e3, e4, e5 and 2 more: why";
-        assert_eq!(format_problems(&all), want);
     }
 }

@@ -5,23 +5,23 @@ use serde::Serialize;
 
 /// An origin, as one edge sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub(crate) struct OriginView {
-    pub(crate) origin: String,
+pub struct OriginView {
+    pub origin: String,
     /// `closed`, `ramping-up`, `open` or `half-open`.
-    pub(crate) breaker: String,
+    pub breaker: String,
     /// Reason of the last change; `operator` if an operator has forced the state.
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
     /// Whether it is healthy.
-    pub(crate) up: bool,
-    pub(crate) in_flight: u64,
+    pub up: bool,
+    pub in_flight: u64,
     /// Requests to it, without retries.
-    pub(crate) asked: u64,
+    pub asked: u64,
     /// Retried requests.
-    pub(crate) repeated: u64,
+    pub repeated: u64,
     /// Requests that its breaker rejected.
-    pub(crate) refused: u64,
+    pub refused: u64,
     /// Attempts per request.
-    pub(crate) amplification: Option<f64>,
+    pub amplification: Option<f64>,
 }
 
 impl OriginView {
@@ -43,7 +43,7 @@ impl OriginView {
 }
 
 /// The origins of an edge, by name.
-pub(crate) fn list_origins(edge: &EdgeStatus) -> Vec<OriginView> {
+pub fn list_origins(edge: &EdgeStatus) -> Vec<OriginView> {
     let mut origins: Vec<_> = edge.origins.iter().map(OriginView::from_status).collect();
     origins.sort_by(|one, other| one.origin.cmp(&other.origin));
     origins

@@ -10,18 +10,18 @@ use tokio::sync::Mutex;
 /// Max results that are kept at a time. Keys come from queries.
 const MAX_ENTRIES: usize = 16;
 
-pub(crate) struct Memo<T> {
+pub struct Memo<T> {
     ttl: Duration,
     entries: Mutex<BTreeMap<String, (Instant, Arc<T>)>>,
 }
 
 impl<T> Memo<T> {
-    pub(crate) fn new(ttl: Duration) -> Self {
+    pub fn new(ttl: Duration) -> Self {
         Self { ttl, entries: Mutex::default() }
     }
 
     /// The recent result for `key`, or else that of `compute`. One computation runs at a time.
-    pub(crate) async fn get(&self, key: &str, compute: impl Future<Output = T>) -> Arc<T> {
+    pub async fn get(&self, key: &str, compute: impl Future<Output = T>) -> Arc<T> {
         let mut entries = self.entries.lock().await;
         entries.retain(|_, (at, _)| sys::now().saturating_duration_since(*at) < self.ttl);
         if let Some((_, value)) = entries.get(key) {

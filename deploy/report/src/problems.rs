@@ -1,40 +1,41 @@
-//! `GET /v1/problems`: the problems of `meridian status --check`, worst first, with their start and
-//! their effect on visitors.
+//! The problems that a check has found, worst first, with their start and their effect on visitors.
 //!
 //! - `wording` titles, effects and ranks · `onsets` start times
 //!
 //! # Invariants
-//! - The console decides nothing: the list is that of the command, which [`CheckCluster`] runs.
+//! - The console's banner and the first line of `meridian status` say the same.
 //! - The check runs only for callers. Start times come from the polls that run anyway.
 
 mod onsets;
 mod wording;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::sys;
 use meridian_control_wire::edge_status::OriginStatus;
-use meridian_control_wire::node_problem::NodeProblem;
-use meridian_control_wire::series::{EdgeSeries, ResponseKind, SeriesRange, SeriesStep};
-use meridian_report::cluster::{Cluster, Node, Role};
-use meridian_report::poller::{ClusterSnapshot, EdgeProbe};
-use meridian_report::traffic::{compute_share, format_share};
-use meridian_report::view::{ClusterView, NodeState};
+use meridian_control_wire::node_problem::{NodeProblem, STATUS_UNKNOWN};
+use meridian_control_wire::series::{ResponseKind, SeriesRange, SeriesStep};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::cluster::{Cluster, DescribeCluster, Role};
+use crate::edges::Edge;
 use crate::memo::Memo;
-use crate::nodes::Nodes;
+use crate::poller::EdgeProbe;
 use crate::problems::onsets::{Key, Onset, Onsets};
 use crate::problems::wording::{
     About, EDGE_LOST, FRONT_LOST, NO_CHANGES, ORIGIN_LOST, REPLICA_LOST, Wording, describe_failure,
     find_wording,
 };
-use crate::series::{EdgeResponse, SeriesSource};
+use crate::series::{EdgeResponse, SeriesSource, fetch_series};
+use crate::status::nodes::NodeStatus;
+use crate::status::problems::Problem;
+use crate::status::{Caller, Check, check_cluster};
+use crate::traffic::{compute_share, format_share};
+use crate::view::{ClusterView, NodeState};
+use crate::watch::ClusterWatcher;
 
 /// How long a check is reused while the polls show no change.
 const CHECK_TTL: Duration = Duration::from_secs(5);
@@ -45,23 +46,9 @@ const MAX_SITES: usize = 4;
 const IMPACT_SECONDS: u64 = 30;
 const NODE_DOWN: &str = "node_down";
 
-/// What `meridian status --check` has found.
-#[derive(Debug, Default)]
-pub struct CheckResult {
-    /// Each with the node that has or reports it.
-    pub problems: Vec<(String, NodeProblem)>,
-    /// The origins and shields, as each edge sees them.
-    pub origins: Vec<OriginStatus>,
-    /// Whether any replica reaches a majority.
-    pub has_quorum: bool,
-}
-
-/// Checks the cluster like `meridian status --check`. A failure is a problem in the result.
-pub type CheckCluster = Arc<dyn Fn() -> BoxFuture<'static, CheckResult> + Send + Sync>;
-
 /// What is wrong in the cluster.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct ProblemList {
+pub struct ProblemList {
     /// One for each code and subject, worst first; at most 100.
     problems: Vec<ClusterProblem>,
 }
@@ -146,9 +133,10 @@ struct NextStep {
     label: &'static str,
 }
 
-pub(crate) struct ProblemSource {
-    check: CheckCluster,
-    results: Memo<CheckResult>,
+/// Checks a cluster on demand, and remembers when its problems began.
+pub struct ProblemSource {
+    describe: DescribeCluster,
+    results: Memo<Check>,
     polled: Mutex<Onsets>,
     /// For problems that only the check finds, such as those of front doors.
     checked: Mutex<Onsets>,
@@ -169,9 +157,9 @@ fn build_key(node: &str, problem: &NodeProblem) -> Key {
 }
 
 impl ProblemSource {
-    pub(crate) fn new(check: CheckCluster) -> Self {
+    pub fn new(describe: DescribeCluster) -> Self {
         Self {
-            check,
+            describe,
             results: Memo::new(CHECK_TTL),
             polled: Mutex::default(),
             checked: Mutex::default(),
@@ -179,7 +167,8 @@ impl ProblemSource {
     }
 
     /// Notes the signs of problems in the last poll. Call it every second.
-    pub(crate) fn observe(&self, snapshot: &ClusterSnapshot, view: &ClusterView) {
+    pub fn observe(&self, watcher: &ClusterWatcher, view: &ClusterView) {
+        let snapshot = watcher.snapshot();
         let of_replicas = snapshot.replicas.values().flat_map(|replica| {
             replica.problems.iter().chain(replica.reported_problems.values().flatten())
         });
@@ -197,9 +186,13 @@ impl ProblemSource {
             .observe(keys.chain(down).chain(is_lost).collect(), sys::wall().as_secs());
     }
 
-    async fn run_check(&self) -> CheckResult {
-        let result = (self.check)().await;
-        let keys = result.problems.iter().map(|(node, problem)| build_key(node, problem));
+    async fn run_check(&self) -> Check {
+        let Some(cluster) = (self.describe)() else {
+            let problem = Problem::detected("the cluster", STATUS_UNKNOWN, "it is not known yet");
+            return Check { problems: vec![problem], ..Check::default() };
+        };
+        let result = check_cluster(&cluster, Caller::Console).await;
+        let keys = result.problems.iter().map(|it| build_key(&it.node, &it.problem));
         self.checked.lock().observe(keys.collect(), sys::wall().as_secs());
         result
     }
@@ -213,11 +206,11 @@ impl ProblemSource {
         onset.unwrap_or(Onset { since: sys::wall().as_secs(), is_exact: false })
     }
 
-    pub(crate) async fn fetch(&self, nodes: &Nodes, series: &SeriesSource) -> ProblemList {
+    /// `cluster` has the edges whose figures count.
+    pub async fn fetch(&self, cluster: &Cluster, series: &SeriesSource) -> ProblemList {
         let generation = self.polled.lock().generation;
         let result = self.results.get(&generation.to_string(), self.run_check()).await;
-        let context = Context { cluster: &nodes.cluster(), result: &result };
-        let mut problems = context.rank_problems(|key| self.find_onset(key));
+        let mut problems = result.rank_problems(|key| self.find_onset(key));
         let mut responses = BTreeMap::new();
         for problem in &mut problems {
             if !problem.has_figures() {
@@ -225,7 +218,8 @@ impl ProblemSource {
             }
             let site = problem.affected.site.clone();
             if !responses.contains_key(&site) && (site.is_none() || responses.len() < MAX_SITES) {
-                let fetched = series.fetch(nodes, SeriesRange::FiveMinutes, site.as_deref()).await;
+                let fetched =
+                    series.fetch(cluster, SeriesRange::FiveMinutes, site.as_deref()).await;
                 responses.insert(site.clone(), fetched);
             }
             responses.get(&site).into_iter().for_each(|responses| problem.add_impact(responses));
@@ -235,21 +229,15 @@ impl ProblemSource {
 }
 
 /// What visitors get, and the worst problem, in the words of the banner. `None` without a problem.
-/// `series` has the last five minutes of each edge, by its name.
-pub fn summarize_problems(
-    cluster: &Cluster,
-    result: &CheckResult,
-    series: Vec<(String, EdgeSeries)>,
-) -> Option<String> {
+/// The figures are those of `edges`.
+pub async fn summarize_problems(check: &Check, edges: &[Edge]) -> Option<String> {
     let onset = Onset { since: sys::wall().as_secs(), is_exact: false };
-    let mut worst = Context { cluster, result }.rank_problems(|_| onset).into_iter().next()?;
+    let mut worst = check.rank_problems(|_| onset).into_iter().next()?;
     let summary = format!("{}. {}", worst.title, worst.effect);
     if !worst.since_exact {
         worst.since = 0;
     }
-    let to_response =
-        |(edge, series)| EdgeResponse { edge, region: String::new(), series: Ok(series) };
-    worst.add_impact(&Vec::from_iter(series.into_iter().map(to_response)));
+    worst.add_impact(&fetch_series(edges, "/v1/series").await);
     // Good figures may be older than a problem whose start is not known.
     let is_telling = |impact: &&ProblemImpact| {
         worst.since_exact || impact.failed + impact.abandoned + impact.waiting > 0
@@ -260,16 +248,11 @@ pub fn summarize_problems(
     }
 }
 
-struct Context<'c> {
-    cluster: &'c Cluster,
-    result: &'c CheckResult,
-}
-
-impl Context<'_> {
+impl Check {
     /// One entry for each code and subject, worst first, without figures.
     fn rank_problems(&self, find_onset: impl Fn(&Key) -> Onset) -> Vec<ClusterProblem> {
         let mut groups = BTreeMap::<Key, (&NodeProblem, Vec<String>)>::new();
-        for (node, problem) in &self.result.problems {
+        for Problem { node, problem } in &self.problems {
             let group = groups.entry(build_key(node, problem)).or_insert((problem, Vec::new()));
             group.1.push(node.clone());
         }
@@ -281,13 +264,14 @@ impl Context<'_> {
         ranked.into_iter().take(MAX_PROBLEMS).map(|(_, problem)| problem).collect()
     }
 
-    fn find_node(&self, name: &str) -> Option<&Node> {
-        self.cluster.nodes.iter().find(|node| node.name == name)
+    fn find_node(&self, name: &str) -> Option<&NodeStatus> {
+        self.nodes.iter().find(|node| node.name == name)
     }
 
     /// The view of the edge at which the origin has failed for longest.
     fn find_origin(&self, name: &str) -> Option<&OriginStatus> {
-        let views = self.result.origins.iter().filter(|origin| origin.name == name);
+        let views =
+            self.nodes.iter().flat_map(|node| &node.upstreams).filter(|origin| origin.name == name);
         views.min_by_key(|origin| origin.failing_since.unwrap_or(u64::MAX))
     }
 
@@ -298,7 +282,7 @@ impl Context<'_> {
             "breaker_open" if self.find_origin(&problem.subject).is_some_and(|it| it.shield) => {
                 "shield_breaker_open"
             }
-            "no_quorum" if self.result.has_quorum => "replica_isolated",
+            "no_quorum" if self.has_quorum() => "replica_isolated",
             code => code,
         })
     }
@@ -328,7 +312,7 @@ impl Context<'_> {
             Some(role) => role.as_str(),
             None if problem.code.starts_with("replica") => "replica",
             None if about == About::Peer => "edge",
-            None => "front", // the topology has all other nodes
+            None => "front", // the check has all other nodes
         };
         // Under `up`, edges know only the address of the proxy that simulates their link.
         let address = node
@@ -348,30 +332,26 @@ impl Context<'_> {
 
     /// Whether too few replicas can store a change. In `ap` mode, one is enough.
     fn lacks_majority(&self) -> bool {
-        let replicas = self.cluster.nodes.iter().filter(|node| node.role == Role::Control).count();
-        let failed =
-            self.result.problems.iter().filter(|(_, it)| it.code == "storage_failed").count();
-        let needed = if self.cluster.consistency == "ap" { 1 } else { replicas / 2 + 1 };
-        !self.result.has_quorum || replicas < failed + needed
+        let replicas = self.nodes.iter().filter(|node| node.role == Role::Control).count();
+        let failed = self.problems.iter().filter(|it| it.problem.code == "storage_failed").count();
+        let mut statuses = self.nodes.iter().filter_map(|node| node.replica.as_ref());
+        let is_ap = statuses.any(|replica| replica.consistency.to_string() == "ap");
+        let needed = if is_ap { 1 } else { replicas / 2 + 1 };
+        !self.has_quorum() || replicas < failed + needed
     }
 
     /// The effect of losing a node of this kind.
     fn describe_loss(&self, kind: &str) -> &'static str {
-        let is_down = |edge: &Node| {
-            self.result.problems.iter().any(|(node, problem)| match problem.code.as_str() {
+        let is_down = |edge: &NodeStatus| {
+            self.problems.iter().any(|Problem { node, problem }| match problem.code.as_str() {
                 NODE_DOWN => *node == edge.name,
                 code => code == "edge_down" && problem.subject == edge.name,
             })
         };
+        let mut edges = self.nodes.iter().filter(|node| node.role == Role::Edge);
+        let are_all_down = edges.all(is_down);
         match kind {
-            "edge"
-                if self
-                    .cluster
-                    .nodes
-                    .iter()
-                    .filter(|node| node.role == Role::Edge)
-                    .all(is_down) =>
-            {
+            "edge" if are_all_down => {
                 "No other edge is in service, so visitors cannot reach the site."
             }
             "edge" => EDGE_LOST,

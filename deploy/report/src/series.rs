@@ -1,30 +1,26 @@
-//! `GET /v1/series`: adds up the series of all edges, for the charts.
+//! Adds up the series of all edges, for the charts.
 //!
 //! # Invariants
 //! - Percentiles come from the sum of the histograms, never from other percentiles.
-//! - An edge that fails, or whose version has no series, is listed and left out.
+//! - An edge that fails is listed and left out.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::StatusCode;
+use meridian_config::shared::Scope;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
 use meridian_control_wire::series::{
     EdgeSeries, ResponseKind, SAMPLE_SECONDS, SeriesRange, SeriesStep,
 };
-use meridian_report::cluster::Role;
-use meridian_report::node_client::{NodeError, ReadConsistency};
-use meridian_report::traffic::Unreachable;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::task::JoinSet;
 
-use crate::edge_traffic::{bad_query, build_target, parse_query};
+use crate::cluster::Cluster;
+use crate::edges::{Edge, Unreachable, build_target, call_edges};
 use crate::memo::Memo;
-use crate::nodes::Nodes;
 
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Max sites in the list.
@@ -32,7 +28,7 @@ const MAX_SITES: usize = 200;
 
 /// The responses to clients over time. Times are seconds since 1970.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct SeriesView {
+pub struct SeriesView {
     range: SeriesRange,
     /// Seconds from one point to the next.
     step: u64,
@@ -109,23 +105,25 @@ impl SeriesPoint {
 #[derive(Debug)]
 pub(crate) struct EdgeResponse {
     pub(crate) edge: String,
-    pub(crate) region: String,
+    region: String,
     pub(crate) series: Result<EdgeSeries, String>,
 }
 
 /// Fetches the series of the edges.
 #[derive(Debug)]
-pub(crate) struct SeriesSource(Memo<Vec<EdgeResponse>>);
+pub struct SeriesSource(Memo<Vec<EdgeResponse>>);
 
-impl SeriesSource {
-    pub(crate) fn new() -> Self {
+impl Default for SeriesSource {
+    fn default() -> Self {
         Self(Memo::new(Duration::from_secs(SAMPLE_SECONDS)))
     }
+}
 
+impl SeriesSource {
     /// The responses of all edges. They are fetched once for each sample, a second after it is due.
     pub(crate) async fn fetch(
         &self,
-        nodes: &Nodes,
+        cluster: &Cluster,
         range: SeriesRange,
         site: Option<&str>,
     ) -> Arc<Vec<EdgeResponse>> {
@@ -133,20 +131,20 @@ impl SeriesSource {
         parameters.extend(site.map(|site| ("site", site.to_owned())));
         let target = build_target("/v1/series", &parameters);
         let sample = sys::wall().as_secs().saturating_sub(1) / SAMPLE_SECONDS;
-        let count = nodes.cluster().nodes.len(); // it grows while the cluster is being discovered
-        self.0.get(&format!("{sample} {count} {target}"), query_edges(nodes, &target)).await
+        let count = cluster.nodes.len(); // it grows while the cluster is being discovered
+        let edges = cluster.connect_edges(Scope::Read, TIMEOUT);
+        self.0.get(&format!("{sample} {count} {target}"), fetch_series(&edges, &target)).await
     }
 
-    pub(crate) async fn fetch_view(
+    /// The charts for `site` and `region`, or for all.
+    pub async fn fetch_view(
         &self,
-        nodes: &Nodes,
-        query: &str,
+        cluster: &Cluster,
+        range: SeriesRange,
+        site: Option<String>,
+        region: Option<String>,
     ) -> Result<SeriesView, Problem> {
-        let mut parameters = parse_query(query, &["range", "site", "region"])?;
-        let range = parse_range(parameters.get("range"))?;
-        let site = parameters.remove("site");
-        let responses = self.fetch(nodes, range, site.as_deref()).await;
-        let region = parameters.remove("region");
+        let responses = self.fetch(cluster, range, site.as_deref()).await;
         let lacks_site = |response: &EdgeResponse| {
             response.series.as_ref().is_ok_and(|series| series.complete_from.is_none())
         };
@@ -167,31 +165,17 @@ impl SeriesSource {
     }
 }
 
-pub(crate) fn parse_range(range: Option<&String>) -> Result<SeriesRange, Problem> {
-    range.map_or(Ok(SeriesRange::default()), |range| range.parse().map_err(bad_query))
-}
-
-async fn query_edges(nodes: &Nodes, target: &str) -> Vec<EdgeResponse> {
-    let mut tasks = JoinSet::new();
-    for node in nodes.cluster().nodes.iter().filter(|node| node.role == Role::Edge).cloned() {
-        let client = Arc::clone(&nodes.client);
-        let target = target.to_owned();
-        tasks.spawn(async move {
-            let url = node.api.unwrap_or_default();
-            let series =
-                client.get_json(Role::Edge, &url, &target, ReadConsistency::Local, TIMEOUT);
-            let series = series.await.map_err(|error| match error {
-                NodeError::Status(StatusCode::NOT_FOUND) => {
-                    "its version has no series: upgrade it".to_owned()
-                }
-                error => error.to_string(),
-            });
-            EdgeResponse { region: node.region.unwrap_or_default(), edge: node.name, series }
+pub(crate) async fn fetch_series(edges: &[Edge], target: &str) -> Vec<EdgeResponse> {
+    let responses = call_edges(edges, |edge| edge.api.get(target)).await;
+    let responses =
+        responses.into_iter().zip(edges).map(|((edge, series), Edge { region, .. })| {
+            EdgeResponse {
+                edge,
+                region: region.clone(),
+                series: series.map_err(|error| error.to_string()),
+            }
         });
-    }
-    let mut responses = tasks.join_all().await;
-    responses.sort_by(|one, other| one.edge.cmp(&other.edge));
-    responses
+    responses.collect()
 }
 
 fn merge_series(
