@@ -87,6 +87,23 @@ fn check_run(path: &str, run: &[Import], found: &mut Vec<Breach>) {
     }
 }
 
+/// The files of the program that may name the console: they start it, or print its API.
+const CONSOLE_USERS: [&str; 3] = [
+    "deploy/src/commands/api.rs",
+    "deploy/src/commands/console.rs",
+    "deploy/src/commands/manual/generated/api.rs",
+];
+
+/// Commands do not import the console.
+pub(crate) fn console_users(source: &Source) -> Option<Breach> {
+    if !source.path.starts_with("deploy/src/") || CONSOLE_USERS.contains(&source.path.as_str()) {
+        return None;
+    }
+    let line = source.text.lines().position(|line| line.contains("meridian_console"))?;
+    let law = "what commands and the console share is in deploy/report";
+    Some(Breach::new(&source.path, line + 1, "imports the console", law))
+}
+
 /// A path in one module that leads to another one.
 pub(crate) struct Dependency<'m> {
     pub(crate) from: &'m ModulePath,
@@ -247,7 +264,7 @@ fn flatten(tree: &UseTree, prefix: &mut Vec<String>, found: &mut Vec<(Vec<String
 
 #[cfg(test)]
 mod tests {
-    use super::{blocks, graph};
+    use super::{blocks, console_users, graph};
     use crate::modules::Crate;
     use crate::source::Source;
 
@@ -256,6 +273,13 @@ mod tests {
             sources.iter().map(|(path, text)| Source::new(path, text)).collect();
         let found = graph(&Crate::from_root("a/src/lib.rs", &sources));
         found.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn rejects_a_command_that_imports_the_console() {
+        let check = |path| console_users(&Source::new(path, "use meridian_console::bind;"));
+        assert!(check("deploy/src/commands/status.rs").is_some());
+        assert_eq!(check("deploy/src/commands/console.rs"), None);
     }
 
     #[test]

@@ -51,6 +51,7 @@ mod workspace {
             breaches.extend(layout::source(source));
             breaches.extend(parameters::tuples(source));
             breaches.extend(imports::blocks(source));
+            breaches.extend(imports::console_users(source));
             breaches.extend(words::in_code(source));
         }
         for one in &crates {

@@ -11,7 +11,7 @@ use crate::source::Package;
 pub(crate) type Restraint = (&'static str, &'static [&'static str], &'static str);
 
 /// The rules that are the purpose of these packages.
-pub(crate) const RESTRAINTS: [Restraint; 23] = [
+pub(crate) const RESTRAINTS: [Restraint; 24] = [
     (
         "meridian-edge-http2",
         &["tokio", "hyper", "h2", "meridian-config"],
@@ -46,6 +46,11 @@ pub(crate) const RESTRAINTS: [Restraint; 23] = [
         "meridian-console",
         &["meridian-edge-base", "meridian-control", "meridian-origin"],
         "the console knows nodes by their APIs",
+    ),
+    (
+        "meridian-report",
+        &["meridian-console", "meridian-edge-base", "meridian-control", "meridian-origin"],
+        "reports know nodes by their APIs, and not who shows them",
     ),
     ("meridian-config", &["tokio", "hyper"], "configuration is text and values"),
     (
