@@ -247,7 +247,7 @@ async fn streams_show_clients_and_survive_kills() {
         eventually("the console is back", WAIT_TIMEOUT, async || console.stream(&last).await).await;
     let (name, data) = stream.next().await.unwrap();
     assert!(name == "cluster" && data["seconds"].is_array(), "it begins anew: {name} {data}");
-    assert_eq!(data["may_change"], true, "with the same key");
+    assert!(data["nodes"].is_array(), "with the same key");
 }
 
 #[tokio::test]

@@ -243,7 +243,7 @@ impl EventFeed {
     /// The cluster state for one browser, as JSON without the opening brace.
     fn format_cluster(&self, cluster: &str) -> String {
         let time = timestamp::format_seconds(sys::wall());
-        format!("\"at\":{},\"time\":\"{time}\",\"may_change\":true,{cluster}", self.uptime())
+        format!("\"at\":{},\"time\":\"{time}\",{cluster}", self.uptime())
     }
 
     fn write_event(&self, text: &mut String, number: u64, name: &str, data: &str) {
@@ -384,7 +384,7 @@ mod tests {
         let feed = feed();
         let (number, text) = feed.initial_events(None, &viewer()).unwrap();
         assert_eq!((number, events(&text).as_str()), (3, "cluster with seconds"));
-        assert!(text.contains("\"may_change\":true,\"direct\":false}"), "{text}");
+        assert!(text.contains("\"direct\":false}"), "{text}");
         assert!(text.contains("\"seconds\":[1]"), "{text}");
         assert_eq!(feed.events_after(3, &viewer()), Some((3, String::new())));
 

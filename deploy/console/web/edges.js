@@ -27,10 +27,8 @@ function question(signal, only, place, initial) {
     place.replaceChildren(...rows.map((row, n) => (row.explanation ? answer(title(row), row.explanation, narrow.matches ? n === first : rows.length <= OPEN) : silent(title(row), row.error))));
     const lines = [...place.children].map((section) => section.appendChild(h("p", { class: "quiet" })));
     const show = (describe) => lines.forEach((line, n) => { line.textContent = `In an outage: ${describe(rows[n].region)}`; });
-    if (live.cluster.may_change) {
-      get(`/v1/outage?url=${encodeURIComponent(target)}`, signal)
-        .then((report) => show((region) => describeOutage(report, region)), (error) => show(() => `unknown (${error.message})`));
-    } else show(() => "shown only with the console key");
+    get(`/v1/outage?url=${encodeURIComponent(target)}`, signal)
+      .then((report) => show((region) => describeOutage(report, region)), (error) => show(() => `unknown (${error.message})`));
     told.textContent = "Done. Explaining a URL does not change the cache.";
   };
   const ask = action("Explain", { type: "submit", class: "next", command, click, told, free: true });

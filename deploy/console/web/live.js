@@ -43,7 +43,7 @@ const headers = (more) => (key ? { Authorization: `Bearer ${key}`, ...more } : {
 
 /// Why nothing can be changed now; empty if it can.
 export const barred = () => (live.state === "lost" ? "The console does not answer"
-  : !live.cluster?.may_change ? "Open the link that `meridian up` printed to change things" : "");
+  : live.state !== "live" ? "Open the link that `meridian up` printed to change things" : "");
 
 /// What the console or a node refused, in its words.
 export class Refused extends Error {

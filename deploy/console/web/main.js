@@ -72,10 +72,8 @@ const notice = document.querySelector(".notice"), heal = action("Heal", { comman
 let said = "";
 function tell() {
   const { state, cluster } = live, broken = state === "live" ? cluster.broken ?? [] : [];
-  const link = ["Open the link that ", h("code", {}, "meridian up"), " printed"];
   const lines = [
-    state === "locked" && [...link, " to read"],
-    state === "live" && !cluster.may_change && [...link, " to change things"],
+    state === "locked" && ["Open the link that ", h("code", {}, "meridian up"), " printed to read"],
     ...broken.map(({ what, text }) => (what === "faults" ? [h("a", { href: "#origins" }, text)] : [text])),
   ].filter(Boolean).map((line) => h("p", {}, line));
   const now = lines.map((line) => line.textContent).join("\n"), links = broken.findLastIndex(({ what }) => what === "cut" || what === "links");

@@ -1,7 +1,7 @@
 // The Outage page: what each region would answer if the origin failed now. Edges read their disks for it, so it never polls.
 
 import { choice, clock, h, many, percent } from "./draw.js";
-import { live, on, send } from "./live.js";
+import { on, send } from "./live.js";
 import { copyAdvice } from "./traffic-causes.js";
 import { buildQuery, describeUnreachable, getCluster } from "./traffic-common.js";
 
@@ -68,8 +68,6 @@ const drawReport = ({ pages: summary, regions, failures, incomplete_pages: pages
  */
 export function outagePage(page, { signal }) {
   let after = "", latest = 0;
-  /** @type {boolean | undefined} */
-  let hasKey;
   const title = h("h1", {}, "Outage"), note = h("p", { class: "quiet", role: "status" }), problem = h("p", { class: "fail" });
   const results = h("div", { class: "columns" });
   /** @param {Report} report */
@@ -91,24 +89,18 @@ export function outagePage(page, { signal }) {
     const own = ++latest;
     title.textContent = "Outage";
     problem.textContent = results.textContent = "";
-    note.textContent = hasKey ? "Checking the caches…" : "This page needs the console key. Run meridian open --console.";
-    if (!hasKey) return;
+    note.textContent = "Checking the caches…";
     const options = { signal, patience: 120_000 };
     const result = await send("GET", `/v1/outage?${buildQuery({ after })}`, undefined, options).catch((error) => error);
     if (own !== latest) return;
     if (result instanceof Error) note.textContent = `✕ Cannot load the report: ${result.message}`;
     else show(result);
   };
-  const checkKey = () => {
-    const now = live.state === "locked" ? false : getCluster()?.may_change;
-    if (now === hasKey) return;
-    hasKey = now;
-    check();
-  };
+  const start = () => { if (latest === 0 && getCluster()) check(); };
   page.replaceChildren(h("div", { class: "overview" }, h("div", {}, title, note, problem),
     choice("Show what fails", "after", TIMES, after, (/** @type {string} */ time) => { after = time; check(); }),
     h("button", { type: "button", click: check }, "Check again")), results,
   h("p", { class: "quiet" }, h("code", {}, "meridian outage"), " prints this report. ", h("code", {}, "meridian open --outage"), " shows the outage in your browser only."));
-  on("state cluster", signal, checkKey);
-  checkKey();
+  on("cluster", signal, start);
+  start();
 }

@@ -1,7 +1,7 @@
 // The Sites page: the list, and the form for a new site. `#sites/NAME` opens one.
 
 import { h, many } from "./draw.js";
-import { live, on } from "./live.js";
+import { on } from "./live.js";
 import { call, createAction, createStatus, drawTable, labelInput, showError } from "./sites-common.js";
 import { openSite } from "./sites-detail.js";
 import { drafts } from "./sites-editor.js";
@@ -57,12 +57,12 @@ export function drawPage(page, { path: [name], signal }) {
   const status = createStatus();
   let isOpen = false;
   const open = async () => {
-    if (isOpen || live.state === "loading") return;
-    isOpen = Boolean(getCluster()?.may_change);
-    status.textContent = isOpen ? "Loading…" : "This page needs the console key. Run meridian open --console.";
-    if (isOpen) await (name ? openSite(page, encodeURIComponent(name), signal) : openList(page, signal)).catch((error) => showError(status, error));
+    if (isOpen || !getCluster()) return;
+    isOpen = true;
+    status.textContent = "Loading…";
+    await (name ? openSite(page, encodeURIComponent(name), signal) : openList(page, signal)).catch((error) => showError(status, error));
   };
   page.replaceChildren(h("h1", {}, "Sites"), status);
-  on("state cluster", signal, open);
+  on("cluster", signal, open);
   open();
 }

@@ -39,7 +39,7 @@ export const CAUSES = {
   variant: "Variant", rule: "Cache skipped", method: "Method", "not-stored": "Not cacheable", failed: "Origin errors",
 };
 
-/** @returns {{ may_change: boolean, site: string | null } | null} */
+/** @returns {{ site: string | null } | null} */
 export const getCluster = () => live.cluster;
 
 /**

@@ -1,7 +1,7 @@
 // The Traffic page, at `#traffic/SITE/LIST/RANGE/REGION`: charts, causes of misses, top lists and live requests.
 
 import { choice, clock, count, h, keep, many, percent } from "./draw.js";
-import { get, live, on } from "./live.js";
+import { get, on } from "./live.js";
 import { quoted } from "./parts.js";
 import { formatSince } from "./problems.js";
 import { createCauses } from "./traffic-causes.js";
@@ -60,8 +60,7 @@ function createSummary(showErrors) {
 export function trafficPage(page, { path: [site = "", firstList, range = "", region = ""], signal }) {
   const filter = { range: Object.hasOwn(RANGES, range) ? range : "5m", site, region };
   let polling = new AbortController(), watching = new AbortController(), listToReveal = firstList === "errors" ? firstList : "";
-  /** @type {boolean | undefined} */
-  let hasKey;
+  let isStarted = false;
   // Back from the explain and purge pages returns to the same view.
   const saveRoute = () => history.replaceState(null, "", `#traffic/${[filter.site, top.getList(), filter.range, filter.region].map(encodeURIComponent).join("/")}`);
   const followCharts = () => {
@@ -97,7 +96,7 @@ export function trafficPage(page, { path: [site = "", firstList, range = "", reg
   const restart = () => {
     polling.abort();
     polling = new AbortController();
-    if (!hasKey) return;
+    if (!isStarted) return;
     const current = AbortSignal.any([signal, polling.signal]);
     let updatedAt = 0;
     startPolling(current, INTERVAL_MS, async () => {
@@ -107,21 +106,18 @@ export function trafficPage(page, { path: [site = "", firstList, range = "", reg
       show(report);
     }, (error) => setText(problem, `✕ ${updatedAt ? `Not updated since ${clock(updatedAt)}` : "Cannot load the traffic"}: ${error.message}. Retrying.`));
   };
-  const checkKey = () => {
-    const now = live.state === "locked" ? false : getCluster()?.may_change;
-    if (now === hasKey) return;
-    hasKey = now;
-    summary.showMessage(hasKey ? "Loading…" : "URLs and client addresses need the console key. Run meridian open --console, or open the link that meridian up printed.");
-    figures.hidden = tail.element.hidden = true;
-    setText(problem, "");
+  const start = () => {
+    if (isStarted || !getCluster()) return;
+    isStarted = true;
+    summary.showMessage("Loading…");
     tail.setSite(null);
     restart();
   };
   summary.showMessage("Connecting to the console…");
-  tail.element.hidden = true;
+  figures.hidden = tail.element.hidden = true;
   page.replaceChildren(h("div", { class: "overview" }, h("h1", {}, "Traffic"), h("div", { class: "controls" }, sites.element, regions.element, ranges)),
     charts.element, h("div", { class: "summary" }, h("h2", {}, "Totals"), summary.element, problem), figures, tail.element);
-  on("state cluster", signal, checkKey);
-  checkKey();
+  on("cluster", signal, start);
+  start();
   followCharts();
 }

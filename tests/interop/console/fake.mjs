@@ -1,7 +1,7 @@
 // A stand-in for the console and its cluster, for states that are hard to produce: a hundred edges, values
 // in conflict, replicas out of reach. It speaks the console's API, and counts invented requests.
 //
-//   node tests/interop/console/fake.mjs [--port 8600] [--edges 3] [--direct] [--foreign] [--locked] [--far] [--idle]
+//   node tests/interop/console/fake.mjs [--port 8600] [--edges 3] [--direct] [--foreign] [--far] [--idle]
 //                               [--failures origin|edge|quorum|disk]...
 
 import fs from 'node:fs'
@@ -54,8 +54,8 @@ export class Fake {
   #streams = new Map() // the paths that each watches, with what it was told
   #number = 0
 
-  constructor ({ edges = 3, direct = false, foreign = false, locked = false, far = false, idle = false, failures = [] } = {}) {
-    Object.assign(this, { direct, foreign, locked, far, idle, failures, roll: dice(7), begun: Date.now() - 300_000 })
+  constructor ({ edges = 3, direct = false, foreign = false, far = false, idle = false, failures = [] } = {}) {
+    Object.assign(this, { direct, foreign, far, idle, failures, roll: dice(7), begun: Date.now() - 300_000 })
     this.codes = Object.keys(PLACES).slice(0, edges > 8 ? 8 : 3)
     this.nodes = Array.from({ length: edges }, (_, at) => {
       const region = this.codes[at % this.codes.length]
@@ -114,7 +114,6 @@ export class Fake {
     return {
       at: this.now(),
       time: new Date().toISOString(),
-      may_change: !this.locked,
       direct: this.direct,
       foreign_origin: this.foreign,
       consistency: 'cp',
@@ -342,6 +341,6 @@ export class Fake {
 
 if (process.argv[1] === import.meta.filename) {
   const flag = { type: 'boolean', default: false }
-  const { values } = parseArgs({ options: { port: { type: 'string', default: '8600' }, edges: { type: 'string', default: '3' }, direct: flag, foreign: flag, locked: flag, far: flag, idle: flag, failures: { type: 'string', multiple: true } } })
+  const { values } = parseArgs({ options: { port: { type: 'string', default: '8600' }, edges: { type: 'string', default: '3' }, direct: flag, foreign: flag, far: flag, idle: flag, failures: { type: 'string', multiple: true } } })
   console.log(await new Fake({ ...values, edges: Number(values.edges) }).listen(Number(values.port)))
 }

@@ -19,14 +19,8 @@ async function checkReport ({ open, claim }) {
   claim('long URLs fit', await screen.see('document.documentElement.scrollWidth <= innerWidth'), await screen.text())
 }
 
-async function checkNoKey ({ open, claim }) {
-  const screen = await open('outage', {})
-  claim('the page asks for the key', await showsText(screen, 'needs the console key'), await screen.text())
-}
-
 export const OUTAGE_STATES = [
-  ['outage: a report', before({}, checkReport)],
-  ['outage: no key', before({ locked: true }, checkNoKey)]
+  ['outage: a report', before({}, checkReport)]
 ]
 
 async function checkPage ({ chromium, claim, cdn, site }) {

@@ -103,13 +103,6 @@ async function barred ({ open, claim }) {
   claim('a foreign origin gets no faults', await screen.becomes("document.body.innerText.includes('cannot inject faults')"), await screen.text())
 }
 
-async function locked ({ open, claim }) {
-  const screen = await open('purges', {})
-  claim('without the key the page says how to get it', (await screen.text()).includes('Open the link that meridian up printed'), await screen.text())
-  claim('and its buttons are off', await screen.becomes("document.querySelector('form button').ariaDisabled === 'true'"), 'they are not')
-  claim('while everything is visible', await screen.becomes("document.querySelectorAll('.arrivals li').length === 3"), await screen.text())
-}
-
 async function lost ({ fake, url, open, claim }) {
   const screen = await open('map', {})
   await screen.becomes("document.querySelector('.region')")
@@ -179,7 +172,6 @@ export const STATES = [
   ['colours and motion', before({}, looks)],
   ['100 edges', before({ edges: 100 }, hundred)],
   ['no links, foreign origin', before({ direct: true, foreign: true }, barred)],
-  ['no key', before({ locked: true }, locked)],
   ['a key in the address', before({}, key)],
   ['disconnected', before({}, lost)],
   ['another host', before({ far: true }, far)],

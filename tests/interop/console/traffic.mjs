@@ -118,12 +118,6 @@ async function checkFailures ({ fake, open, claim }) {
   claim('the page recovers', await screen.becomes(`!${selectText('.summary')}.includes('✕')`), await screen.text())
 }
 
-async function checkNoKey ({ fake, open, claim }) {
-  const screen = await open('traffic', {})
-  claim('the page asks for the key, and polls nothing', await showsText(screen, 'main', 'need the console key') && fake.traffic.queries.length === 0, await screen.text())
-  claim('the charts need none', await showsText(screen, '.charts', 'Bandwidth'), await screen.text())
-}
-
 async function checkWidths ({ open, claim }) {
   const screen = await open('traffic/shop', {})
   await screen.becomes(`${ROWS}.length > 0`)
@@ -140,7 +134,6 @@ export const TRAFFIC_STATES = [
   ['traffic: the tail', before({}, checkTail)],
   ['traffic: a hidden tab', before({}, checkHidden)],
   ['traffic: empty and failing', before({}, checkFailures)],
-  ['traffic: no key', before({ locked: true }, checkNoKey)],
   ['traffic: widths', before({}, checkWidths)]
 ]
 
