@@ -145,8 +145,12 @@ async function killing (place) {
   const { claim, read } = place
   const screen = await enter(place, 'control')
   await screen.see("window.seen = []; new MutationObserver(() => { const now = document.documentElement.dataset.state; if (seen.at(-1) !== now) seen.push(now) }).observe(document.documentElement, { attributes: true }); 0")
-  process.kill(read().controls[1].pid, 'SIGKILL')
-  claim('a killed replica comes back', await screen.becomes("document.querySelectorAll('.replica:not(.gone)').length === 3"), await screen.text())
+  const { name, pid } = read().controls[1]
+  const gone = "[...document.querySelectorAll('.replica.gone code')].map(one => one.textContent).join()"
+  process.kill(pid, 'SIGSTOP') // after a kill alone, it may be back before the next poll
+  claim('a silent replica is shown as down, and no other', await screen.becomes(`${gone} === '${name}'`), await screen.text())
+  process.kill(pid, 'SIGKILL')
+  claim('once it is killed, it comes back', await screen.becomes("document.querySelectorAll('.replica:not(.gone)').length === 3"), await screen.text())
   process.kill(read().origins[0].pid, 'SIGKILL')
   await screen.go('map')
   const asks = "[...document.querySelectorAll('.region > button:not([aria-busy])')].forEach(one => one.click())"
