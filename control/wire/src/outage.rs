@@ -1,5 +1,7 @@
 //! What an edge would serve if its origins failed now, and rehearsals of such an outage.
 
+use std::fmt;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,30 +17,124 @@ pub const STOP: &str = "stop";
 /// The default and max duration of a rehearsal.
 pub const MAX_REHEARSAL_SECONDS: u64 = 900;
 
-/// A reason: the result depends on a part of the requests that the edge has not recorded.
-pub const UNRECORDED: &str = "unrecorded";
-/// A reason: the queries of a path rarely repeat, so the cached ones say little about the next.
-pub const NEW_QUERIES: &str = "new-queries";
-/// A reason: the edge has no copy, and its shield or the owner of the URL cannot be asked without
-/// revealing the query.
-pub const AT_SHIELD: &str = "at-shield";
+/// How a URL is served in an outage, or why it is not.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reason {
+    /// The edge has no copy, and its shield or the owner of the URL cannot be asked without revealing the query.
+    AtShield,
+    /// The request bypasses the cache.
+    Bypass,
+    /// The edge has lost the control plane, and fails closed.
+    ControlLoss,
+    /// The edge has seen only requests with cookies.
+    Cookie,
+    /// A rule on cookies gives the request a cache key that no seed fills.
+    CookieRule,
+    /// The last response was an error.
+    ErrorStatus,
+    /// The response was evicted.
+    Evicted,
+    /// The response is too old.
+    Expired,
+    /// The response is served at first, but not for long enough.
+    Expires,
+    /// A fresh response is served.
+    Fresh,
+    /// A function handles the request.
+    Function,
+    /// The URL is invalid.
+    InvalidUrl,
+    /// The URL is cached only for another `Accept-Language`.
+    Language,
+    /// A last-resort copy is served.
+    LastResort,
+    /// The method always needs the origin.
+    Method,
+    /// `must-revalidate` or `s-maxage` forbids a stale response.
+    MustRevalidate,
+    /// The URL is cached only for another `Accept` or `User-Agent`.
+    Negotiation,
+    /// The queries of a path rarely repeat, so the cached ones say little about the next.
+    NewQueries,
+    /// `no-cache` forbids a response without the origin.
+    NoCache,
+    /// All requests with this query had cookies.
+    NoCopy,
+    /// The response has no TTL.
+    NoLifetime,
+    /// The response has `no-store`.
+    NoStore,
+    /// The response must be revalidated, but has no validator.
+    NoValidator,
+    /// The edge has not fetched the URL.
+    #[default]
+    NotCached,
+    /// The owner of the URL serves it.
+    Owner,
+    /// Only some ranges are cached.
+    Partial,
+    /// The response has `private`.
+    Private,
+    /// The response was purged.
+    Purged,
+    /// Only other queries are cached.
+    Query,
+    /// The origin redirects without a TTL.
+    Redirect,
+    /// The target of a redirect is not served.
+    RedirectTarget,
+    /// The edge answers without its cache or an origin.
+    Rule,
+    /// A rule answers with an error.
+    RuleError,
+    /// The response sets a cookie.
+    SetCookie,
+    /// A shield serves it.
+    Shield,
+    /// A sibling serves it.
+    Sibling,
+    /// A stale response is served.
+    Stale,
+    /// The status allows no copy.
+    Status,
+    /// The cache key has a parameter such as a click id, so that no copy fits the next visit.
+    TrackingParameter,
+    /// No site has the URL.
+    UnknownSite,
+    /// The result depends on a part of the requests that the edge has not recorded.
+    Unrecorded,
+    /// The URL is cached only for other headers or cookies.
+    Variant,
+    /// The origin has withdrawn the page.
+    Withdrawn,
+    /// Another `detail` of `Cache-Status` for a response that was not cached, or a reason of a later version.
+    #[serde(untagged)]
+    Other(String),
+}
 
-/// A reason: the origin redirects without a TTL. A rule can give it one, and `last_resort`.
-pub const REDIRECT: &str = "redirect";
-/// A reason: the target of a redirect is not served.
-pub const REDIRECT_TARGET: &str = "redirect-target";
-/// A reason: the cache key has a parameter such as a click id, so that no copy fits the next visit.
-pub const TRACKING_PARAMETER: &str = "tracking-parameter";
+impl Reason {
+    /// Whether the result is unknown, rather than a failure.
+    pub fn is_unknown(&self) -> bool {
+        matches!(self, Self::Unrecorded | Self::NewQueries | Self::AtShield | Self::Function)
+    }
 
-/// A reason: the URL is cached only for another `Accept` or `User-Agent`.
-pub const NEGOTIATION: &str = "negotiation";
+    /// Whether the edge merely lacks a copy.
+    pub fn is_absent(&self) -> bool {
+        matches!(self, Self::NotCached | Self::Evicted | Self::Purged)
+    }
+}
 
-/// A reason: the URL is cached only for another `Accept-Language`.
-pub const LANGUAGE: &str = "language";
+impl From<&str> for Reason {
+    fn from(name: &str) -> Self {
+        Self::deserialize(serde_json::Value::from(name)).unwrap_or_default() // any text is a reason
+    }
+}
 
-/// Whether `reason` means that the result is unknown, rather than a failure.
-pub fn is_unknown(reason: &str) -> bool {
-    [UNRECORDED, NEW_QUERIES, AT_SHIELD, "function"].contains(&reason)
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 /// `POST /v1/outage`.
@@ -82,7 +178,8 @@ pub struct Verdict {
     pub seconds_left: Option<u64>,
     /// If it survives: `fresh`, `stale`, `last-resort` or `rule`. Otherwise why not, such as
     /// `not-cached`, `must-revalidate` or `private`.
-    pub reason: String,
+    #[schemars(with = "String")]
+    pub reason: Reason,
     /// What would make it survive, or survive longer.
     pub fix: Option<Fix>,
     /// What advice for `fix` must take into account.
@@ -176,7 +273,8 @@ pub struct Part {
     /// For how long they are answered: 0 if they fail or that is unknown, `null` if there is no end.
     pub seconds_left: Option<u64>,
     /// As in a verdict.
-    pub reason: String,
+    #[schemars(with = "String")]
+    pub reason: Reason,
     /// As in a verdict.
     pub fix: Option<Fix>,
     /// As in a verdict.
@@ -208,12 +306,12 @@ impl Part {
     }
 
     /// `requests` that fail for `reason`, or whose result is unknown.
-    pub fn unserved(requests: u64, reason: &str) -> Self {
-        Self { requests, seconds_left: Some(0), reason: reason.to_owned(), ..Self::default() }
+    pub fn unserved(requests: u64, reason: Reason) -> Self {
+        Self { requests, seconds_left: Some(0), reason, ..Self::default() }
     }
 
     /// Replaces the result, and keeps what describes the requests.
-    pub fn mark_unserved(&mut self, reason: &str) {
+    pub fn mark_unserved(&mut self, reason: Reason) {
         let query = std::mem::take(&mut self.query);
         *self = Self { query, is_file: self.is_file, ..Self::unserved(self.requests, reason) };
     }
@@ -269,4 +367,21 @@ pub struct Rehearsal {
     pub expires: u64,
     /// Whether all edges with the same `shield.secret_file` accept it. Otherwise only this edge does.
     pub is_shared: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::Reason;
+
+    #[test]
+    fn a_reason_keeps_its_name_whether_or_not_it_is_known() {
+        for (name, want) in
+            [("not-cached", Reason::NotCached), ("max-body", Reason::Other("max-body".to_owned()))]
+        {
+            assert_eq!(Reason::from(name), want);
+            assert_eq!((json!(want), want.to_string()), (json!(name), name.to_owned()));
+        }
+    }
 }

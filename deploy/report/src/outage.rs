@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use meridian_control_wire::EdgeView;
-use meridian_control_wire::outage::{Fix, OutageQuery, OutageVerdicts};
+use meridian_control_wire::outage::{Fix, OutageQuery, OutageVerdicts, Reason};
 use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::EdgeTraffic;
 use schemars::JsonSchema;
@@ -195,7 +195,8 @@ pub struct Failure {
     /// The site; `null` if no site has these URLs.
     pub site: Option<String>,
     /// The reason, such as `not-cached` or `must-revalidate`.
-    pub reason: String,
+    #[schemars(with = "String")]
+    pub reason: Reason,
     /// Whether these requests may also be served.
     pub is_unknown: bool,
     /// The reason in one sentence, then its fix.
@@ -227,7 +228,8 @@ pub struct IncompletePage {
     /// The regions in which it is incomplete.
     pub regions: BTreeSet<String>,
     /// The URL of each missing style or script, with the reason.
-    pub missing: BTreeMap<String, String>,
+    #[schemars(with = "BTreeMap<String, String>")]
+    pub missing: BTreeMap<String, Reason>,
 }
 
 /// One URL at one edge.
@@ -245,5 +247,6 @@ pub struct UrlRow {
     /// Whether it counts as a page.
     pub is_page: bool,
     /// `fresh`, `stale`, `last-resort`, `rule`, `owner`, `shield` or `sibling`, or else why it fails.
-    pub reason: String,
+    #[schemars(with = "String")]
+    pub reason: Reason,
 }

@@ -6,7 +6,7 @@ use meridian_control_wire::explain::{
     AppliedRules, DiskEntryInfo, ExplainedBreaker, ExplainedFunction, ExplainedPurges, Explanation,
     INHERITED_BYPASS, MatchingRule, RejectedTag, StoredVariant,
 };
-use meridian_control_wire::outage::{Verdict, is_unknown};
+use meridian_control_wire::outage::Verdict;
 use meridian_report::edges::split_responses;
 use meridian_report::explain::{Explanations, explain_url};
 use meridian_report::traffic::wording::explain_reason;
@@ -78,7 +78,7 @@ async fn query_edges(
 fn format_outage(verdict: &Verdict) -> String {
     let reason = &verdict.reason;
     let text = match verdict.seconds_left {
-        _ if is_unknown(reason) => format!("unknown ({reason})"),
+        _ if reason.is_unknown() => format!("unknown ({reason})"),
         _ if !verdict.survives => format!("fails if the origin is down ({reason})"),
         Some(seconds) => format!("served for {seconds} s if the origin is down ({reason})"),
         None => format!("served if the origin is down ({reason})"),

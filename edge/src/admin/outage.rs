@@ -20,8 +20,8 @@ use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use meridian_config::shared::Scope;
 use meridian_control_node::sys;
 use meridian_control_wire::outage::{
-    MAX_REHEARSAL_SECONDS, MAX_URLS, OutageQuery, OutageVerdicts, REHEARSAL_PATH, Rehearsal,
-    RehearsalRequest, Verdict,
+    MAX_REHEARSAL_SECONDS, MAX_URLS, OutageQuery, OutageVerdicts, REHEARSAL_PATH, Reason,
+    Rehearsal, RehearsalRequest, Verdict,
 };
 use meridian_edge_access::rehearsal::sign_token;
 use meridian_edge_base::message::host;
@@ -162,11 +162,11 @@ struct OutageContext<'a> {
 }
 
 impl OutageContext<'_> {
-    async fn find_verdict(&self, url: &str) -> Result<Verdict, &'static str> {
+    async fn find_verdict(&self, url: &str) -> Result<Verdict, Reason> {
         let Self { edge, query, sites, headers, .. } = self;
-        let mut target = parse_target(url).map_err(|_invalid| "invalid-url")?;
+        let mut target = parse_target(url).map_err(|_invalid| Reason::InvalidUrl)?;
         let routed = || sites.route(|| host::host(&target, headers));
-        let site = self.site.as_ref().or_else(routed).ok_or("unknown-site")?;
+        let site = self.site.as_ref().or_else(routed).ok_or(Reason::UnknownSite)?;
         let default_host =
             || edge.site_host.as_deref().or(site.first_host()).and_then(host::without_port);
         let host = target.host().or_else(default_host).unwrap_or_default();

@@ -4,10 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_wire::outage::{
-    AT_SHIELD, Fix, FixDetail, LANGUAGE, NEGOTIATION, NEW_QUERIES, REDIRECT, REDIRECT_TARGET,
-    TRACKING_PARAMETER, UNRECORDED,
-};
+use meridian_control_wire::outage::{Fix, FixDetail, Reason};
 
 use crate::outage::steering::find_path;
 use crate::outage::{IncompletePage, Options};
@@ -64,64 +61,70 @@ impl RuleNeeds {
     }
 }
 
-pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
+pub(super) fn summarize_failure(reason: &Reason, fix: Option<Fix>) -> String {
     let cause = match reason {
-        "not-cached" => "The URL is not cached",
-        "evicted" => "The response was evicted to make room",
-        "purged" => "The response was purged, or a POST went or redirected to its URL",
-        "withdrawn" => "The origin has denied the page, or does not have it",
-        "expired" => "The cached response is too old",
-        "expires" => "The cached response is served at first, but expires too soon",
-        "must-revalidate" => "must-revalidate or s-maxage forbids serving the response stale",
-        "no-cache" => "no-cache forbids serving the response without the origin",
-        "bypass" => "These requests bypass the cache, for example because of a login cookie",
-        "control-loss" => {
+        Reason::NotCached => "The URL is not cached",
+        Reason::Evicted => "The response was evicted to make room",
+        Reason::Purged => "The response was purged, or a POST went or redirected to its URL",
+        Reason::Withdrawn => "The origin has denied the page, or does not have it",
+        Reason::Expired => "The cached response is too old",
+        Reason::Expires => "The cached response is served at first, but expires too soon",
+        Reason::MustRevalidate => "must-revalidate or s-maxage forbids serving the response stale",
+        Reason::NoCache => "no-cache forbids serving the response without the origin",
+        Reason::Bypass => "These requests bypass the cache, for example because of a login cookie",
+        Reason::ControlLoss => {
             "The edge has no connection to the control plane, and does not use its cache"
         }
-        "variant" if fix.is_none() => {
+        Reason::Variant if fix.is_none() => {
             "The URL is cached, but not for the headers or cookies of these requests. \
              meridian traffic misses shows which of them the cache key could omit"
         }
-        "set-cookie" => "The response sets a cookie, which may be a session or CSRF token",
-        TRACKING_PARAMETER => {
+        Reason::SetCookie => "The response sets a cookie, which may be a session or CSRF token",
+        Reason::TrackingParameter => {
             "Each new value of a tracking parameter needs the origin. \
              To ignore it, see meridian help site.query.drop"
         }
-        NEGOTIATION => {
+        Reason::Negotiation => {
             "The URL is cached, but not for the Accept or User-Agent of these requests. \
              Each value needs its own copy, which only a request with it and without cookies makes"
         }
-        LANGUAGE => {
+        Reason::Language => {
             "The URL is cached, but not for the Accept-Language of these requests. \
              For one copy per language, see meridian help site.languages"
         }
-        REDIRECT => "The origin redirects without a TTL",
-        REDIRECT_TARGET => "A redirect leads to these URLs, which are not served",
-        "variant" => "The URL is cached, but not for the headers or cookies of these requests",
-        "cookie-rule" => {
+        Reason::Redirect => "The origin redirects without a TTL",
+        Reason::RedirectTarget => "A redirect leads to these URLs, which are not served",
+        Reason::Variant => {
+            "The URL is cached, but not for the headers or cookies of these requests"
+        }
+        Reason::CookieRule => {
             "A rule on cookies gives these requests their own cache key, which has no copy. Seeds and \
              clients without cookies do not fill it"
         }
-        "no-copy" => {
+        Reason::NoCopy => {
             "Only a request without cookies can make a copy. Seed these URLs \
              with their queries: meridian outage --trace LOG prints the command"
         }
-        "method" => "Requests such as POST always need the origin",
-        NEW_QUERIES => "These queries are cached but rarely repeat, and a new query would fail",
-        AT_SHIELD => {
+        Reason::Method => "Requests such as POST always need the origin",
+        Reason::NewQueries => {
+            "These queries are cached but rarely repeat, and a new query would fail"
+        }
+        Reason::AtShield => {
             "These requests go to another edge, which may have a copy. Check full URLs with --url"
         }
-        UNRECORDED => {
+        Reason::Unrecorded => {
             "The result depends on a query, cookie or header that the edge has not recorded. \
              Check such a request with --url and --header"
         }
-        "rule-error" => "A rule answers with an error, such as a maintenance page",
-        "partial" => "Only parts of the response are cached",
-        "error-status" => "The last response was an error",
-        "function" => "A function handles these requests. Test them with meridian open --outage",
-        "unknown-site" => "No site has this host",
-        "invalid-url" => "The URL is invalid",
-        other => &format!("The response was not cached: {}", explain_reason(other)),
+        Reason::RuleError => "A rule answers with an error, such as a maintenance page",
+        Reason::Partial => "Only parts of the response are cached",
+        Reason::ErrorStatus => "The last response was an error",
+        Reason::Function => {
+            "A function handles these requests. Test them with meridian open --outage"
+        }
+        Reason::UnknownSite => "No site has this host",
+        Reason::InvalidUrl => "The URL is invalid",
+        other => &format!("The response was not cached: {}", explain_reason(&other.to_string())),
     };
     let remedy = match fix {
         Some(Fix::LastResort) => " A last_resort rule keeps the guests' copy for an outage.",
@@ -159,8 +162,7 @@ pub(super) fn build_advice(
 /// The next step for the styles and scripts that `pages` lack.
 pub(super) fn advise_on_assets(pages: &[IncompletePage], options: &Options) -> Option<String> {
     let missing: BTreeMap<_, _> = pages.iter().flat_map(|page| &page.missing).collect();
-    let is_seedable = |reason: &str| ["not-cached", "evicted", "purged"].contains(&reason);
-    let uncached = missing.iter().filter(|(_, reason)| is_seedable(reason));
+    let uncached = missing.iter().filter(|(_, reason)| reason.is_absent());
     format_seed(&Vec::from_iter(uncached.map(|(url, _)| url.as_str())), options)
         .or_else(|| Some(format_check(missing.keys().next()?, options)))
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control_wire::Intent;
-use meridian_control_wire::outage::{Fix, Part, REDIRECT_TARGET, UNRECORDED, Verdict, is_unknown};
+use meridian_control_wire::outage::{Fix, Part, Reason, Verdict};
 
 use crate::edges::Edge;
 use crate::outage::advice::{
@@ -38,14 +38,14 @@ impl Counts {
         self.now += count_served(0);
         self.after_1h += count_served(3_600);
         self.after_1d += count_served(86_400);
-        self.unknown += if is_unknown(&part.reason) { part.requests } else { 0 };
+        self.unknown += if part.reason.is_unknown() { part.requests } else { 0 };
     }
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Cause<'v> {
     site: Option<&'v str>,
-    reason: String,
+    reason: Reason,
     fix: Option<Fix>,
     needs_origin: bool,
     needs_purge: bool,
@@ -104,21 +104,21 @@ impl<'v> Totals<'v> {
             let is_immediate = part.fix == Some(Fix::LastResort) && part.fix_detail.is_immediate;
             let cause = Cause {
                 site: verdict.site.as_deref(),
-                reason: find_reason(part, after).to_owned(),
+                reason: find_reason(part, after),
                 fix: part.fix,
                 needs_origin: part.fix.is_some() && !is_immediate,
                 needs_purge: part.fix_detail.needs_purge,
             };
             // It is the target that needs a fix.
             if let Some(target) =
-                verdict.location.as_ref().filter(|_| part.reason == REDIRECT_TARGET)
+                verdict.location.as_ref().filter(|_| part.reason == Reason::RedirectTarget)
             {
                 name_url(target, verdict).clone_into(&mut name);
             }
             self.needs.entry(cause.site).or_default().add_url(&name, &part.fix_detail, after);
             let group = self.groups.entry(cause).or_default();
             group.regions.insert(&edge.region);
-            group.has_writes |= parts.iter().any(|part| part.reason == "method");
+            group.has_writes |= parts.iter().any(|part| part.reason == Reason::Method);
             group.page_requests += views.unwrap_or_default();
             *group.urls.entry(name).or_default() += part.requests;
         }
@@ -134,7 +134,7 @@ impl<'v> Totals<'v> {
             edge: edge.name.clone(),
             survives: main.is_some_and(|part| part.survives_after(after)),
             is_page,
-            reason: main.map(|part| find_reason(part, after)).unwrap_or_default().to_owned(),
+            reason: main.map(|part| find_reason(part, after)).unwrap_or_default(),
         };
         if row.is_page {
             *self.pages.entry(page).or_insert(true) &= row.survives;
@@ -246,7 +246,7 @@ fn split_requests(url: &WeightedUrl, verdict: &Verdict) -> Vec<Part> {
         // The verdict is for one of the path's queries. If the edge has judged no others,
         // its past hits were for cached ones.
         let unknown = if parts.is_empty() { url.misses.min(rest) } else { rest };
-        parts.push(Part::unserved(unknown, UNRECORDED));
+        parts.push(Part::unserved(unknown, Reason::Unrecorded));
         rest -= unknown;
     }
     parts.push(Part::new(rest, verdict));
@@ -255,7 +255,7 @@ fn split_requests(url: &WeightedUrl, verdict: &Verdict) -> Vec<Part> {
         // A cookie that the origin sets is its own.
         part.fix.take_if(|fix| *fix == Fix::StripCookie);
         if part.survives_after(0) && !part.survives_after(MAX_USELESS_SECONDS) {
-            part.reason = find_reason(part, MAX_USELESS_SECONDS).to_owned();
+            part.reason = find_reason(part, MAX_USELESS_SECONDS);
             part.seconds_left = Some(0);
         }
     }
@@ -263,17 +263,21 @@ fn split_requests(url: &WeightedUrl, verdict: &Verdict) -> Vec<Part> {
 }
 
 /// How `part` is served after `seconds`, or why it is not.
-fn find_reason(part: &Part, seconds: u64) -> &str {
+fn find_reason(part: &Part, seconds: u64) -> Reason {
     let expires = part.survives_after(0) && !part.survives_after(seconds);
-    if expires && part.reason != REDIRECT_TARGET { "expires" } else { &part.reason }
+    if expires && part.reason != Reason::RedirectTarget {
+        Reason::Expires
+    } else {
+        part.reason.clone()
+    }
 }
 
 /// Why an asset is missing after `seconds`.
-fn explain_asset(verdict: &Verdict, seconds: u64) -> &str {
+fn explain_asset(verdict: &Verdict, seconds: u64) -> Reason {
     match (verdict.survives, verdict.survives_after(seconds)) {
-        (false, _) => &verdict.reason,
-        (true, false) => "expires",
-        (true, true) => "query",
+        (false, _) => verdict.reason.clone(),
+        (true, false) => Reason::Expires,
+        (true, true) => Reason::Query,
     }
 }
 
@@ -328,13 +332,13 @@ fn build_failure(
         }
         summary.extend(needs.describe_raise(fix, &urls));
     }
-    if let Some(target) = urls.first().filter(|_| cause.reason == REDIRECT_TARGET) {
+    if let Some(target) = urls.first().filter(|_| cause.reason == Reason::RedirectTarget) {
         summary = format!("{summary} To see why: {}", format_check(target, options));
     }
     Failure {
         site: cause.site.map(str::to_owned),
         reason: cause.reason.clone(),
-        is_unknown: is_unknown(&cause.reason),
+        is_unknown: cause.reason.is_unknown(),
         summary,
         share,
         page_share: compute_share(group.page_requests, count_checked(&totals.page_requests)),
@@ -353,7 +357,7 @@ fn list_incomplete_pages(edges: &[EdgeFindings], seconds: u64) -> Vec<Incomplete
         let same_region = edges.iter().filter(|other| other.region == edge.region);
         let assets = same_region.flat_map(|other| &other.assets);
         let failing = assets.filter(|asset| asset.by_query || !asset.survives_after(seconds));
-        let reasons: BTreeMap<&String, &str> =
+        let reasons: BTreeMap<&String, Reason> =
             failing.map(|asset| (&asset.url, explain_asset(asset, seconds))).collect();
         for page in &edge.pages {
             for (asset, reason) in page.assets.iter().filter_map(|url| reasons.get_key_value(url)) {
@@ -364,7 +368,7 @@ fn list_incomplete_pages(edges: &[EdgeFindings], seconds: u64) -> Vec<Incomplete
                     missing: BTreeMap::new(),
                 });
                 row.regions.insert(edge.region.clone());
-                row.missing.insert(name_url(asset, page).to_owned(), (*reason).to_owned());
+                row.missing.insert(name_url(asset, page).to_owned(), reason.clone());
             }
         }
     }

@@ -6,9 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use meridian_control_wire::outage::{
-    AT_SHIELD, MAX_URLS, OutageQuery, Part, REDIRECT, REDIRECT_TARGET, Verdict, is_unknown,
-};
+use meridian_control_wire::outage::{MAX_URLS, OutageQuery, Part, Reason, Verdict};
 use meridian_control_wire::traffic::{EdgeTraffic, TopList};
 use tokio::task::JoinSet;
 
@@ -214,7 +212,7 @@ impl<A: EdgeApi> Survey<'_, A> {
     ) {
         let query = &OutageQuery { any_query: false, ..query.clone() };
         let find_next = |verdict: &Verdict| {
-            let has_fix = verdict.fix.is_some() || verdict.reason == REDIRECT;
+            let has_fix = verdict.fix.is_some() || verdict.reason == Reason::Redirect;
             verdict.location.clone().filter(|_| verdict.survives || has_fix)
         };
         let mut pending: Vec<Vec<(String, &mut Verdict)>> = Vec::new();
@@ -271,7 +269,7 @@ impl<A: EdgeApi> Survey<'_, A> {
         for (id, verdict) in moved {
             let other = known.get(&id).cloned().unwrap_or_else(|| Verdict {
                 url: id.1,
-                reason: AT_SHIELD.to_owned(),
+                reason: Reason::AtShield,
                 ..Verdict::default()
             });
             if !other.survives && other.sharing.siblings.is_empty() {
@@ -307,15 +305,22 @@ impl<A: EdgeApi> Survey<'_, A> {
 /// An edge that has not fetched a URL would advise a seed, of which another knows that it fails.
 fn share_reasons(verdicts: &mut [Vec<Verdict>]) {
     let is_uncacheable = |verdict: &&Verdict| {
-        [REDIRECT, "set-cookie", "no-lifetime", "no-validator", "private", "no-store"]
-            .contains(&&*verdict.reason)
+        matches!(
+            verdict.reason,
+            Reason::Redirect
+                | Reason::SetCookie
+                | Reason::NoLifetime
+                | Reason::NoValidator
+                | Reason::Private
+                | Reason::NoStore
+        )
     };
     let uncacheable = verdicts.iter().flatten().filter(is_uncacheable);
     let mut known: BTreeMap<_, _> = uncacheable.map(|it| (it.url.clone(), it.clone())).collect();
     for served in verdicts.iter().flatten().filter(|it| it.survives) {
         known.remove(&served.url);
     }
-    for verdict in verdicts.iter_mut().flatten().filter(|it| it.reason == "not-cached") {
+    for verdict in verdicts.iter_mut().flatten().filter(|it| it.reason == Reason::NotCached) {
         let Some(other) = known.get(&verdict.url) else { continue };
         verdict.reason.clone_from(&other.reason);
         verdict.fix = other.fix;
@@ -328,19 +333,20 @@ fn share_reasons(verdicts: &mut [Vec<Verdict>]) {
 /// Gives `redirect` the result of `target`, if that fails first. Its `location` is then that URL.
 fn limit_to_target(redirect: &mut Verdict, target: &Verdict) {
     let Some(end) = Part::new(0, target).seconds_left else { return };
-    let reason = if is_unknown(&target.reason) { &target.reason } else { REDIRECT_TARGET };
+    let reason =
+        if target.reason.is_unknown() { target.reason.clone() } else { Reason::RedirectTarget };
     // A rule for an uncached redirect is useless if nothing can save its target.
     let is_lost = !target.survives
         && target.fix.is_none()
-        && target.reason != REDIRECT
-        && !is_unknown(&target.reason);
-    let has_fix = |part: &Part| part.fix.is_some() || part.reason == REDIRECT;
+        && target.reason != Reason::Redirect
+        && !target.reason.is_unknown();
+    let has_fix = |part: &Part| part.fix.is_some() || part.reason == Reason::Redirect;
     let is_limited = |part: &Part| part.survives_after(end) || is_lost && has_fix(part);
     for part in redirect.parts.iter_mut().filter(|it| it.is_redirect && is_limited(it)) {
         let limited = Part::new(part.requests, target);
         *part = Part {
             query: take(&mut part.query),
-            reason: reason.to_owned(),
+            reason: reason.clone(),
             is_redirect: true,
             ..limited
         };
@@ -348,7 +354,7 @@ fn limit_to_target(redirect: &mut Verdict, target: &Verdict) {
     if is_limited(&Part::new(0, redirect)) {
         redirect.survives = target.survives;
         redirect.seconds_left = Some(end);
-        reason.clone_into(&mut redirect.reason);
+        redirect.reason = reason;
         redirect.fix = target.fix;
         redirect.fix_detail.clone_from(&target.fix_detail);
         redirect.location = Some(target.url.clone());
@@ -359,8 +365,8 @@ fn limit_to_target(redirect: &mut Verdict, target: &Verdict) {
 /// and cookies.
 fn doubt_parts(verdict: &mut Verdict, is_elsewhere: impl Fn(&Part) -> bool) {
     for part in &mut verdict.parts {
-        if part.survives_after(0) && part.reason != "rule" && is_elsewhere(part) {
-            part.mark_unserved(AT_SHIELD);
+        if part.survives_after(0) && part.reason != Reason::Rule && is_elsewhere(part) {
+            part.mark_unserved(Reason::AtShield);
         }
     }
 }

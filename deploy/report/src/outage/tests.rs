@@ -52,7 +52,7 @@ fn survive_for(seconds: u64) -> Verdict {
 }
 
 fn fail_with(reason: &str) -> Verdict {
-    Verdict { reason: reason.to_owned(), seconds_left: Some(0), ..Verdict::default() }
+    Verdict { reason: reason.into(), seconds_left: Some(0), ..Verdict::default() }
 }
 
 #[tokio::test]
@@ -70,8 +70,11 @@ async fn weighs_urls_and_reports_the_unjudged_queries_of_an_older_edge_as_unknow
     let answered = [now, after_1h, after_1d, share].map(|share| share.unwrap() * 80.0);
     assert_eq!((answered, report.coverage), ([55.0, 35.0, 20.0, 35.0], 0.8));
     let failures =
-        Vec::from_iter(report.failures.iter().map(|one| (&*one.reason, one.share * 80.0)));
-    assert_eq!(failures, [("expires", 20.0), ("private", 20.0), ("unrecorded", 5.0)]);
+        Vec::from_iter(report.failures.iter().map(|one| (one.reason.clone(), one.share * 80.0)));
+    assert_eq!(
+        failures,
+        [(Reason::Expires, 20.0), (Reason::Private, 20.0), (Reason::Unrecorded, 5.0)]
+    );
     assert_eq!(report.unknown * 80.0, 5.0);
 }
 
@@ -81,7 +84,10 @@ async fn a_response_that_lasts_only_seconds_fails_from_the_start() {
         Some(survive_for(if url == "/page" { 4 } else { 3 }))
     })];
     let report = build_report(&edges, Options::default()).await;
-    assert_eq!((report.regions[0].now, &*report.failures[0].reason), (Some(0.5), "expires"));
+    assert_eq!(
+        (report.regions[0].now, report.failures[0].reason.clone()),
+        (Some(0.5), Reason::Expires)
+    );
 }
 
 #[tokio::test]
@@ -106,9 +112,17 @@ async fn takes_the_better_of_edge_and_shield() {
     ];
     let build_options = || Options { after_seconds: 10, lists_urls: true, ..Options::default() };
     let report = build_report(&edges, build_options()).await;
-    let rows = Vec::from_iter(report.urls.iter().map(|row| (row.survives, &*row.reason)));
-    assert_eq!(rows[..4], [(true, "shield"), (true, "fresh"), (true, "fresh"), (false, "private")]);
-    assert_eq!(rows[4], (false, "control-loss"));
+    let rows = Vec::from_iter(report.urls.iter().map(|row| (row.survives, row.reason.clone())));
+    assert_eq!(
+        rows[..4],
+        [
+            (true, Reason::Shield),
+            (true, Reason::Fresh),
+            (true, Reason::Fresh),
+            (false, Reason::Private)
+        ]
+    );
+    assert_eq!(rows[4], (false, Reason::ControlLoss));
     let alone = build_report(&edges[..1], build_options()).await;
     assert_eq!((alone.share, alone.unchecked_shields), (Some(0.2), vec!["iad".to_owned()]));
 }
@@ -128,15 +142,15 @@ async fn a_url_survives_if_it_does_at_its_owner_or_behind_that_at_the_shield() {
         }),
     ];
     let report = build_report(&edges, Options { lists_urls: true, ..Options::default() }).await;
-    let rows = Vec::from_iter(report.urls.iter().map(|row| (row.survives, &*row.reason)));
-    assert_eq!(rows, [(true, "owner"), (true, "shield"), (false, "private")]);
+    let rows = Vec::from_iter(report.urls.iter().map(|row| (row.survives, row.reason.clone())));
+    assert_eq!(rows, [(true, Reason::Owner), (true, Reason::Shield), (false, Reason::Private)]);
 }
 
 #[tokio::test]
 async fn a_shield_does_not_serve_the_parts_that_bypass_the_cache() {
     let edges = [
         build_edge("fra", &["/"], |_| {
-            let parts = vec![Part::unserved(5, "bypass")];
+            let parts = vec![Part::unserved(5, Reason::Bypass)];
             Some(Verdict { shield: Some("iad".to_owned()), parts, ..fail_with("not-cached") })
         }),
         build_edge("iad", &[], |_| Some(survive_for(100))),
@@ -190,7 +204,7 @@ async fn a_page_whose_requests_all_fail_is_not_incomplete() {
             Verdict { is_page: true, assets: ["/lost.js".to_owned()].into(), ..survive_for(60) };
         Some(match url {
             "/served" => page,
-            "/failing" => Verdict { parts: vec![Part::unserved(20, "query")], ..page },
+            "/failing" => Verdict { parts: vec![Part::unserved(20, Reason::Query)], ..page },
             _ => fail_with("not-cached"),
         })
     })];

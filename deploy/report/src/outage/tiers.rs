@@ -1,11 +1,7 @@
 //! Follows a request from its edge to the owner of its URL, a shield and their siblings, and combines
 //! their verdicts. Each edge names the next ones, with the functions that route a real request.
 
-use meridian_control_wire::outage::{Sharing, Verdict};
-
-const OWNER: &str = "owner";
-const SHIELD: &str = "shield";
-const SIBLING: &str = "sibling";
+use meridian_control_wire::outage::{Reason, Sharing, Verdict};
 
 /// Returns the verdict of the named edge for the same URL; `None` if it is not known.
 pub type FindVerdict<'f> = &'f mut dyn FnMut(&str) -> Option<Verdict>;
@@ -23,18 +19,21 @@ pub fn combine_verdicts(own: &Verdict, find: FindVerdict<'_>) -> Verdict {
     // The edge that fetches the URL for its region.
     let mut fetcher = owner.unwrap_or_else(|| own.clone());
     if let Some(shield) = &shield {
-        apply_parent(&mut fetcher, shield, SHIELD);
+        apply_parent(&mut fetcher, shield, Reason::Shield);
     }
     let fetcher = search_siblings(fetcher, find);
     if !has_owner {
         return fetcher;
     }
-    apply_parent(&mut combined, &fetcher, OWNER);
+    apply_parent(&mut combined, &fetcher, Reason::Owner);
     combined
 }
 
 fn skips_other_caches(verdict: &Verdict) -> bool {
-    matches!(&*verdict.reason, "control-loss" | "function" | "bypass" | "rule" | "rule-error")
+    matches!(
+        verdict.reason,
+        Reason::ControlLoss | Reason::Function | Reason::Bypass | Reason::Rule | Reason::RuleError
+    )
 }
 
 /// An edge takes the first copy that it may use, even if that one is too old.
@@ -46,13 +45,13 @@ fn search_siblings(mut own: Verdict, find: FindVerdict<'_>) -> Verdict {
     let void_until = *invalidated_at.max(withdrawn_at);
     let is_usable = |copy: &Verdict| copy.sharing.may_move && copy.sharing.cached_at > void_until;
     if let Some(copy) = siblings.iter().filter_map(|name| find(name)).find(is_usable) {
-        adopt_result(&mut own, &copy, SIBLING);
+        adopt_result(&mut own, &copy, Reason::Sibling);
     }
     own
 }
 
 /// Combines an edge's verdict with that of the owner or shield, which `tier` names.
-fn apply_parent(own: &mut Verdict, parent: &Verdict, tier: &str) {
+fn apply_parent(own: &mut Verdict, parent: &Verdict, tier: Reason) {
     if skips_other_caches(own) {
         return;
     }
@@ -67,24 +66,24 @@ fn apply_parent(own: &mut Verdict, parent: &Verdict, tier: &str) {
         own.survives = own.sharing.fresh_seconds > 0;
         own.fix = None;
         if !own.survives {
-            "withdrawn".clone_into(&mut own.reason);
+            own.reason = Reason::Withdrawn;
         }
     }
     let rank = |entry: &Verdict| {
         entry.survives.then_some((!entry.by_query, entry.seconds_left.unwrap_or(u64::MAX)))
     };
     // The parent may know why seeding would not help. Only the owner tries to cache a URL.
-    let knows_more = own.reason == "not-cached" || tier == OWNER && !own.survives;
+    let knows_more = own.reason == Reason::NotCached || tier == Reason::Owner && !own.survives;
     if rank(parent) > rank(own) || knows_more {
         adopt_result(own, parent, tier);
     }
 }
 
 /// Takes the result of `other`, and keeps what describes the edge itself.
-fn adopt_result(own: &mut Verdict, other: &Verdict, tier: &str) {
+fn adopt_result(own: &mut Verdict, other: &Verdict, tier: Reason) {
     if !own.survives {
-        let has_copy = other.survives && ![SHIELD, SIBLING].contains(&&*other.reason);
-        own.reason = if has_copy { tier.to_owned() } else { other.reason.clone() };
+        let has_copy = other.survives && !matches!(other.reason, Reason::Shield | Reason::Sibling);
+        own.reason = if has_copy { tier } else { other.reason.clone() };
     }
     own.survives = other.survives;
     own.seconds_left = other.seconds_left;

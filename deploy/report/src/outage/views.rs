@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use meridian_control_wire::outage::{Part, Verdict};
+use meridian_control_wire::outage::{Part, Reason, Verdict};
 
 use crate::outage::steering::find_path;
 use crate::outage::survey::{EdgeFindings, MAX_REDIRECTS};
@@ -119,7 +119,7 @@ fn take_share(counted: &mut u64, count: u64, total: u64, amount: u64) -> u64 {
 }
 
 pub(super) fn may_be_view(part: &Part) -> bool {
-    part.reason != "method" && !part.is_file
+    part.reason != Reason::Method && !part.is_file
 }
 
 fn identify_step<'v>(region: &'v str, verdict: &'v Verdict) -> StepId<'v> {

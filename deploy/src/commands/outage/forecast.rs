@@ -4,13 +4,11 @@
 //! - Each stage is the report of `--after` with that time, so the two agree.
 
 use meridian_config::units::HumanDuration;
+use meridian_control_wire::outage::Reason;
 use meridian_report::outage::{RegionRow, Report};
 
 use crate::commands::outage::stages::STAGES;
 use crate::output::print_notice;
-
-/// The reason of a URL that is served at first.
-pub(super) const EXPIRES: &str = "expires";
 
 /// Selects the shares of pages, or those of all URLs.
 pub(super) type SelectRegions = fn(&Report) -> &[RegionRow];
@@ -67,7 +65,7 @@ impl Forecast {
     /// What fails first of all that is served now.
     pub(super) fn describe_first_loss(&self) -> Option<String> {
         let (time, report) = self.0.iter().find(|(_, it)| has_losses(it, &it.regions))?;
-        let expired = report.failures.iter().filter(|failure| failure.reason == EXPIRES);
+        let expired = report.failures.iter().filter(|failure| failure.reason == Reason::Expires);
         let count: usize = expired.clone().map(|failure| failure.url_count).sum();
         let urls = match expired.flat_map(|failure| &failure.examples).next() {
             Some(first) if count > 1 => format!("{first} and {} more fail", count - 1),
@@ -86,5 +84,6 @@ pub(super) fn select_regions(report: &Report) -> &[RegionRow] {
 /// Whether something in `regions`, or a style or script, has expired since the outage began.
 fn has_losses(report: &Report, regions: &[RegionRow]) -> bool {
     let mut reasons = report.incomplete_pages.iter().flat_map(|page| page.missing.values());
-    regions.iter().any(|row| row.share < row.now) || reasons.any(|reason| reason == EXPIRES)
+    regions.iter().any(|row| row.share < row.now)
+        || reasons.any(|reason| *reason == Reason::Expires)
 }

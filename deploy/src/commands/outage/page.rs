@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use meridian_control_wire::outage::Fix;
+use meridian_control_wire::outage::{Fix, Reason};
 use meridian_load::document::{Document, Section};
 use meridian_report::outage::{RegionRow, Report};
 use meridian_report::traffic::format_share;
 
 use crate::cli::outage::OutageArgs;
-use crate::commands::outage::forecast::{EXPIRES, Forecast, select_regions};
+use crate::commands::outage::forecast::{Forecast, select_regions};
 use crate::commands::outage::stages::{LONG_OUTAGE, STAGES, plot_stages};
 use crate::commands::outage::text::{
     NO_REQUESTS, describe_outlook, format_headline, list_caveats, must_wait, name_units,
@@ -36,7 +36,7 @@ pub(super) fn format_page(report: &Report, forecast: &Forecast, args: &OutageArg
     let mut sections = vec![list_causes("What fails", report, args, |_| true)];
     if let Some(long) = forecast.find_report(LONG_OUTAGE).filter(|_| args.after.is_none()) {
         let title = format!("What also fails within {LONG_OUTAGE}");
-        sections.push(list_causes(&title, long, args, |reason| reason == EXPIRES));
+        sections.push(list_causes(&title, long, args, |reason| *reason == Reason::Expires));
     }
     sections.extend([list_missing_assets(report), list_regions(report, forecast, unit)]);
     let document = Document {
@@ -89,7 +89,7 @@ fn list_causes(
     title: &str,
     report: &Report,
     args: &OutageArgs,
-    is_listed: fn(&str) -> bool,
+    is_listed: fn(&Reason) -> bool,
 ) -> Section {
     let failures = rank_failures(report).into_iter().filter(|failure| is_listed(&failure.reason));
     let rows = failures.map(|failure| {
@@ -98,7 +98,7 @@ fn list_causes(
             urls += &format!("\nand {} more", failure.url_count - failure.examples.len());
         }
         let [pages, all] = [failure.page_share, failure.share].map(format_share);
-        vec![failure.reason.clone(), urls, failure.summary.clone(), pages, all]
+        vec![failure.reason.to_string(), urls, failure.summary.clone(), pages, all]
     });
     let [pages, all] = name_units(args);
     Section::from_rows(title, &["reason", "URLs", "why", pages, all], rows.collect())

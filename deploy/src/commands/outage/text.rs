@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_wire::outage::Fix;
+use meridian_control_wire::outage::{Fix, Reason};
 use meridian_report::outage::{Failure, RegionRow, Report};
 use meridian_report::traffic::format_share;
 
@@ -190,7 +190,7 @@ fn add_failures(text: &mut ReportText, report: &Report, args: &OutageArgs) {
 }
 
 fn add_missing_assets(text: &mut ReportText, report: &Report, args: &OutageArgs) {
-    let mut assets = BTreeMap::<_, (&String, u64)>::new();
+    let mut assets = BTreeMap::<_, (&Reason, u64)>::new();
     for (url, reason) in report.incomplete_pages.iter().flat_map(|page| &page.missing) {
         assets.entry(url).or_insert((reason, 0)).1 += 1;
     }
@@ -263,12 +263,13 @@ pub(super) fn list_caveats(report: &Report, args: &OutageArgs) -> Vec<String> {
     if !args.details || args.sitemap.is_some() || !args.urls.is_empty() {
         return lines;
     }
-    let select = |reasons: &'static [&str]| {
-        report.failures.iter().filter(move |failure| reasons.contains(&&*failure.reason))
+    let select = |reasons: &'static [Reason]| {
+        report.failures.iter().filter(move |failure| reasons.contains(&failure.reason))
     };
-    let by_cookie: f64 =
-        select(&["variant", "bypass", "cookie-rule"]).map(|it| it.page_share).sum();
-    let purged: f64 = select(&["purged"]).map(|it| it.share).sum();
+    let by_cookie: f64 = select(&[Reason::Variant, Reason::Bypass, Reason::CookieRule])
+        .map(|it| it.page_share)
+        .sum();
+    let purged: f64 = select(&[Reason::Purged]).map(|it| it.share).sum();
     for (condition, share, unit) in [
         ("With new visitors, who have no cookies", by_cookie, pages),
         ("If purged URLs are no longer in use", purged, all),

@@ -4,9 +4,7 @@
 use std::collections::{HashMap, HashSet};
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use meridian_control_wire::outage::{
-    AT_SHIELD, Fix, LANGUAGE, NEGOTIATION, NEW_QUERIES, Part, UNRECORDED, Verdict,
-};
+use meridian_control_wire::outage::{Fix, Part, Reason, Verdict};
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::queries::{PathQueries, format_parameter_names};
@@ -59,12 +57,11 @@ pub(super) async fn judge_parts(
         let (mut verdict, key) = path.judge_among(target, &recorded.targets).await;
         let is_file = target.handling == Handling::Local
             || path.queries.is_file(&target.query, verdict.is_file);
-        let may_be_at_owner = verdict.owner.is_some()
-            && matches!(&*verdict.reason, "not-cached" | "evicted" | "purged");
+        let may_be_at_owner = verdict.owner.is_some() && verdict.reason.is_absent();
         // Such as a dropped parameter: what other edges have for the path also applies to these.
         let is_like_path = key == path.key
             && target.cookies.is_empty()
-            && !matches!(&*verdict.reason, NEGOTIATION | LANGUAGE)
+            && !matches!(verdict.reason, Reason::Negotiation | Reason::Language)
             && match target.handling {
                 Handling::Cached => may_be_at_owner || target.query.is_empty(),
                 Handling::NotStored => target.query.is_empty(),
@@ -78,14 +75,17 @@ pub(super) async fn judge_parts(
         {
             new_requests += target.requests;
         }
-        if verdict.reason == UNRECORDED && target.handling != Handling::Bypass {
+        if verdict.reason == Reason::Unrecorded && target.handling != Handling::Bypass {
             varying.insert(&target.query);
         }
         if may_be_at_owner
             || has_shield
-                && matches!(&*verdict.reason, "not-cached" | "evicted" | NEGOTIATION | LANGUAGE)
+                && matches!(
+                    verdict.reason,
+                    Reason::NotCached | Reason::Evicted | Reason::Negotiation | Reason::Language
+                )
         {
-            verdict = failure_verdict(AT_SHIELD, None);
+            verdict = failure_verdict(Reason::AtShield, None);
         }
         blame_tracking(&mut verdict, &key);
         let mut query = format_parameter_names(&target.query);
@@ -94,10 +94,12 @@ pub(super) async fn judge_parts(
             query.clear();
         }
         let fix = verdict.fix.filter(|fix| query.is_empty() || *fix != Fix::Seed);
-        let lacks_copy =
-            matches!(&*verdict.reason, "cookie" | "no-cache" | "must-revalidate" | "expired");
+        let lacks_copy = matches!(
+            verdict.reason,
+            Reason::Cookie | Reason::NoCache | Reason::MustRevalidate | Reason::Expired
+        );
         if lacks_copy && fix != verdict.fix {
-            "no-copy".clone_into(&mut verdict.reason);
+            verdict.reason = Reason::NoCopy;
         }
         let requests = if is_like_path { 0 } else { target.requests };
         parts.push(Part { query, fix, is_file, ..Part::new(requests, &verdict) });
@@ -109,13 +111,13 @@ pub(super) async fn judge_parts(
     for (part, target) in parts.iter_mut().zip(&recorded.targets) {
         let reason = match target.handling {
             Handling::NewQuery if are_queries_new || with_click_id.contains_key(&target.query) => {
-                NEW_QUERIES
+                Reason::NewQueries
             }
-            _ if with_click_id.get(&target.query) == Some(&1) && part.reason != "rule" => {
-                NEW_QUERIES
+            _ if with_click_id.get(&target.query) == Some(&1) && part.reason != Reason::Rule => {
+                Reason::NewQueries
             }
             // Each visitor has a variant, and the next visitor will have none.
-            Handling::HitWithCookies if varying.contains(&target.query) => UNRECORDED,
+            Handling::HitWithCookies if varying.contains(&target.query) => Reason::Unrecorded,
             _ => continue,
         };
         if part.survives_after(0) {
@@ -123,8 +125,9 @@ pub(super) async fn judge_parts(
         }
     }
     parts.retain(|part| part.requests > 0);
-    parts
-        .extend((recorded.unrecorded > 0).then(|| Part::unserved(recorded.unrecorded, UNRECORDED)));
+    parts.extend(
+        (recorded.unrecorded > 0).then(|| Part::unserved(recorded.unrecorded, Reason::Unrecorded)),
+    );
     parts
 }
 
@@ -152,7 +155,7 @@ impl PathRequests<'_> {
     /// The verdict for these requests, and their cache key.
     async fn judge_target(&self, target: &Target) -> (Verdict, String) {
         if target.handling == Handling::Method {
-            return (failure_verdict("method", None), String::new());
+            return (failure_verdict(Reason::Method, None), String::new());
         }
         if target.handling == Handling::Local {
             return (rule_verdict(), String::new());
@@ -160,17 +163,21 @@ impl PathRequests<'_> {
         let (verdict, key) = self.judge_request(target, &target.cookies).await;
         let reason = match (verdict.survives, target.handling) {
             // The rule has been removed, or depends on a header or on the value of a cookie.
-            (true, Handling::Bypass) if verdict.reason != "rule" => UNRECORDED,
+            (true, Handling::Bypass) if verdict.reason != Reason::Rule => Reason::Unrecorded,
             (true, _) => return (verdict, key),
-            (false, Handling::HitWithCookies) if verdict.reason == "variant" => UNRECORDED,
-            _ if target.cookies.is_empty() || verdict.reason == "bypass" => return (verdict, key),
+            (false, Handling::HitWithCookies) if verdict.reason == Reason::Variant => {
+                Reason::Unrecorded
+            }
+            _ if target.cookies.is_empty() || verdict.reason == Reason::Bypass => {
+                return (verdict, key);
+            }
             (false, handling) => match self.judge_request(target, &[]).await {
-                (anonymous, _) if !anonymous.survives && anonymous.reason != "variant" => {
+                (anonymous, _) if !anonymous.survives && anonymous.reason != Reason::Variant => {
                     return (anonymous, key);
                 }
-                _ if handling == Handling::NotStored => "variant",
+                _ if handling == Handling::NotStored => Reason::Variant,
                 // These clients may have variants of their own.
-                _ => UNRECORDED,
+                _ => Reason::Unrecorded,
             },
         };
         let fix = verdict.fix.filter(|fix| !verdict.survives && *fix == Fix::LastResort);
@@ -200,7 +207,7 @@ impl PathRequests<'_> {
         let separator = if query.is_empty() { "" } else { "?" };
         let url = format!("{scheme}{authority}{path}{separator}{query}");
         let Ok(target) = parse_target(&url) else {
-            return (failure_verdict("invalid-url", None), String::new());
+            return (failure_verdict(Reason::InvalidUrl, None), String::new());
         };
         let (mut resolved, probe) = match resolve_get(edge, sites, site, target, headers).await {
             Ok(found) => found,
@@ -209,9 +216,9 @@ impl PathRequests<'_> {
         let (mut verdict, _) = judge_url(edge, &resolved, &probe, any_variant);
         // The language comes last, because its advice helps only if the other headers fit.
         for (name, reason) in [
-            (header::ACCEPT, NEGOTIATION),
-            (header::USER_AGENT, NEGOTIATION),
-            (header::ACCEPT_LANGUAGE, LANGUAGE),
+            (header::ACCEPT, Reason::Negotiation),
+            (header::USER_AGENT, Reason::Negotiation),
+            (header::ACCEPT_LANGUAGE, Reason::Language),
         ] {
             if verdict.survives && any_variant && negotiation.contains_key(&name) {
                 retain_fitting(&mut resolved, &name, &probe.headers);

@@ -6,9 +6,7 @@ use std::time::Duration;
 use http::{HeaderMap, Method, Uri, header};
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::site_rule::{ResponseKind, SiteRule};
-use meridian_control_wire::outage::{
-    Fix, FixDetail, REDIRECT, Sharing, TRACKING_PARAMETER, Verdict,
-};
+use meridian_control_wire::outage::{Fix, FixDetail, Reason, Sharing, Verdict};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
@@ -41,28 +39,28 @@ use crate::admin::resolve::{
     ProbeRequest, ResolvedUrl, is_keyed_by_cookie, read_from_disk, resolve_url,
 };
 
-pub(super) fn failure_verdict(reason: &str, fix: Option<Fix>) -> Verdict {
-    Verdict { seconds_left: Some(0), reason: reason.to_owned(), fix, ..Verdict::default() }
+pub(super) fn failure_verdict(reason: Reason, fix: Option<Fix>) -> Verdict {
+    Verdict { seconds_left: Some(0), reason, fix, ..Verdict::default() }
 }
 
 /// The edge answers without its cache or an origin.
 pub(super) fn rule_verdict() -> Verdict {
-    Verdict { survives: true, reason: "rule".to_owned(), ..Verdict::default() }
+    Verdict { survives: true, reason: Reason::Rule, ..Verdict::default() }
 }
 
 /// Removes a fix that would save only one value of a click id.
 pub(super) fn blame_tracking(verdict: &mut Verdict, key: &str) {
-    let has_fix = verdict.fix.is_some() || verdict.reason == REDIRECT;
+    let has_fix = verdict.fix.is_some() || verdict.reason == Reason::Redirect;
     if !verdict.survives && has_fix && has_tracking_parameter(key) {
         verdict.fix = None;
-        TRACKING_PARAMETER.clone_into(&mut verdict.reason);
+        verdict.reason = Reason::TrackingParameter;
     }
 }
 
-fn survival_verdict(reason: &str, remaining: Duration, fix: Option<Fix>) -> Verdict {
+fn survival_verdict(reason: Reason, remaining: Duration, fix: Option<Fix>) -> Verdict {
     // Round up, since 0 means that the URL fails.
     let seconds_left = Some(remaining.as_secs() + u64::from(remaining.subsec_nanos() > 0));
-    Verdict { survives: true, seconds_left, reason: reason.to_owned(), fix, ..Verdict::default() }
+    Verdict { survives: true, seconds_left, reason, fix, ..Verdict::default() }
 }
 
 /// Finds the cached responses for a GET, in memory or on disk. An error is the reason of a verdict.
@@ -72,7 +70,7 @@ pub(super) async fn resolve_get<'s>(
     site: &'s Site,
     target: Uri,
     mut headers: HeaderMap,
-) -> Result<(ResolvedUrl<'s>, ProbeRequest), &'static str> {
+) -> Result<(ResolvedUrl<'s>, ProbeRequest), Reason> {
     if target.host().is_none()
         && !site.config.default
         && let Some(Ok(host)) = site.first_host().map(str::parse)
@@ -80,7 +78,7 @@ pub(super) async fn resolve_get<'s>(
         headers.entry(header::HOST).or_insert(host);
     }
     let mut probe = ProbeRequest { url: String::new(), target, headers, function_key: None };
-    let mut resolved = resolve_url(edge, sites, site, &mut probe).await.ok_or("function")?;
+    let mut resolved = resolve_url(edge, sites, site, &mut probe).await.ok_or(Reason::Function)?;
     if resolved.variants.is_empty()
         && let Some(loaded) = read_from_disk(edge, resolved.site, &resolved.key).await
     {
@@ -118,7 +116,7 @@ pub(in crate::admin) fn judge_url(
         } else if copy.survives || has_other_key && !own.fix_detail.is_immediate {
             own = copy;
             page = copied_page;
-        } else if own.reason == "variant" {
+        } else if own.reason == Reason::Variant {
             own.fix = copy.fix;
             own.fix_detail = copy.fix_detail;
         }
@@ -139,7 +137,7 @@ fn complete_verdict(
         && stored.as_ref().is_some_and(|stored| !stored.head().may_be_last_resort())
     {
         let absence = explain_absence(edge, resolved);
-        if absence.reason == "set-cookie" {
+        if absence.reason == Reason::SetCookie {
             verdict =
                 if verdict.survives { Verdict { fix: absence.fix, ..verdict } } else { absence };
         }
@@ -148,7 +146,7 @@ fn complete_verdict(
     if verdict.fix == Some(Fix::Seed) && is_keyed_by_cookie(edge, resolved, probe) {
         verdict.fix = None;
         if !verdict.survives {
-            "cookie-rule".clone_into(&mut verdict.reason);
+            verdict.reason = Reason::CookieRule;
         }
     }
     let head = stored.as_ref().or(resolved.variants.last()).map(|stored| stored.head());
@@ -156,7 +154,7 @@ fn complete_verdict(
     verdict.is_file =
         verdict.is_html == Some(false) && head.is_some_and(|head| head.status.is_success());
     verdict.is_page = verdict.survives && stored.is_some() && verdict.is_html == Some(true);
-    if verdict.fix.is_some() || verdict.reason == REDIRECT {
+    if verdict.fix.is_some() || verdict.reason == Reason::Redirect {
         verdict.fix_detail = describe_fix(edge, resolved, probe, stored.as_ref());
     }
     if let Some(stored) = stored.as_ref().filter(|_| verdict.survives) {
@@ -203,14 +201,18 @@ fn judge_best_variant(
     let (fitting, others): (Vec<_>, Vec<_>) =
         usable.partition(|stored| !has_cookies || fits_any_cookies(stored));
     if fitting.is_empty() && !others.is_empty() {
-        return (failure_verdict("variant", None), None);
+        return (failure_verdict(Reason::Variant, None), None);
     }
     let judge = |stored: CacheObject| {
         let verdict = judge_response(edge, resolved, &probe.headers, &stored, now);
         // The variant of one session serves no other client.
         if verdict.survives && stored.head().vary.has_credential() {
             let absence = explain_absence(edge, resolved);
-            let reason = if absence.reason == "set-cookie" { "set-cookie" } else { "variant" };
+            let reason = if absence.reason == Reason::SetCookie {
+                Reason::SetCookie
+            } else {
+                Reason::Variant
+            };
             return (failure_verdict(reason, absence.fix), None);
         }
         (verdict, Some(stored))
@@ -231,7 +233,7 @@ fn judge_own_variant(
         Lookup::Found(stored) => {
             (judge_response(edge, resolved, headers, &stored, now), Some(stored))
         }
-        Lookup::VaryMiss => (failure_verdict("variant", None), None),
+        Lookup::VaryMiss => (failure_verdict(Reason::Variant, None), None),
         Lookup::UriMiss => (explain_absence(edge, resolved), None),
     }
 }
@@ -255,10 +257,10 @@ fn judge_anonymous_copy(
     if Fallback::check(site, *matched, &edge.store, copy, FallbackCause::Disconnected, client, now)
         .is_none()
     {
-        return (failure_verdict("variant", verdict.fix), stored);
+        return (failure_verdict(Reason::Variant, verdict.fix), stored);
     }
     let remaining = find_last_resort_time(site, *matched, copy, now);
-    (survival_verdict("last-resort", remaining, Some(Fix::LastResort)), stored)
+    (survival_verdict(Reason::LastResort, remaining, Some(Fix::LastResort)), stored)
 }
 
 /// A request without `Accept` stands for a browser's.
@@ -280,16 +282,16 @@ fn judge_rules(resolved: &ResolvedUrl<'_>, probe: &ProbeRequest, now: Now) -> Op
     let fetches = function.as_ref().map(|function| function.fetched.as_ref().map(Vec::len));
     let decision = resolved.find_rule_decision();
     if decision == Some("respond") && resolved.find_fixed_status() >= Some(500) {
-        Some(failure_verdict("rule-error", None))
+        Some(failure_verdict(Reason::RuleError, None))
     } else if decision.is_some() || fetches == Some(Some(0)) {
         Some(rule_verdict())
     } else if fetches.is_some_and(|count| count != Some(1)) {
-        Some(failure_verdict("function", None))
+        Some(failure_verdict(Reason::Function, None))
     } else if site.rules.bypasses(*matched) || Destination::resolve(&probe.target).is_ambiguous() {
-        Some(failure_verdict("bypass", None))
+        Some(failure_verdict(Reason::Bypass, None))
     } else {
         (site.control_loss(*matched, now.mono) == Some(ControlLoss::FailClosed))
-            .then(|| failure_verdict("control-loss", None))
+            .then(|| failure_verdict(Reason::ControlLoss, None))
     }
 }
 
@@ -303,13 +305,13 @@ fn judge_response(
     let ResolvedUrl { site, matched, .. } = resolved;
     let head = stored.head();
     if head.status.is_server_error() {
-        return failure_verdict("error-status", None);
+        return failure_verdict(Reason::ErrorStatus, None);
     }
     if stored.is_withdrawn() {
-        return failure_verdict("withdrawn", None);
+        return failure_verdict(Reason::Withdrawn, None);
     }
     if !stored.body().is_complete() && !has_all_slices(edge, stored) {
-        return failure_verdict("partial", Some(Fix::Seed));
+        return failure_verdict(Reason::Partial, Some(Fix::Seed));
     }
     let last_resort_time = find_last_resort_time(site, *matched, stored, now);
     let cause = FallbackCause::Disconnected;
@@ -324,23 +326,26 @@ fn judge_response(
     let client = &Requester::new(site, *matched, headers);
     let (reason, mut remaining) =
         match evaluate::decide_cache(client, &Method::GET, Lookup::Found(stored.clone()), now) {
-            Decision::Serve { ttl, .. } => {
-                (if ttl > 0 { "fresh" } else { "stale" }, stale_time.max(last_resort_time))
-            }
+            Decision::Serve { ttl, .. } => (
+                if ttl > 0 { Reason::Fresh } else { Reason::Stale },
+                stale_time.max(last_resort_time),
+            ),
             Decision::Forward(forward) => match forward.stale.as_ref().and_then(check) {
-                Some(fallback) if fallback.is_last_resort() => ("last-resort", last_resort_time),
-                Some(_) => ("stale", stale_time.max(last_resort_time)),
-                None => ("", Duration::ZERO),
+                Some(fallback) if fallback.is_last_resort() => {
+                    (Reason::LastResort, last_resort_time)
+                }
+                Some(_) => (Reason::Stale, stale_time.max(last_resort_time)),
+                None => (Reason::Expired, Duration::ZERO),
             },
-            Decision::Unsatisfiable => ("", Duration::ZERO),
+            Decision::Unsatisfiable => (Reason::Expired, Duration::ZERO),
         };
     if edge.store.tombstones.has_notice(stored.key(), stored.head()) {
         remaining = remaining.min(head.time_left(head.stale_while_revalidate.get(), now));
         if remaining.is_zero() {
-            return failure_verdict("withdrawn", None);
+            return failure_verdict(Reason::Withdrawn, None);
         }
     }
-    let is_fresh = reason == "fresh";
+    let is_fresh = reason == Reason::Fresh;
     // Neither a request nor a seed replaces a fresh response.
     let mut fix = suggest_fix(resolved, stored);
     // No rule gives a user a guest's data.
@@ -355,19 +360,19 @@ fn judge_response(
     Verdict { sharing, fix_detail, ..survival_verdict(reason, remaining, fix) }
 }
 
-fn explain_expiry(stored: &CacheObject) -> &'static str {
+fn explain_expiry(stored: &CacheObject) -> Reason {
     match stored.head() {
-        head if head.status.is_client_error() => "error-status",
-        head if head.has_last_resort() => "expired",
+        head if head.status.is_client_error() => Reason::ErrorStatus,
+        head if head.has_last_resort() => Reason::Expired,
         head if head.kind == ContentKind::Other
             && head.lifetime_source == LifetimeSource::Unspecified
             && head.stale_if_disconnected.get().is_zero() =>
         {
-            "no-lifetime"
+            Reason::NoLifetime
         }
-        head if head.no_cache => "no-cache",
-        head if head.must_revalidate => "must-revalidate",
-        _ => "expired",
+        head if head.no_cache => Reason::NoCache,
+        head if head.must_revalidate => Reason::MustRevalidate,
+        _ => Reason::Expired,
     }
 }
 
@@ -475,11 +480,11 @@ fn find_not_stored(edge: &Edge, key: &str) -> Option<NotStoredEntry> {
 
 fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
     if resolved.variants.iter().any(CacheObject::is_withdrawn) {
-        return failure_verdict("withdrawn", None);
+        return failure_verdict(Reason::Withdrawn, None);
     }
     let removal = edge.store.removal_cause(&resolved.key).map(|removal| match removal {
-        RemovalCause::Evicted => "evicted",
-        RemovalCause::Purged => "purged",
+        RemovalCause::Evicted => Reason::Evicted,
+        RemovalCause::Purged => Reason::Purged,
     });
     let not_stored = find_not_stored(edge, &resolved.key);
     // A page that was cached can be seeded again, whatever a logged-in client got.
@@ -502,40 +507,43 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         Some("status" | "no-lifetime" | "no-validator")
             if is_redirect && not_stored.is_some_and(|entry| entry.is_no_cache_redirect) =>
         {
-            failure_verdict("no-cache", None)
+            failure_verdict(Reason::NoCache, None)
         }
         Some("status" | "no-lifetime" | "no-validator")
             if may_start_session && (can_be_copy || is_redirect) =>
         {
-            failure_verdict("cookie", fix.and(Some(Fix::Seed)))
+            failure_verdict(Reason::Cookie, fix.and(Some(Fix::Seed)))
         }
         Some("status" | "no-lifetime") if is_redirect && !has_ttl && fix.is_some() => {
-            failure_verdict(REDIRECT, None)
+            failure_verdict(Reason::Redirect, None)
         }
         Some("no-lifetime" | "no-validator") if !can_be_copy || is_redirect => {
-            failure_verdict("status", None)
+            failure_verdict(Reason::Status, None)
         }
         Some(reason @ ("no-lifetime" | "no-validator")) => {
             // With the rule in place, the missing TTL no longer matters.
-            let reason = if fix == Some(Fix::Seed) { "not-cached" } else { reason };
+            let reason = if fix == Some(Fix::Seed) { Reason::NotCached } else { reason.into() };
             failure_verdict(removal.unwrap_or(reason), fix)
         }
         // A seed would get the same error.
         Some("status" | "cookie" | "identity-header" | "set-cookie")
             if status.is_some_and(|status| status.is_client_error()) =>
         {
-            failure_verdict("error-status", None)
+            failure_verdict(Reason::ErrorStatus, None)
         }
-        Some(reason @ "set-cookie") => {
+        Some("set-cookie") => {
             let may_strip = not_stored.is_some_and(|entry| entry.may_strip_cookies);
-            failure_verdict(reason, (can_be_copy && may_strip).then_some(Fix::StripCookie))
+            failure_verdict(
+                Reason::SetCookie,
+                (can_be_copy && may_strip).then_some(Fix::StripCookie),
+            )
         }
         Some(reason @ ("cookie" | "identity-header" | "no-room" | "incomplete")) => {
-            failure_verdict(reason, Some(Fix::Seed))
+            failure_verdict(reason.into(), Some(Fix::Seed))
         }
         None | Some("last-resort" | "server-error" | "unknown-fill") => {
-            failure_verdict(removal.unwrap_or("not-cached"), Some(Fix::Seed))
+            failure_verdict(removal.unwrap_or(Reason::NotCached), Some(Fix::Seed))
         }
-        Some(reason) => failure_verdict(reason, None),
+        Some(reason) => failure_verdict(reason.into(), None),
     }
 }

@@ -91,7 +91,7 @@ impl Row {
             with_last_resort: None,
             survives: kind != Kind::Broken && later.status == before,
             seconds_left: initial.verdict.seconds_left,
-            reason: verdict.reason.clone(),
+            reason: verdict.reason.to_string(),
             fix: None,
             lost_assets: Vec::new(),
         }
