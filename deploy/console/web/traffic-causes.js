@@ -23,7 +23,7 @@ const removeRepeatedAdvice = (rows) => rows.map((row) => (row.advice && rows.fin
  * Most advice changes cache keys, which drops the pages that are still served.
  * @param {CauseRow} row
  */
-const withholdAdvice = (row) => (row.remedy
+const withholdAdvice = (row) => (row.remedy && row.remedy !== "tune"
   ? { ...row, advice: null, hint: "No advice while an origin is failing: a change can empty the cache. The Outage page shows what helps now." } : row);
 
 /**
@@ -91,6 +91,7 @@ export function createCauses(showRequests) {
       report.causes.length ? "Shares of all requests." : "No request has missed the cache.",
       report.local > 0 && `The edges answered ${percent(report.local / report.requests)} themselves: redirects, denials and functions.`,
       !report.site && report.causes.length > 0 && "Select a site to get advice.",
+      !report.is_origin_down && report.causes.some(({ remedy }) => remedy === "tune") && "For rules about TTLs and cookies, run meridian tune with the URL of the origin.",
     ].filter(Boolean).join(" "));
     setText(command, `meridian traffic misses${siteArgument}`);
   };

@@ -92,7 +92,7 @@ impl Cluster {
         Ok(client.for_polling().with_timeout(timeout))
     }
 
-    /// All edges by name, each with a client as from [`Self::connect`].
+    /// All edges, each with a client as from [`Self::connect`].
     pub fn connect_edges(&self, scope: Scope, timeout: Duration) -> Vec<Edge> {
         let mut edges = Vec::new();
         for node in self.list_nodes(Role::Edge) {
@@ -100,7 +100,6 @@ impl Cluster {
             let region = node.region.as_ref().unwrap_or(&node.name).clone();
             edges.push(Edge { name: node.name.clone(), region, api });
         }
-        edges.sort_by(|one, other| one.name.cmp(&other.name));
         edges
     }
 }

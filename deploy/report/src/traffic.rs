@@ -6,7 +6,7 @@
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
 
-pub mod advice;
+pub(crate) mod advice;
 pub mod remedy;
 mod sum;
 pub mod tail;
@@ -83,8 +83,7 @@ pub struct CauseRow {
     pub remedy: Option<Remedy>,
     /// TOML for the end of the site file. Several rows may have the same.
     pub advice: Option<String>,
-    /// The evidence for the advice, why there is none, or what else may help. An indented line is a
-    /// header for the origin to send.
+    /// The evidence for the advice, why there is none, or what else may help.
     pub hint: Option<String>,
 }
 
@@ -160,6 +159,7 @@ fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
         };
         let (remedy, advice, hint) = match found {
             Advice::None => (None, None, wording::find_note(detail, &all.cookies)),
+            Advice::Tune => (Some(Remedy::Tune), None, wording::find_note(detail, &all.cookies)),
             Advice::Withheld(reason) => (None, None, Some(format!("No advice: {reason}."))),
             Advice::Change { remedy, toml, hint } => (Some(remedy), toml, Some(hint)),
         };

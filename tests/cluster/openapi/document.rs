@@ -51,7 +51,7 @@ const CONSOLE: &str = "\
     DELETE /v1/lab/{id}, POST /v1/lab/{id}/steps, GET /v1/live, GET /v1/loads, POST /v1/loads, \
     GET /v1/loads/{id}, DELETE /v1/loads/{id}, GET /v1/nodes/{path}, POST /v1/nodes/{path}, \
     PUT /v1/nodes/{path}, GET /v1/openapi.json, GET /v1/origins, GET /v1/outage, GET /v1/stores, \
-    GET /v1/problems, GET /v1/series, GET /v1/events, GET /v1/purges, POST /v1/purges, \
+    GET /v1/explain, GET /v1/problems, GET /v1/series, GET /v1/events, GET /v1/purges, POST /v1/purges, \
     GET /v1/sites, GET /v1/sites/{name}, PUT /v1/sites/{name}, POST /v1/sites/{name}/check, \
     POST /v1/sites/{name}/rollout, GET /v1/sites/{name}/state, GET /v1/sites/{name}/trial, \
     PUT /v1/sites/{name}/trial, DELETE /v1/sites/{name}/trial, GET /v1/traffic, GET /v1/traffic/tail";
@@ -284,6 +284,7 @@ async fn consoles_match_their_document() {
     let values = [
         ("/v1/nodes/{path}", "/v1/nodes/control/v1/status"),
         ("/v1/sites/{name}", "/v1/sites/default"),
+        ("/v1/explain", "/v1/explain?url=/"),
         ("/v1/sites/{name}/state", "/v1/sites/default/state"),
         ("/v1/sites/{name}/trial", "/v1/sites/default/trial?id=1"),
         ("/v1/lab/{id}", &format!("/v1/lab/{lab}")),

@@ -34,6 +34,7 @@ fn every_kind_of_advice_has_a_case() {
     let kinds = variants.unwrap().into_iter().map(|one| one.ident.to_string().to_lowercase());
     let tested = CASES.iter().map(|case| case.remedy).chain(EDGE_CASES.map(|case| case.0));
     let tested: BTreeSet<_> = tested.map(|kind| kind.replace('-', "")).collect();
+    let kinds = kinds.filter(|kind| kind != "tune"); // it has tests of its own
     assert_eq!(kinds.collect::<BTreeSet<_>>(), tested);
 }
 
@@ -143,20 +144,6 @@ impl<'c> Site<'c> {
     }
 
     async fn follow_text(&self, text: &str) {
-        if let Some(line) = list_blocks(text, "Let the application send").first() {
-            let (name, value) = line.trim().split_once(": ").unwrap();
-            let image = |body: &str| ok(body.to_owned()).header("content-type", "image/png");
-            self.origin.script("/logo", image("logo").header(name, value));
-            let value = value.to_owned();
-            self.origin.script_fn("/avatar", move |seen| {
-                image(seen.header("cookie").unwrap_or("guest")).header("cache-control", &value)
-            });
-            // Only a change of the site restarts the counts.
-            let file = fs::read_to_string(&self.file).unwrap();
-            fs::write(&self.file, format!("cache_status_key = true\n{file}")).unwrap();
-            self.cluster.run_ok(&["site", "put", self.case.name, &self.file]).await;
-            return;
-        }
         let file = Process::run(&self.read_command(text, "get")).await.stdout;
         fs::write(&self.file, edit_file(file, text)).unwrap();
         let put = Process::run(&self.read_command(text, "put")).await;
@@ -172,14 +159,7 @@ impl<'c> Site<'c> {
         let text = self.cluster.run_ok(&["traffic", "misses", self.case.name]).await;
         assert!(text.lines().count() <= 24, "{text}");
         self.follow_text(&text.replace(omitted, "")).await;
-        check_cure(self.case.remedy, &before, &self.measure(2).await)?;
-        for request in self.case.uncached {
-            self.get(request).await;
-            if self.get(request).await.cache_status().contains("; hit") {
-                return Err(format!("{request} is cached after {text}"));
-            }
-        }
-        Ok(())
+        check_cure(self.case.remedy, &before, &self.measure(2).await)
     }
 }
 
@@ -192,29 +172,22 @@ async fn advice_for_a_site_removes_its_cause() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// devpi sends both at one URL, without `Vary`.
 #[tokio::test]
-async fn default_ttl_is_not_advised_if_one_url_has_pages_and_json() {
-    for (vary, json_path, has_validator, is_advised) in [
-        ("accept-encoding", "/project", false, false),
-        ("accept-encoding", "/project", true, false),
-        ("accept", "/project", false, true),
-        ("accept-encoding", "/api", false, true),
-    ] {
-        let origin = ScriptedOrigin::start().await;
-        origin.script_fn("", move |seen| {
-            let format = seen.header("accept").unwrap();
-            let page = ok("a").header("content-type", format).header("vary", vary);
-            if has_validator { page.header("etag", "\"a\"") } else { page }
-        });
-        let edge = EdgeProcess::start(&origin, |_| {}).await;
-        for (path, format) in [("/project", "text/html"), (json_path, "application/json")].repeat(3)
-        {
-            edge.get_with(path, &[("accept", format)]).await;
-        }
-        let text = Process::run(&["traffic", "misses", "--edge", edge.admin()]).await.stdout;
-        assert_eq!(text.contains("default_ttl"), is_advised, "{text}");
-        assert_eq!(text.contains("Vary: Accept"), !is_advised, "{text}");
+async fn ttls_and_cookies_are_left_to_tune() {
+    let cluster = Cluster::start(&[]).await;
+    let site = Site::add(&cluster, "parameter").await;
+    let requests = ["/plain", "/etag", "/logo", "/vary cookie: _ga=#", "/table cookie: _ga=#"];
+    for (number, request) in requests.repeat(3).into_iter().enumerate() {
+        site.get(&request.replace('#', &number.to_string())).await;
+    }
+    read_report(&["--dir", cluster.dir().to_str().unwrap()], requests.len() * 3).await;
+    let tune = format!("run: meridian tune {}", site.origin.url());
+    for (command, cause) in
+        [(&["traffic", "misses"][..], "the cookie _ga"), (&["outage"], "no TTL")]
+    {
+        let text = cluster.run_ok(&[command, &["--details"]].concat()).await;
+        assert!(text.contains(cause) && text.matches(&tune).count() == 1, "{text}");
+        assert!(!text.contains("[[rule]]") && !text.contains("max-age=3600"), "{text}");
     }
 }
 
@@ -241,8 +214,8 @@ async fn nothing_is_advised_for_data_or_errors_without_a_ttl() {
 #[tokio::test]
 async fn broken_advice_is_caught() {
     let cluster = Cluster::start(&[]).await;
-    let site = Site::add(&cluster, "asset").await;
-    let error = site.check_advice("3600").await;
+    let site = Site::add(&cluster, "parameter").await;
+    let error = site.check_advice("lick").await;
     assert!(error.unwrap_err().contains("does not work"));
 }
 
@@ -270,11 +243,7 @@ async fn no_setting_is_advised_where_it_could_harm_or_would_not_help() {
     let arguments = ["--dir", cluster.dir().to_str().unwrap()];
     let report = read_report(&arguments, requests.len() * REQUESTS).await;
     let is_advised = |row: &&Value| !row["remedy"].is_null();
-    // Only a guest can get a page with `default_ttl`.
-    assert!(
-        list_rows(&report).filter(is_advised).all(|it| it["remedy"] == "default-ttl"),
-        "{report:#}"
-    );
+    assert!(list_rows(&report).filter(is_advised).all(|it| it["remedy"] == "tune"), "{report:#}");
     assert!(list_rows(&report).any(|row| row["detail"] == "event-stream"), "{report:#}");
     for command in [&["traffic", "misses"][..], &["outage"]] {
         let text = cluster.run_ok(&[command, &["--details"]].concat()).await;

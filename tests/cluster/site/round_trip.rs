@@ -29,7 +29,12 @@ async fn up_serves_the_same_site_from_the_output_of_site_get() {
         assert_eq!(Client::get(&format!("{site}/a")).await.text(), "own", "{source}");
         if source == origin.url() {
             assert_eq!(origin.requests("/a")[0].header("host"), site.strip_prefix("http://"));
-            first.edge("fra").get("/a").await;
+            for id in 0..3 {
+                let path = format!("/c?fbclid={id}");
+                origin.script(&path, ok("own").header("cache-control", "max-age=3600"));
+                first.edge("fra").get(&path).await;
+                second.edge("fra").get(&path).await;
+            }
             let text = first.run_ok(&["traffic", "misses"]).await;
             assert!(text.contains(&format!("origin = \"{source}\"")), "{text}");
             assert!(!text.contains("site put") && !text.contains('>'), "{text}");

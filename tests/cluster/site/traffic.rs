@@ -252,7 +252,7 @@ async fn a_page_that_always_differs_is_not_blamed_on_a_cookie() {
     let (origin, edge) = start_wiki().await;
     send_visitors(&edge, "_ga").await;
     let text = wait_for_misses(&edge, SAMPLE).await;
-    assert!(text.contains("cookies.remove = [\"_ga\"]"), "{text}");
+    assert!(text.contains("meridian tune"), "{text}");
     assert!(!text.contains("responses differed") && !text.contains("cret"), "{text}");
 
     // The page is checked once, without cookies and without filling the cache.

@@ -39,7 +39,7 @@ async fn advice_that_would_fail_in_an_outage_is_withheld() {
         cluster.edge("fra").get("/page").await;
     }
     let report = cluster.run_ok(&["traffic", "misses"]).await;
-    assert!(report.contains("when you save it"), "{report}");
+    assert!(report.contains("meridian tune"), "{report}");
     drop(origin);
     let report = cluster.run_ok(&["traffic", "misses"]).await;
     assert!(report.contains("An origin is failing") && !report.contains(" = "), "{report}");

@@ -10,7 +10,7 @@ const MAX_PROGRAM_PACKAGES: usize = 329;
 /// The same for the whole workspace, with tests and all features.
 const MAX_WORKSPACE_PACKAGES: usize = 377;
 /// Test binaries and examples: each is compiled and linked separately.
-const MAX_TEST_BINARIES: usize = 48;
+const MAX_TEST_BINARIES: usize = 49;
 
 const PROGRAM: &str = "-p meridian -e normal,build";
 const EVERYTHING: &str = "--workspace --all-features";

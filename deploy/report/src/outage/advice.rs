@@ -9,8 +9,12 @@ use meridian_control_wire::outage::{Fix, FixDetail, Reason};
 use crate::outage::steering::find_path;
 use crate::outage::{IncompletePage, Options};
 use crate::text::quote_word;
-use crate::traffic::advice::{PAGES_AND_ASSETS, format_list, is_literal, is_valid};
+use crate::traffic::advice::{format_list, is_literal, is_valid};
 use crate::traffic::wording::explain_reason;
+
+/// The condition of advised rules that serve old responses. A program would take old data for the
+/// current state.
+pub const PAGES_AND_ASSETS: &str = "when.kind = [\"page\", \"asset\"]";
 
 /// Max paths in one rule.
 const MAX_PATHS: usize = 5;

@@ -5,12 +5,11 @@
 //! People paste advice without reading its caveats.
 //!
 //! # Invariants
-//! - A fix is one setting, one rule of three lines, or a header for the origin to send.
-//! - None overrides `no-cache`, `no-store` or `private`.
-//! - None names a cookie, except those of analytics services that the origin has not set. An edge
-//!   cannot know what a cookie is for: it may have been set anywhere, and matter only for a POST.
+//! - A fix is one setting, or one rule of three lines.
+//! - None is about TTLs or cookies. Single responses cannot show whether that is safe, so it is left
+//!   to `meridian tune`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use meridian_config::load::parse_site_with_warnings;
@@ -18,8 +17,7 @@ use meridian_config::pattern::glob_match;
 use meridian_config::query::Query;
 use meridian_config::tracking::is_tracking_cookie;
 use meridian_control_wire::traffic::{
-    COOKIE, Cause, Detail, EdgeTraffic, Evidence, PARAMETER, SET_COOKIE, UNCHANGED,
-    is_tracking_input,
+    COOKIE, Cause, Detail, EdgeTraffic, Evidence, PARAMETER, UNCHANGED, is_tracking_input,
 };
 use serde_json::Value;
 
@@ -35,16 +33,18 @@ const MIN_UNCHANGED: u64 = 95;
 /// The scope of the entire site.
 const ROOT: &str = "/";
 
-/// What edges report as differing if one URL returns both a page and JSON.
-const MIXED_FORMATS: &str = "content-type";
-
-/// The condition of advised rules that serve old responses. A program would take old data for the
-/// current state.
-pub const PAGES_AND_ASSETS: &str = "when.kind = [\"page\", \"asset\"]";
-
-/// Without `public`, which would let other caches share a user's file.
-const ASSET_TTL: &str =
-    "Let the application send this header with them:\n    Cache-Control: max-age=3600";
+/// The details of misses for which `meridian tune` may find a rule.
+const TUNABLE: &[&str] = &[
+    "no-lifetime",
+    "asset-no-ttl",
+    "no-cache",
+    "max-age-0",
+    "no-validator",
+    "cookie",
+    "vary-cookie",
+    "credentials",
+    "analytics-cookies",
+];
 
 /// A smaller gain from more memory is not worth suggesting.
 const MIN_MEMORY_GAIN: f64 = 0.005;
@@ -121,49 +121,19 @@ impl<'t> Advisor<'t> {
 
     /// The advice for the requests of `row`.
     pub(super) fn advise(&self, row: &Detail) -> Advice {
-        let has_only = |is_kind: fn(&str) -> bool| row.detail.split(' ').all(is_kind);
         match (row.cause, row.detail.as_str()) {
-            (Cause::Query, inputs) if has_only(|it| it.starts_with(PARAMETER)) => {
+            (Cause::Query, inputs) if inputs.split(' ').all(|it| it.starts_with(PARAMETER)) => {
                 self.advise_on_parameters(inputs).unwrap_or_else(Advice::Withheld)
             }
-            (Cause::Variant, _) if has_only(is_tracking_input) => self.advise_on_analytics(),
-            (Cause::NotStored, "analytics-cookies") => self.advise_on_analytics(),
-            (Cause::NotStored | Cause::Expired, "no-lifetime") => self.advise_default_ttl(),
-            (Cause::NotStored | Cause::Expired, "asset-no-ttl") => {
-                Advice::Change { remedy: Remedy::OriginTtl, toml: None, hint: ASSET_TTL.to_owned() }
+            (Cause::Variant, inputs) if inputs.split(' ').all(|it| it.starts_with(COOKIE)) => {
+                Advice::Tune
+            }
+            (Cause::NotStored | Cause::Expired, detail) if TUNABLE.contains(&detail) => {
+                Advice::Tune
             }
             (Cause::Expired, UNCHANGED) => self.advise_on_expiry(row),
             _ => advise_on_edges(row, self.traffic),
         }
-    }
-
-    /// One rule for all analytics cookies, since visitors have them in any combination.
-    fn advise_on_analytics(&self) -> Advice {
-        let in_keys = list_inputs(self.traffic).filter_map(|input| input.strip_prefix(COOKIE));
-        let all = in_keys.chain(self.traffic.cookies.keys().map(String::as_str));
-        let names: BTreeSet<_> = all.filter(|name| is_tracking_cookie(name)).collect();
-        let mut set = list_inputs(self.traffic).filter_map(|input| input.strip_prefix(SET_COOKIE));
-        if let Some(name) = set.find(|name| names.contains(name)) {
-            return Advice::Withheld(format!("the origin sets the cookie {name} itself"));
-        }
-        let names = format_list(names);
-        let rule = format!("[[rule]]\nwhen.method = [\"GET\", \"HEAD\"]\ncookies.remove = {names}");
-        let hint = "Only analytics scripts in the browser use these cookies.".to_owned();
-        advise_rule(Remedy::RemoveAnalytics, rule, hint)
-    }
-
-    fn advise_default_ttl(&self) -> Advice {
-        let EdgeTraffic { differing, differing_is_full, .. } = self.traffic;
-        if *differing_is_full || differing.iter().any(|set| *set == [MIXED_FORMATS]) {
-            let reason = "a URL may return both pages and JSON, without Vary: Accept";
-            return Advice::Withheld(reason.to_owned());
-        }
-        let rule = format!("[[rule]]\n{PAGES_AND_ASSETS}\ndefault_ttl = \"5m\"");
-        advise_rule(
-            Remedy::DefaultTtl,
-            rule,
-            "Guests may then get pages that are 5 minutes old.".to_owned(),
-        )
     }
 
     fn advise_on_expiry(&self, row: &Detail) -> Advice {

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - Text that proposes a change has a [`Remedy`]. `tests/cluster/site/advice.rs` reads the variants
-//!   from this file, and fails unless it has applied the printed text of each.
+//!   from this file, and fails unless it has applied the printed text of each but `Tune`.
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -15,14 +15,10 @@ pub enum Remedy {
     DropParameters,
     /// The same, for a site that has a `query` setting.
     ExtendQuery,
-    /// Remove the cookies of analytics services.
-    RemoveAnalytics,
     /// Refresh in the background.
     StaleWhileRevalidate,
-    /// Set `default_ttl`.
-    DefaultTtl,
-    /// Make the origin send a TTL with static assets.
-    OriginTtl,
+    /// Run `meridian tune`, which writes the rules about TTLs and cookies.
+    Tune,
     /// Raise `cache.capacity`.
     RaiseCapacity,
     /// Raise `cache.max_body`.
@@ -31,11 +27,11 @@ pub enum Remedy {
 
 impl Remedy {
     pub const fn edits_site(self) -> bool {
-        !matches!(self, Self::OriginTtl | Self::RaiseCapacity | Self::RaiseMaxBody)
+        !matches!(self, Self::RaiseCapacity | Self::RaiseMaxBody)
     }
 
     pub const fn changes_cache_keys(self) -> bool {
-        matches!(self, Self::DropParameters | Self::ExtendQuery | Self::RemoveAnalytics)
+        matches!(self, Self::DropParameters | Self::ExtendQuery)
     }
 }
 
@@ -45,6 +41,7 @@ pub(super) enum Advice {
     None,
     /// The reason why a change would be unsafe or useless.
     Withheld(String),
+    Tune,
     /// `toml` is for the end of the site file.
     Change {
         remedy: Remedy,

@@ -142,7 +142,6 @@ fn an_unstable_page_blames_no_input_and_hides_no_real_difference() {
     let row = find_row(&[&edge], "?lang");
     assert!(row.advice.is_none() && row.hint.unwrap().contains("cannot tell"));
     assert_eq!(find_advice(&edge, "?fbclid").unwrap(), "[query]\ndrop = [\"fbclid\"]");
-    assert!(find_advice(&edge, "cookie:_ga").unwrap().ends_with("cookies.remove = [\"_ga\"]"));
     for input in ["?lang", "?fbclid"] {
         let row = find_row(&[&edge, &stable], input);
         assert!(row.advice.is_none() && row.hint.unwrap().contains("responses differed"));
@@ -171,13 +170,12 @@ fn never_ignores_all_inputs_of_a_differing_set() {
 
 #[test]
 fn never_advises_on_wildcards_cookies_headers_or_what_the_origin_forbids() {
-    let inputs = "?* ?a* ?a|b ?é cookie:* cookie:DokuWiki cookie:theme header:cookie \
+    let inputs = "?* ?a* ?a|b ?é cookie:* cookie:_ga cookie:DokuWiki cookie:theme header:cookie \
                   header:x-device set-cookie:lang";
     for input in inputs.split(' ') {
-        assert_eq!(find_row(&[&make_edge(&[(input, 500, "/")])], input).remedy, None, "{input}");
+        assert_eq!(find_advice(&make_edge(&[(input, 500, "/")]), input), None, "{input}");
     }
-    let reasons =
-        "no-store private no-cache max-age-0 no-validator cookie vary-cookie credentials no-ttl";
+    let reasons = "no-store private no-cache max-age-0 no-validator cookie vary-cookie credentials no-ttl no-lifetime";
     for reason in reasons.split(' ') {
         for cause in [Cause::NotStored, Cause::Expired] {
             let mut edge = make_edge(&[]);
@@ -185,19 +183,11 @@ fn never_advises_on_wildcards_cookies_headers_or_what_the_origin_forbids() {
             add_misses(&mut edge, cause, reason, 500, "/");
             let row = find_row(&[&edge], reason);
             assert!(
-                row.remedy.is_none() && !row.hint.unwrap_or_default().contains('='),
+                row.advice.is_none() && !row.hint.unwrap_or_default().contains('='),
                 "{reason}"
             );
         }
     }
-}
-
-#[test]
-fn an_analytics_cookie_that_the_origin_sets_is_its_own() {
-    let edge = make_edge(&[("cookie:FPID", 0, "/")]);
-    assert!(find_advice(&edge, "cookie:FPID").is_some());
-    let other = make_edge(&[("set-cookie:FPID", 0, "/")]);
-    assert_eq!(find_row(&[&edge, &other], "cookie:FPID").remedy, None);
 }
 
 #[test]

@@ -11,9 +11,6 @@ use meridian_control_wire::traffic::{
 /// Max cookies that a note names.
 const MAX_COOKIES: usize = 3;
 
-const ANY_COOKIE: &str =
-    "Any cookie may be a login. If you know yours, see meridian help hit-ratio.";
-
 /// What to do about an origin that sends large text uncompressed.
 pub const COMPRESSION_REMEDY: &str =
     "  Edges compress only what they may cache, so turn on compression at the origin.";
@@ -138,14 +135,12 @@ pub fn explain_reason(reason: &str) -> String {
 pub(super) fn find_note(row: &Detail, cookies: &BTreeMap<String, u64>) -> Option<String> {
     let note = match (row.cause, row.detail.as_str()) {
         (Cause::Purged, _) => "This is normal after a purge, a site change, or a POST to the URL.",
-        (Cause::NotStored, "private" | "no-store" | "no-validator")
-        | (Cause::Expired, "no-cache" | "max-age-0") => {
+        (Cause::NotStored, "private" | "no-store") => {
             "If such pages are the same for all guests, see meridian help hit-ratio."
         }
-        (Cause::NotStored, "cookie" | "vary-cookie") => {
-            &format!("{}{ANY_COOKIE}", name_cookies(cookies))
+        (Cause::NotStored, "cookie" | "vary-cookie" | "analytics-cookies") => {
+            return name_cookies(cookies);
         }
-        (Cause::NotStored, "credentials") => ANY_COOKIE,
         (Cause::NotStored, "authorization" | "forward-auth") => {
             "Such responses are shared only with store_with_cookies = true. \
              First read meridian help site.store_with_cookies."
@@ -164,15 +159,11 @@ pub(super) fn find_note(row: &Detail, cookies: &BTreeMap<String, u64>) -> Option
     Some(note.to_owned())
 }
 
-/// A sentence with the most frequent of `cookies`, if there are any. Those of analytics services
-/// have their own advice.
-fn name_cookies(cookies: &BTreeMap<String, u64>) -> String {
-    let mut ranked = Vec::from_iter(cookies.iter().filter(|(name, _)| !is_tracking_cookie(name)));
-    ranked.sort_by_key(|(_, requests)| Reverse(**requests));
+/// A sentence with the most frequent of `cookies`, if there are any. Those of analytics services come
+/// last, since nearly every visitor has them.
+fn name_cookies(cookies: &BTreeMap<String, u64>) -> Option<String> {
+    let mut ranked = Vec::from_iter(cookies);
+    ranked.sort_by_key(|(name, requests)| (is_tracking_cookie(name), Reverse(**requests)));
     let names = Vec::from_iter(ranked.iter().take(MAX_COOKIES).map(|(name, _)| name.as_str()));
-    if names.is_empty() {
-        String::new()
-    } else {
-        format!("Most frequent cookies: {}. ", names.join(", "))
-    }
+    (!names.is_empty()).then(|| format!("Most frequent cookies: {}.", names.join(", ")))
 }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::cli::traffic::TrafficSource;
 use crate::commands::traffic::edges::{Deployment, fetch_report, find_deployment, warn_of_edges};
-use crate::commands::traffic::steps::format_steps;
+use crate::commands::traffic::steps::{format_steps, format_tune};
 use crate::commands::traffic::text::{ReportText, format_unstable};
 use crate::commands::up::outage::confirm_outage;
 use crate::discovery::Search;
@@ -56,9 +56,15 @@ pub(super) async fn print_misses(args: &TrafficSource, details: bool) -> Result<
             "An origin is failing, so leave the site as it is, and run meridian outage.",
         );
     } else if let Some(site) = report.site.as_ref().filter(|_| edits_site) {
-        text.add_verbatim(&format_steps(site, target.as_ref(), args).await);
-        if remedies.into_iter().any(Remedy::changes_cache_keys) {
-            text.add_prose("Dropping a parameter or a cookie empties the cache once.");
+        if remedies.iter().any(|remedy| remedy.edits_site() && *remedy != Remedy::Tune) {
+            text.add_verbatim(&format_steps(site, target.as_ref(), args).await);
+        }
+        if remedies.iter().any(|remedy| remedy.changes_cache_keys()) {
+            text.add_prose("Dropping a parameter empties the cache once.");
+        }
+        if remedies.contains(&Remedy::Tune) {
+            let command = format_tune(site, target.as_ref()).await;
+            text.add_verbatim(&format!("For rules about TTLs and cookies, run: {command}"));
         }
     }
     add_remarks(&mut text, &report, details);
@@ -143,13 +149,12 @@ fn add_causes(text: &mut ReportText, report: &Report, groups: &[CauseGroup<'_>],
         // A site must not get the same setting twice.
         let is_new =
             printed.insert(if remedy.is_some() { format!("{remedy:?}") } else { hint.clone() });
-        if !is_new || must_wait && remedy.is_some_and(Remedy::edits_site) {
+        if !is_new || must_wait && remedy.is_some_and(|it| it.edits_site() && it != Remedy::Tune) {
             continue;
         }
-        let (prose, line) = hint.split_once("\n    ").unwrap_or((hint, ""));
         let place = if advice.is_some() { " Add to the end of the site file:" } else { "" };
-        text.add_labelled(INDENT, &format!("{prose}{place}"));
-        for line in advice.as_deref().unwrap_or(line).lines() {
+        text.add_labelled(INDENT, &format!("{hint}{place}"));
+        for line in advice.as_deref().unwrap_or_default().lines() {
             text.add_code(&format!("{INDENT}{line}"));
         }
     }
@@ -197,7 +202,7 @@ mod tests {
         let totals = Totals { requests: 100, hits: 30, causes, ..Totals::default() };
         let traffic = EdgeTraffic { totals, details: details.into(), ..EdgeTraffic::default() };
         let text = format_report(&merge(vec![("fra-1".to_owned(), Ok(traffic))], Some("shop")));
-        for line in ["70 %", "cookie _ga and the cookie _gid", "analytics", "[[rule]]"] {
+        for line in ["70 %", "cookie _ga and the cookie _gid"] {
             assert_eq!(text.matches(line).count(), 1, "{line}: {text}");
         }
     }

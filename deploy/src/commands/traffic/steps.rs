@@ -1,14 +1,20 @@
 //! The steps that get advice into a site. They depend on where the site comes from.
 
+use std::time::Duration;
+
 use meridian_report::sites::SITE_PREFIX;
 use meridian_report::text::quote_word;
+use tokio::time::timeout;
 
 use crate::cli::traffic::TrafficSource;
 use crate::commands::config::fetch_value;
 use crate::commands::site::home::Home;
-use crate::commands::up::local_site::{find_source, find_watched_file, name_new_file};
+use crate::commands::up::local_site::{ORIGIN, find_source, find_watched_file, name_new_file};
 use crate::error::CommandError;
 use crate::target::Target;
+
+/// A report must not wait long for a control plane that is down too.
+pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How to edit `site` at `target`, or at a single edge. The caller must escape the text.
 pub(crate) async fn format_steps(
@@ -39,6 +45,26 @@ pub(crate) async fn format_steps(
         "Get the site file: meridian site get {site}{flags} >{file}\n\
          Apply your edit:   meridian site put {site} {file}{flags}"
     )
+}
+
+/// The command that writes rules for `site`, with the URL of its origin if that is known.
+pub(crate) async fn format_tune(site: &str, target: Option<&Target>) -> String {
+    let origin = find_origin(site, target).await.filter(|origin| origin.starts_with("http"));
+    format!("meridian tune {}", origin.map_or("ORIGIN_URL".to_owned(), |url| quote_word(&url)))
+}
+
+async fn find_origin(site: &str, target: Option<&Target>) -> Option<String> {
+    let target = target?;
+    let key = format!("{SITE_PREFIX}{site}");
+    if let Ok(Ok(Some((stored, _)))) =
+        timeout(CONTROL_TIMEOUT, fetch_value(&target.control, &key)).await
+    {
+        let origin = stored.get("origin").or(stored.pointer("/origins/0"))?.as_str()?;
+        if origin != ORIGIN {
+            return Some(origin.to_owned());
+        }
+    }
+    find_source(site, target.cluster.as_ref()?, &target.dir)
 }
 
 /// The options that select the same cluster or edge, each after a space.

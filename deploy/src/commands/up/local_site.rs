@@ -24,7 +24,7 @@ use crate::commands::up::dir::locate_node_file;
 use crate::commands::up::web_server::WebServer;
 
 /// The name that `up` gives to the origin of its site.
-const ORIGIN: &str = "origin-1";
+pub(crate) const ORIGIN: &str = "origin-1";
 
 /// What is behind `origin-1`.
 enum Source {

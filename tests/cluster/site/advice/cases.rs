@@ -14,12 +14,10 @@ pub(super) struct Case {
     pub(super) site: &'static str,
     /// A path and an optional header. `#` is another value each time.
     pub(super) requests: &'static [&'static str],
-    /// Requests that must still reach the origin afterwards.
-    pub(super) uncached: &'static [&'static str],
 }
 
 const fn case(name: &'static str, remedy: &'static str, requests: &'static [&'static str]) -> Case {
-    Case { name, remedy, site: "", requests, uncached: &[] }
+    Case { name, remedy, site: "", requests }
 }
 
 pub(super) const CASES: &[Case] = &[
@@ -39,27 +37,8 @@ pub(super) const CASES: &[Case] = &[
         site: "[[rule]]\nwhen.path = ['/blog/*']\nquery.drop = ['a']",
         ..case("several-queries", "extend-query", &["/blog/a?click=#"])
     },
-    case("analytics-variant", "remove-analytics", &["/vary cookie: _ga=#"]),
-    Case {
-        uncached: &["/table cookie: _ga=1; id=1"],
-        ..case("analytics-private", "remove-analytics", &["/table", "/table cookie: _ga=#"])
-    },
     case("expired", "stale-while-revalidate", &["/old"]),
-    Case {
-        uncached: &["/events", "/plain cookie: id=1", "/no-cache", "/private"],
-        ..case("no-headers", "default-ttl", &["/plain", "/events"])
-    },
-    Case {
-        site: "[[rule]]\nwhen.path = ['/*']\nwhen.method = ['GET', 'HEAD']\ncookies.remove = ['_ga']",
-        ..case("second-analytics", "remove-analytics", &["/vary cookie: _ga=#; _gid=#"])
-    },
-    case("only-etag", "default-ttl", &["/etag"]),
     case("repeated-query", "drop-parameters", &["/link?fbclid=#"]),
-    case("asset", "origin-ttl", &["/logo"]),
-    Case {
-        uncached: &["/avatar cookie: id=1"],
-        ..case("asset-with-cookies", "origin-ttl", &["/logo cookie: id=#"])
-    },
 ];
 
 pub(super) fn answer(seen: &ReceivedRequest) -> Script {

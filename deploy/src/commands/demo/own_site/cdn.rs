@@ -12,7 +12,7 @@ use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_wire::outage::{MAX_URLS, OutageQuery, OutageVerdicts, Verdict};
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
-use meridian_report::traffic::advice::PAGES_AND_ASSETS;
+use meridian_report::outage::advice::PAGES_AND_ASSETS;
 use serde::de::DeserializeOwned;
 
 use crate::commands::demo::own_site::link::Link;

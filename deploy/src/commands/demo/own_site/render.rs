@@ -12,7 +12,7 @@ use meridian_config::units::HumanDuration;
 use meridian_control_wire::outage::Fix;
 use meridian_load::document::{Document, Section};
 use meridian_load::page::plot::Plot;
-use meridian_report::traffic::advice::PAGES_AND_ASSETS;
+use meridian_report::outage::advice::PAGES_AND_ASSETS;
 
 use crate::commands::demo::own_site::report::{Kind, Report, Row};
 use crate::commands::demo::results::format_share;
