@@ -213,11 +213,13 @@ pub struct Failure {
     pub examples: Vec<String>,
     /// The kind of fix.
     pub fix: Option<Fix>,
-    /// A shell command for the fix `seed`; otherwise TOML for the end of the site file. Several
-    /// failures may have the same TOML, which must be added only once.
+    /// A shell command for the fix `seed`; during an outage, also TOML for the end of the site file.
+    /// Several failures may have the same TOML, which must be added only once.
     pub advice: Option<String>,
     /// The advice takes effect only once the URLs are fetched again, so it cannot help in an outage.
     pub needs_origin: bool,
+    /// The fix is a rule that `meridian tune` writes.
+    pub needs_tune: bool,
 }
 
 /// A page that survives without some of its styles or scripts.

@@ -12,8 +12,6 @@ pub(crate) mod stages;
 mod text;
 mod urls;
 
-use std::time::Duration;
-
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::{EdgeView, Edges};
 use meridian_report::outage::report::build_report;
@@ -22,12 +20,12 @@ use tokio::time::timeout;
 
 use crate::cli::outage::OutageArgs;
 use crate::commands::outage::forecast::Forecast;
-use crate::commands::outage::text::{find_edited_site, format_report};
+use crate::commands::outage::text::{find_changed_sites, format_report};
 use crate::commands::run::runtime;
 use crate::commands::traffic::edges::{
     Deployment, find_deployment, no_response_error, warn_of_edges,
 };
-use crate::commands::traffic::steps::{format_flags, format_steps};
+use crate::commands::traffic::steps::{CONTROL_TIMEOUT, format_flags, format_steps, format_tune};
 use crate::commands::traffic::text::escape_text;
 use crate::discovery::Search;
 use crate::error::CommandError;
@@ -37,9 +35,6 @@ use crate::target::Target;
 
 /// Runtime threads. Several, because parsing the responses of the edges takes most of the time.
 const THREADS: usize = 4;
-
-/// The report must not wait long for a control plane that is down too.
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the report, and checks `--min` and `--min-pages`.
 pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
@@ -59,11 +54,12 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
         ));
     }
     let format = Format::from_flag(args.source.target.json);
-    let steps = describe_edit(&report, args, deployment.target.as_ref());
-    let steps = runtime.block_on(steps).unwrap_or_default();
+    let [steps, tune] =
+        runtime.block_on(describe_changes(&report, args, deployment.target.as_ref()));
+    let steps = Vec::from_iter(steps.into_iter().chain(tune.clone())).join("\n");
     let written = write_result(&report, format, |it| format_report(it, &forecast, &steps, args));
     if let Some(file) = &args.report {
-        write_file(file, &page::format_page(&report, &forecast, args))?;
+        write_file(file, &page::format_page(&report, &forecast, tune, args))?;
     }
     // A closed pipe is treated as success, so it must not hide this check.
     let checks = [
@@ -111,15 +107,21 @@ async fn fetch_report(
     Ok((report, Forecast::fetch(fetch_stage).await))
 }
 
-/// How to get the first advised rule into its site. Users of `up URL` have no site file yet.
-async fn describe_edit(
+/// How to get the first advised rule into its site, and how to get rules for later outages.
+async fn describe_changes(
     report: &Report,
     args: &OutageArgs,
     target: Option<&Target>,
-) -> Option<String> {
-    let target = target.filter(|_| !args.source.target.json)?;
-    let steps = format_steps(find_edited_site(report, args)?, Some(target), &args.source);
-    timeout(CONTROL_TIMEOUT, steps).await.ok()
+) -> [Option<String>; 2] {
+    let [edited, tuned] = find_changed_sites(report, args);
+    let mut steps = None;
+    if let Some(site) = edited.filter(|_| target.is_some() && !args.source.target.json) {
+        steps = timeout(CONTROL_TIMEOUT, format_steps(site, target, &args.source)).await.ok();
+    }
+    let Some(site) = tuned else { return [steps, None] };
+    let is_down = report.sites_in_outage.contains(site);
+    let goal = if is_down { "Once the origin is back" } else { "To keep copies for an outage" };
+    [steps, Some(format!("{goal}, run: {}", format_tune(site, target).await))]
 }
 
 async fn fetch_registry(target: &Target) -> Vec<EdgeView> {

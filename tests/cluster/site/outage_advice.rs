@@ -24,6 +24,9 @@ when.path = ['/never']
 last_resort = '0s'
 ";
 
+/// Stands for the rule of `meridian tune`.
+const TUNED: &str = "[[rule]]\nwhen.kind = ['page', 'asset']\nlast_resort = '10d'";
+
 const COOKIE: (&str, &str) = ("cookie", "theme=dark");
 
 const NO_CACHE: &str = "cache-control: no-cache\netag: \"1\"";
@@ -94,7 +97,9 @@ async fn follow_advice(cluster: &Cluster, command: &[&str]) -> String {
     let mut applied = BTreeSet::new();
     loop {
         let report = cluster.run_ok(&[command, &["--details"]].concat()).await;
-        let rules = list_blocks(&report, "To serve more, add");
+        let mut rules = list_blocks(&report, "To serve more, add");
+        assert!(rules.is_empty() || report.starts_with("The origin is down"), "{report}");
+        rules.extend(report.contains("an outage, run: meridian tune").then(|| TUNED.to_owned()));
         let seeds = list_blocks(&report, "To serve more, run");
         let raises: BTreeSet<_> = report
             .lines()
@@ -144,6 +149,11 @@ async fn the_advice_saves_every_page_before_an_outage() {
     assert!(ended.status.code() == Some(1) && ended.stderr.contains("no pages"), "{ended:?}");
     assert!(cluster.run_ok(&["status"]).await.contains(&site));
 
+    for want in [&format!("meridian tune {}", origin.url()), "last_resort of rule-2 is too short"] {
+        assert!(report.contains(want), "{report}");
+    }
+    raise_last_resort(&cluster, "10d in rule-2");
+    append_to_site(&cluster, &format!("{TUNED}\nunless.path = ['/short', '/never']")).await;
     for command in [&["outage"][..], &["outage", "--after", "5d"]] {
         let report = follow_advice(&cluster, command).await;
         assert!(report.contains(": 9 of 10 pages"), "{report}");
@@ -168,7 +178,7 @@ async fn in_an_outage_only_what_works_without_the_origin_is_advised() {
     let report = follow_advice(&cluster, &["outage"]).await;
     assert!(report.starts_with("The origin is down: 6 of 10 pages still served."), "{report}");
     for heading in
-        ["is back, request", "Once the origin is back, run", "Once the origin is back, add"]
+        ["is back, request", "Once the origin is back, run this", "is back, run: meridian tune"]
     {
         assert!(report.contains(heading), "{report}");
     }

@@ -234,7 +234,7 @@ async fn counts_the_shield_and_never_passes_without_an_edge() {
 }
 
 #[tokio::test]
-async fn the_advised_rule_and_seed_make_urls_survive() {
+async fn a_rule_and_the_advised_seed_make_urls_survive() {
     let (origin, cluster) = (start_origin().await, Cluster::start(&[]).await);
     let (target, file) =
         (["--dir", cluster.dir().to_str().unwrap()], cluster.home().join("shop.toml"));
@@ -250,8 +250,9 @@ async fn the_advised_rule_and_seed_make_urls_survive() {
     let line = "outage shop --url shop.example/news shop.example/new";
     let report =
         wait_for_report(target, line, |report| report["failures"][0]["reason"] == "no-cache").await;
-    let [rule, seed] = [0, 1].map(|row| report["failures"][row]["advice"].as_str().unwrap());
-    put_site(rule).await;
+    assert_eq!(report["failures"][0]["needs_tune"], true, "{report}");
+    let seed = report["failures"][1]["advice"].as_str().unwrap();
+    put_site("[[rule]]\nlast_resort = '1d'").await;
     let ended = Process::run(&seed.split(' ').skip(1).collect::<Vec<_>>()).await;
     assert!(ended.status.success(), "{ended:?}");
     wait_for_report(target, line, |report| report["share"] == 1.0).await;

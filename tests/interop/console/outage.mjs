@@ -32,7 +32,7 @@ async function checkPage ({ chromium, claim, cdn, site }) {
   await cdn.until('counting the requests', async () =>
     (await (await fetch(`${origin}/v1/outage`, { headers: { authorization: `Bearer ${hash.slice(1)}` } })).json()).share === 0.75)
   await screen.press('Check again')
-  for (const text of ['1 of 2 pages survive', '75.0 %', 'since the edges started', 'last_resort = "1d"', '/site.css (not-cached)']) {
+  for (const text of ['1 of 2 pages survive', '75.0 %', 'since the edges started', 'run meridian tune', '/site.css (not-cached)']) {
     claim(`the page shows ${text}`, await showsText(screen, text), await screen.text())
   }
   await screen.press('After 12 h')

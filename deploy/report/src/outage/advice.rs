@@ -1,4 +1,5 @@
-//! Describes failures, and builds the rule or command that fixes them.
+//! Describes failures, and builds the command that fixes them. A rule is advised only for an outage in
+//! progress: `meridian tune` writes the others.
 //!
 //! URLs come from clients: advice quotes them, and omits those that would act as patterns.
 
@@ -51,17 +52,20 @@ impl RuleNeeds {
     }
 
     /// An existing `last_resort` is raised in its place, since a new rule would leave it without effect.
-    pub(super) fn lacks_rule(&self, fix: Fix, url: &str) -> bool {
-        fix != Fix::LastResort || !self.rules.contains_key(url)
+    pub(super) fn lacks_rule(&self, url: &str) -> bool {
+        !self.rules.contains_key(url)
     }
 
-    pub(super) fn describe_raise(&self, fix: Fix, urls: &[&str]) -> Option<String> {
-        let raised = urls.iter().filter(|url| !self.lacks_rule(fix, url));
-        let names: BTreeSet<_> = raised.filter_map(|url| self.rules.get(*url).cloned()).collect();
+    /// Names the rules whose `last_resort` is too short for `urls`. With `is_urgent`, also the fix.
+    pub(super) fn describe_limits(&self, urls: &[&str], is_urgent: bool) -> Option<String> {
+        let names: BTreeSet<_> =
+            urls.iter().filter_map(|url| self.rules.get(*url).cloned()).collect();
+        names.first()?;
         let names = Vec::from_iter(names).join(", ");
-        let days = self.min_days;
-        (!names.is_empty())
-            .then(|| format!(" In the site file, raise last_resort to \"{days}d\" in {names}."))
+        if !is_urgent {
+            return Some(format!(" The last_resort of {names} is too short."));
+        }
+        Some(format!(" In the site file, raise last_resort to \"{}d\" in {names}.", self.min_days))
     }
 }
 
@@ -138,20 +142,12 @@ pub(super) fn summarize_failure(reason: &Reason, fix: Option<Fix>) -> String {
     format!("{cause}.{remedy}")
 }
 
-/// The rule or the command for `urls`, which are sorted by weight.
-pub(super) fn build_advice(
-    fix: Fix,
-    urls: &[&str],
-    needs: &RuleNeeds,
-    options: &Options,
-) -> Option<String> {
-    if fix == Fix::Seed {
-        return format_seed(urls, options);
-    }
+/// The rule for `urls`, which are sorted by weight.
+pub(super) fn build_rule(urls: &[&str], needs: &RuleNeeds) -> Option<String> {
     let mut rule = format!("[[rule]]\n{PAGES_AND_ASSETS}\n");
     // A rule for the whole site would replace the site's own limits.
     if needs.has_other_rules {
-        let unruled = urls.iter().filter(|url| needs.lacks_rule(fix, url));
+        let unruled = urls.iter().filter(|url| needs.lacks_rule(url));
         let paths = unruled.map(|url| needs.paths.get(*url).map_or(find_path(url), String::as_str));
         // As a pattern, `/dir/` causes a warning, because it looks like a prefix.
         let is_exact = |path: &&str| is_literal(path) && (*path == "/" || !path.ends_with('/'));
@@ -171,7 +167,7 @@ pub(super) fn advise_on_assets(pages: &[IncompletePage], options: &Options) -> O
         .or_else(|| Some(format_check(missing.keys().next()?, options)))
 }
 
-fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
+pub(super) fn format_seed(urls: &[&str], options: &Options) -> Option<String> {
     // `seed` treats a URL without a host as a path of the default site.
     let needs_host = options.site.as_deref().is_some_and(|site| site != "default");
     let is_seedable = |url: &&str| is_literal(url) && !(needs_host && url.starts_with('/'));

@@ -8,7 +8,8 @@ use meridian_control_wire::outage::{Fix, Part, Reason, Verdict};
 
 use crate::edges::Edge;
 use crate::outage::advice::{
-    PURGE_AND_SEED, RuleNeeds, advise_on_assets, build_advice, format_check, summarize_failure,
+    PURGE_AND_SEED, RuleNeeds, advise_on_assets, build_rule, format_check, format_seed,
+    summarize_failure,
 };
 use crate::outage::survey::{EdgeFindings, Findings, survey_edges};
 use crate::outage::views::{PageViews, may_be_view};
@@ -320,17 +321,22 @@ fn build_failure(
         summary += " A successful POST removes the copy of its URL again, until the next GET without cookies.";
     }
     let mut advice = None;
-    if let (Some(fix), Some(needs)) = (cause.fix, totals.needs.get(&cause.site)) {
-        if fix == Fix::Seed {
-            advice = build_advice(fix, &urls, needs, options);
-        } else if urls.iter().any(|url| needs.lacks_rule(fix, url)) {
+    let mut needs_tune = false;
+    if cause.fix == Some(Fix::Seed) {
+        advice = format_seed(&urls, options);
+    } else if let (Some(Fix::LastResort), Some(needs)) = (cause.fix, totals.needs.get(&cause.site))
+    {
+        let is_urgent = is_in_outage && !cause.needs_origin;
+        let lacks_rule = urls.iter().any(|url| needs.lacks_rule(url));
+        needs_tune = lacks_rule && !is_urgent;
+        if lacks_rule && is_urgent {
             // One rule for all reasons: a site must not have two for the same paths.
-            let all = totals.groups.iter();
-            let alike = all.filter(|(other, _)| other.site == cause.site && other.fix == cause.fix);
-            let covered = rank_urls(alike.map(|(_, group)| &group.urls));
-            advice = build_advice(fix, &covered, needs, options);
+            let alike = totals.groups.iter().filter(|(other, _)| {
+                other.site == cause.site && other.fix == cause.fix && !other.needs_origin
+            });
+            advice = build_rule(&rank_urls(alike.map(|(_, group)| &group.urls)), needs);
         }
-        summary.extend(needs.describe_raise(fix, &urls));
+        summary.extend(needs.describe_limits(&urls, is_urgent));
     }
     if let Some(target) = urls.first().filter(|_| cause.reason == Reason::RedirectTarget) {
         summary = format!("{summary} To see why: {}", format_check(target, options));
@@ -348,6 +354,7 @@ fn build_failure(
         fix: cause.fix,
         advice,
         needs_origin: cause.needs_origin,
+        needs_tune,
     }
 }
 

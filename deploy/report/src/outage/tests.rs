@@ -5,7 +5,7 @@ use meridian_control_wire::peers::rendezvous_score;
 use meridian_control_wire::traffic::{TopList, TopRow, Totals};
 use serde_json::json;
 
-use super::advice::{RuleNeeds, build_advice};
+use super::advice::{RuleNeeds, build_rule, format_seed};
 use super::report::build_report;
 use super::*;
 use crate::edges::Edge;
@@ -241,7 +241,7 @@ fn a_last_resort_rule_names_paths_only_if_the_site_has_other_limits() {
         let mut needs = RuleNeeds::default();
         let detail = FixDetail { min_last_resort_seconds: limit, ..FixDetail::default() };
         needs.add_url("/", &detail, options.after_seconds);
-        let rule = build_advice(Fix::LastResort, &urls, &needs, &options).unwrap();
+        let rule = build_rule(&urls, &needs).unwrap();
         let kinds = r#"when.kind = ["page", "asset"]"#;
         assert_eq!(rule, format!("[[rule]]\n{kinds}\n{condition}last_resort = \"2d\""));
     }
@@ -251,19 +251,15 @@ fn a_last_resort_rule_names_paths_only_if_the_site_has_other_limits() {
 fn seed_commands_quote_urls_and_stay_on_the_site() {
     let mut options = Options { can_seed: true, ..Options::default() };
     let urls = ["/a", r"/$(b)'\;", "/c*", "/\u{1b}"];
-    let needs = RuleNeeds::default();
-    let command = build_advice(Fix::Seed, &urls, &needs, &options).unwrap();
+    let command = format_seed(&urls, &options).unwrap();
     assert_eq!(
         command.split_once("\n# and 2 more").unwrap().0,
         r#"meridian seed /a '/$(b)'"'\\;""#
     );
     options.sitemap = Some("my map".to_owned());
-    assert_eq!(
-        build_advice(Fix::Seed, &urls, &needs, &options).unwrap(),
-        "meridian seed --sitemap 'my map'"
-    );
+    assert_eq!(format_seed(&urls, &options).unwrap(), "meridian seed --sitemap 'my map'");
     options.site = Some("shop".to_owned());
-    assert_eq!(build_advice(Fix::Seed, &urls, &needs, &options), None);
+    assert_eq!(format_seed(&urls, &options), None);
 }
 
 #[test]

@@ -16,7 +16,12 @@ use crate::commands::outage::text::{
 };
 use crate::numbers::format_now;
 
-pub(super) fn format_page(report: &Report, forecast: &Forecast, args: &OutageArgs) -> String {
+pub(super) fn format_page(
+    report: &Report,
+    forecast: &Forecast,
+    tune: Option<String>,
+    args: &OutageArgs,
+) -> String {
     let site = report.site.as_ref().map(|site| format!(" for {site}")).unwrap_or_default();
     let title = format!("Outage report{site}, {}", format_now());
     if report.share.is_none() {
@@ -27,6 +32,7 @@ pub(super) fn format_page(report: &Report, forecast: &Forecast, args: &OutageArg
     let unit = if report.pages.checked > 0 { pages } else { all };
     let stages = STAGES.map(|time| forecast.find_report(time));
     let mut advice = list_fixes(report);
+    advice.extend(tune);
     advice.extend(describe_outlook(report, forecast, args));
     let mut doubts = list_caveats(report, args);
     let edges = report.unreachable.iter().map(|failed| &failed.edge);

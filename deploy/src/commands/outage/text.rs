@@ -19,7 +19,7 @@ const MIN_COVERAGE: f64 = 0.9;
 pub(super) const NO_REQUESTS: &str =
     "the edges have had no requests yet: name URLs with --sitemap, --trace or --url";
 
-/// `steps` say how to edit the site.
+/// `steps` say how to change the site.
 pub(super) fn format_report(
     report: &Report,
     forecast: &Forecast,
@@ -118,12 +118,18 @@ fn format_served(report: &Report, args: &OutageArgs) -> String {
     format!("{start}: {} of {pages} still served{time}{place}{incomplete}.", report.pages.surviving)
 }
 
-/// The site of the first rule that the report advises for now.
-pub(super) fn find_edited_site<'r>(report: &'r Report, args: &OutageArgs) -> Option<&'r str> {
-    let shown =
-        rank_failures(report).into_iter().take(if args.details { usize::MAX } else { MAX_ROWS });
-    let mut rules = shown.filter(|it| it.fix == Some(Fix::LastResort) && !must_wait(report, it));
-    rules.find_map(|it| it.site.as_deref())
+/// The sites of the first rule that the report advises for now, and of the first that needs `meridian tune`.
+pub(super) fn find_changed_sites<'r>(
+    report: &'r Report,
+    args: &OutageArgs,
+) -> [Option<&'r str>; 2] {
+    let mut shown = rank_failures(report);
+    shown.truncate(if args.details { usize::MAX } else { MAX_ROWS });
+    let is_urgent = |it: &&&Failure| {
+        it.fix == Some(Fix::LastResort) && !it.needs_origin && is_in_outage(report, it)
+    };
+    let found = [shown.iter().find(is_urgent), shown.iter().find(|it| it.needs_tune)];
+    found.map(|failure| failure?.site.as_deref())
 }
 
 /// In an outage, what a rule can still save comes first. Otherwise, what costs the most pages.
@@ -144,8 +150,11 @@ fn split_summary(failure: &Failure) -> (&str, &str) {
 
 /// Whether its fix needs an origin that is down.
 pub(super) fn must_wait(report: &Report, failure: &Failure) -> bool {
-    failure.needs_origin
-        && failure.site.as_ref().is_some_and(|site| report.sites_in_outage.contains(site))
+    failure.needs_origin && is_in_outage(report, failure)
+}
+
+fn is_in_outage(report: &Report, failure: &Failure) -> bool {
+    failure.site.as_ref().is_some_and(|site| report.sites_in_outage.contains(site))
 }
 
 fn add_fix(text: &mut ReportText, report: &Report, failure: &Failure) {
@@ -176,7 +185,7 @@ fn add_failures(text: &mut ReportText, report: &Report, args: &OutageArgs) {
         let first = examples.first().map_or("", String::as_str);
         let more = if *url_count > 1 { &format!(" and {} more", url_count - 1) } else { "" };
         text.add_prose(&format!("{reason}: {} {result} ({first}{more})", shares.join(" and ")));
-        let is_brief = failure.advice.is_some() && !args.details;
+        let is_brief = (failure.advice.is_some() || failure.needs_tune) && !args.details;
         text.add_prose(&format!("  {}", if is_brief { split_summary(failure).0 } else { summary }));
         // A site must not have the same rule twice.
         if printed.insert((&failure.site, &failure.advice)) {
