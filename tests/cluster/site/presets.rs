@@ -198,7 +198,7 @@ async fn up_suggests_no_preset_for_a_server_with_a_single_page_app() {
     let origin = ScriptedOrigin::start().await;
     origin.script(PROBE, ok("<div id=\"root\"></div>").header("content-type", "text/html"));
     let cluster = Cluster::start(&[&origin.url()]).await;
-    wait_for_advice(&cluster, &["default_ttl"]).await; // it takes the place of a preset
+    wait_for_advice(&cluster, &["meridian tune"]).await; // it takes the place of a preset
     assert!(!cluster.up().stderr().contains("--preset"));
 }
 

@@ -88,27 +88,19 @@ async fn a_site_file_never_gets_the_sample() {
 }
 
 #[tokio::test]
-async fn the_first_hint_of_up_gets_the_home_page_cached() {
+async fn the_first_hint_of_up_is_to_tune_the_origin() {
     let origin = ScriptedOrigin::start().await;
     let home = ok("home").header("content-type", "text/html");
     origin.script(PROBE, home.clone());
     origin.script("/", home);
     origin.script_default(status(404));
-    let mut cluster = Cluster::start(&[&origin.url()]).await;
-    wait_for_output(cluster.up(), "default_ttl", 1).await;
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    wait_for_output(cluster.up(), &format!("meridian tune {}", origin.url()), 1).await;
     let output = cluster.up().stderr();
     assert!(output.contains("/ is not cached: it has no TTL") && !output.contains('>'), "{output}");
     cluster.edge("fra").get("/").await;
     let load = cluster.run(&["load", "--rate", "1"]).await;
     assert!(load.stderr.contains("meridian traffic misses"), "{load:?}");
-
-    let lines = output.lines().filter(|line| line.contains(" = ") || line.contains("[[rule]]"));
-    let lines = Vec::from_iter(lines);
-    let file = cluster.home().join("site.toml");
-    save(&file, &lines.join("\n"));
-    cluster.crash_and_restart(&[file.to_str().unwrap()]).await;
-    cluster.edge("fra").get("/").await;
-    assert!(cluster.edge("fra").get("/").await.is_hit());
 }
 
 #[tokio::test]
@@ -117,15 +109,13 @@ async fn up_names_the_cause_and_no_setting_that_would_not_help() {
         ("cache-control", "private", "it has Cache-Control: private.\n"),
         ("cache-control", "no-cache", "it has no-cache or max-age=0.\n"),
         ("set-cookie", "id=1", "it sets a cookie.\n"),
-        ("server", "devpi", "it has no TTL.\n"),
     ] {
         let origin = ScriptedOrigin::start().await;
         origin.script_fn(PROBE, move |seen| {
             ok("home").header("content-type", seen.header("accept").unwrap()).header(name, value)
         });
         let cluster = Cluster::start(&[&origin.url(), "--console", "off"]).await;
-        let last = if name == "server" { "Vary: Accept" } else { "meridian help hit-ratio" };
-        wait_for_output(cluster.up(), last, 1).await;
+        wait_for_output(cluster.up(), "meridian tune", 1).await;
         let output = cluster.up().stderr();
         assert!(output.contains(&format!("/ is not cached: {want}")), "{output}");
         assert!(!output.contains("default_ttl"), "{output}");

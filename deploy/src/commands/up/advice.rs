@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use http::header::{
-    ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, LOCATION, SET_COOKIE, USER_AGENT, VARY,
+    ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, LOCATION, SET_COOKIE, USER_AGENT,
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use meridian_config::edge::Site;
@@ -15,7 +15,7 @@ use meridian_config::preset::Preset;
 use meridian_control_wire::traffic::LARGE_TEXT;
 use meridian_edge::SiteModel;
 use meridian_report::client::Client;
-use meridian_report::traffic::advice::PAGES_AND_ASSETS;
+use meridian_report::text::quote_word;
 use meridian_report::traffic::wording::{COMPRESSION_REMEDY, explain_reason};
 
 use crate::commands::up::local_site::name_new_file;
@@ -95,12 +95,6 @@ impl Page {
         Self { target, status, headers, text }
     }
 
-    fn is_html(&self) -> bool {
-        self.headers
-            .get(CONTENT_TYPE)
-            .is_none_or(|it| it.to_str().is_ok_and(|it| it.contains("html")))
-    }
-
     fn location(&self) -> Option<Uri> {
         Uri::try_from(self.headers.get(LOCATION)?.as_bytes()).ok()
     }
@@ -159,7 +153,7 @@ impl Advisor {
             }
             _ => self.format_warning(&exit, application),
         });
-        let caching = self.suggest_caching(&page, &site, application).await;
+        let caching = self.suggest_caching(&page, &site, application);
         for text in [warning, caching, self.suggest_compression(&page).await].into_iter().flatten()
         {
             // Only the first line gets the time, so that the others can be pasted whole.
@@ -294,7 +288,7 @@ impl Advisor {
     }
 
     /// Reports why `page` is not cached, with the one change that would help.
-    async fn suggest_caching(
+    fn suggest_caching(
         &self,
         page: &Page,
         site: &Site,
@@ -328,26 +322,18 @@ impl Advisor {
                  the end of LocalSettings.php:\n    $wgUseCdn = true; $wgCdnServers = ['{}'];",
                 self.site
             )),
-            _ if reason != Some("no-lifetime") || !page.is_html() => {
-                reason.map(|_| "If it is the same for all guests, see `meridian help hit-ratio`.".into())
-            }
-            _ if self.has_other_format(page).await => {
-                Some("Its URL also returns JSON, so let the application send: Vary: Accept".into())
-            }
-            _ => {
-                let rule = format!("[[rule]]\n    {PAGES_AND_ASSETS}\n    default_ttl = \"5m\"");
-                let setting = self.format_setting(&rule);
-                Some(format!("If guests may get pages that are 5 minutes old, {setting}"))
-            }
+            _ => reason.map(|_| {
+                let url = quote_word(&self.server.to_string());
+                format!("For rules that fit this application, run: meridian tune {url}")
+            }),
         };
         let lines = Vec::from_iter(cause.into_iter().chain(fix));
         (!lines.is_empty()).then(|| format!("hint: {}", lines.join("\n  ")))
     }
 
     fn format_setting(&self, line: &str) -> String {
-        let place = if line.starts_with("[[") { "end" } else { "top" };
         match &self.site_file {
-            Some(file) => format!("add this at the {place} of {}:\n    {line}", file.display()),
+            Some(file) => format!("add this at the top of {}:\n    {line}", file.display()),
             None => format!(
                 "save this as {}, and restart up with that file in place of the URL:\n    \
                  origin = \"{}\"\n    {line}",
@@ -355,21 +341,6 @@ impl Advisor {
                 self.server
             ),
         }
-    }
-
-    /// Whether API clients get another format at the URL of `page`, which a cache would mix up.
-    async fn has_other_format(&self, page: &Page) -> bool {
-        let Some((client, mut extra)) = self.prepare_probe() else { return false };
-        let lines = page.headers.get_all(VARY).iter().filter_map(|line| line.to_str().ok());
-        if lines.flat_map(|line| line.split(',')).any(|it| it.trim().eq_ignore_ascii_case("accept"))
-        {
-            return false;
-        }
-        extra.insert(ACCEPT, HeaderValue::from_static("application/json"));
-        let response = client.exchange(Method::GET, &page.target, &extra, Bytes::new()).await;
-        response.is_ok_and(|(status, headers, _)| {
-            status.is_success() && headers.get(CONTENT_TYPE) != page.headers.get(CONTENT_TYPE)
-        })
     }
 }
 
