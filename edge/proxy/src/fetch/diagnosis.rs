@@ -169,18 +169,6 @@ pub(super) fn examine_asset(context: &RequestContext, response: &Response<Upstre
     }
 }
 
-/// Records whether a response without a TTL is a page or JSON. `default_ttl` would mix those up if
-/// one URL has both.
-fn record_format(context: &RequestContext, key: &CacheKey, response: &HeaderMap) {
-    let is_page = ContentKind::from_headers(response) == ContentKind::Page;
-    let media_type = response.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    if (is_page || media_type.is_some_and(|it| it.contains("json")))
-        && !varies_by(response, "accept")
-    {
-        context.site.traffic.findings.lock().add_format(key.as_str(), is_page);
-    }
-}
-
 fn varies_by(response: &HeaderMap, name: &str) -> bool {
     let lines = response.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
     lines.flat_map(|line| line.split(',')).any(|member| member.trim().eq_ignore_ascii_case(name))
@@ -304,9 +292,6 @@ pub(super) fn compare_stored(
     head: &StoredHead,
     body: &mut UpstreamBody,
 ) {
-    if head.lifetime_source == LifetimeSource::Unspecified {
-        record_format(context, key, &head.headers);
-    }
     let expiry = (reason == Fwd::Stale).then(|| classify_expiry(context, head));
     let mut expiry = expiry.filter(|expiry| record_expiry(context, expiry.if_changed));
     let digest = HeadDigest::new(head.status, &head.headers);
@@ -359,9 +344,6 @@ pub(super) fn examine_unstored(
     times: &ExchangeTimes,
 ) {
     let client = &context.client;
-    if response.status().is_success() && matches!(reason.0, "no-lifetime" | "cookie") {
-        record_format(context, key, response.headers());
-    }
     let is_anonymous = || context.identity().is_empty();
     let is_stream = is_event_stream(response.headers());
     if is_stream || reason.0 != NotStorable::SetCookie.token() {

@@ -7,15 +7,11 @@ use meridian_control_wire::traffic::{
     Cause, Detail, EdgeTraffic, Evidence, OTHER_NAME, PARAMETER, SET_COOKIE, UnstablePage,
     is_tracking_input,
 };
-use xxhash_rust::xxh3::xxh3_64;
 
 const MAX_DETAILS: usize = 64;
 const MAX_EVIDENCE: usize = 64;
 const MAX_DIFFERING: usize = 128;
 const MAX_COOKIES: usize = 32;
-const MAX_FORMATS: usize = 1_024;
-/// The set of `differing` for a URL that returns both a page and JSON.
-const MIXED_FORMATS: &str = "content-type";
 const MAX_PREFIX: usize = 128;
 /// Max suspects that one report checks.
 const MAX_CHECKED: usize = 8;
@@ -76,8 +72,6 @@ pub struct Findings {
     pub(crate) refused_checks: u64,
     /// The cookies that kept responses out of the cache, and how often.
     cookies: BTreeMap<String, u64>,
-    /// Whether a URL without a TTL returned a page or else JSON, by the hash of its key.
-    formats: BTreeMap<u64, bool>,
 }
 
 impl Findings {
@@ -137,15 +131,6 @@ impl Findings {
         } else {
             self.differing.push(inputs.to_owned());
             self.suspects.extend(find_url().and_then(|url| Suspect::new(inputs, inputs, url)));
-        }
-    }
-
-    pub(crate) fn add_format(&mut self, key: &str, is_page: bool) {
-        if self.formats.len() == MAX_FORMATS {
-            self.formats.pop_first();
-        }
-        if self.formats.insert(xxh3_64(key.as_bytes()), is_page) == Some(!is_page) {
-            self.add_differing(MIXED_FORMATS, || None);
         }
     }
 
