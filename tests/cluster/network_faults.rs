@@ -246,6 +246,9 @@ async fn shows_links_and_rejects_unknown_names() {
     let reported = order(&cluster, "delay iad-1 origin-1 20ms --jitter 5ms").await.stdout;
     assert!(reported.contains("+20ms, jitter 5ms"), "{reported}");
     assert!(!reported.contains("fra-1"), "only what was changed is told: {reported}");
+    assert!(reported.starts_with("A round trip now takes 40ms longer"), "{reported}");
+    let reported = order(&cluster, "delay iad-1 origin-1 5ms --one-way").await.stdout;
+    assert!(reported.contains("takes 25ms longer: 5ms out and 20ms in"), "{reported}");
     let rows = [
         ("cut fre origin", "unknown node, region or role \"fre\""),
         ("cut fra-1 iad-1", "there is no link between fra-1 and iad-1"),

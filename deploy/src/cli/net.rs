@@ -54,7 +54,7 @@ pub(crate) enum NetAction {
         #[command(flatten)]
         ways: WaysArg,
     },
-    /// Add latency in each direction
+    /// Add latency in each direction, so twice to a round trip
     Delay {
         #[command(flatten)]
         ends: Ends,

@@ -4,7 +4,7 @@ mod freeze;
 
 use std::fs;
 
-use meridian_config::units::NodeName;
+use meridian_config::units::{HumanDuration, NodeName};
 use meridian_links::change::{Action, LinkChange};
 use meridian_links::selector::ALL;
 use meridian_links::view::{DirectionView, LinkView, Links};
@@ -80,10 +80,22 @@ pub(crate) fn run_net(args: &NetArgs) -> Result<(), CommandError> {
                 format!("The links between {a} and {b} are restored.\n")
             }
             NetAction::Heal { .. } => "All links are restored.\n".to_owned(),
+            NetAction::Delay { .. } => {
+                format_round_trip(&links.links) + &format_truncated(&Vec::from_iter(&links.links))
+            }
             _ => format_truncated(&Vec::from_iter(&links.links)),
         };
         if frozen.is_empty() { links } else { links + &format_nodes("frozen", frozen) }
     })
+}
+
+/// The sum of both directions, which is what timeouts see.
+fn format_round_trip(links: &[LinkView]) -> String {
+    let delays = links.iter().map(|link| [link.there.delay, link.back.delay]);
+    let longest = delays.max_by_key(|[there, back]| there.get() + back.get());
+    let Some([there, back]) = longest else { return String::new() };
+    let sum = HumanDuration::from(there.get() + back.get());
+    format!("A round trip now takes {sum} longer: {there} out and {back} in.\n")
 }
 
 fn format_nodes(state: &str, names: &[NodeName]) -> String {
