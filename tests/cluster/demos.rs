@@ -129,8 +129,9 @@ async fn demo_stale_purge() {
 #[tokio::test]
 async fn demo_consistency_versus_availability() {
     let document = holds("partition").await;
-    let claims = ["ap: a read at C is stale", "cp: one value remains", "ap: a conflict remains"];
-    assert_eq!(claims.map(|claim| find_measured(&document, claim)), ["v1", "v2", "v2 and v3"]);
+    let claims = ["cp: no stale read", "ap: stale read"];
+    let values = claims.map(|claim| find_measured(&document, claim));
+    assert_eq!(values, ["v1 / v2", "v1 / v2 and v3 / v4"]);
 }
 
 #[tokio::test]
@@ -162,7 +163,7 @@ async fn fails(name: &str, claim: &str) -> Vec<String> {
     assert!(failed.iter().any(|failed| failed.starts_with(claim)), "{claim}: {failed:?}");
     assert_readable(&ended.stderr);
     assert!(ended.stderr.contains("--broken turned off"), "{ended:?}");
-    assert!(failed.iter().take(6).all(|claim| ended.stderr.contains(claim)), "{ended:?}");
+    assert!(failed.iter().all(|claim| ended.stderr.contains(claim)), "{ended:?}");
     failed
 }
 

@@ -44,7 +44,7 @@ struct Results {
     healed: String,
     /// Whether all replicas list the same purges, and the edge has applied each of them once.
     has_purges_once: bool,
-    resolved: String,
+    resolved: Option<String>,
 }
 
 /// What an isolated replica in `ap` mode delivers, and what it admits.
@@ -101,15 +101,16 @@ pub(crate) async fn run(report: &mut Report) -> Result<(), CommandError> {
         report.check_text(&format!("{mode}: the majority continues"), &results.majority_read, "v2");
         report.check(&format!("{mode}: all nodes get each purge once"), results.has_purges_once);
     }
-    report.check_text("cp: all replicas return a write at once", &cp.at_once, "v1");
-    report.check_text("cp: one value remains", &cp.healed, "v2");
-    report.check_text("ap: a read at C is stale", &ap.isolated_read, "v1");
-    report.check("ap: C reports how stale it may be", ap.available.reports_staleness);
-    report.check("ap: C refuses a quorum read", ap.available.refuses_quorum_read);
-    report.check("ap: the edge applies the purge at C", ap.available.reaches_edge);
-    report.check("ap: a quorum purge at C lacks copies", ap.available.reports_missing_copies);
-    report.check_text("ap: a conflict remains", &ap.healed, "v2 and v3");
-    report.check_text("ap: an operator resolves it", &ap.resolved, "v4");
+    let values = format!("{} / {}", cp.at_once, cp.healed);
+    report.check_text("cp: no stale read / no conflict", &values, "v1 / v2");
+    let resolved = ap.resolved.as_deref().unwrap_or("none");
+    let values = format!("{} / {} / {resolved}", ap.isolated_read, ap.healed);
+    report.check_text("ap: stale read / conflict / resolved", &values, "v1 / v2 and v3 / v4");
+    let available = &ap.available;
+    report.check("ap: C reports how stale it may be", available.reports_staleness);
+    let lacks_quorum = available.refuses_quorum_read && available.reports_missing_copies;
+    report.check("ap: quorum read and purge fail at C", lacks_quorum);
+    report.check("ap: the edge applies the purge at C", available.reaches_edge);
     report.record_time("cp: from the cut until A accepts a write", Some(cp.write_delay));
     report.record_time("ap: from the cut until A accepts a write", Some(ap.write_delay));
     Ok(())
@@ -154,7 +155,7 @@ async fn run_steps(consistency: &'static str) -> Result<Results, CommandError> {
         let target = format!("/v1/conflicts/{KEY}/resolve");
         match majority.client.post::<Register>(&target, &json!({ "value": "v4" })).await {
             Err(error) if !error.may_have_applied() => return Err(error.into()),
-            _ => results.resolved = wait_for_agreement(&replicas).await?,
+            _ => results.resolved = Some(wait_for_agreement(&replicas).await?),
         }
     }
     Ok(results)

@@ -5,9 +5,6 @@ use meridian_load::columns::{Align, align_columns};
 use crate::commands::demo::report::{Report, Sample, Verdict};
 use crate::commands::demo::width::wrap_text;
 
-/// More failed checks would not fit on one screen.
-const MAX_FAILED: usize = 6;
-
 pub(crate) fn render(report: &Report, has_details: bool) -> String {
     let summary = wrap_text(&summarize_report(report).join("\n")) + "\n";
     let mut table = format_table(&report.results.build_table());
@@ -36,18 +33,16 @@ pub(crate) fn summarize_report(report: &Report) -> Vec<String> {
     } else if report.ok {
         lines.extend([story.lesson.to_owned(), format!("Next: {}.", story.next)]);
     } else {
-        lines.push(
-            "Some checks failed. The first are below; --details shows all of them.".to_owned(),
-        );
+        lines.push("Some checks failed. They are below; --details adds the others.".to_owned());
     }
     lines
 }
 
-/// A header, and all checks or only the first failed ones.
+/// A header, and all checks or only the failed ones.
 pub(crate) fn list_checks(report: &Report, has_all: bool) -> Vec<Vec<String>> {
     let mut rows = vec![["verdict", "check", "measured", "expected"]];
     let checks = report.verdicts.iter().filter(|check| has_all || check.verdict == Verdict::Failed);
-    for check in checks.take(if has_all { usize::MAX } else { MAX_FAILED }) {
+    for check in checks {
         rows.push([check.verdict.text(), &check.claim, &check.measured, &check.limit]);
     }
     rows.into_iter().map(|row| row.map(str::to_owned).into()).collect()
