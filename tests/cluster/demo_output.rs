@@ -32,7 +32,7 @@ fn starts_with_answer(text: &str) -> bool {
             .lines()
             .filter(|line| !line.contains("when.kind"))
             .take(5)
-            .any(|line| line.starts_with("Next: "))
+            .any(|line| line.trim_start().starts_with("Next: "))
 }
 
 /// `text` may begin with the steps, as on standard error with `--json`.

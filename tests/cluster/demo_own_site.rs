@@ -1,6 +1,7 @@
-//! `meridian demo outage URL` against scripted sites.
+//! The demos with a URL, against scripted sites.
 
 use std::fs;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use meridian_tests::process::{Process, ProcessOutput};
@@ -24,10 +25,14 @@ fn send_status(status: u16, location: &str) -> RawScript {
 
 /// Returns the report page too.
 async fn run_demo(url: &str, options: &[&str]) -> (ProcessOutput, String) {
+    run_named_demo("outage", url, options).await
+}
+
+async fn run_named_demo(name: &str, url: &str, options: &[&str]) -> (ProcessOutput, String) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("report.html");
     let rate: &[&str] = if options.contains(&"--rate") { &[] } else { &["--rate", "1000"] };
-    let command = ["demo", "outage", url, "--report", file.to_str().unwrap()];
+    let command = ["demo", name, url, "--report", file.to_str().unwrap()];
     let ended = Process::run(&[&command, rate, options].concat()).await;
     if ended.status.success() && !options.contains(&"--json") {
         assert_eq!(find_bad_line(&ended.stderr), None);
@@ -131,6 +136,69 @@ async fn measures_each_url_and_what_last_resort_saves() {
     for text in ["/fresh", "/bare", "/private", "/cookie", "set_cookie"] {
         assert!(ended.stdout.contains(text), "{text}: {ended:?}");
     }
+}
+
+/// Two pages that may be served stale, one that may not, and a style sheet.
+fn serve_blog(request: &RawRequest) -> RawScript {
+    match request.target() {
+        "/" => send_page("max-age=600", "<link rel=stylesheet href=a.css><a href=b><a href=cart>"),
+        "/a.css" => ok_response("Content-Type: text/css\r\nCache-Control: max-age=600\r\n", ""),
+        "/b" => send_page("max-age=600", "b"),
+        "/cart" => send_page("private", "cart"),
+        _ => send_status(404, "/"),
+    }
+}
+
+/// Returns the JSON report, and the tallies of both edges while the origin fails.
+async fn run_drill(name: &str, origin: &RawOrigin, options: &[&str]) -> (Value, [Value; 2]) {
+    let options = [options, &["--json"]].concat();
+    let (ended, page) = run_named_demo(name, &format_url(origin), &options).await;
+    assert!(ended.status.success(), "{ended:?}");
+    assert_eq!(find_bad_line(&ended.stderr), None);
+    let result = ended.stderr.lines().skip_while(|line| !line.contains("requests for pages"));
+    assert_readable(&Vec::from_iter(result).join("\n"));
+    assert!(page.contains("requests for pages were served") && page.contains("/cart"), "{page}");
+    let report: Value = serde_json::from_str(&ended.stdout).unwrap();
+    let failing = ["protected", "unprotected"].map(|edge| report[edge]["failing"].clone());
+    (report, failing)
+}
+
+#[tokio::test]
+async fn slow_origin_holds_only_the_visitors_without_a_copy() {
+    let origin = RawOrigin::start(serve_blog).await;
+    // With a preset, whose last-resort copies the second edge must not use either.
+    let (report, [with, without]) = run_drill("slow-origin", &origin, &["--preset", "spa"]).await;
+    assert_eq!([&with["pages"], &with["pages_served"], &with["assets_served"]], [150, 100, 50]);
+    assert_eq!(with["failed_urls"], json!(["/cart"]));
+    assert_eq!([&without["pages_served"], &without["assets_served"]], [0, 0], "{report:#}");
+    assert!(with["origin_connections"].as_u64().unwrap() > 0, "{report:#}");
+    for path in ["/a.css", "/b", "/cart"] {
+        assert_eq!(origin.requests_for(path).len(), 2, "{path}: once for each edge");
+    }
+}
+
+#[tokio::test]
+async fn flapping_origin_is_spared_by_the_breaker() {
+    let origin = RawOrigin::start(serve_blog).await;
+    let (report, [with, without]) = run_drill("flapping", &origin, &[]).await;
+    assert_eq!([&with["pages"], &with["pages_served"], &without["pages_served"]], [45, 30, 0]);
+    assert_eq!(without["origin_connections"], 60, "{report:#}");
+    assert!(with["origin_connections"].as_u64().unwrap() < 60, "{report:#}");
+    assert_eq!(report["unprotected"]["recovered"]["pages_served"], 45, "{report:#}");
+    assert!(origin.requests_for("/cart").len() <= 2 + 2 * 15, "none while a link is down");
+}
+
+#[tokio::test]
+async fn flapping_ends_when_the_site_answers_429() {
+    let requests = AtomicUsize::new(0);
+    let origin = RawOrigin::start(move |request| match request.target() {
+        "/cart" if requests.fetch_add(1, Ordering::Relaxed) >= 2 => send_status(429, "/"),
+        _ => serve_blog(request),
+    })
+    .await;
+    let (ended, _) = run_named_demo("flapping", &format_url(&origin), &[]).await;
+    assert!(ended.status.code() == Some(1) && ended.stderr.contains("answered 429"), "{ended:?}");
+    assert_eq!(origin.requests_for("/cart").len(), 3);
 }
 
 #[tokio::test]

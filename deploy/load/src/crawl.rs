@@ -1,16 +1,237 @@
-//! What a response leads to: its redirect, its assets and its links. Visitors and the crawler of
-//! `demo outage URL` both find their way with it.
+//! What a response leads to: its redirect, its assets and its links. Visitors follow a few of them,
+//! and a [`Crawl`] all, for `seed --crawl` and the demos with a URL. Its caller sends the requests.
 //!
 //! # Invariants
 //! - Every path is on the site, and is percent-encoded, so it is safe to print in a terminal.
+//! - A crawl requests each path once. It fetches the assets of a page before the next page, so a
+//!   limit leaves at most one page incomplete.
+//! - Skipped URLs are reported in the notes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::num::NonZeroU32;
 
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+use meridian_config::units::ByteSize;
+use meridian_control_wire::seed::MAX_URL;
 use meridian_origin_release::references::{Syntax, list_references};
 use url::{Position, Url};
 
+/// A crawl skips larger responses.
+pub const MAX_BODY: ByteSize = ByteSize::mib(16);
+/// Max redirects in a row.
+pub const MAX_REDIRECTS: usize = 5;
 /// Max references that are read from one response.
 const MAX_REFERENCES: usize = 10_000;
+/// Max URLs that a crawl queues, and that it requests.
+const MAX_URLS: usize = 100_000;
+
+/// A response to a crawl.
+#[derive(Debug)]
+pub struct Response {
+    /// Its status.
+    pub status: StatusCode,
+    /// Its headers.
+    pub headers: HeaderMap,
+    /// Its body, without a content coding.
+    pub body: Bytes,
+}
+
+impl Response {
+    /// The values of the header `name`; empty if it is missing.
+    fn read_header(&self, name: &str) -> String {
+        let values = self.headers.get_all(name).iter();
+        Vec::from_iter(values.map(|value| String::from_utf8_lossy(value.as_bytes()))).join(", ")
+    }
+
+    /// Where this response for `path` redirects to, if that is another path on the site.
+    pub fn resolve_redirect(&self, site: &Url, path: &str) -> Option<String> {
+        let next = resolve_url(site, path, &self.read_header("location"));
+        next.filter(|next| self.status.is_redirection() && next != path)
+    }
+}
+
+/// The error is a phrase that completes "URLs left out because ...".
+pub type FetchResult = Result<Response, String>;
+
+/// A URL that a crawl has requested.
+#[derive(Debug)]
+pub struct Resource {
+    /// Includes the query string.
+    pub path: String,
+    /// The status of its response.
+    pub status: StatusCode,
+    /// HTML, CSS or JavaScript, by `Content-Type`. Only set for a successful response.
+    pub syntax: Option<Syntax>,
+    /// Its `Cache-Control`, or nothing.
+    pub cache_control: String,
+    /// Its `Cache-Status`, or nothing.
+    pub cache_status: String,
+    location: String,
+    /// The paths that it loads, or redirects to.
+    pub dependencies: BTreeSet<String>,
+}
+
+/// Follows the links of one site, breadth first.
+#[derive(Debug)]
+pub struct Crawl {
+    site: Url,
+    /// Ends the messages about other hosts.
+    host_hint: &'static str,
+    pages: VecDeque<String>,
+    /// Every path that was ever queued in `pages`.
+    queued: BTreeSet<String>,
+    visited: BTreeSet<String>,
+    /// In the order of their requests.
+    pub resources: Vec<Resource>,
+    /// Skipped URLs, grouped by cause.
+    skipped: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Crawl {
+    /// `site` is any URL with the scheme and host that visitors use.
+    pub fn new(site: &Url, host_hint: &'static str) -> Self {
+        Self {
+            site: site.clone(),
+            host_hint,
+            pages: VecDeque::new(),
+            queued: BTreeSet::new(),
+            visited: BTreeSet::new(),
+            resources: Vec::new(),
+            skipped: BTreeMap::new(),
+        }
+    }
+
+    /// Requests the first page with its assets.
+    ///
+    /// # Errors
+    /// Why it leads to no successful response.
+    pub async fn visit_start(
+        &mut self,
+        path: String,
+        fetch: impl AsyncFnMut(&str) -> FetchResult,
+    ) -> Result<(), String> {
+        self.visit_page(path, fetch).await;
+        if self.resources.iter().any(|resource| resource.status.is_success()) {
+            return Ok(());
+        }
+        let reason = self.resources.last().map(|Resource { path, status, location, .. }| {
+            if status.is_redirection() {
+                format!("{path} redirects to {location:?}: use that URL{}", self.host_hint)
+            } else {
+                format!("{path} answered {status}")
+            }
+        });
+        Err(self.skipped.keys().next().cloned().or(reason).unwrap_or_default())
+    }
+
+    /// Requests the queued pages and those that they link to. The first page counts as one.
+    pub async fn follow_links(
+        &mut self,
+        max_pages: NonZeroU32,
+        mut fetch: impl AsyncFnMut(&str) -> FetchResult,
+    ) {
+        let mut pages = 1;
+        while let Some(path) = self.pages.pop_front() {
+            if pages < max_pages.get() {
+                let before = self.resources.len();
+                self.visit_page(path, &mut fetch).await;
+                pages += u32::from(self.resources.len() > before);
+            } else if !self.visited.contains(&path) {
+                self.skip_path(path, &format!("--max-pages {max_pages} was reached"));
+            }
+        }
+    }
+
+    /// Requests a page and all its subresources, and queues its links.
+    pub async fn visit_page(
+        &mut self,
+        path: String,
+        mut fetch: impl AsyncFnMut(&str) -> FetchResult,
+    ) {
+        let mut queue = VecDeque::from([(path, 0)]);
+        while let Some((path, redirects)) = queue.pop_front() {
+            if !self.visited.insert(path.clone()) {
+                continue;
+            }
+            let response = if redirects > MAX_REDIRECTS {
+                Err(format!("it takes more than {MAX_REDIRECTS} redirects"))
+            } else if path.len() > MAX_URL {
+                Err(format!("the path is longer than {MAX_URL} bytes"))
+            } else if self.visited.len() > MAX_URLS {
+                Err(format!("the limit of {MAX_URLS} URLs was reached"))
+            } else {
+                fetch(&path).await
+            };
+            match response {
+                Ok(response) => {
+                    let resource = self.read_response(path, &response);
+                    let redirects =
+                        if response.status.is_redirection() { redirects + 1 } else { 0 };
+                    queue
+                        .extend(resource.dependencies.iter().map(|path| (path.clone(), redirects)));
+                    self.resources.push(resource);
+                }
+                Err(cause) => self.skip_path(path, &cause),
+            }
+        }
+    }
+
+    /// Builds the resource for a response, and queues its links.
+    fn read_response(&mut self, path: String, response: &Response) -> Resource {
+        let status = response.status;
+        let syntax = Syntax::from_content_type(&response.read_header("content-type"));
+        let syntax = syntax.filter(|_| status.is_success());
+        let mut dependencies = BTreeSet::from_iter(response.resolve_redirect(&self.site, &path));
+        if let Some(syntax) = syntax {
+            let text = String::from_utf8_lossy(&response.body);
+            let found = find_references(&self.site, &path, syntax, &text);
+            dependencies.extend(found.assets);
+            found.links.into_iter().for_each(|link| self.queue_page(link));
+            found.external.into_iter().for_each(|url| self.skip_other_host(url));
+        }
+        let [cache_control, cache_status, location] =
+            ["cache-control", "cache-status", "location"].map(|name| response.read_header(name));
+        Resource { path, status, syntax, cache_control, cache_status, location, dependencies }
+    }
+
+    /// The path of `url`, if it is on the site. If not, the notes report it.
+    pub fn resolve_or_skip(&mut self, url: &str) -> Option<String> {
+        let path = resolve_url(&self.site, "/", url);
+        if path.is_none()
+            && let Ok(url) = self.site.join(url)
+            && url.has_host()
+        {
+            self.skip_other_host(url.into());
+        }
+        path
+    }
+
+    /// Adds a page for [`Self::follow_links`].
+    pub fn queue_page(&mut self, path: String) {
+        if self.queued.len() < MAX_URLS && self.queued.insert(path.clone()) {
+            self.pages.push_back(path);
+        }
+    }
+
+    /// `cause` completes "URLs left out because ...".
+    pub fn skip_path(&mut self, path: String, cause: &str) {
+        self.skipped.entry(cause.to_owned()).or_default().insert(path);
+    }
+
+    fn skip_other_host(&mut self, url: String) {
+        self.skip_path(url, &format!("the host is not the site's{}", self.host_hint));
+    }
+
+    /// A sentence for each cause of skipped URLs.
+    pub fn list_notes(&self) -> Vec<String> {
+        let notes = self.skipped.iter().filter_map(|(cause, paths)| {
+            let first = paths.first()?;
+            Some(format!("URLs left out because {cause}: {}, such as {first}", paths.len()))
+        });
+        notes.collect()
+    }
+}
 
 /// The URLs in a response.
 #[derive(Debug, Default)]

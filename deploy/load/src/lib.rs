@@ -13,7 +13,8 @@
 //!   [`timeline`] statistics over time
 //! - `workers` runs all connections; `upstream_counts` reads the origin's counters; `origin_series`
 //!   polls them; [`run`](mod@run) a complete run; `summary` computes its report
-//! - `visitors` take the place of the stream and the workers; [`crawl`] finds their URLs
+//! - `visitors` take the place of the stream and the workers; [`crawl`] finds their URLs, and
+//!   crawls a whole site for other commands
 //! - [`report`] the results; [`thresholds`] checks them; [`compare`](mod@compare) compares two reports
 //! - [`plan`](mod@plan) simulates a trace offline with other caches: `requests` the sampled trace,
 //!   [`slices`] ranges and large files,

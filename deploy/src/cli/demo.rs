@@ -19,6 +19,7 @@ report was written, whatever it shows.
 Examples:
   meridian demo outage
   meridian demo outage https://shop.example      which pages of your site survive
+  meridian demo flapping https://shop.example    also slow-origin
   meridian demo outage --dir .meridian           use a running cluster
   meridian demo herd --broken                    run without the protection
   meridian demo slow-origin --seconds 20 --report slow.html")]
@@ -41,7 +42,7 @@ pub(crate) struct DemoArgs {
     /// Print the result as JSON, and skip the second run without the protection
     #[arg(long)]
     pub(crate) json: bool,
-    /// Also write a self-contained HTML page with plots of the timeline [default with a URL:
+    /// Also write a self-contained HTML page with plots of the timeline [default for `outage URL`:
     /// meridian-outage.html]
     #[arg(long, value_name = "FILE")]
     pub(crate) report: Option<PathBuf>,
@@ -49,12 +50,13 @@ pub(crate) struct DemoArgs {
     pub(crate) own: Box<OwnSiteArgs>,
 }
 
-/// `meridian demo outage URL`.
+/// The demos with a URL.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Your own site")]
 #[group(requires = "url", conflicts_with_all = ["dir", "seconds", "broken"])]
 pub(crate) struct OwnSiteArgs {
-    /// For `outage`: crawl the site from this http:// or https:// page, instead of using the sample site
+    /// For `outage`, `slow-origin` and `flapping`: crawl the site from this http:// or https:// page,
+    /// instead of using the sample site
     pub(crate) url: Option<String>,
     /// Cache rules for an application: wordpress, drupal, django, nextjs or spa
     #[arg(long, value_name = "NAME")]
@@ -68,7 +70,8 @@ pub(crate) struct OwnSiteArgs {
     /// PEM file with the CA of an https:// URL [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     pub(crate) origin_ca: Option<PathBuf>,
-    /// Length of the outage, at most 30d; the demo ages the cache instead of waiting
+    /// Length of the outage, or else the age of the cache, at most 30d; the demo ages the cache
+    /// instead of waiting
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub(crate) after: HumanDuration,
     /// Max requests per second to the site
@@ -77,7 +80,7 @@ pub(crate) struct OwnSiteArgs {
     /// Max number of pages; their styles, scripts and images do not count
     #[arg(long, value_name = "N", default_value = "50")]
     pub(crate) max_pages: NonZeroU32,
-    /// Max duration of the crawl, at most 30d
+    /// Max duration of the crawl, and of the later requests to the site, at most 30d
     #[arg(long, value_name = "TIME", default_value = "5m")]
     pub(crate) max_time: HumanDuration,
     /// Ignore Disallow and Crawl-delay in robots.txt, as for a staging site

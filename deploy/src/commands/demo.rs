@@ -55,13 +55,10 @@ const WORKERS: usize = 2;
 /// Runs a demo, or lists them.
 pub(crate) fn demo(args: &DemoArgs) -> Result<(), CommandError> {
     let Some(name) = args.name else { return write_text(&format_list()) };
-    if let Some(url) = &args.own.url {
-        if name != DemoName::Outage {
-            return Err(CommandError::Usage("only `demo outage` takes a URL".to_owned()));
-        }
-        return runtime(WORKERS)?.block_on(own_site::run(url, args));
-    }
     meridian_control_node::open_files::raise_limit(); // each client needs a connection
+    if let Some(url) = &args.own.url {
+        return runtime(WORKERS)?.block_on(own_site::run(name, url, args));
+    }
     let mut report = Report::new(name, args.seconds.get(), args.broken);
     runtime(WORKERS)?.block_on(run(name, args, &mut report))?;
     let passed = report.finish();

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_client::client::request::BuilderExt;
 use meridian_control_client::client::{self, ApiClient, Connection, read_body};
-use meridian_control_node::identity::EdgeCredentials;
+use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
@@ -31,14 +31,14 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) address: String,
-    pub(crate) certificate: EdgeCredentials,
+    pub(crate) certificate: Identity,
 }
 
 /// The control replicas, which may change while the edge runs.
 #[derive(Clone)]
 pub(crate) struct ReplicaList {
     pub(crate) addresses: watch::Sender<Vec<(NodeName, Address)>>,
-    pub(crate) certificate: EdgeCredentials,
+    pub(crate) certificate: Identity,
 }
 
 impl ReplicaList {

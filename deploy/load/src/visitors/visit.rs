@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, MAX_KEPT_BODY, RequestError};
 use crate::counters::RequestTiming;
-use crate::crawl::{References, find_references, resolve_url};
+use crate::crawl::{MAX_REDIRECTS, References, find_references, resolve_url};
 use crate::hash::hash;
 use crate::visitors::browser_cache::{CachedContent, Content, FAVICON};
 use crate::visitors::cookies::{CookieJar, strip_query};
@@ -30,7 +30,6 @@ use crate::workload::{Job, ObjectKind};
 pub(crate) const PAGES_PER_VISIT: usize = 5;
 /// Requests at a time, as in browsers over HTTP/1.1.
 const MAX_CONNECTIONS: usize = 6;
-const MAX_REDIRECTS: usize = 5;
 /// Max assets of one page.
 const MAX_ASSETS: usize = 500;
 const MAX_PARSED_BODIES: usize = 1_000;

@@ -1,31 +1,33 @@
 //! `meridian demo outage URL`: which pages of the user's own site survive an outage of its origin.
 //!
-//! [`target`] the site · [`cdn`] an edge in front of it · [`link`] their connection · [`robots`] and [`crawl`] warm the
-//! cache · [`report`] the results · [`render`] their text and page
+//! [`target`] the site · [`cdn`] an edge in front of it · [`link`] their connection · [`robots`] and [`warm`] fill the
+//! cache · [`report`] the results · [`render`] their text and page · [`drills`] `slow-origin URL` and `flapping URL`
 //!
 //! # Invariants
 //! - Every status in the report is that of a real request. Only reasons and remaining times are the edge's forecast.
 //! - Everything runs in this process, so a signal leaves nothing behind.
 
 mod cdn;
-mod crawl;
+mod drills;
 mod link;
 mod render;
 mod report;
 mod robots;
 mod target;
+mod warm;
 
 use std::path::Path;
 use std::time::Duration;
 
 use meridian_config::units::HumanDuration;
+use meridian_load::crawl::Crawl;
 
-use crate::cli::demo::{DemoArgs, OwnSiteArgs};
-use crate::commands::demo::own_site::cdn::Cdn;
-use crate::commands::demo::own_site::crawl::{Crawl, Fetcher, crawl_site};
+use crate::cli::demo::{DemoArgs, DemoName, OwnSiteArgs};
+use crate::commands::demo::own_site::cdn::{Cdn, Setup};
 use crate::commands::demo::own_site::report::{Report, Row};
 use crate::commands::demo::own_site::target::Target;
-use crate::commands::demo::width::wrap_text;
+use crate::commands::demo::own_site::warm::{Fetcher, warm_cache};
+use crate::commands::demo::width::print_step;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_file, write_result};
 
@@ -33,7 +35,15 @@ const DEFAULT_REPORT: &str = "meridian-outage.html";
 const DAY: u64 = 86_400;
 const MAX_DURATION: HumanDuration = HumanDuration::secs(30 * DAY);
 
-pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> {
+pub(super) async fn run(name: DemoName, url: &str, args: &DemoArgs) -> Result<(), CommandError> {
+    let setup = match name {
+        DemoName::Outage => Setup::Outage(None),
+        DemoName::SlowOrigin | DemoName::Flapping => Setup::Protected,
+        _ => {
+            let text = "only the demos outage, slow-origin and flapping take a URL";
+            return Err(CommandError::Usage(text.to_owned()));
+        }
+    };
     let site_args = &*args.own;
     let after = args.own.after;
     if after.max(site_args.max_time) > MAX_DURATION {
@@ -42,12 +52,15 @@ pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> 
         )));
     }
     let target = Target::new(url, site_args)?;
-    let mut cdn = Cdn::start(&target, None)?;
+    let mut cdn = Cdn::start(&target, setup).await?;
     print_step(&format!(
         "[warm] Requesting up to {} pages of {} and their assets through a local edge, at most {} per second.",
         site_args.max_pages, target.server, site_args.rate
     ));
-    let crawl = crawl_site(&cdn, &target, site_args).await?;
+    let (crawl, interval) = warm_cache(&cdn, &target, site_args).await?;
+    if setup == Setup::Protected {
+        return drills::run(name, &target, cdn, &crawl, interval, args).await;
+    }
     print_step(&format!(
         "[cut] Cutting the edge's link to the site. Requesting all {} URLs at once, and with a cache that is {after} older.",
         crawl.resources.len()
@@ -56,13 +69,13 @@ pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> 
     cdn.stop().await?;
 
     let last_resort = HumanDuration::secs((after.get().as_secs() / DAY + 1) * DAY);
-    let mut notes = crawl.notes;
+    let mut notes = crawl.list_notes();
     if rows.iter().any(Row::is_lost) {
         print_step(&format!(
             "[fix] Repeating this with last_resort = \"{last_resort}\" for the URLs that failed."
         ));
-        let cdn = Cdn::start(&target, Some(last_resort))?;
-        notes.extend(measure_last_resort(cdn, &mut rows, crawl.interval, site_args).await?);
+        let cdn = Cdn::start(&target, Setup::Outage(Some(last_resort))).await?;
+        notes.extend(measure_last_resort(cdn, &mut rows, interval, site_args).await?);
     }
     report::mark_lost_assets(&mut rows, &crawl.resources);
     let report = Report::new(target.start.as_str(), after, last_resort, rows, notes);
@@ -71,10 +84,6 @@ pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> 
     let text = render::format_text(&report, saved.is_ok().then_some(file), args.details);
     print_notice(if args.json { &text } else { "" }); // an empty line ends the steps
     write_result(&report, Format::from_flag(args.json), |_| text).and(saved)
-}
-
-fn print_step(text: &str) {
-    print_notice(&wrap_text(text));
 }
 
 async fn measure_outage(
@@ -98,11 +107,11 @@ async fn measure_last_resort(
     interval: Duration,
     args: &OwnSiteArgs,
 ) -> Result<Option<String>, CommandError> {
-    let mut fetcher = Fetcher::new(&cdn, interval, args.max_time);
+    let mut fetcher = Fetcher::new(interval, args.max_time);
     let mut warmed = Vec::new();
     let mut missed = 0;
     for row in rows.iter_mut().filter(|row| row.is_lost()) {
-        match fetcher.fetch(&row.url).await {
+        match fetcher.fetch(&cdn, &row.url).await {
             Ok(response) if response.status == row.before => warmed.push(row),
             _ => missed += 1,
         }

@@ -12,8 +12,7 @@ use serde::Serialize;
 use crate::cli::demo::DemoName;
 use crate::commands::demo::results::{Cell, Results};
 use crate::commands::demo::story::{Story, describe_demo, select_story};
-use crate::commands::demo::width::wrap_text;
-use crate::output::print_notice;
+use crate::commands::demo::width::print_step;
 
 /// With phases of at least this many seconds, demos use more edges and more clients.
 const MIN_LONG_SECONDS: u32 = 8;
@@ -204,7 +203,7 @@ impl Report {
             Step { at: self.elapsed_seconds(), phase: phase.to_owned(), text: text.to_owned() };
         self.marks.push(step);
         if !self.is_quiet {
-            print_notice(&wrap_text(&format!("[{phase}] {text}")));
+            print_step(&format!("[{phase}] {text}"));
         }
     }
 

@@ -2,6 +2,8 @@
 
 use meridian_load::document::wrap_at_spaces;
 
+use crate::output::print_notice;
+
 /// Max characters in a line.
 const WIDTH: usize = 100;
 
@@ -9,6 +11,10 @@ const WIDTH: usize = 100;
 pub(super) fn wrap_text(text: &str) -> String {
     let options = wrap_at_spaces(WIDTH).subsequent_indent("  ");
     text.split('\n').map(|line| textwrap::fill(line, &options)).collect::<Vec<_>>().join("\n")
+}
+
+pub(super) fn print_step(text: &str) {
+    print_notice(&wrap_text(text));
 }
 
 /// Cuts the lines that are too long, such as those that end in a URL.

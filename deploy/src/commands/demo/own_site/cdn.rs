@@ -1,27 +1,27 @@
 //! An in-process edge that reaches the site only through a [`Link`].
 
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ACCEPT, HeaderName, USER_AGENT};
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method};
 use meridian_config::edge::{Site, Upstream};
 use meridian_config::load::parse_unchecked;
 use meridian_config::origin_url::OriginRef;
-use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_config::units::HumanDuration;
 use meridian_control_wire::outage::{MAX_URLS, OutageQuery, OutageVerdicts, Verdict};
+use meridian_load::crawl::{MAX_BODY, Response};
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
 use meridian_report::outage::advice::PAGES_AND_ASSETS;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
-use crate::commands::demo::own_site::link::Link;
+use crate::commands::demo::own_site::link::{Link, LinkState};
 use crate::commands::demo::own_site::target::Target;
 use crate::commands::site::test::edge::TestEdge;
 use crate::error::CommandError;
-
-/// Larger responses are skipped.
-pub(super) const MAX_BODY: ByteSize = ByteSize::mib(16);
 
 /// The origin settings. Retries are off, as they would exceed `--rate`; timeouts are long, so that
 /// a busy machine does not look like a failing origin.
@@ -41,19 +41,16 @@ pub(super) struct Cdn {
     base: String,
 }
 
-/// A response from the edge.
-pub(super) struct Response {
-    pub(super) status: StatusCode,
-    headers: HeaderMap,
-    pub(super) body: Bytes,
-}
-
-impl Response {
-    /// The value of the header `name`; empty if it is missing.
-    pub(super) fn read_header(&self, name: &str) -> String {
-        let value = self.headers.get(name).map(HeaderValue::as_bytes);
-        String::from_utf8_lossy(value.unwrap_or_default()).into_owned()
-    }
+/// What an edge adds to the site's own settings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Setup {
+    /// For an outage, whose results must not depend on time. A duration sets `last_resort` for
+    /// pages and assets.
+    Outage(Option<HumanDuration>),
+    /// Nothing: it reacts to failures as in production.
+    Protected,
+    /// It serves no stale responses, and has no circuit breaker.
+    Unprotected,
 }
 
 /// The status of a request during the outage, and the edge's explanation.
@@ -63,28 +60,32 @@ pub(super) struct Observation {
 }
 
 impl Cdn {
-    /// Starts the edge and its link. `last_resort` applies to pages and assets, on top of the site's rules.
-    pub(super) fn start(
-        target: &Target,
-        last_resort: Option<HumanDuration>,
-    ) -> Result<Self, CommandError> {
-        let link = Link::open(target.server.address.as_str())
-            .map_err(|source| CommandError::System { action: "listen on a local port", source })?;
+    /// Starts the edge and its link.
+    pub(super) async fn start(target: &Target, setup: Setup) -> Result<Self, CommandError> {
+        let link = Link::open(target.server.address.as_str()).map_err(map_link_error)?;
         let upstream = Upstream {
             authority: Some(target.server.address.clone()),
             tls: target.server.tls.clone(),
             ..parse_toml(UPSTREAM)?
         };
         let peers = parse_toml(&format!("{} = \"{}\"", upstream.name, link.address))?;
-        let site = adapt_site(&target.site, &OriginRef::Name(upstream.name.clone()), last_resort)?;
+        let site = adapt_site(&target.site, &OriginRef::Name(upstream.name.clone()), setup)?;
         let edge = TestEdge::start_with(&site, None, |config| {
             config.origin = vec![upstream];
             config.peers = peers;
             config.cache.max_body = MAX_BODY;
+            for tested in config.site.iter_mut().filter(|_| setup == Setup::Protected) {
+                tested.failure_ttl = site.failure_ttl;
+                tested.serve_stale_after = site.serve_stale_after;
+            }
         })?;
+        if setup == Setup::Protected {
+            // A test edge starts with its breakers held closed.
+            edge.admin.put("/v1/origins/origin/breaker", &json!({ "state": "auto" })).await?;
+        }
         let scheme = if target.start.scheme() == "https" { "https" } else { "http" };
         let headers = [
-            (USER_AGENT, concat!("meridian/", env!("CARGO_PKG_VERSION"), " (demo outage)")),
+            (USER_AGENT, concat!("meridian/", env!("CARGO_PKG_VERSION"), " (demo)")),
             (ACCEPT, "text/html,*/*;q=0.8"),
             (HeaderName::from_static("x-forwarded-proto"), scheme),
         ];
@@ -113,12 +114,21 @@ impl Cdn {
 
     pub(super) async fn cut_link(&mut self) -> Result<(), CommandError> {
         self.link.cut().await;
+        self.wait_idle().await
+    }
+
+    pub(super) async fn wait_idle(&self) -> Result<(), CommandError> {
         self.edge.wait_idle().await.map_err(CommandError::Failed)
     }
 
-    /// Makes all cached responses older.
+    /// Returns the number of connections that the link has accepted in its previous state.
+    pub(super) async fn switch_link(&mut self, state: LinkState) -> Result<usize, CommandError> {
+        self.link.switch(state).await.map_err(map_link_error)
+    }
+
+    /// Makes all cached responses older, once no fetch is running.
     pub(super) async fn add_age(&self, age: Duration) -> Result<(), CommandError> {
-        self.edge.wait_idle().await.map_err(CommandError::Failed)?;
+        self.wait_idle().await?;
         self.edge.bench.add_age(age);
         Ok(())
     }
@@ -146,21 +156,27 @@ impl Cdn {
     }
 }
 
-fn adapt_site(
-    site: &Site,
-    link: &OriginRef,
-    last_resort: Option<HumanDuration>,
-) -> Result<Site, CommandError> {
+fn map_link_error(source: io::Error) -> CommandError {
+    CommandError::System { action: "listen on a local port", source }
+}
+
+fn adapt_site(site: &Site, link: &OriginRef, setup: Setup) -> Result<Site, CommandError> {
     // The application must write the crawled host into its links.
     let mut site = Site { preserve_host: true, default_host: None, ..site.clone() };
     let rule_origins = site.rule.iter_mut().flat_map(|rule| &mut rule.origin);
     site.origin.iter_mut().chain(rule_origins).for_each(|origin| origin.clone_from(link));
-    if let Some(time) = last_resort {
-        // Without a path, validation would reject this rule for overriding an earlier one.
-        let rule = "name = \"demo-last-resort\"\nwhen.path_regex = [\"^\"]";
-        site.rule
-            .push(parse_toml(&format!("{rule}\n{PAGES_AND_ASSETS}\nlast_resort = \"{time}\""))?);
-    }
+    let settings = match setup {
+        Setup::Outage(None) | Setup::Protected => return Ok(site),
+        Setup::Outage(Some(time)) => format!("{PAGES_AND_ASSETS}\nlast_resort = \"{time}\""),
+        Setup::Unprotected => {
+            site.stale_max = Some(HumanDuration::secs(0));
+            site.stale_if_error = site.stale_max;
+            site.stale_if_disconnected = site.stale_max;
+            "last_resort = \"0s\"\nstale_if_error = \"0s\"".to_owned()
+        }
+    };
+    // Without a path, validation would reject this rule for overriding an earlier one.
+    site.rule.push(parse_toml(&format!("name = \"demo\"\nwhen.path_regex = [\"^\"]\n{settings}"))?);
     Ok(site)
 }
 

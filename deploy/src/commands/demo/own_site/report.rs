@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::outage::Fix;
+use meridian_load::crawl::Resource;
 use meridian_origin_release::references::Syntax;
 use serde::Serialize;
 
 use crate::commands::demo::own_site::cdn::Observation;
-use crate::commands::demo::own_site::crawl::Resource;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
