@@ -44,6 +44,7 @@ use crate::from_cache;
 use crate::range::head_fetch;
 use crate::range::outcome::RangeOutcome;
 use crate::respond::negotiate::precompress;
+use crate::seeding::browser_variants::{ACCEPT_PAGE, list_browser_requests};
 use crate::site::Site;
 use crate::slices;
 use crate::state::request_context::RequestContext;
@@ -53,9 +54,6 @@ use crate::traffic::targets::is_html_page;
 /// Typical values of `Accept-Encoding`: tools that send none, old browsers, current ones. The hash
 /// of the first is verified.
 pub(crate) const ACCEPT_ENCODINGS: [&str; 4] = ["identity", "gzip", "gzip, br", "gzip, br, zstd"];
-
-/// What a browser accepts for a page.
-const ACCEPT_PAGE: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
 
 /// How long to wait for another request's fetch, or for the body of a last-resort copy.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -194,7 +192,7 @@ impl Prefetcher<'_> {
 
     /// Fetches a response that is not known to be cached in slices.
     async fn fetch_unsliced(&self, headers: &mut HeaderMap) -> Result<PrefetchResult, SeedOutcome> {
-        let (stored, fetched) = self.fetch_encodings(headers).await?;
+        let (stored, mut fetched) = self.fetch_encodings(headers).await?;
         if !stored.body().is_complete() {
             let result = Prefetcher { force: false, ..*self }.fetch_sliced(headers).await;
             let not_whole = || permanent_failure("it is not cached in one piece");
@@ -204,7 +202,18 @@ impl Prefetcher<'_> {
         }
         let unverified = |error| transient_failure(format!("cannot verify it: {error}"));
         let sha256 = hash_body(stored.body().clone()).await.map_err(unverified)?;
+        for mut request in list_browser_requests(&stored, headers, self.find_origin(headers)) {
+            fetched |= self.fetch_encodings(&mut request).await?.1;
+        }
         Ok((stored.body().len(), sha256, fetched))
+    }
+
+    /// The `Origin` of the site's pages, if the edge knows their host.
+    fn find_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+        let Self { core, site, target, .. } = *self;
+        let named = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+        let host = named.or(core.edge.site_host.as_deref()).or_else(|| site.first_host())?;
+        HeaderValue::try_from(format!("{}://{host}", core.edge.client_scheme(site, target))).ok()
     }
 
     /// Fetches all encodings. Returns the unencoded response, and whether anything was fetched from
