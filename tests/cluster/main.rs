@@ -47,6 +47,7 @@ mod region;
 mod region_cache;
 mod request_collapsing;
 mod restart;
+mod seed_crawl;
 mod seeding;
 mod shield;
 mod shield_owners;

@@ -202,7 +202,9 @@ pub(super) fn list_seeds(context: &Context) -> ApiResponse {
     let seeds = registers.into_iter().filter_map(view).collect();
     let max_urls = usize::try_from(context.config.seeds.max_urls.get()).ok();
     let max_size = Some(context.config.limits.body_size.to_usize());
-    json(StatusCode::OK, &Seeds { seeds, max_urls, max_size })
+    let repeat_after = context.config.journal.repeat_after;
+    let repeat_after_ms = repeat_after.and_then(|delay| delay.get().as_millis().try_into().ok());
+    json(StatusCode::OK, &Seeds { seeds, max_urls, max_size, repeat_after_ms })
 }
 
 /// `DELETE /v1/seeds/{id}`: edges finish their current tasks, and get no more.

@@ -254,6 +254,10 @@ pub struct Seeds {
     /// Size limit of a request as JSON, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_size: Option<usize>,
+    /// `journal.repeat_after` in milliseconds, if set. What is seeded within this time after a purge
+    /// of a whole site becomes stale.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repeat_after_ms: Option<u64>,
 }
 
 /// State of a seed.

@@ -1,5 +1,6 @@
 //! Arguments of `meridian seed`.
 
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
@@ -12,8 +13,9 @@ use crate::cli::target::TargetArgs;
 #[derive(Debug, Args)]
 #[command(group(
     ArgGroup::new("what").multiple(true).required(true)
-        .args(["urls", "manifest", "sitemap", "prefix", "push", "show", "cancel", "list"])
+        .args(["urls", "manifest", "sitemap", "prefix", "crawl", "push", "show", "cancel", "list"])
 ))]
+#[command(group(ArgGroup::new("download").multiple(true).args(["sitemap", "crawl"])))]
 #[command(after_help = "\
 Each edge fetches the URLs in every encoding that clients accept, through its shield if it has one,
 and hashes the cached bodies. The command waits until all edges have them, and exits with 1 if any
@@ -27,6 +29,8 @@ The origin sets the TTL; with --push, --ttl does. --pin protects responses from 
 
 Examples:
   meridian seed / /styles.css
+  meridian seed --crawl
+  meridian seed --crawl https://shop.example/ --max-pages 1000
   meridian seed --prefix /img/ --region fra --pin 2h
   (cd public && find . -type f | xargs sha256sum) | meridian seed --manifest -
   meridian seed --sitemap http://127.0.0.1:8000/sitemap.xml
@@ -42,8 +46,15 @@ pub(crate) struct SeedArgs {
     /// Fetch the pages in this sitemap
     #[arg(long, value_name = "FILE|URL")]
     pub(crate) sitemap: Option<String>,
-    /// PEM file with the CAs to trust for an https:// sitemap [default: the system's CAs]
-    #[arg(long, value_name = "FILE", requires = "sitemap")]
+    /// Start at these URLs, or else at /, follow the links on their site, and fetch each page with
+    /// its assets
+    #[arg(long, conflicts_with = "manifest")]
+    pub(crate) crawl: bool,
+    /// Max pages that --crawl requests of each host; their assets do not count
+    #[arg(long, value_name = "N", default_value = "200", requires = "crawl")]
+    pub(crate) max_pages: NonZeroU32,
+    /// PEM file with the CAs to trust for an https:// sitemap or crawl [default: the system's CAs]
+    #[arg(long, value_name = "FILE", requires = "download")]
     pub(crate) ca: Option<PathBuf>,
     /// Fetch all paths with this prefix that the local CDN's origin lists
     #[arg(long, value_name = "PATH")]
@@ -51,7 +62,7 @@ pub(crate) struct SeedArgs {
     /// Upload the files in DIR to the edges, for content that the origin does not have yet.
     /// Relative paths become URLs; index.html gets the URL of its directory
     #[arg(long, value_name = "DIR",
-        conflicts_with_all = ["urls", "manifest", "sitemap", "prefix", "idempotency_key", "no_wait"])]
+        conflicts_with_all = ["urls", "manifest", "sitemap", "prefix", "crawl", "idempotency_key", "no_wait"])]
     pub(crate) push: Option<PathBuf>,
     /// TTL of the files uploaded with --push
     #[arg(long, value_name = "TIME", default_value = "1d", requires = "push")]
@@ -82,8 +93,8 @@ pub(crate) struct SeedArgs {
 }
 
 /// Arguments that only apply to new seeds.
-const NEW_SEED_ARGS: [&str; 8] =
-    ["urls", "manifest", "sitemap", "prefix", "push", "regions", "pin", "idempotency_key"];
+const NEW_SEED_ARGS: [&str; 9] =
+    ["urls", "manifest", "sitemap", "prefix", "crawl", "push", "regions", "pin", "idempotency_key"];
 
 #[cfg(test)]
 mod tests {
@@ -104,6 +115,12 @@ mod tests {
             assert!(parse(line).is_ok(), "{line}");
         }
         for line in ["--pin 2h", "--list /a", "--cancel x --show y --pin 2h", "--region Fra! /a"] {
+            assert!(parse(line).is_err(), "{line}");
+        }
+        for line in ["--crawl", "--crawl /a --max-pages 5 --ca a", "--crawl --sitemap a"] {
+            assert!(parse(line).is_ok(), "{line}");
+        }
+        for line in ["/a --max-pages 5", "/a --ca a", "--crawl --list", "--crawl --manifest a"] {
             assert!(parse(line).is_err(), "{line}");
         }
         assert_eq!(parse("/a --region fra,nrt --region iad").unwrap().seed.regions.len(), 3);

@@ -3,6 +3,7 @@
 //! # Invariants
 //! - It succeeds only if every edge has all responses with the same content.
 
+mod crawl;
 pub(crate) mod manifest;
 mod orders;
 mod push;
@@ -114,6 +115,8 @@ async fn run_push(
 }
 
 async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, CommandError> {
+    let pin_until =
+        args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
     let (prefixes, plain): (Vec<&String>, Vec<_>) =
         args.urls.iter().partition(|url| url_input::is_prefix(url));
     let plain = plain.into_iter().map(|url| SeedUrl::new(url_input::parse_url(url)?));
@@ -130,6 +133,9 @@ async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, Comm
         let prefix = url_input::parse_url(start).map_err(CommandError::Usage)?;
         urls.extend(list_prefix(&prefix, target).await?);
     }
+    if args.crawl {
+        urls = crawl::crawl_sites(&urls, args, target).await?;
+    }
     urls.sort_by(|a, b| a.url.cmp(&b.url));
     urls.dedup_by(|a, b| a.url == b.url);
     if urls.is_empty() {
@@ -141,8 +147,6 @@ async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, Comm
             "{unknown} URLs have no known size: assuming that they fit into the caches"
         ));
     }
-    let pin_until =
-        args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
     Ok(SeedOrder { urls, regions: args.regions.clone(), pin_until })
 }
 
