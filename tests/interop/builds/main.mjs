@@ -1,4 +1,4 @@
-// Builds each project, follows the hint of `meridian up DIR`, and browses the site.
+// Builds each project, follows the hint of `meridian up DIR`, and browses the site. `release` is in release.mjs.
 
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
@@ -9,6 +9,7 @@ import { temporaryFolder } from '../cache-tests/processes.mjs'
 import { Stage } from '../clients/cdn.mjs'
 import { Chromium } from '../clients/chromium.mjs'
 import { PROJECTS } from './projects.mjs'
+import { checkRelease, describeVersion } from './release.mjs'
 
 const [meridian, packages, ...names] = process.argv.slice(2)
 
@@ -62,14 +63,19 @@ async function browseSite (tab, site, { pages, hasRouter, missingStatus }) {
   console.log("ok   the site's own page for an unknown path; 404 for scripts and the API")
 }
 
-for (const name of names.length > 0 ? names : Object.keys(PROJECTS)) {
+for (const name of names.length > 0 ? names : [...Object.keys(PROJECTS), 'release']) {
   console.log(name)
-  const directory = buildProject(PROJECTS[name])
+  const projects = name === 'release' ? [1, 2, 3].map(describeVersion) : [PROJECTS[name]]
+  const directories = projects.map(buildProject)
   const stage = new Stage(meridian)
   const browser = new Chromium([], [], 'chromium-headless-shell')
   try {
-    const { site } = await stage.up(await followHint(stage, directory))
-    await browseSite(await browser.tab(), site, PROJECTS[name])
+    if (name === 'release') {
+      await checkRelease(stage, browser, directories)
+    } else {
+      const { site } = await stage.up(await followHint(stage, directories[0]))
+      await browseSite(await browser.tab(), site, PROJECTS[name])
+    }
   } finally {
     await browser.end()
     await stage.end()
