@@ -181,9 +181,9 @@ async fn slow_origin_holds_only_the_visitors_without_a_copy() {
 async fn flapping_origin_is_spared_by_the_breaker() {
     let origin = RawOrigin::start(serve_blog).await;
     let (report, [with, without]) = run_drill("flapping", &origin, &[]).await;
-    assert_eq!([&with["pages"], &with["pages_served"], &without["pages_served"]], [45, 30, 0]);
-    assert_eq!(without["origin_connections"], 60, "{report:#}");
-    assert!(with["origin_connections"].as_u64().unwrap() < 60, "{report:#}");
+    assert_eq!([&with["pages"], &with["pages_served"], &without["pages_served"]], [225, 150, 0]);
+    let connections = [with, without].map(|tally| tally["origin_connections"].as_u64().unwrap());
+    assert!(connections[0] < 300 && connections[1] >= 300, "of 300 requests: {report:#}");
     assert_eq!(report["unprotected"]["recovered"]["pages_served"], 45, "{report:#}");
     assert!(origin.requests_for("/cart").len() <= 2 + 2 * 15, "none while a link is down");
 }

@@ -8,10 +8,10 @@ use meridian_tests::origin::{Script, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// What Chromium accepts.
-const PAGE: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,\
-                    image/apng,*/*;q=0.8,application/signed-exchange;v=b3;q=0.7";
+const PAGE: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,image/jxl,image/avif,\
+                    image/webp,image/apng,*/*;q=0.8,application/signed-exchange;v=b3;q=0.7";
 const STYLE: &str = "text/css,*/*;q=0.1";
-const IMAGE: &str = "image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8";
+const IMAGE: &str = "image/jxl,image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8";
 
 fn send_file(content_type: &str, body: &str) -> Script {
     ok(body.to_owned())

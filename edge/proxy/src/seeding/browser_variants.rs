@@ -11,15 +11,16 @@ pub(super) const ACCEPT_PAGE: &str =
     "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
 
 /// The values of `Accept`, by the start of the `Content-Type`. For other types it is `*/*`.
+/// Chromium changes its own with each new image format, which `tests/interop/builds` notices.
 const ACCEPTS: [(&str, &str); 4] = [
     ("text/html", ACCEPT_PAGE),
     (
         "text/html",
-        "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,image/apng,\
-         */*;q=0.8,application/signed-exchange;v=b3;q=0.7",
+        "text/html,application/xhtml+xml,application/xml;q=0.9,image/jxl,image/avif,image/webp,\
+         image/apng,*/*;q=0.8,application/signed-exchange;v=b3;q=0.7",
     ),
     ("text/css", "text/css,*/*;q=0.1"),
-    ("image/", "image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8"),
+    ("image/", "image/jxl,image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8"),
 ];
 
 /// The headers of each further request, if `stored` varies by `Accept` or `Origin`. `seeded`: those

@@ -15,7 +15,7 @@ use meridian_load::document::{Document, Section};
 use meridian_origin_release::references::Syntax;
 use serde::Serialize;
 use serde_json::json;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::cli::demo::{DemoArgs, DemoName};
 use crate::commands::demo::own_site::cdn::{Cdn, Setup};
@@ -34,8 +34,12 @@ const CROWD: usize = 200;
 /// How long they wait: twice the default of `breaker.slow_call`.
 const VISITOR_TIMEOUT: Duration = Duration::from_secs(10);
 const OUTAGES: usize = 3;
-/// Requests in each outage and each recovery: twice as many as open a breaker.
+/// Requests in each recovery.
 const PHASE_REQUESTS: usize = 20;
+/// An outage repeats them this often, and faster than `--rate`: they do not reach the site, and a
+/// breaker that probes five times a second cannot reduce less traffic than that.
+const OUTAGE_ROUNDS: usize = 5;
+const OUTAGE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What one edge did while its origin was in one state.
 #[derive(Default, Serialize)]
@@ -46,7 +50,8 @@ struct Tally {
     assets_served: usize,
     /// Of the requests that were served. Only measured at a slow origin.
     longest_wait_ms: Option<u64>,
-    origin_connections: usize,
+    /// Only counted while the origin fails.
+    origin_connections: Option<usize>,
     failed_urls: BTreeSet<String>,
 }
 
@@ -165,7 +170,7 @@ async fn measure_stall(
             failing.longest_wait_ms = failing.longest_wait_ms.max(wait.as_millis().try_into().ok());
         }
     }
-    failing.origin_connections = cdn.switch_link(LinkState::Down).await?;
+    failing.origin_connections = Some(cdn.switch_link(LinkState::Down).await?);
     Ok(Run { failing, recovered: None })
 }
 
@@ -181,13 +186,15 @@ async fn measure_flaps(
         let phase = resources.iter().cycle().skip(outage * PHASE_REQUESTS).take(PHASE_REQUESTS);
         cdn.add_age(age).await?;
         cdn.switch_link(LinkState::Down).await?;
-        for tally in [&mut failing, &mut recovered] {
-            for resource in phase.clone() {
-                let response = fetcher.fetch(cdn, &resource.path).await.map_err(map_fetch_error)?;
-                tally.record(resource, Some(response.status));
-            }
-            cdn.wait_idle().await?; // a background refresh belongs to this phase
-            tally.origin_connections += cdn.switch_link(LinkState::Up).await?;
+        for resource in phase.clone().cycle().take(OUTAGE_ROUNDS * PHASE_REQUESTS) {
+            failing.record(resource, Some(cdn.get(&resource.path).await?.status));
+            sleep(OUTAGE_INTERVAL).await;
+        }
+        cdn.wait_idle().await?; // a background refresh must not reach the site
+        *failing.origin_connections.get_or_insert(0) += cdn.switch_link(LinkState::Up).await?;
+        for resource in phase {
+            let response = fetcher.fetch(cdn, &resource.path).await.map_err(map_fetch_error)?;
+            recovered.record(resource, Some(response.status));
         }
     }
     Ok(Run { failing, recovered: Some(recovered) })
@@ -197,9 +204,9 @@ fn describe_runs(runs: &[Run; 2]) -> Document {
     let [with, without] = runs;
     let state = if with.recovered.is_some() { "down" } else { "slow" };
     let failing = [&with.failing, &without.failing];
-    let mut sections = vec![build_section(&format!("While the origin is {state}"), failing, true)];
+    let mut sections = vec![build_section(&format!("While the origin is {state}"), failing)];
     if let (Some(with), Some(without)) = (&with.recovered, &without.recovered) {
-        sections.push(build_section("When it is up again", [with, without], false));
+        sections.push(build_section("When it is up again", [with, without]));
     }
     let failed = Vec::from_iter(with.failing.failed_urls.iter().cloned());
     let next = if failed.is_empty() {
@@ -225,7 +232,7 @@ fn describe_runs(runs: &[Run; 2]) -> Document {
     }
 }
 
-fn build_section(title: &str, tallies: [&Tally; 2], is_failing: bool) -> Section {
+fn build_section(title: &str, tallies: [&Tally; 2]) -> Section {
     let build_row = |label: &str, format: fn(&Tally) -> String| {
         let [with, without] = tallies.map(format);
         vec![label.to_owned(), with, without]
@@ -238,8 +245,12 @@ fn build_section(title: &str, tallies: [&Tally; 2], is_failing: bool) -> Section
         let format = |tally: &Tally| format_time(tally.longest_wait_ms.map(Duration::from_millis));
         rows.push(build_row("longest wait until served", format));
     }
-    if is_failing {
-        rows.push(build_row("connections to the origin", |it| it.origin_connections.to_string()));
+    if let [Some(with), Some(without)] = tallies.map(|tally| tally.origin_connections) {
+        rows.push(vec![
+            "connections to the origin".to_owned(),
+            with.to_string(),
+            without.to_string(),
+        ]);
     }
     Section::from_rows(title, &["measured", "protected", "unprotected"], rows)
 }
