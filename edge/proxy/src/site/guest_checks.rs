@@ -107,12 +107,7 @@ impl GuestChecks {
     }
 
     /// The folder of `target`. `None`: the origin has refused too many checks.
-    pub(crate) fn open_folder(
-        &self,
-        target: &str,
-        kind: ContentKind,
-        now: Instant,
-    ) -> Option<Folder> {
+    pub fn open_folder(&self, target: &str, kind: ContentKind, now: Instant) -> Option<Folder> {
         let site = if kind.is_site_code() { &self.site_code } else { &self.other };
         let mut refusals = site.lock();
         if refusals.until.take_if(|until| *until <= now).is_some() {
@@ -150,34 +145,34 @@ fn hash_folder(target: &str) -> u64 {
     hasher.digest()
 }
 
-pub(crate) struct Folder {
+pub struct Folder {
     state: Arc<FolderState>,
     site: Arc<Mutex<Refusals>>,
 }
 
 impl Folder {
     /// `None`: the checks before this one were refused.
-    pub(crate) async fn wait_for_turn(&self) -> Option<Turn<'_>> {
+    pub async fn wait_for_turn(&self) -> Option<Turn<'_>> {
         let permit = self.state.turns.acquire().await.ok()?;
         Some(Turn { folder: self, permit })
     }
 }
 
 /// The right to send one check.
-pub(crate) struct Turn<'a> {
+pub struct Turn<'a> {
     folder: &'a Folder,
     permit: SemaphorePermit<'a>,
 }
 
 impl Turn<'_> {
-    pub(crate) fn record_success(self) {
+    pub fn record_success(self) {
         let state = &self.folder.state;
         if state.successes.fetch_add(1, Relaxed) < MAX_SITE_REFUSALS {
             state.turns.add_permits(1);
         }
     }
 
-    pub(crate) fn record_refusal(self, now: Instant) {
+    pub fn record_refusal(self, now: Instant) {
         let Folder { state, site } = self.folder;
         *state.refused_at.lock() = Some(now);
         if state.refusals.fetch_add(1, Relaxed) + 1 >= MAX_FOLDER_REFUSALS {
