@@ -31,6 +31,8 @@ pub use crate::run::test_bench::{EdgeTotals, TestBench};
 pub use crate::run::{Addresses, BoundEdge, EdgeFuture, bind};
 pub use meridian_edge_proxy::function_runtime::code_store::suggest_bundling;
 pub use meridian_edge_proxy::function_runtime::{code_parts, standalone};
+pub use meridian_edge_proxy::site::guest_checks::GuestChecks;
 pub use meridian_edge_proxy::state::keep_alive::KEEP_ALIVE_TIMEOUT;
+pub use meridian_edge_proxy::trials::recording;
 pub use meridian_edge_site::fingerprint;
 pub use meridian_edge_upstream::directory::set_file_server;

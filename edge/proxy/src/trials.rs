@@ -2,8 +2,10 @@
 //!
 //! For `meridian site try`. Requests only queue a copy of themselves ([`shadow`]), so nothing here
 //! affects a response. The replay ([`simulation`]) runs on a thread that serves no clients.
+//! `meridian tune` uses both for a [`recording`].
 
 mod parts;
+pub mod recording;
 pub(crate) mod shadow;
 mod simulation;
 
@@ -23,6 +25,7 @@ use crate::site::Site;
 use crate::traffic::findings::Suspect;
 use crate::traffic::inputs::RequestInputs;
 use crate::traffic::set_cookies::{list_needed_cookies, list_set_cookies};
+use crate::trials::recording::Recorder;
 use crate::trials::shadow::{ResponseSource, ShadowQueue, ShadowRequest, ShadowResponse};
 use crate::trials::simulation::{CacheResult, CurrentIds, SimulatedOutcome, Simulation};
 
@@ -49,6 +52,8 @@ pub enum TrialError {
 pub struct Trials {
     is_active: AtomicBool,
     by_site: RwLock<HashMap<String, Arc<Trial>>>,
+    /// The queue of a recording, which gets the requests of all sites.
+    recording: RwLock<Option<Arc<Mutex<ShadowQueue>>>>,
 }
 
 pub struct Trial {
@@ -120,13 +125,25 @@ impl Trials {
         Ok(trial)
     }
 
+    pub fn start_recording(&self) -> Recorder {
+        let queue = Arc::new(Mutex::new(ShadowQueue::for_recording()));
+        *self.recording.write() = Some(Arc::clone(&queue));
+        self.is_active.store(true, Ordering::Relaxed);
+        Recorder { queue }
+    }
+
+    pub fn stop_recording(&self) {
+        *self.recording.write() = None;
+    }
+
     pub fn find(&self, site: &str) -> Option<Arc<Trial>> {
         self.by_site.read().get(site).cloned()
     }
 
-    /// The queue for a request of `site`, if a trial of it is running.
+    /// The queue for a request of `site`, if a trial of it or a recording is running.
     pub(crate) fn find_queue(&self, site: &str, now: Instant) -> Option<Arc<Mutex<ShadowQueue>>> {
-        self.find(site).filter(|trial| now < trial.ends_at).map(|trial| Arc::clone(&trial.queue))
+        let trial = self.find(site).filter(|trial| now < trial.ends_at);
+        trial.map(|trial| Arc::clone(&trial.queue)).or_else(|| self.recording.read().clone())
     }
 
     pub fn remove(&self, site: &str) -> Option<Arc<Trial>> {
@@ -138,7 +155,8 @@ impl Trials {
         let mut trials = self.by_site.write();
         let running: Vec<_> = trials.values().cloned().collect();
         trials.retain(|_, trial| now < trial.ends_at + REPORT_RETENTION);
-        self.is_active.store(!trials.is_empty(), Ordering::Relaxed);
+        let is_active = !trials.is_empty() || self.recording.read().is_some();
+        self.is_active.store(is_active, Ordering::Relaxed);
         drop(trials);
         running.iter().for_each(|trial| drop(trial.report(now)));
     }

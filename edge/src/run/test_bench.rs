@@ -1,4 +1,5 @@
-//! Controls an edge from the process that runs it, for `meridian site test`. No listener offers these calls.
+//! Controls an edge from the process that runs it, for `meridian site test` and `meridian tune`.
+//! No listener offers these calls.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use meridian_control_wire::purge::PurgeSpec;
 use meridian_edge_proxy::site::purger::IncomingPurge;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::traffic::outcome::Outcome;
+use meridian_edge_proxy::trials::recording::Recorder;
 use meridian_edge_upstream::resilience::breaker::ForcedState;
 use meridian_edge_upstream::server::Upstream;
 
@@ -44,6 +46,16 @@ impl TestBench {
     pub fn purge(&self, order: &PurgeSpec) {
         let edge = &self.edge;
         edge.purger.receive_purge(&edge.sites, &edge.journal, IncomingPurge::Local(order));
+    }
+
+    /// Records all requests from now on.
+    pub fn start_recording(&self) -> Recorder {
+        self.edge.trials.start_recording()
+    }
+
+    /// Records no further requests. Those that are running still reach the recorder.
+    pub fn stop_recording(&self) {
+        self.edge.trials.stop_recording();
     }
 
     /// Increases the age of all cached responses by `age`.

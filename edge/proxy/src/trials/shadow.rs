@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderMap, Method, StatusCode, Uri};
+use meridian_edge_base::message::body_sample::BodySample;
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::unpack_head;
@@ -40,6 +41,8 @@ pub(crate) struct ShadowResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) digest: Option<Digest>,
+    /// In a recording, in place of `digest`: the hash that a guest check compares.
+    pub(crate) body_hash: Option<u128>,
     /// Inferred from a 304 or 206, which has the caching headers of the complete response.
     pub(crate) is_inferred: bool,
 }
@@ -90,7 +93,13 @@ impl ResponseSource {
 fn restore_response(head: &StoredHead, surrogate: HeaderMap) -> ShadowResponse {
     let mut headers = head.original_headers();
     headers.extend(surrogate);
-    ShadowResponse { status: head.status, headers, digest: None, is_inferred: false }
+    ShadowResponse {
+        status: head.status,
+        headers,
+        digest: None,
+        body_hash: None,
+        is_inferred: false,
+    }
 }
 
 /// The finished requests of one trial.
@@ -99,6 +108,13 @@ pub(crate) struct ShadowQueue {
     pub(crate) requests: VecDeque<(ShadowRequest, Option<ResponseSource>)>,
     pub(crate) skipped: u64,
     bytes: usize,
+    is_recording: bool,
+}
+
+impl ShadowQueue {
+    pub(super) fn for_recording() -> Self {
+        Self { is_recording: true, ..Self::default() }
+    }
 }
 
 /// The copy of a request and its response, shared by all tasks that work on the request. It is
@@ -108,6 +124,7 @@ pub(crate) struct Shadow {
     request: Option<ShadowRequest>,
     source: Mutex<Option<ResponseSource>>,
     digest: OnceLock<Digest>,
+    body_hash: OnceLock<u128>,
     queue: Arc<Mutex<ShadowQueue>>,
 }
 
@@ -115,7 +132,8 @@ impl Shadow {
     pub(crate) fn new(request: ShadowRequest, queue: Arc<Mutex<ShadowQueue>>) -> Arc<Self> {
         let source = Mutex::default();
         let digest = OnceLock::new();
-        Arc::new(Self { request: Some(request), source, digest, queue })
+        let body_hash = OnceLock::new();
+        Arc::new(Self { request: Some(request), source, digest, body_hash, queue })
     }
 
     pub(crate) fn set_stored(&self, stored: &CacheObject) {
@@ -151,6 +169,7 @@ impl Shadow {
                     status: complete.status,
                     headers,
                     digest: None,
+                    body_hash: None,
                     is_inferred: true,
                 })
             });
@@ -163,12 +182,22 @@ impl Shadow {
             status,
             headers,
             digest: None,
+            body_hash: None,
             is_inferred: false,
         }));
         // A transient failure does not represent the content of the URL.
         let is_failure = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
         if is_failure || self.request.as_ref().is_none_or(|request| request.method != Method::GET) {
             return;
+        }
+        if self.queue.lock().is_recording {
+            let mut sample = BodySample::new(0..u64::MAX, move |hash| {
+                shadow.body_hash.get_or_init(|| hash);
+            });
+            if response.headers().get(CONTENT_ENCODING).is_some_and(|coding| coding == "gzip") {
+                sample.decode_gzip();
+            }
+            return response.body_mut().take_sample(sample);
         }
         response.body_mut().on_digest(head, move |digest| {
             shadow.digest.get_or_init(|| digest);
@@ -182,6 +211,7 @@ impl Drop for Shadow {
         let mut source = self.source.get_mut().take();
         if let Some(ResponseSource::Origin(response)) = &mut source {
             response.digest = self.digest.get().copied();
+            response.body_hash = self.body_hash.get().copied();
         }
         let headers = request.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         let target = request.target.path_and_query().map_or(0, |target| target.as_str().len());
