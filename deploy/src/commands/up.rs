@@ -20,7 +20,7 @@
 
 mod addresses;
 pub(crate) mod admin_socket;
-mod advice;
+pub(crate) mod advice;
 mod build_hint;
 mod child;
 mod dir;

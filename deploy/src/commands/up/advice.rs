@@ -95,6 +95,12 @@ impl Page {
         Self { target, status, headers, text }
     }
 
+    fn find_application(&self) -> Option<&'static Application> {
+        APPLICATIONS
+            .iter()
+            .find(|known| known.patterns.iter().any(|pattern| self.text.contains(pattern)))
+    }
+
     fn location(&self) -> Option<Uri> {
         Uri::try_from(self.headers.get(LOCATION)?.as_bytes()).ok()
     }
@@ -112,6 +118,21 @@ pub(super) struct Advisor {
     site_file: Option<PathBuf>,
     /// The `--dir` argument for suggested commands.
     dir_flag: String,
+}
+
+/// Warns if the application leads the visitors of `site` to another address, for `meridian tune`.
+pub(crate) async fn find_address_warning(server: &WebServer, site: SocketAddr) -> Option<String> {
+    let advisor = Advisor {
+        server: server.clone(),
+        site: site.to_string(),
+        host: is_address(server.address.as_str()).then(|| site.to_string()),
+        aliases: Vec::new(),
+        has_preset: false,
+        site_file: None,
+        dir_flag: String::new(),
+    };
+    let page = advisor.fetch_home().await?;
+    Some(advisor.describe_exit(&advisor.find_exit(&page)?, page.find_application()))
 }
 
 impl Advisor {
@@ -140,9 +161,7 @@ impl Advisor {
 
     pub(super) async fn print_advice(self, site: Site) {
         let Some(page) = self.fetch_home().await else { return };
-        let application = APPLICATIONS
-            .iter()
-            .find(|known| known.patterns.iter().any(|pattern| page.text.contains(pattern)));
+        let application = page.find_application();
         let warning = self.find_exit(&page).map(|exit| match self.find_inner_port(&page) {
             Some(alias) if application.is_none_or(|known| known.address_setting.is_none()) => {
                 let setting = self.format_setting(&format!("origin_aliases = [\"{alias}\"]"));
@@ -264,7 +283,7 @@ impl Advisor {
         Some(format!("links from {target} to {linked}"))
     }
 
-    fn format_warning(&self, exit: &str, application: Option<&Application>) -> String {
+    fn describe_exit(&self, exit: &str, application: Option<&Application>) -> String {
         let url = format!("http://{}", self.site);
         let name = application.map_or("the application", |known| known.name);
         let remedy = match application.and_then(|known| known.address_setting) {
@@ -276,13 +295,17 @@ impl Advisor {
             }
             None => format!("Set its public address (base URL) to {url}"),
         };
+        format!("warning: {name} {exit}, so visitors leave the CDN.\n  {remedy}")
+    }
+
+    fn format_warning(&self, exit: &str, application: Option<&Application>) -> String {
         let host = match self.host {
             None => "\n  If it takes its address from the Host header, use --preserve-host yes.",
             Some(_) => "",
         };
         format!(
-            "warning: {name} {exit}, so visitors leave the CDN.\n  {remedy}{host}\n  \
-             Then run `meridian purge --all{}`, and clear the browser's cache.",
+            "{}{host}\n  Then run `meridian purge --all{}`, and clear the browser's cache.",
+            self.describe_exit(exit, application),
             self.dir_flag
         )
     }
