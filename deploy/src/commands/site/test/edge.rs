@@ -1,5 +1,6 @@
 //! The edge of one test or demo. It runs in this process, without a control plane or a disk.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::commands::site::test::file::TestRequest;
 use crate::error::{CommandError, error_chain};
+use crate::reachable::reachable_addr;
 
 /// The edge's configuration. It trusts the test client as a proxy, so that requests can claim HTTPS
 /// and any client address.
@@ -41,6 +43,8 @@ const MAX_BODY: usize = 256 << 20;
 
 pub(crate) struct TestEdge {
     pub(crate) bench: TestBench,
+    /// Where clients on this machine reach it.
+    pub(crate) address: SocketAddr,
     pub(crate) listener: Client,
     pub(crate) admin: Client,
     /// The scheme and host for requests that give only a path.
@@ -102,9 +106,11 @@ impl TestEdge {
         let named = site.hosts.iter().find(|host| !host.is_wildcard()).map(|host| host.as_str());
         let origin = site.list_urls().next().filter(|url| url.transport != Transport::Unix);
         let host = host.or(named).or(origin.map(|url| url.address.as_str())).unwrap_or("localhost");
+        let address = reachable_addr(addresses.listen);
         Ok(Self {
             bench,
-            listener: Client::new(&format!("http://{}", addresses.listen), None)?
+            address,
+            listener: Client::new(&format!("http://{address}"), None)?
                 .with_timeout(TIMEOUT)
                 .with_max_size(MAX_BODY),
             admin: Client::new(&format!("http://{}", addresses.admin), Some(secret))?
