@@ -27,6 +27,7 @@ pub(crate) mod target;
 mod tests;
 pub(crate) mod traffic;
 pub(crate) mod trust;
+pub(crate) mod tune;
 pub(crate) mod upgrade;
 
 use std::net::IpAddr;
@@ -66,6 +67,7 @@ use crate::cli::site::SiteArgs;
 use crate::cli::target::{DEFAULT_DIR, SingleEdgeArgs, TargetArgs};
 use crate::cli::traffic::TrafficArgs;
 use crate::cli::trust::{TrustArgs, UntrustArgs};
+use crate::cli::tune::TuneArgs;
 use crate::cli::upgrade::UpgradeArgs;
 
 /// The version, with the commit and its date if the build knows them.
@@ -93,6 +95,8 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a complete CDN on this machine
     Up(Box<UpArgs>),
+    /// Write a site file for your application, from one visit in a browser
+    Tune(TuneArgs),
     /// Run an edge: the caching proxy
     Edge(Box<EdgeArgs>),
     /// Run an origin server for static files and releases

@@ -40,5 +40,6 @@ pub(crate) mod status;
 pub(crate) mod stop;
 pub(crate) mod traffic;
 pub(crate) mod trust;
+pub(crate) mod tune;
 pub(crate) mod up;
 pub(crate) mod upgrade;

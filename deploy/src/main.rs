@@ -45,7 +45,8 @@ use crate::commands::run::reload::load_config;
 use crate::commands::{
     api, backup, certificate, check, config, console, demo, explain, function, identity, init,
     install, invite, join, load, logs, manual, net, node, open, outage, password, publish, purge,
-    region, reload, restore, run, seed, sign, site, status, stop, traffic, trust, up, upgrade,
+    region, reload, restore, run, seed, sign, site, status, stop, traffic, trust, tune, up,
+    upgrade,
 };
 use crate::error::{CommandError, error_chain};
 use crate::output::{print_notice, write_text};
@@ -99,6 +100,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
     }
     match command {
         Command::Up(args) => up::run_up(&args),
+        Command::Tune(args) => tune::run_tune(&args),
         Command::Edge(args) => {
             run::run_node(edge_config(&args)?, &args.process, run::edge::run_edge)
         }

@@ -9,7 +9,7 @@ pub(crate) struct Group {
 
 /// The main uses with their commands: all that `meridian --help` shows.
 pub(crate) const MAIN_USES: &[(&str, &[&str])] = &[
-    ("Run a local CDN", &["up", "status", "explain", "purge"]),
+    ("Run a local CDN", &["up", "tune", "status", "explain", "purge"]),
     ("Deploy it in several regions", &["init", "invite", "join"]),
     ("Test hit ratios", &["load", "traffic"]),
     ("Show what an outage does", &["demo", "outage"]),
@@ -21,6 +21,7 @@ pub(crate) const GROUPS: &[Group] = &[
         title: "Start here",
         commands: &[
             ("up", Some("start/local-cdn")),
+            ("tune", Some("guides/tune")),
             ("status", Some("operate/monitoring")),
             ("explain", Some("operate/troubleshooting")),
             ("purge", Some("guides/purging")),

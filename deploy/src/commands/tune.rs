@@ -1,0 +1,157 @@
+//! `meridian tune`: writes a site file from one visit to an application.
+//!
+//! - [`record`] passes the visit through an edge · [`compare`] repeats it as a [`guest`]
+//! - [`rules`] what that evidence allows · [`cookies`] which cookies may be hidden
+//! - [`names`] the paths and names that may be shown · [`file`](mod@file) the site file
+//! - [`estimate`] which rules gain hits · [`report`] the result, and what stays uncached
+//!
+//! # Invariants
+//! - The visit may have had no login, so a wrong conclusion may cost a feature, but never leak. Each
+//!   rule either leaves the guest check in force, or keeps the cookie from the origin.
+//! - The file is written last, and never over another.
+
+mod compare;
+mod cookies;
+mod estimate;
+mod file;
+mod guest;
+mod names;
+mod record;
+mod report;
+mod rules;
+
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::thread;
+
+use meridian_config::units::HumanDuration;
+use tokio::sync::mpsc;
+
+use crate::cli::tune::TuneArgs;
+use crate::commands::run::runtime;
+use crate::commands::site::test::edge::TestEdge;
+use crate::commands::tune::compare::{Evidence, compare_visit};
+use crate::commands::tune::cookies::{ScriptCookie, find_script_cookies};
+use crate::commands::tune::estimate::Estimator;
+use crate::commands::tune::record::{Lines, record_visit, start_edge};
+use crate::commands::tune::rules::propose_rules;
+use crate::commands::up::advice::find_address_warning;
+use crate::commands::up::web_server::WebServer;
+use crate::error::CommandError;
+use crate::numbers::format_count;
+use crate::output::{print_notice, write_text};
+
+const MIN_TTL: HumanDuration = HumanDuration::secs(1);
+const MAX_TTL: HumanDuration = HumanDuration::secs(365 * 86_400);
+
+pub(crate) fn run_tune(args: &TuneArgs) -> Result<(), CommandError> {
+    let server = WebServer::parse(&args.url).map_err(CommandError::Usage)?;
+    if !(MIN_TTL.get()..=MAX_TTL.get()).contains(&args.ttl.get()) {
+        return Err(CommandError::Usage(format!("--ttl must be from {MIN_TTL} to {MAX_TTL}")));
+    }
+    check_new_file(&args.out)?;
+    let mut lines = read_lines();
+    let evidence = runtime(2)?.block_on(async {
+        check_origin(&server).await?;
+        let edge = start_edge(&server, args.listen)?;
+        let evidence = collect_evidence(&edge, &server, &mut lines).await;
+        edge.stop().await?;
+        evidence
+    })?;
+
+    print_notice("Estimating the hit ratio.");
+    let estimator = Estimator::new(&server, args.ttl, &evidence)?;
+    let mut plan = propose_rules(&evidence, args.ttl);
+    let offered = estimator.select_cookies(&plan, find_script_cookies(&evidence))?;
+    for cookie in &offered {
+        if confirm_hiding(cookie, &mut lines)? {
+            plan.hidden_cookies.push(cookie.clone());
+        }
+    }
+    if plan.hidden_cookies.len() < offered.len() {
+        plan.hidden_cookies = estimator.select_cookies(&plan, plan.hidden_cookies.clone())?;
+    }
+    estimator.remove_useless(&mut plan)?;
+    let report = report::format_report(&estimator, &plan, &args.out)?;
+    write_new_file(&args.out, &file::format_site(&server, &plan))?;
+    write_text(&report)
+}
+
+async fn collect_evidence(
+    edge: &TestEdge,
+    server: &WebServer,
+    lines: &mut Lines,
+) -> Result<Evidence, CommandError> {
+    if let Some(warning) = find_address_warning(server, edge.address).await {
+        print_notice(&warning);
+    }
+    let visit = record_visit(edge, lines).await?;
+    let evidence = compare_visit(edge, visit).await;
+    // An application that has stopped meanwhile leaves too little evidence.
+    check_origin(server).await?;
+    if evidence.resources.is_empty() {
+        return Err(CommandError::Failed(format!(
+            "the visit had no page or asset to compare, so no file was written: browse at http://{} \
+             before you press Enter",
+            edge.address
+        )));
+    }
+    Ok(evidence)
+}
+
+async fn check_origin(server: &WebServer) -> Result<(), CommandError> {
+    match server.check_reachable().await {
+        Some(warning) => Err(CommandError::Failed(warning.replacen("warning: ", "", 1))),
+        None => Ok(()),
+    }
+}
+
+/// Reads standard input on a thread of its own, because a read cannot be cancelled.
+fn read_lines() -> Lines {
+    let (sender, lines) = mpsc::channel(1);
+    thread::spawn(move || {
+        io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line))
+    });
+    lines
+}
+
+fn confirm_hiding(cookie: &ScriptCookie, lines: &mut Lines) -> Result<bool, CommandError> {
+    write_text(&format!(
+        "The cookie \"{}\" changed none of {}. Hide it from the application? Say no if it is a login. [y/N]",
+        cookie.name,
+        format_count(cookie.pages, "page")
+    ))?;
+    let Some(answer) = lines.blocking_recv() else {
+        print_notice("No answer, so the application still gets it.");
+        return Ok(false);
+    };
+    Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+}
+
+fn describe_file_error(path: &Path, error: &io::Error) -> CommandError {
+    let path = path.display();
+    CommandError::Failed(match error.kind() {
+        io::ErrorKind::AlreadyExists => {
+            format!("{path} exists already: move it away, or name another file with --out")
+        }
+        _ => format!("cannot write {path}: {error}"),
+    })
+}
+
+/// Finds out before the visit what would keep its result from being written.
+fn check_new_file(path: &Path) -> Result<(), CommandError> {
+    if path.symlink_metadata().is_ok() {
+        return Err(describe_file_error(path, &io::ErrorKind::AlreadyExists.into()));
+    }
+    if !path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml")) {
+        return Err(CommandError::Usage("--out must name a file that ends in .toml".to_owned()));
+    }
+    let probe = tempfile::tempfile_in(path.with_file_name("."));
+    probe.map(drop).map_err(|error| describe_file_error(path, &error))
+}
+
+fn write_new_file(path: &Path, text: &str) -> Result<(), CommandError> {
+    let written =
+        std::fs::File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));
+    written.map_err(|error| describe_file_error(path, &error))
+}

@@ -1,0 +1,122 @@
+//! Formats the site file.
+
+use meridian_config::units::HumanDuration;
+
+use crate::commands::tune::rules::{Plan, Remedy, Rule, WHOLE_SITE, count_ttl_digits};
+use crate::commands::up::web_server::WebServer;
+use crate::numbers::format_count;
+
+const ONLY_READS: &str = r#"when.method = ["GET", "HEAD"]"#;
+/// A guest's redirect to the login, or the page for a missing script, must not get the TTL.
+const ONLY_ASSETS: &str = "when.status = [\"200\"]\nwhen.kind = [\"asset\"]";
+
+const LAST_RESORT: &str = r#"
+# Public pages and assets stay available for a day if the application is down.
+[[rule]]
+name = "outage"
+when.kind = ["page", "asset"]
+last_resort = "1d"
+"#;
+
+fn format_list<'t>(entries: impl Iterator<Item = &'t str>) -> toml::Value {
+    toml::Value::Array(entries.map(toml::Value::from).collect())
+}
+
+/// The site without any rule.
+pub(super) fn format_origin(server: &WebServer) -> String {
+    format!("origin = {}\n", toml::Value::from(server.to_string()))
+}
+
+pub(super) fn format_site(server: &WebServer, plan: &Plan<'_>) -> String {
+    let mut text =
+        "# Written by `meridian tune`. `meridian help tune` explains the rules.\n".to_owned();
+    text.push_str(&format_origin(server));
+    if !plan.hidden_cookies.is_empty() {
+        let names = format_list(plan.hidden_cookies.iter().map(|cookie| cookie.name.as_str()));
+        text.push_str(&format!(
+            "\n# A script set these cookies, and they changed no page. Never list a login here.\n\
+             [[rule]]\nname = \"script-cookies\"\n{ONLY_READS}\ncookies.remove = {names}\n"
+        ));
+    }
+    for rule in &plan.rules {
+        text.push_str(&format!("\n# {}\n[[rule]]\n", describe_evidence(rule)));
+        text.extend(list_lines(rule, plan.ttl).into_iter().map(|line| line + "\n"));
+    }
+    text + LAST_RESORT
+}
+
+pub(super) fn describe_evidence(rule: &Rule<'_>) -> String {
+    let count = rule.count_targets();
+    let files = format_count(count, "file");
+    match rule.remedy {
+        Remedy::NoCookies => format!(
+            "Scripts, styles and fonts with Vary: Cookie were the same for everyone ({files})."
+        ),
+        Remedy::CodeTtl => {
+            format!("Scripts, styles and fonts were the same for everyone ({files}).")
+        }
+        Remedy::MediaTtl => format!("Images and media were the same for everyone ({files})."),
+        Remedy::PageTtl => format!(
+            "Pages without a TTL were the same for all guests ({}).",
+            format_count(count, "page")
+        ),
+    }
+}
+
+fn list_lines(rule: &Rule<'_>, ttl: HumanDuration) -> Vec<String> {
+    let name = match rule.remedy {
+        Remedy::NoCookies => "code-without-cookies",
+        Remedy::CodeTtl => "code",
+        Remedy::MediaTtl => "images",
+        Remedy::PageTtl => "pages",
+    };
+    let mut lines = vec![format!("name = \"{name}\"")];
+    if !rule.patterns.contains_key(WHOLE_SITE) {
+        lines
+            .push(format!("when.path = {}", format_list(rule.patterns.keys().map(String::as_str))));
+    }
+    match rule.remedy {
+        // Without its cookie, the request may start a session, which would replace the user's.
+        Remedy::NoCookies => lines
+            .push(format!("{ONLY_READS}\nrequest_remove = [\"Cookie\"]\nset_cookie = \"strip\"")),
+        Remedy::CodeTtl => lines.extend(list_ttl_lines(rule, "script|css|font", ttl)),
+        Remedy::MediaTtl => lines.extend(list_ttl_lines(rule, "^(image|audio|video)/", ttl)),
+        // A script may get JSON, or only a part of the page, at the same URL.
+        Remedy::PageTtl => lines.push(format!(
+            "when.status = [\"200\"]\nwhen.kind = [\"page\"]\n\
+             unless.header = [{{ name = \"Sec-Fetch-Dest\", equals = \"empty\" }}]\n\
+             default_ttl = \"{ttl}\""
+        )),
+    }
+    lines
+}
+
+/// `types` is a regular expression for `Content-Type`.
+fn list_ttl_lines(rule: &Rule<'_>, types: &str, ttl: HumanDuration) -> Vec<String> {
+    let mut tests = vec![format!("{{ name = \"Content-Type\", regex = \"{types}\" }}")];
+    if rule.overrides_no_cache {
+        // The override would also lift a `private` in these headers.
+        let targeted = ["CDN-Cache-Control", "Surrogate-Control"];
+        tests.extend(targeted.map(|name| format!("{{ name = \"{name}\", present = false }}")));
+    }
+    let further_digits = count_ttl_digits(ttl.get()).saturating_sub(1);
+    let excluded = format!("private|no-store|max-?age=[1-9][0-9]{{{further_digits}}}");
+    let long = 10_u64.pow(further_digits);
+    let mut lines = vec![
+        ONLY_ASSETS.to_owned(),
+        format!("when.response_header = [{}]", tests.join(", ")),
+        format!(
+            "# Not for private responses, and not for those with a max-age of {long} s or more."
+        ),
+        format!(
+            "unless.response_header = [{{ name = \"Cache-Control\", regex = \"{excluded}\", ignore_case = true }}]"
+        ),
+        format!("ttl = \"{ttl}\""),
+    ];
+    if rule.overrides_no_cache {
+        lines.push(
+            "override_no_store = true  # only for no-cache: keep the conditions above".to_owned(),
+        );
+    }
+    lines
+}

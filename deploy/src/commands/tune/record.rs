@@ -1,0 +1,104 @@
+//! Passes a visit to the application through an edge that caches nothing, and records it.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+use meridian_config::load::parse_site;
+use meridian_config::network_set::NetworkSet;
+use meridian_edge::recording::{Exchange, Recorder};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::commands::run::check_addr_free;
+use crate::commands::site::test::edge::TestEdge;
+use crate::commands::up::web_server::WebServer;
+use crate::error::CommandError;
+use crate::numbers::format_count;
+use crate::output::{print_notice, write_text};
+
+/// Max size of the recorded requests: about 20,000 of a browser. Later ones are only passed on.
+const MAX_SIZE: usize = 16 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long requests may take to end after Enter. An event stream or a WebSocket never does.
+const END_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The lines of standard input.
+pub(super) type Lines = mpsc::Receiver<String>;
+
+/// Starts an edge that treats `server` as `meridian up` does, but caches nothing.
+pub(super) fn start_edge(server: &WebServer, listen: SocketAddr) -> Result<TestEdge, CommandError> {
+    // An edge would share the port of another, and get only a part of the visit.
+    check_addr_free(listen).map_err(|_taken| {
+        CommandError::Failed(format!(
+            "{listen} is in use: stop `meridian up` if it is running, or name another address with --listen"
+        ))
+    })?;
+    let url = toml::Value::from(server.to_string());
+    let scheme = if server.tls.is_some() { "tls.client_scheme = \"https\"" } else { "" };
+    let text = format!(
+        "origin = \"application\"\n\
+         [[upstream]]\nname = \"application\"\nurl = {url}\n{scheme}\n\
+         [[rule]]\nbypass = true\nresponse_remove = [\"Strict-Transport-Security\"]"
+    );
+    let site = parse_site(&text, Path::new("URL"))?.site;
+    TestEdge::start_with(&site, None, |config| {
+        config.listen = listen;
+        config.accept.trusted_proxies = NetworkSet::default();
+    })
+}
+
+#[derive(Default)]
+struct Visit {
+    exchanges: Vec<Exchange>,
+    size: usize,
+}
+
+impl Visit {
+    fn collect(&mut self, recorder: &Recorder) {
+        for (exchange, size) in recorder.take_exchanges() {
+            self.size += size;
+            if self.size <= MAX_SIZE {
+                self.exchanges.push(exchange);
+            }
+        }
+    }
+
+    fn format_length(&self) -> String {
+        format_count(self.exchanges.len() as u64, "request")
+    }
+}
+
+/// The requests until a line is entered or the input ends, in the order in which they began.
+pub(super) async fn record_visit(
+    edge: &TestEdge,
+    lines: &mut Lines,
+) -> Result<Vec<Exchange>, CommandError> {
+    let recorder = edge.bench.start_recording();
+    write_text(&format!(
+        "Open http://{} in a private window, and use your site: accept the banner, browse, log in.\n\
+         Then press Enter.",
+        edge.address
+    ))?;
+    let mut visit = Visit::default();
+    let spinner = ProgressBar::new_spinner(); // hidden unless standard error is a terminal
+    while timeout(POLL_INTERVAL, lines.recv()).await.is_err() {
+        visit.collect(&recorder);
+        spinner.set_message(format!("{} so far", visit.format_length()));
+    }
+    spinner.finish_and_clear();
+
+    edge.bench.stop_recording();
+    let running = async {
+        while !recorder.is_idle() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(END_TIMEOUT, running).await.ok();
+    visit.collect(&recorder);
+    let limit = if visit.size > MAX_SIZE { ", and left out the rest of the visit" } else { "" };
+    print_notice(&format!("Recorded {}{limit}.", visit.format_length()));
+    visit.exchanges.sort_by_key(|exchange| exchange.at.mono);
+    Ok(visit.exchanges)
+}
