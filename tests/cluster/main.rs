@@ -56,4 +56,5 @@ mod site;
 mod slowloris;
 #[cfg(target_os = "linux")]
 mod swapped_addresses;
+mod tune;
 mod user_files;
