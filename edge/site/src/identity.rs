@@ -66,13 +66,13 @@ impl<'a> Requester<'a> {
     }
 
     /// The identity that the headers and `target`, the request's path and query, show.
-    pub fn identify(&self, target: &str) -> Identity {
+    pub fn identify(&self, target: &str) -> ClientIdentity {
         self.identify_with(target, HiddenCredentials::default())
     }
 
-    /// The only source of an [`Identity`] with credentials.
-    pub fn identify_with(&self, target: &str, hidden: HiddenCredentials) -> Identity {
-        let mut identity = Identity::default();
+    /// The only source of a [`ClientIdentity`] with credentials.
+    pub fn identify_with(&self, target: &str, hidden: HiddenCredentials) -> ClientIdentity {
+        let mut identity = ClientIdentity::default();
         for name in self.headers.keys() {
             if self.site.auth.is_identity_header(name) {
                 identity.extend([Credential::AuthUser]);

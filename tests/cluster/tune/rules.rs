@@ -167,6 +167,20 @@ async fn a_rule_that_gains_nothing_is_left_out() {
     assert!(tuned.output.contains("send Cache-Control: public, max-age=300"), "{tuned:?}");
 }
 
+#[tokio::test]
+async fn data_is_neither_repeated_nor_called_public() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/-/static/a.js", script("a"));
+    origin.script("/-/data/me", ok("{}").header("content-type", "application/json"));
+    let tuned = tune(&origin, &[("/-/static/a.js", "sid=1"), ("/-/data/me", "sid=1")], "").await;
+    assert_eq!(origin.count("/-/data/me"), 1);
+    assert!(
+        tuned.output.contains("JSON: /-/data/*") && !tuned.output.contains("public"),
+        "{tuned:?}"
+    );
+    assert!(tuned.file.contains(r#"when.path = ["/-/static/*"]"#), "{tuned:?}");
+}
+
 async fn start_shop() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
     origin.script_default(page("the same for all"));

@@ -14,12 +14,12 @@ use http::header::{ACCEPT, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method};
 use meridian_control_wire::seed::{SeedUrl, Seeds};
 use meridian_load::crawl::{Crawl, FetchResult, MAX_BODY, Resource, Response, extract_path};
+use meridian_report::client::Client;
+use meridian_report::client::error::ClientError;
 use tokio::time::sleep;
 use url::Url;
 
 use crate::cli::seed::SeedArgs;
-use crate::client::Client;
-use crate::client::error::ClientError;
 use crate::commands::seed::retry::with_retries;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;

@@ -39,19 +39,24 @@ impl<'e> Estimator<'e> {
     ) -> Result<Self, CommandError> {
         let gap = MAX_GAP.min(ttl.get() / 2);
         let mut estimator = Self { server, evidence, gap, default_hits: Vec::new() };
-        estimator.default_hits = estimator.replay_file(&format_origin(server))?;
+        estimator.default_hits = estimator.replay_file(&format_origin(server), gap)?;
         Ok(estimator)
     }
 
     /// Whether each request of the visit is a hit for the next visitor.
     pub(super) fn find_hits(&self, plan: &Plan<'_>) -> Result<Vec<bool>, CommandError> {
-        self.replay_file(&format_site(self.server, plan))
+        self.replay_file(&format_site(self.server, plan), self.gap)
     }
 
-    fn replay_file(&self, text: &str) -> Result<Vec<bool>, CommandError> {
+    /// The hits without any rule if visitors come so often that short and guessed TTLs suffice.
+    pub(super) fn count_busy_hits(&self) -> Result<usize, CommandError> {
+        Ok(count_hits(&self.replay_file(&format_origin(self.server), self.gap / 10)?))
+    }
+
+    fn replay_file(&self, text: &str, gap: Duration) -> Result<Vec<bool>, CommandError> {
         let Evidence { visit, resources } = self.evidence;
         let site = parse_site(text, Path::new("the new site file"))?.site;
-        let mut hits = replay_visit(&site, visit, self.gap);
+        let mut hits = replay_visit(&site, visit, gap);
         // The simulation takes for granted that an asset passes its guest check.
         for (is_hit, exchange) in hits.iter_mut().zip(visit) {
             let asset = resources.get(&exchange.target).filter(|it| it.kind.is_static_asset());

@@ -82,6 +82,11 @@ impl PathNames {
                 prefix.push_str("/*");
             }
         }
+        // A folder such as `/-/` only sets the application's own paths apart.
+        let has_word = |pattern: &String| pattern.bytes().any(|byte| byte.is_ascii_alphanumeric());
+        if patterns.iter().any(has_word) {
+            patterns.retain(has_word);
+        }
         // Bundles often have a hash in their name, and no folder.
         if patterns.is_empty() {
             patterns.extend(find_code_extension(path).map(|extension| format!("/*.{extension}")));
@@ -98,7 +103,7 @@ mod tests {
     fn patterns_have_only_plain_words() {
         let session = hash_credential(b"opensesame").into_bytes();
         let names = PathNames { cookie_hashes: HashSet::from([session]) };
-        let rows: [(&str, &[&str]); 9] = [
+        let rows: [(&str, &[&str]); 10] = [
             ("/", &["/"]),
             ("/app.js", &["/app.js"]),
             ("/main.3f2a9c.js", &["/*.js"]),
@@ -107,6 +112,7 @@ mod tests {
             ("/s/k7Hq2xLp/9/img/a.png", &["/s/*", "/s/*/img/*"]),
             ("/opensesame/img/a.png", &["/*/img/*"]),
             ("/a\"]b/c*/%0A/a.png", &[]),
+            ("/-/static/a.js", &["/-/static/*"]),
             ("/aBcDeFgH/a.png", &[]),
         ];
         for (path, want) in rows {

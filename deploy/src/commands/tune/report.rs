@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use http::header::AUTHORIZATION;
 use http::{Method, StatusCode};
 use meridian_config::tracking::is_tracking_cookie;
 use meridian_config::units::HumanDuration;
@@ -26,6 +27,7 @@ const MAX_EXAMPLES: usize = 3;
 enum Cause {
     Write,
     Status,
+    Authorization,
     Data,
     Personal,
     Unstable,
@@ -44,6 +46,8 @@ impl Cause {
             return Self::Write;
         } else if exchange.status != StatusCode::OK {
             return Self::Status;
+        } else if exchange.request_headers().contains_key(AUTHORIZATION) {
+            return Self::Authorization;
         } else if find_kind(exchange) == ContentKind::Other {
             return Self::Data;
         }
@@ -77,11 +81,12 @@ impl Cause {
         match self {
             Self::Write => "Forms and other writes",
             Self::Status => "Redirects, errors and WebSockets",
+            Self::Authorization => "Requests with Authorization",
             Self::Data => "Data, such as JSON",
             Self::Personal => "Responses that were only for you",
             Self::Unstable => "Responses that differ each time",
             Self::Negotiated => "Pages whose URL also returns JSON",
-            Self::Forbidden => "Public responses with private or no-store",
+            Self::Forbidden => "The same for guests, but marked private or no-store",
             Self::SetCookie => "Pages that give each guest a cookie",
             Self::VaryCookie => "Public assets with Vary: Cookie",
             Self::Cookies => "Pages of visitors with these cookies",
@@ -90,11 +95,11 @@ impl Cause {
         }
     }
 
-    /// What the application could change.
+    /// What the application could change. Only what a guest got too may be called public.
     fn suggest_fix(self, ttl: HumanDuration) -> Option<String> {
         let header = format!("Cache-Control: public, max-age={}", ttl.get().as_secs());
         match self {
-            Self::Data | Self::Forbidden | Self::NoTtl => {
+            Self::Forbidden | Self::NoTtl => {
                 Some(format!("With those that are the same for everyone, send {header}"))
             }
             Self::Negotiated => Some("Let the application send Vary: Accept".to_owned()),
@@ -102,6 +107,8 @@ impl Cause {
             Self::VaryCookie => Some("Let the application send them without it.".to_owned()),
             Self::Write
             | Self::Status
+            | Self::Authorization
+            | Self::Data
             | Self::Personal
             | Self::Unstable
             | Self::Cookies
@@ -141,6 +148,13 @@ pub(super) fn format_report(
         format_share(count_hits(&hits), total),
         format_share(count_hits(&estimator.default_hits), total),
     )];
+    let busy_hits = estimator.count_busy_hits()?;
+    if plan.rules.is_empty() && plan.hidden_cookies.is_empty() {
+        lines.push("No rule would add hits, so the file only prepares for an outage.".to_owned());
+    } else if busy_hits > count_hits(&estimator.default_hits) {
+        let share = format_share(busy_hits, total);
+        lines.push(format!("A busy site gains less: it would get {share} without the file."));
+    }
     let mut gains = estimator.list_gains(&hits);
     for rule in &plan.rules {
         let count = gains.extract_if(.., |exchange| rule.covers(exchange)).count();

@@ -14,7 +14,6 @@ use http::HeaderMap;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::Stamp;
 use meridian_edge_cache::store::ticket::Ticket;
-use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_upstream::server::Upstream;
 use tokio::sync::Notify;
 

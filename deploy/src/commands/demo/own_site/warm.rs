@@ -12,11 +12,11 @@ use http::StatusCode;
 use meridian_config::text::read_all_text;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_load::crawl::{Crawl, FetchResult, MAX_BODY, MAX_REDIRECTS, Response, extract_path};
+use meridian_report::client::error::ClientError;
 use tokio::time::{Instant, sleep, timeout_at};
 use url::Url;
 
 use crate::cli::demo::OwnSiteArgs;
-use crate::client::error::ClientError;
 use crate::commands::demo::own_site::cdn::Cdn;
 use crate::commands::demo::own_site::robots::Robots;
 use crate::commands::demo::own_site::target::Target;
