@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use http::Response;
-use http_body::Body as _;
+
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::{CacheKey, resource, scheme};
@@ -76,10 +76,7 @@ pub(crate) fn serve_hit(
     if response.status().is_redirection() {
         restore_query(site, matched, query, authority, &mut response);
     }
-    if stored.body().source().is_some()
-        && !response.body().is_end_stream()
-        && disk_resume::can_resume(core, site, recipient, view, stored)
-    {
+    if disk_resume::can_resume(core, site, recipient, view, stored, &response) {
         response.body_mut().set_fallback(disk_resume::build_fallback(copy_request(), key, stored));
     }
     // The Cache API of a function has to know what its responses are made of.

@@ -216,7 +216,7 @@ impl EdgeCollector {
         }
         let mut metric = encoder.encode_descriptor(
             "edge_connections_overdue",
-            "Connections closed because of a limit of [accept]. A rise of head_timeout: slow or \
+            "Connections closed because of a timeout or the min rate. A rise of head_timeout: slow or \
              hostile clients",
             None,
             MetricType::Counter,

@@ -479,6 +479,21 @@ async fn a_hit_that_has_waited_gets_lost_content_from_the_origin() {
 }
 
 #[tokio::test]
+async fn a_revalidated_file_gets_lost_content_from_the_origin() {
+    let (origin, mut edge, folder) = start(|_| {}).await;
+    let content = numbered((10 << 20) + 200_000);
+    let file = crate::caching::origin_file::File::at(&origin, "/a", content.clone(), "\"v1\"");
+    file.says("cache-control", "max-age=3600");
+    damage_end(&mut edge, &folder).await;
+    let purge = r#"{"selectors": [{"url": "/a"}], "soft": true}"#;
+    let purges = format!("{}/v1/purges", edge.admin());
+    assert!(Client::request(Method::POST, &purges, &[], purge.into()).await.status.is_success());
+    let reply = edge.get("/a").await;
+    assert!(reply.cache_status().contains("fwd-status=304"), "{}", reply.cache_status());
+    assert!(reply.body == content);
+}
+
+#[tokio::test]
 async fn the_next_process_takes_the_folder_over() {
     let (origin, mut first, folder) = start(|_| {}).await;
     let paths = ["/kept", "/asked", "/gone", "/first", "/second"];

@@ -19,7 +19,7 @@ use crate::miss::{Fetched, Miss};
 use crate::pass::prepare_uncached;
 use crate::respond::{self, gzip, negotiate, shield_headers};
 use crate::site::fallback_check::Fallback;
-use crate::slices::{self, HeadFetch};
+use crate::slices::{self, HeadFetch, disk_resume};
 use crate::state::request_context::RequestContext;
 use crate::traffic::outcome::Outcome;
 
@@ -357,21 +357,16 @@ impl Miss<'_> {
         now: Now,
         status: &CacheStatus<'_>,
     ) -> Response<Body> {
-        let core = &self.context.core;
+        let RequestContext { core, site, client, .. } = &self.context;
+        let (view, key) = (self.context.view(), self.key.as_str());
         let age = stored.head().current_age(now);
-        let recipient = self.context.client.recipient();
-        let mut response = respond::from_stored(
-            core,
-            &self.context.site,
-            recipient,
-            &self.context.view(),
-            stored,
-            age,
-            status,
-        );
-        let request = &self.context.client.headers;
-        let key = self.key.as_str();
-        shield_headers::add_for_cached(core, recipient, request, key, stored, &mut response);
+        let recipient = client.recipient();
+        let mut response = respond::from_stored(core, site, recipient, &view, stored, age, status);
+        shield_headers::add_for_cached(core, recipient, view.headers, key, stored, &mut response);
+        if disk_resume::can_resume(core, site, recipient, &view, stored, &response) {
+            let fallback = disk_resume::build_fallback(self.context.to_background(), key, stored);
+            response.body_mut().set_fallback(fallback);
+        }
         response
     }
 

@@ -6,7 +6,8 @@
 
 use std::ptr;
 
-use http::{Method, StatusCode};
+use http::{Method, Response, StatusCode};
+use http_body::Body;
 use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
@@ -24,14 +25,18 @@ use crate::slices::source::SliceSource;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
-/// Whether upstream can supply the rest of `stored`, if the disk fails.
+/// Whether `response` reads `stored` from disk, and upstream can supply the rest if the disk fails.
 pub(crate) fn can_resume(
     core: &Core,
     site: &Site,
     recipient: Recipient<'_>,
     request: &RequestView<'_>,
     stored: &CacheObject,
+    response: &Response<impl Body>,
 ) -> bool {
+    if stored.body().source().is_none() || response.body().is_end_stream() {
+        return false;
+    }
     let selected = negotiate::select_cached(core, site, recipient, request, stored);
     selected.is_some_and(|selected| ptr::eq(selected.body, stored.body()))
         && *request.method == Method::GET
