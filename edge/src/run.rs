@@ -317,7 +317,6 @@ fn build_via(name: &str) -> Result<Via, RunError> {
     Via::new(name).map_err(|_invalid| RunError::Config { key, value, rule })
 }
 
-/// The configured sizes of the memory and disk caches.
 /// Prefers the edge's own folders: the root of a container may be read-only.
 fn build_body_disk(config: &EdgeConfig) -> BodyDisk {
     let cache = config.disk.as_ref().map(|disk| disk.folder.clone());
@@ -325,6 +324,7 @@ fn build_body_disk(config: &EdgeConfig) -> BodyDisk {
     BodyDisk::new(folder.unwrap_or_else(env::temp_dir), config.accept.effective_body_disk().get())
 }
 
+/// The configured sizes of the memory and disk caches.
 fn cache_sizes(config: &EdgeConfig) -> CacheSizes {
     let disk = config.disk.as_ref();
     CacheSizes {

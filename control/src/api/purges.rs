@@ -152,6 +152,7 @@ pub(super) async fn create_purge(call: Call<'_>) -> Result<ApiResponse, ApiError
     for order in &orders {
         check_names(context, order).await?;
     }
+    // Scheduled first: a purge may be stored although its request fails, or its client leaves.
     if let Some(delay) = context.config.journal.repeat_after {
         for order in orders.iter().filter(|order| LossQuery::for_purge(order).is_some()) {
             let order = PurgeSpec { soft: true, ..order.clone() };

@@ -28,11 +28,13 @@
 //! 6. **Apply.** [`epochs::Epochs::apply_with_reach`] begins the next epoch, and stores it for each
 //!    selector.
 //! 7. **Acknowledge.** `ChangeStream::acknowledge` reports the cursor. `Broadcaster::record_ack`
-//!    (`feed.rs`) then ends the wait of `submit_purge`, and the command returns.
+//!    (`feed.rs`) counts it for a command that waits, as with `--wait effective`.
 //! 8. **Look up.** `Store::apply_purges` calls [`epochs::Epochs::purge_state`], which compares the
 //!    response's stamp with the epochs of its selectors. `Store::commit` does the same for a new
 //!    response, so a fetch that was in flight cannot undo the purge.
 //! 9. **Free.** `Store::sweep` later drops the purged responses, and then their selectors.
+//!
+//! An edge without a control plane gets purges at its admin listener, and begins at step 5.
 //!
 //! # Modules
 //! - [`epochs`] applies a purge in constant time, with [`selector_table`], [`selector_hashes`],

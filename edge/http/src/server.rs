@@ -12,7 +12,7 @@
 //!    - Over HTTP/2, `http2` runs the session. [`crate::http3`] does so for QUIC.
 //! 4. No request has a timer. The socket records its [`activity`] and its [`rate`], and twice a second
 //!    the listener closes the connections that exceed their [`limits`].
-//! 5. An `idle` connection is parked: its task ends, and its socket waits in `idle_sockets`.
+//! 5. An `idle` plaintext connection is parked: its task ends, and its socket waits in `idle_sockets`.
 //! 6. At a stop, the listener lets each connection finish its requests.
 //!
 //! The edge implements [`handler::Handler`] itself. Other nodes implement the simpler [`service`] or

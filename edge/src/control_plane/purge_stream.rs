@@ -396,7 +396,8 @@ impl ChangeStream {
                 edge.journal.record_register(LINEAGE_KEY, value.as_ref());
                 edge.cursors.set_lineage(lineage);
             }
-            // An edge that was stopped has missed purges that became effective without it, so it drops all.
+            // The log was restored from a backup. Only an edge that has kept up may keep its cache: one
+            // that was stopped has missed purges, and takes the next arm.
             Frame::SnapBegin { restored: true, cursor, .. }
                 if progress.cursor.is_some()
                     && edge.counters.caught_up.load(Ordering::Relaxed) == 1 =>

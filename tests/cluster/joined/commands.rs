@@ -66,7 +66,7 @@ const COMMANDS: &[(&str, WithoutQuorum)] = &[
 
 /// The commands that `COMMANDS` lacks.
 const ELSEWHERE: &str = "\
-    up open logs stop trust untrust net demo publish rollback load \
+    up open logs stop trust untrust net demo publish rollback load tune \
     edge origin control front hold console init join check upgrade identity \
     password sign help api completions version";
 

@@ -8,7 +8,7 @@
 //!    ([`AnnounceGuard`]). Connections that neither has accepted wait in the shared sockets.
 //! 3. The new one reaches [`Step::OldStopped`]. Once it has the current state, it reaches
 //!    [`Step::Accepting`].
-//! 4. The old one takes a last request on each open connection ([`RequestGuard`]). The new one then
+//! 4. The old one takes a last request on each open connection ([`ListenerGuard`]). The new one then
 //!    reaches [`Step::OldClosed`].
 //! 5. The old one finishes its requests in flight, and exits. Only now does the new one reach
 //!    [`Step::OldExited`], and may use what two processes cannot share: the datagrams of QUIC
@@ -308,11 +308,11 @@ pub async fn wait_for_announcers() {
 
 /// Held while the connections of a listener may get new requests.
 #[derive(Debug)]
-pub struct RequestGuard {
+pub struct ListenerGuard {
     _token: TaskTrackerToken,
 }
 
-impl RequestGuard {
+impl ListenerGuard {
     pub fn acquire() -> Self {
         Self { _token: LISTENERS.token() }
     }

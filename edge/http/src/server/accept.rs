@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_control_node::sys::handover::{self, RequestGuard};
+use meridian_control_node::sys::handover::{self, ListenerGuard};
 use meridian_control_node::sys::{TcpListener, TcpStream, align_period, millis, now};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
@@ -71,7 +71,7 @@ impl<H: Handler> Listener<H> {
     /// # Errors
     /// If the poller of idle connections fails. The connections are drained then, too.
     pub async fn run(self, socket: TcpListener, stop: CancellationToken) -> io::Result<()> {
-        let takes_requests = RequestGuard::acquire();
+        let takes_requests = ListenerGuard::acquire();
         let mut running = RunningListener {
             listener: self,
             open: Arc::default(),
@@ -283,7 +283,7 @@ impl<H: Handler> RunningListener<H> {
     }
 
     /// Lets each connection finish its current requests, within `drain_timeout`.
-    async fn drain(mut self, takes_requests: RequestGuard) {
+    async fn drain(mut self, takes_requests: ListenerGuard) {
         let limits = self.listener.handler.limits();
         self.for_each_open(Connection::close_after_next_response);
         self.resume_parked().await;
@@ -293,6 +293,7 @@ impl<H: Handler> RunningListener<H> {
             lame_duck = lame_duck.max(HANDOVER_GRACE);
         }
         if !lame_duck.is_zero() {
+            // Again, for the connections that were parked.
             self.for_each_open(Connection::close_after_next_response);
             self.join_tasks_within(lame_duck).await;
         }

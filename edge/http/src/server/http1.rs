@@ -1,8 +1,8 @@
 //! Serves an HTTP/1 connection. Its socket has one of two owners at any time:
 //!
 //! - the fast path, which answers requests that arrive in one read and need nothing special;
-//! - hyper, from the first other request until the connection is idle again. So idle connections have
-//!   none of hyper's buffers.
+//! - hyper, from the first other request until the connection is idle after a request without a body.
+//!   So most idle connections have none of hyper's buffers.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -26,6 +26,7 @@ use crate::server::handler::{Handler, PendingResponse};
 use crate::server::http1_response::{poll_response, send_response};
 use crate::server::http1_socket::{Http1Socket, NextStep};
 use crate::server::limits::Limits;
+use crate::server::socket::prepare_reset;
 use crate::trailers::{PackedTrailersBody, wants_packed};
 
 /// hyper's default limit of headers. hyper keeps up to this many on its stack; any configured limit
@@ -41,19 +42,20 @@ pub(super) async fn serve<S: Transport + Send + 'static, H: Handler>(
 ) -> io::Result<Option<S>> {
     loop {
         let next = tokio::select! {
-            biased; // answer a request that has already arrived
-            next = poll_fn(|context| socket.poll_fast_path(context)) => next?,
-            order = connection.wait_for_order() => match order {
-                Order::Park if socket.is_idle() && connection.can_park() => {
-                    return Ok(Some(socket.into_socket()));
-                }
-                Order::Park => continue,
-                Order::Close | Order::Reset => {
-                    poll_fn(|context| socket.poll_direct(context)).await?;
-                    NextStep::Closed
-                }
-            },
-        };
+                    biased; // answer a request that has already arrived
+                    next = poll_fn(|context| socket.poll_fast_path(context)) => next?,
+                    order = connection.wait_for_order() => match order {
+                        Order::Park if socket.is_idle() && connection.can_park() => {
+                            return Ok(Some(socket.into_socket()));
+                        }
+                        Order::Park => continue,
+                        Order::Reset => return Err(prepare_reset(&socket.into_socket())),
+        Order::Close => {
+                            poll_fn(|context| socket.poll_direct(context)).await?;
+                            NextStep::Closed
+                        }
+                    },
+                };
         match next {
             NextStep::Respond(mut pending) => {
                 let waiting = poll_fn(|context| {

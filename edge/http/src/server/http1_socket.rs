@@ -53,6 +53,23 @@ pub(super) enum NextStep<B> {
     Closed,
 }
 
+/// How much of the response to the last request has been sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ResponseProgress {
+    Nothing,
+    /// Only [`FIRST_BYTE`], which the next write has to leave out.
+    FirstByte,
+    Started,
+}
+
+/// A client that has closed its side, and is assumed to still read.
+struct HalfClose {
+    /// It closed during a response, when a disconnect looks the same.
+    may_have_left: bool,
+    /// Timer of the next check for a disconnect.
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
 /// A socket that records activity and passes on one message at a time. Bytes from protocol
 /// detection and bytes after the end of a message are kept for later.
 pub(super) struct Http1Socket<S, H: Handler> {
@@ -60,28 +77,22 @@ pub(super) struct Http1Socket<S, H: Handler> {
     /// Bytes that were read but not passed on.
     buffered: Bytes,
     framing: Framing,
-    /// hyper has not read a byte since the end of the last message.
-    is_between_messages: bool,
+    /// The last request had no body, and hyper has read nothing since. Only then may it give the socket
+    /// back: after a body, its state is not known.
+    may_leave_hyper: bool,
     /// Unsent rest of interim responses and of responses written without hyper.
     direct: Output<H>,
     /// Awaited before a hit is written.
     batch: JoinBatch,
     handler: H,
     connection: Arc<Connection>,
-    /// Part of the response to the last request has been sent.
-    response_started: bool,
-    /// Only [`FIRST_BYTE`] has been sent so far.
-    sent_first_byte: bool,
+    response: ResponseProgress,
     /// The socket itself may have buffered bytes that are not flushed.
     needs_flush: bool,
-    /// The client has half-closed the connection, and still reads.
-    is_half_closed: bool,
-    /// It did so during a response, when a disconnect looks the same.
-    may_have_left: bool,
+    /// Set once the client has half-closed the connection during a request.
+    half_close: Option<HalfClose>,
     /// hyper is told of the end of input only after it has written all its output.
     is_eof_deferred: bool,
-    /// Timer of the next disconnect check of a half-closed client.
-    probe_timer: Option<Pin<Box<Sleep>>>,
     /// Set after the last response, if the client may still be sending.
     linger: Option<Box<Linger>>,
 }
@@ -92,18 +103,15 @@ impl<S: Transport, H: Handler> Http1Socket<S, H> {
             socket,
             buffered,
             framing: Framing::new(),
-            is_between_messages: false,
+            may_leave_hyper: false,
             direct: DirectWrite::default(),
             batch: JoinBatch::default(),
             handler,
             connection,
-            response_started: false,
-            sent_first_byte: false,
+            response: ResponseProgress::Nothing,
             needs_flush: false,
-            is_half_closed: false,
-            may_have_left: false,
+            half_close: None,
             is_eof_deferred: false,
-            probe_timer: None,
             linger: None,
         }
     }
@@ -124,7 +132,7 @@ impl<S: Transport, H: Handler> Http1Socket<S, H> {
         match self.connection.http1.take_body_framing() {
             Some(body_framing) if awaits_framing || body_framing == BodyFraming::Tunnel => {
                 self.framing.set_body(body_framing);
-                self.is_between_messages = body_framing == BodyFraming::Empty;
+                self.may_leave_hyper = body_framing == BodyFraming::Empty;
             }
             // The head parser and the framing scanner disagree.
             Some(_) => return Err(io::ErrorKind::InvalidData.into()),
@@ -138,8 +146,8 @@ impl<S: Transport, H: Handler> Http1Socket<S, H> {
         if has_bare_lf {
             self.connection.http1.record_bare_lf();
         }
-        self.is_between_messages = false;
-        self.response_started = false;
+        self.may_leave_hyper = false;
+        self.response = ResponseProgress::Nothing;
         self.connection.http1.set_hyper_waiting(false);
         self.connection.activity.record_http1_read();
     }
@@ -147,7 +155,7 @@ impl<S: Transport, H: Handler> Http1Socket<S, H> {
     /// Responds to `received` if it is exactly one request, and hyper is not needed. Returns the
     /// next step, unless the response is already serialized.
     fn try_respond(&mut self, received: &[u8]) -> Option<NextStep<H::Body>> {
-        self.response_started = false;
+        self.response = ResponseProgress::Nothing;
         if !self.connection.can_use_fast_path() {
             return Some(NextStep::UseHyper);
         }
@@ -193,12 +201,14 @@ impl<S: Transport, H: Handler> Http1Socket<S, H> {
         is_sent
             && self.buffered.is_empty()
             && self.framing.is_between_messages()
-            && !self.is_half_closed
+            && self.half_close.is_none()
     }
 
     /// Whether [`Self::send_direct`] may be called: the response has not begun, and no interim one is left to send.
     pub(super) fn can_send_direct(&self) -> bool {
-        self.direct.is_done() && !self.response_started && !self.is_half_closed
+        self.direct.is_done()
+            && self.response == ResponseProgress::Nothing
+            && self.half_close.is_none()
     }
 
     /// Queues a response, which [`Self::poll_fast_path`] then sends like a hit.
@@ -208,7 +218,7 @@ impl<S: Transport, H: Handler> Http1Socket<S, H> {
 
     /// Sends `head`, and then a part of the response's body.
     pub(super) async fn send_file_part(&mut self, head: Vec<u8>, part: FilePart) -> io::Result<()> {
-        self.response_started = true;
+        self.response = ResponseProgress::Started;
         let mut output = DirectWrite::new(head, part);
         poll_fn(|context| output.poll_send(&mut self.socket, &self.connection.activity, context))
             .await
@@ -269,16 +279,17 @@ impl<S: Transport, H: Handler> Http1Socket<S, H> {
         if let Err(error) = check_connected(&self.socket) {
             return Poll::Ready(error);
         }
-        if !self.is_half_closed {
-            self.may_have_left = self.response_started && !self.connection.activity.is_blocked();
-        }
-        self.is_half_closed = true;
-        if !self.response_started
-            && let Poll::Ready(sent) = Pin::new(&mut self.socket).poll_write(context, FIRST_BYTE)
-        {
-            match sent {
-                Ok(sent) => (self.response_started, self.sent_first_byte) = (true, sent > 0),
-                Err(error) => return Poll::Ready(error),
+        let activity = &self.connection.activity;
+        let is_started = self.response != ResponseProgress::Nothing;
+        let half_close = self.half_close.get_or_insert_with(|| HalfClose {
+            may_have_left: is_started && !activity.is_blocked(),
+            timer: None,
+        });
+        if !is_started {
+            match Pin::new(&mut self.socket).poll_write(context, FIRST_BYTE) {
+                Poll::Ready(Ok(1..)) => self.response = ResponseProgress::FirstByte,
+                Poll::Ready(Err(error)) => return Poll::Ready(error),
+                Poll::Ready(Ok(0)) | Poll::Pending => {}
             }
         }
         loop {
@@ -286,18 +297,12 @@ impl<S: Transport, H: Handler> Http1Socket<S, H> {
                 return Poll::Ready(error);
             }
             // Any further byte shows whether the client still reads, but a stream may send none.
-            if self.may_have_left
-                && self.connection.activity.is_silent_stream(MAX_SILENCE_IF_CLOSED)
-            {
+            if half_close.may_have_left && activity.is_silent_stream(MAX_SILENCE_IF_CLOSED) {
                 return Poll::Ready(io::ErrorKind::UnexpectedEof.into());
             }
-            ready!(
-                self.probe_timer
-                    .get_or_insert_with(|| Box::pin(sleep(PROBE_INTERVAL)))
-                    .as_mut()
-                    .poll(context)
-            );
-            self.probe_timer = None;
+            let timer = half_close.timer.get_or_insert_with(|| Box::pin(sleep(PROBE_INTERVAL)));
+            ready!(timer.as_mut().poll(context));
+            half_close.timer = None;
         }
     }
 
@@ -347,16 +352,16 @@ impl<S: Transport, H: Handler> AsyncRead for Http1Socket<S, H> {
         let before = buf.filled().len();
         let read = Pin::new(&mut self.socket).poll_read(context, buf);
         let received = buf.filled().get(before..).unwrap_or_default();
-        let is_half_closed = received.is_empty() && matches!(read, Poll::Ready(Ok(())));
-        if is_half_closed && self.framing.is_between_messages() && self.connection.is_serving() {
+        let is_eof = received.is_empty() && matches!(read, Poll::Ready(Ok(())));
+        if is_eof && self.framing.is_between_messages() && self.connection.is_serving() {
             return self.poll_half_closed(context).map(Err);
         }
-        if is_half_closed && self.connection.has_unsent() && !self.connection.is_serving() {
+        if is_eof && self.connection.has_unsent() && !self.connection.is_serving() {
             self.is_eof_deferred = true; // hyper would drop the end of the response
             return Poll::Pending;
         }
         if received.is_empty() {
-            self.connection.http1.set_hyper_waiting(self.is_between_messages && read.is_pending());
+            self.connection.http1.set_hyper_waiting(self.may_leave_hyper && read.is_pending());
             return read;
         }
         let Self { framing, buffered, .. } = &mut *self;
@@ -374,18 +379,18 @@ impl<S: Transport, H: Handler> AsyncWrite for Http1Socket<S, H> {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_direct(context))?;
         self.connection.http1.close_delimited.update_socket(self.socket.tcp());
-        if let (true, [_, rest @ ..]) = (self.sent_first_byte, bytes) {
+        if let (ResponseProgress::FirstByte, [_, rest @ ..]) = (self.response, bytes) {
             let written = match rest {
                 [] => Poll::Ready(Ok(0)),
                 rest => Pin::new(&mut self.socket).poll_write(context, rest),
             };
             self.record_write(&written);
             let written = ready!(written)?;
-            self.sent_first_byte = false;
+            self.response = ResponseProgress::Started;
             return Poll::Ready(Ok(FIRST_BYTE.len() + written));
         }
         let written = Pin::new(&mut self.socket).poll_write(context, bytes);
-        self.response_started = true;
+        self.response = ResponseProgress::Started;
         self.record_write(&written);
         written
     }
@@ -395,14 +400,14 @@ impl<S: Transport, H: Handler> AsyncWrite for Http1Socket<S, H> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.sent_first_byte {
+        if self.response == ResponseProgress::FirstByte {
             let first = slices.iter().find(|slice| !slice.is_empty());
             return self.poll_write(context, first.map_or(&[], |first| &**first));
         }
         ready!(self.poll_direct(context))?;
         self.connection.http1.close_delimited.update_socket(self.socket.tcp());
         let written = Pin::new(&mut self.socket).poll_write_vectored(context, slices);
-        self.response_started = true;
+        self.response = ResponseProgress::Started;
         self.record_write(&written);
         written
     }
@@ -420,7 +425,8 @@ impl<S: Transport, H: Handler> AsyncWrite for Http1Socket<S, H> {
         let interims = self.connection.http1.interims.take();
         if !interims.is_empty() {
             self.direct = DirectWrite::new(interims, Default::default());
-            if take(&mut self.sent_first_byte) {
+            if self.response == ResponseProgress::FirstByte {
+                self.response = ResponseProgress::Started;
                 self.direct.head.advance(FIRST_BYTE.len());
             }
             ready!(self.poll_direct(context))?;

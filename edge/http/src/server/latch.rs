@@ -1,4 +1,4 @@
-//! A one-time signal to a task, which checks it whenever it wakes.
+//! A rare signal to a task, which checks it whenever it wakes.
 //!
 //! A connection wakes for every request, and [`Notify`] takes a lock at every poll. This latch
 //! takes that lock only to register the waker; later checks cost one atomic load.

@@ -46,28 +46,28 @@ pub(super) struct ConnectionTask<'t, H> {
 }
 
 impl<H: Handler> ConnectionTask<'_, H> {
-    /// Serves a plaintext connection or a TLS connection to its end. `protocol` is known if it was
-    /// parked. Returns the socket if the connection is to be parked.
+    /// Serves a connection to its end, or returns its socket if it is to be parked. `resumed` is the
+    /// protocol of a connection that was parked, which is plaintext and past its opening.
     pub(super) async fn serve(
         &self,
         mut stream: TcpStream,
         peer: SocketAddr,
-        protocol: Option<Protocol>,
-        mut tls: Option<&dyn TlsAcceptor>,
+        resumed: Option<Protocol>,
+        offered_tls: Option<&dyn TlsAcceptor>,
     ) -> Option<(TcpStream, Protocol)> {
         let connection = self.connection;
         let mut peeked = BytesMut::new();
-        if protocol.is_some() {
+        let chosen_tls = if resumed.is_some() {
             connection.set_client_address(peer);
-            tls = None;
+            None
         } else {
-            let opening = self.read_opening(&mut stream, peer, tls, &mut peeked);
-            tls = connection.unless_closing(opening).await?.inspect_err(log_failure).ok()?;
-        }
-        if let Some(tls) = tls {
+            let opening = self.read_opening(&mut stream, peer, offered_tls, &mut peeked);
+            connection.unless_closing(opening).await?.inspect_err(log_failure).ok()?
+        };
+        if let Some(tls) = chosen_tls {
             // Boxed, so that plaintext connections need no memory for this future.
             Box::pin(self.serve_tls(tls, stream, peeked)).await;
-        } else if let Some(parked) = self.serve_http(stream, peeked, protocol).await {
+        } else if let Some(parked) = self.serve_http(stream, peeked, resumed).await {
             return Some(parked);
         }
         let tunnel = connection.take_tunnel()?;

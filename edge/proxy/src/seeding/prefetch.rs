@@ -203,7 +203,12 @@ impl Prefetcher<'_> {
         let unverified = |error| transient_failure(format!("cannot verify it: {error}"));
         let sha256 = hash_body(stored.body().clone()).await.map_err(unverified)?;
         for mut request in list_browser_requests(&stored, headers, self.find_origin(headers)) {
-            fetched |= self.fetch_encodings(&mut request).await?.1;
+            match self.fetch_encodings(&mut request).await {
+                Ok((_, is_fetched)) => fetched |= is_fetched,
+                // The URL is seeded, even if the origin does not let this variant be cached.
+                Err(SeedOutcome::Failed { again: false, .. }) => {}
+                Err(failure) => return Err(failure),
+            }
         }
         Ok((stored.body().len(), sha256, fetched))
     }

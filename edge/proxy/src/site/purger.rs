@@ -1,4 +1,4 @@
-//! Receives purges: translates their selectors, and applies each purge once.
+//! Receives purges: translates their selectors, and applies them.
 //! [`meridian_edge_cache::purge`] has the whole path of a purge.
 //!
 //! A selector names hosts and URLs as people write them. Only the edge knows which site has a host
