@@ -1,6 +1,7 @@
 """Meridian, nginx and Varnish with their default policies, each in front of a relay."""
 
 import json
+import pathlib
 import urllib.parse
 
 from relay import Relay
@@ -23,9 +24,9 @@ def start_relay(stage: Stage) -> Relay:
     return relay
 
 
-def start_cluster(stage: Stage, program: str, relay: Relay) -> int:
+def start_cluster(stage: Stage, program: str, relay: Relay, site_file: pathlib.Path | None = None) -> int:
     """Returns the port of its site."""
-    stage.start(program, "up", f"http://127.0.0.1:{relay.server_port}", "--port", "0")
+    stage.start(program, "up", site_file or f"http://127.0.0.1:{relay.server_port}", "--fresh", "--port", "0")
     file = stage.folder / ".meridian/cluster.json"
     stage.wait_until("the CDN runs", file.exists, pause=0.1)
     return urllib.parse.urlsplit(json.loads(file.read_text())["site"]).port

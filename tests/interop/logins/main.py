@@ -6,7 +6,6 @@ import contextlib
 import os
 import pathlib
 
-from advice import DEFAULT_NAMES, test_advice
 from application import Application
 from applications import Datasette, DokuWiki, Gitea, Jupyter, JupyterAtLocalhost, Radicale
 from caches import list_caches, start_cache, start_cluster, start_relay
@@ -17,6 +16,7 @@ from php_applications import PhpMyAdmin, PlainWordPress, Roundcube, WordPress
 from report import Report
 from stage import Stage
 from story import Story
+from tuning import DEFAULT_NAMES, test_tuning
 
 APPLICATIONS = {
     "jupyter": Jupyter(),
@@ -34,7 +34,7 @@ APPLICATIONS = {
     "phpmyadmin": PhpMyAdmin(),
     "roundcube": Roundcube(),
 }
-ADVISED = APPLICATIONS | {"wordpress-plain": PlainWordPress()}
+TUNED = APPLICATIONS | {"wordpress-plain": PlainWordPress()}
 
 
 def play_story(stage: Stage, application: Application, cache: str | None, program: str | None) -> Story:
@@ -99,16 +99,15 @@ def main() -> None:
     parser.add_argument("meridian")
     parser.add_argument("packages", type=pathlib.Path)
     parser.add_argument("names", nargs="*")
-    parser.add_argument("--advice", action="store_true")
+    parser.add_argument("--tune", action="store_true")
     parser.add_argument("--baseline", type=os.path.realpath)
     parser.add_argument("--no-story", action="store_true")
     options = parser.parse_intermixed_args()
-    if unknown := set(options.names) - set(ADVISED if options.advice else APPLICATIONS):
+    if unknown := set(options.names) - set(TUNED if options.tune else APPLICATIONS):
         parser.error(f"unknown application: {', '.join(unknown)}")
-    if options.advice:
+    if options.tune:
         for name in options.names or DEFAULT_NAMES:
-            with Stage(options.meridian, options.packages) as stage:
-                test_advice(name, stage, ADVISED[name])
+            test_tuning(name, TUNED[name], options.meridian, options.packages)
         return
     report = test_applications(options.names or list(APPLICATIONS), options)
     report.print_tables()

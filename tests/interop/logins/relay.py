@@ -1,4 +1,4 @@
-"""A relay in front of an application. It records requests, and can delay them, refuse them or set headers."""
+"""A relay in front of an application. It records requests, and can delay or refuse them."""
 
 import contextlib
 import dataclasses
@@ -7,7 +7,6 @@ import http.server
 import threading
 import time
 
-from freshness import ASSET_TYPES
 from stage import TIMEOUT
 from support import free_port
 
@@ -46,10 +45,6 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
             application.endheaders(upload)
             response = application.getresponse()
             body = response.read()
-        if response.headers.get_content_type().startswith(ASSET_TYPES):
-            for name, value in self.server.asset_headers.items():
-                del response.headers[name]
-                response.headers[name] = value
         self.send_response_only(response.status)
         for name, value in response.getheaders():
             if name.lower() not in HOP_HEADERS:
@@ -73,7 +68,6 @@ class Relay(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", free_port()), Forwarder)
         self.target = target
         self.delay = 0
-        self.asset_headers = {}  # for all assets, including those of one user
         self.requests = []
         threading.Thread(target=self.serve_forever, args=[0.2], daemon=True).start()
 
