@@ -146,7 +146,7 @@ run_release_part() { # PART
         logins)
             require_program
             step 'applications with a login' tests/interop/logins/run --install
-            step 'advice for real applications' tests/interop/logins/run --advice
+            step 'tuned files for real applications' tests/interop/logins/run --tune
             ;;
         deployments)
             require_build 'build the static program' build_static_program
