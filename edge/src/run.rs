@@ -21,6 +21,7 @@ use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::request_body_file::BodyDisk;
 use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_base::message::via::{CdnLoop, Via};
+use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::default_limits::{derive_max_connections, derive_max_tunnels};
 use meridian_edge_base::sys::memory_file::MemoryFiles;
 use meridian_edge_base::sys::{net, open_files};
@@ -35,7 +36,7 @@ use meridian_edge_cache::store::compressor::{Compressor, lower_priority};
 use meridian_edge_cache::store::hit_estimate::{CacheSizes, HitEstimator};
 use meridian_edge_cache::store::memory::MemoryTracker;
 use meridian_edge_cache::store::not_stored::NotStoredLog;
-use meridian_edge_http::clock::{SharedClock, SystemClock};
+use meridian_edge_http::clock::SystemClock;
 use meridian_edge_http::http3::misrouted::MisroutedQueues;
 use meridian_edge_http::server::accept::Listener;
 use meridian_edge_http::server::connection::CoreLoad;
@@ -383,7 +384,7 @@ impl BoundEdge {
             let core = Core::new(&edge, index);
             let listener = Listener {
                 slots: Arc::clone(&slots),
-                clock: Arc::clone(&edge.clock),
+                clock: Arc::clone(&edge.clock) as _,
                 load,
                 handler: ClientHandler(Arc::new(core)),
                 tls: node_acceptor.clone(),
@@ -408,7 +409,7 @@ impl BoundEdge {
         tasks.spawn(flush_access_log(Arc::clone(&edge), stop.clone(), serving.clone()));
         let admin = Listener {
             slots: ConnectionSlots::new(self.admin_connections, false, u64::MAX),
-            clock: Arc::clone(&edge.clock),
+            clock: Arc::clone(&edge.clock) as _,
             load: Arc::default(),
             tls: node_acceptor,
             handler: Admin::new(&edge, self.registry, self.reloader, signal),

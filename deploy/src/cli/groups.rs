@@ -9,9 +9,9 @@ pub(crate) struct Group {
 
 /// The main uses with their commands: all that `meridian --help` shows.
 pub(crate) const MAIN_USES: &[(&str, &[&str])] = &[
-    ("Run a local CDN", &["up", "tune", "status", "explain", "purge"]),
+    ("Run a local CDN", &["up", "status", "explain", "purge"]),
     ("Deploy it in several regions", &["init", "invite", "join"]),
-    ("Test hit ratios", &["load", "traffic"]),
+    ("Raise and test hit ratios", &["tune", "load"]),
     ("Show what an outage does", &["demo", "outage"]),
 ];
 

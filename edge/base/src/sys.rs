@@ -1,10 +1,10 @@
-//! The sockets, threads and memory of the operating system.
+//! The clock, sockets, threads and memory of the operating system.
 //!
-//! - [`net`] sockets and threads, real or simulated · [`boot`] the current boot
+//! - [`clock`] · [`net`] sockets and threads, real or simulated
 //! - [`memory_file`] bodies that the kernel sends without copying · [`process_metrics`]
 //! - [`open_files`] shares of the open file limit · [`default_limits`] defaults that follow the resources
 
-pub mod boot;
+pub mod clock;
 pub mod default_limits;
 pub mod memory_file;
 pub mod meter;

@@ -1,42 +1,32 @@
-//! The clock of servers, and the only one of the edge: all its other code takes `now` as a value.
-//!
-//! A simulation provides its own.
+//! Where servers and edges get the time. Tests provide their own source.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-use meridian_edge_semantics::time::Now;
-
 /// A source of time.
-pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// Wall and monotonic time, read together.
-    fn now(&self) -> Now;
+pub trait TimeSource: fmt::Debug + Send + Sync + 'static {
+    fn wall(&self) -> SystemTime;
 
-    /// Only the monotonic time, at half the cost.
-    fn mono(&self) -> Instant {
-        self.now().mono
-    }
+    fn mono(&self) -> Instant;
 
     /// Milliseconds on the monotonic clock, from an arbitrary start. They may lag by a few
-    /// milliseconds, but cost a fraction of [`Clock::now`]: connections call this for every read
+    /// milliseconds, but cost a fraction of [`Self::mono`]: connections call this for every read
     /// and write.
     fn millis(&self) -> u64;
 }
-
-/// The clock that all parts of a node share.
-pub type SharedClock = Arc<dyn Clock>;
 
 /// The machine's clock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
-impl Clock for SystemClock {
+impl TimeSource for SystemClock {
     #[expect(clippy::disallowed_methods, reason = "the only caller")]
-    fn now(&self) -> Now {
-        Now { wall: SystemTime::now(), mono: Instant::now() }
+    #[inline]
+    fn wall(&self) -> SystemTime {
+        SystemTime::now()
     }
 
+    #[inline]
     #[expect(clippy::disallowed_methods, reason = "as above")]
     fn mono(&self) -> Instant {
         Instant::now()
@@ -52,7 +42,7 @@ impl Clock for SystemClock {
     /// Uses the wall clock, since the simulator replaces only the clocks of the standard library.
     #[cfg(feature = "simulation")]
     fn millis(&self) -> u64 {
-        let since = self.now().wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let since = self.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 }

@@ -1,41 +1,31 @@
 //! The headers that a server adds to the head of a response.
 
 use std::cell::RefCell;
+use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
 use http_body::Body;
 use meridian_control_node::sys;
-use meridian_edge_semantics::date::{FIXDATE_LEN, format_unix_seconds};
-
-/// Number of cached dates; a new one replaces the old one in its slot.
-const SLOTS: usize = 256;
 
 thread_local! {
-    /// Formatted dates, by Unix time.
-    static DATES: RefCell<[(u64, [u8; FIXDATE_LEN]); SLOTS]> =
-        const { RefCell::new([(0, *b"Thu, 01 Jan 1970 00:00:00 GMT"); SLOTS]) };
+    /// The last date that was formatted, and its Unix time.
+    static DATE: RefCell<(u64, String)> = const { RefCell::new((u64::MAX, String::new())) };
 }
 
-/// Writes the HTTP date for a Unix time.
-#[inline]
-pub fn write_date(out: &mut Vec<u8>, seconds: u64) {
-    DATES.with_borrow_mut(|dates| {
-        let slot = usize::try_from(seconds).unwrap_or_default() % SLOTS;
-        let (cached, text) = dates.get_mut(slot).expect("there are as many places as that");
-        if *cached != seconds {
-            (*cached, *text) = (seconds, format_unix_seconds(seconds));
+/// Passes the HTTP date of the Unix time `now`, which is formatted only once a second.
+pub(crate) fn with_date<T>(now: Duration, read: impl FnOnce(&str) -> T) -> T {
+    DATE.with_borrow_mut(|(seconds, text)| {
+        if *seconds != now.as_secs() {
+            (*seconds, *text) = (now.as_secs(), httpdate::fmt_http_date(UNIX_EPOCH + now));
         }
-        out.extend_from_slice(text);
-    });
+        read(text)
+    })
 }
 
 /// Adds `Date`, and the length of `body` if it is known, as hyper does over HTTP/1.
 pub fn complete_headers(headers: &mut HeaderMap, body: &impl Body) {
     headers.entry(header::DATE).or_insert_with(|| {
-        let mut text = Vec::with_capacity(FIXDATE_LEN);
-        write_date(&mut text, sys::wall().as_secs());
-        HeaderValue::from_maybe_shared(Bytes::from(text)).expect("a date is visible text")
+        with_date(sys::wall(), HeaderValue::from_str).expect("a date is visible text")
     });
     if !body.is_end_stream()
         && let Some(length) = body.size_hint().exact()
@@ -49,11 +39,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cached_dates_equal_formatted_ones() {
-        for seconds in [0, 1, 5, 5, 5 + SLOTS as u64, 5, u64::MAX, i64::MAX as u64] {
-            let mut date = Vec::new();
-            write_date(&mut date, seconds);
-            assert_eq!(date, format_unix_seconds(seconds));
+    fn a_date_changes_with_its_second() {
+        for (millis, want) in [(0, "00 GMT"), (999, "00 GMT"), (1_000, "01 GMT"), (0, "00 GMT")] {
+            let date = with_date(Duration::from_millis(millis), str::to_owned);
+            assert_eq!(date, format!("Thu, 01 Jan 1970 00:00:{want}"));
         }
     }
 }

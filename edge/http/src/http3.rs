@@ -55,7 +55,6 @@ use tracing::{debug, error, warn};
 use crate::http3::driver::ConnectionDriver;
 use crate::http3::keys::QuicKeys;
 use crate::http3::misrouted::{CoreIdGenerator, CoreSocket, MisroutedQueues};
-
 use crate::http3::shared::{HandshakeOutcome, Http3Shared};
 use crate::http3::windows::{MAX_UNREAD, MIN_UNSENT};
 use crate::server::accept::{ConnectionEntry, Listener, OpenConnections, schedule_sweeps};

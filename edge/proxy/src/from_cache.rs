@@ -6,7 +6,6 @@
 use std::time::{Duration, Instant};
 
 use http::Response;
-
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::{CacheKey, resource, scheme};

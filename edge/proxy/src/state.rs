@@ -35,7 +35,7 @@ use meridian_edge_base::message::host::{normalize_authority, without_port};
 use meridian_edge_base::message::request_body_file::BodyDisk;
 use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_base::message::via::{CdnLoop, Via};
-use meridian_edge_base::sys::boot;
+use meridian_edge_base::sys::clock::{self, SharedClock};
 use meridian_edge_base::sys::memory_file::MemoryFiles;
 use meridian_edge_base::sys::meter::Meter;
 use meridian_edge_base::sys::process_metrics::Runtimes;
@@ -53,7 +53,6 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::memory::MemoryTracker;
 use meridian_edge_cache::store::not_stored::NotStoredLog;
 use meridian_edge_cache::store::ticket::Ticket;
-use meridian_edge_http::clock::SharedClock;
 use meridian_edge_http::server::connection::CoreLoad;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::peers::PeerTable;
@@ -214,7 +213,7 @@ impl Edge {
 
     /// The current monotonic, wall-clock and since-boot time.
     pub fn timestamp(&self) -> Timestamp {
-        Timestamp { now: self.clock.now(), since_boot: boot::since_boot() }
+        Timestamp { now: self.clock.now(), since_boot: clock::since_boot() }
     }
 
     /// Upper bound of the purge lag: every purge acknowledged longer ago than this is applied.

@@ -154,7 +154,8 @@ mod tests {
     use meridian_control_tls::authority::{Authority, Scope};
     use meridian_control_tls::config::for_origins;
     use meridian_control_tls::roots;
-    use meridian_edge_http::clock::{Clock, SystemClock};
+    use meridian_edge_base::sys::clock::Clock;
+    use meridian_edge_http::clock::SystemClock;
     use rustls::pki_types::ServerName;
     use rustls::{ClientConfig, ClientConnection, HandshakeKind, ServerConnection};
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_node::identity::Identity;
 use meridian_edge_base::error::RunError;
-use meridian_edge_http::clock::{SharedClock, SystemClock};
+use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_http::clock::SystemClock;
 use meridian_edge_proxy::site::settings::EdgeSettings;
 use meridian_edge_proxy::tls::read_client_roots;
 

@@ -7,14 +7,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 
 use http::Response;
 use http_body_util::BodyExt as _;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::load::parse;
+use meridian_edge_base::sys::clock::Clock;
 use meridian_edge_cache::purge::control_lag::{ControlLag, SyncPoint};
-use meridian_edge_http::clock::{Clock, SystemClock};
+use meridian_edge_http::clock::{SystemClock, TimeSource};
 use meridian_edge_http::http1::limits::HeadLimits;
 use meridian_edge_http::plain_request::parse_request;
 use meridian_edge_http::server::connection::Connection;
@@ -242,10 +243,13 @@ struct TestClock {
     seconds: AtomicU64,
 }
 
-impl Clock for TestClock {
-    fn now(&self) -> Now {
-        let passed = Duration::from_secs(self.seconds.load(Ordering::Relaxed));
-        Now { wall: self.start.wall + passed, mono: self.start.mono + passed }
+impl TimeSource for TestClock {
+    fn wall(&self) -> SystemTime {
+        self.start.wall + Duration::from_millis(self.millis())
+    }
+
+    fn mono(&self) -> Instant {
+        self.start.mono + Duration::from_millis(self.millis())
     }
 
     fn millis(&self) -> u64 {
@@ -307,7 +311,7 @@ impl TestEdge {
         let key = edge.shield_protocol.as_ref().unwrap().secrets.load().digest;
         let own = edge.sites.load().by_name("s").unwrap().fingerprint.to_wire(&key);
         let head = head.replace("OWN", own.to_str().unwrap());
-        let connection = Connection::new(Arc::clone(&edge.clock), Arc::default(), u32::MAX);
+        let connection = Connection::new(Arc::clone(&edge.clock) as _, Arc::default(), u32::MAX);
         connection.set_client_address(([192, 0, 2, 1], 1).into());
         let answer = if is_fast {
             match self.clients.try_fast_path(head.as_bytes(), &connection) {

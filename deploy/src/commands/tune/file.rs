@@ -85,7 +85,7 @@ fn list_lines(rule: &Rule<'_>, ttl: HumanDuration) -> Vec<String> {
         Remedy::PageTtl => lines.push(format!(
             "when.status = [\"200\"]\nwhen.kind = [\"page\"]\n\
              unless.header = [{{ name = \"Sec-Fetch-Dest\", equals = \"empty\" }}]\n\
-             default_ttl = \"{ttl}\""
+             default_ttl = \"{ttl}\"  # visitors with cookies never get these copies"
         )),
     }
     lines

@@ -60,6 +60,7 @@ impl PathNames {
         let has_digit = segment.bytes().any(|byte| byte.is_ascii_digit());
         let max_length = if has_digit { MAX_NUMBERED_NAME } else { MAX_NAME };
         (1..=max_length).contains(&segment.len())
+            && !segment.bytes().all(|byte| byte.is_ascii_digit()) // the id of a record, or a PIN
             && segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@+".contains(&byte))
             && segment.bytes().filter(u8::is_ascii_uppercase).count() <= 2
             && !self.cookie_hashes.contains(hash_credential(segment.as_bytes()).as_bytes())

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 
 use http::{HeaderValue, StatusCode};
 use meridian_edge_semantics::cache_status::CacheStatus;
-
+use meridian_edge_semantics::date::{FIXDATE_LEN, format_unix_seconds};
 use meridian_edge_semantics::decide::Fwd;
 
 /// Number of cached values; a new one replaces the old one in its slot.
@@ -57,12 +57,28 @@ impl ForwardStatus {
 }
 
 thread_local! {
+    /// Formatted dates, by Unix time.
+    static DATES: RefCell<[(u64, [u8; FIXDATE_LEN]); SLOTS]> =
+        const { RefCell::new([(0, *b"Thu, 01 Jan 1970 00:00:00 GMT"); SLOTS]) };
     static AGES: RefCell<ValueCache> = const { RefCell::new(ValueCache::new()) };
     /// Values of `Cache-Status` for hits in memory and on disk, fetched responses and collapsed requests,
     /// with the name of the cache.
     static STATUSES: RefCell<(String, [ValueCache; 4])> =
         const { RefCell::new((String::new(), [const { ValueCache::new() }; 4])) };
     static FORWARDED: RefCell<[Option<ForwardStatus>; 16]> = const { RefCell::new([const { None }; 16]) };
+}
+
+/// Writes the HTTP date for a Unix time.
+#[inline]
+pub fn write_date(out: &mut Vec<u8>, seconds: u64) {
+    DATES.with_borrow_mut(|dates| {
+        let slot = usize::try_from(seconds).unwrap_or_default() % SLOTS;
+        let (cached, text) = dates.get_mut(slot).expect("there are as many places as that");
+        if *cached != seconds {
+            (*cached, *text) = (seconds, format_unix_seconds(seconds));
+        }
+        out.extend_from_slice(text);
+    });
 }
 
 /// The value of `Age` for `seconds`.
@@ -147,6 +163,9 @@ mod tests {
         let numbers = [0, 1, 5, 5, 5 + SLOTS as u64, 5, u64::MAX, i64::MAX as u64];
         for seconds in numbers {
             assert_eq!(age(seconds), HeaderValue::from(seconds));
+            let mut date = Vec::new();
+            write_date(&mut date, seconds);
+            assert_eq!(date, format_unix_seconds(seconds));
         }
         for cache in ["fra-1", "nrt-1", "fra-1"] {
             let plain = CacheStatus { cache, hit: true, ttl: Some(5), ..CacheStatus::default() };

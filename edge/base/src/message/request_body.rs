@@ -11,12 +11,12 @@ use http::header::{self, HeaderName, HeaderValue};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::server::rate::ConnectionRate;
 use meridian_edge_semantics::trailers::remove_forbidden;
 
 use crate::error::BodyError;
 use crate::message::request_body_memory::{BodyMemory, BodyReservation};
 use crate::message::upload_rate::UploadRate;
-use meridian_edge_http::server::rate::ConnectionRate;
 
 /// A request body.
 #[derive(Debug)]

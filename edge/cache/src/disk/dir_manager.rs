@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::disk::Disk as Config;
 use meridian_control_node::sys::handover;
-use meridian_edge_base::sys::boot::boot_id;
+use meridian_edge_base::sys::clock::boot_id;
 use meridian_edge_disk::{CacheDir, OpenError, Options, StandbyDir};
 use parking_lot::Mutex;
 use tracing::{info, warn};

@@ -465,7 +465,8 @@ async fn read_chunk(file: &FileRange, offset: u64) -> Option<Bytes> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use meridian_edge_http::clock::{Clock, SystemClock};
+    use meridian_edge_base::sys::clock::Clock;
+    use meridian_edge_http::clock::SystemClock;
 
     use super::*;
     use crate::purge::epochs::{EpochLimits, PurgeState};

@@ -274,7 +274,8 @@ mod tests {
     use std::cell::RefCell;
 
     use bytes::Bytes;
-    use meridian_edge_http::clock::{Clock, SystemClock};
+    use meridian_edge_base::sys::clock::Clock;
+    use meridian_edge_http::clock::SystemClock;
 
     use super::*;
     use crate::disk::record::tests::stored;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use memchr::{memchr, memchr2};
+use meridian_edge_base::message::header_value_cache::write_date;
 use meridian_edge_base::message::links::LinkKind;
-use meridian_edge_http::head::write_date;
 use meridian_edge_semantics::date;
 
 use crate::store::interner::{Internable, Interner};

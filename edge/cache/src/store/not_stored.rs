@@ -114,7 +114,8 @@ impl NotStoredLog {
 
 #[cfg(test)]
 mod tests {
-    use meridian_edge_http::clock::{Clock, SystemClock};
+    use meridian_edge_base::sys::clock::Clock;
+    use meridian_edge_http::clock::SystemClock;
 
     use super::*;
 

@@ -3,7 +3,8 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use meridian_edge_http::clock::{Clock, SystemClock};
+use meridian_edge_base::sys::clock::Clock;
+use meridian_edge_http::clock::SystemClock;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::ClientIdentity;
 use meridian_edge_semantics::policy::Policy;

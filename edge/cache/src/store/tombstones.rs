@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use meridian_config::hex;
-use meridian_edge_http::clock::SharedClock;
+use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_semantics::stored::StoredHead;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
@@ -292,7 +292,8 @@ impl Tombstones {
 
 #[cfg(test)]
 mod tests {
-    use meridian_edge_http::clock::{Clock, SystemClock};
+    use meridian_edge_base::sys::clock::Clock;
+    use meridian_edge_http::clock::SystemClock;
 
     use super::*;
 

@@ -20,7 +20,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval_at, sleep, sleep_until,
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
-use crate::clock::SharedClock;
+use crate::clock::TimeSource;
 use crate::server::activity::Phase;
 use crate::server::connection::{Connection, CoreLoad};
 use crate::server::handler::Handler;
@@ -55,7 +55,7 @@ pub struct Listener<H> {
     pub handler: H,
     /// Connection permits, which several listeners may share.
     pub slots: Arc<ConnectionSlots>,
-    pub clock: SharedClock,
+    pub clock: Arc<dyn TimeSource>,
     pub load: Arc<CoreLoad>,
     /// `None`: only plaintext.
     pub tls: Option<Arc<dyn TlsAcceptor>>,
@@ -163,7 +163,7 @@ impl<H: Handler> RunningListener<H> {
             tokio::select! {
                 _ = self.sweeps.tick(), if has_connections => self.sweep(),
                 Some(ended) = self.tasks.join_next() => self.park(ended),
-                woken = self.parked.next() => self.unpark(woken?),
+                woken = self.parked.next() => { let (stream, state) = woken?; self.unpark(stream, state); }
                 () = async { sleep_until(make_room_at.into()).await }, if needs_room => {
                     self.close_longest_idle();
                     make_room_at = now() + RETRY_PAUSE;
@@ -236,7 +236,7 @@ impl<H: Handler> RunningListener<H> {
     }
 
     /// Resumes a parked connection, or closes it if it has expired.
-    fn unpark(&mut self, (stream, state): (io::Result<TcpStream>, IdleState)) {
+    fn unpark(&mut self, stream: io::Result<TcpStream>, state: IdleState) {
         self.listener.handler.count_connections(-1);
         if state.is_expired {
             self.listener.handler.count_timeout(TimeoutKind::Idle);
@@ -315,8 +315,8 @@ impl<H: Handler> RunningListener<H> {
             self.park(ended);
         }
         self.parked.wake_if(|_| true);
-        while let Some(woken) = self.parked.pop_ready() {
-            self.unpark(woken);
+        while let Some((stream, state)) = self.parked.pop_ready() {
+            self.unpark(stream, state);
             if self.last_id.is_multiple_of(PARK_AFTER_ACCEPTS) {
                 yield_now().await; // the runtime polls a limited number of sockets per tick
             }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::clock::SharedClock;
+use crate::clock::TimeSource;
 use crate::http2_frames::IoProgress;
 use crate::rate_meter::MinRate;
 use crate::server::limits::{Limits, StallTimeouts, TimeoutKind};
@@ -31,7 +31,7 @@ pub(crate) enum Phase {
 /// The progress of a connection. Times are in milliseconds of `clock`.
 #[derive(Debug)]
 pub struct Activity {
-    pub(super) clock: SharedClock,
+    pub(super) clock: Arc<dyn TimeSource>,
     phase: AtomicU8,
     phase_since: AtomicU64,
     /// Writes are blocked because the socket is full.
@@ -43,7 +43,7 @@ pub struct Activity {
 }
 
 impl Activity {
-    pub(super) fn new(clock: SharedClock) -> Self {
+    pub(super) fn new(clock: Arc<dyn TimeSource>) -> Self {
         let now = clock.millis();
         Self {
             rate: ConnectionRate::new(Arc::clone(&clock)),

@@ -17,7 +17,7 @@ use meridian_control_node::stream::Handshake;
 use meridian_control_tls::client_roots::ClientChain;
 use parking_lot::Mutex;
 
-use crate::clock::SharedClock;
+use crate::clock::TimeSource;
 use crate::http1_framing::BodyFraming;
 use crate::server::activity::{Activity, Phase};
 use crate::server::http1_state::Http1State;
@@ -121,7 +121,7 @@ impl fmt::Debug for Connection {
 
 /// The client.
 impl Connection {
-    pub fn new(clock: SharedClock, load: Arc<CoreLoad>, max_requests: u32) -> Arc<Self> {
+    pub fn new(clock: Arc<dyn TimeSource>, load: Arc<CoreLoad>, max_requests: u32) -> Arc<Self> {
         Arc::new(Self {
             client: Client::default(),
             activity: Activity::new(clock),
@@ -232,7 +232,7 @@ impl Connection {
 
     /// The wall-clock time for responses.
     pub fn date(&self) -> SystemTime {
-        self.activity.clock.now().wall
+        self.activity.clock.wall()
     }
 }
 

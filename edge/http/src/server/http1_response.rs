@@ -12,7 +12,7 @@ use http::Response;
 use tokio::io::AsyncWrite;
 use tokio::task::yield_now;
 
-use crate::head::write_date;
+use crate::head::with_date;
 use crate::http1::writer::{MAX_COPY, MessageWriter, SendError};
 use crate::http2::service::Transport;
 use crate::plain_response::{begin_head, find_length, finish_head, has_close};
@@ -122,7 +122,7 @@ fn write_head(
 ) -> (Vec<u8>, Option<u64>) {
     let add_date = |lines: &mut Vec<u8>| {
         let now = connection.date().duration_since(UNIX_EPOCH).unwrap_or_default();
-        write_date(lines, now.as_secs());
+        with_date(now, |date| lines.extend_from_slice(date.as_bytes()));
     };
     let length = find_length(response.body());
     let serialized = response.body_mut().take_head();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::clock::SharedClock;
+use crate::clock::TimeSource;
 use crate::rate_meter::RateMeter;
 
 /// The rate meter of a connection, with its clock.
@@ -15,11 +15,11 @@ pub struct ConnectionRate {
     streams: AtomicU32,
     /// When the last of them ended, in milliseconds.
     stream_ended_at: AtomicU64,
-    clock: SharedClock,
+    clock: Arc<dyn TimeSource>,
 }
 
 impl ConnectionRate {
-    pub fn new(clock: SharedClock) -> Arc<Self> {
+    pub fn new(clock: Arc<dyn TimeSource>) -> Arc<Self> {
         Arc::new(Self {
             meter: RateMeter::default(),
             streams: AtomicU32::new(0),

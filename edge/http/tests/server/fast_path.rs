@@ -148,14 +148,23 @@ async fn writes_the_same_responses_as_hyper() {
 #[tokio::test]
 async fn serves_plain_requests_without_hyper() {
     let post = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\nx";
+    let post_with_option = post.replace("host: a", "host: a\r\nconnection: x-nothing");
     let mut server = Server::start(9).await;
-    for (first, is_read_by_hyper) in [(PLAIN, false), (WITH_OPTION, true)] {
-        let mut client = server.send(first).await;
-        let (_, reply) = server.receive().await;
-        client.write_all(post.as_bytes()).await.unwrap();
-        reply.send(build_reply("first")).unwrap();
-        let (request, _reply) = server.receive().await;
-        assert_eq!(matches!(request.body(), ClientBody::Http1(_)), is_read_by_hyper, "{first}");
+    // A connection returns to the fast path after a request at hyper.
+    for first in [PLAIN, WITH_OPTION] {
+        for (second, is_read_by_hyper) in [(post, false), (&post_with_option, true)] {
+            let mut client = server.send(first).await;
+            server.receive().await.1.send(build_reply("first")).unwrap();
+            let mut received = Vec::new();
+            while !received.ends_with(b"first") {
+                received.push(client.read_u8().await.unwrap());
+            }
+            client.write_all(second.as_bytes()).await.unwrap();
+            let (request, reply) = server.receive().await;
+            let is_hyper_body = matches!(request.body(), ClientBody::Http1(_));
+            assert_eq!(is_hyper_body, is_read_by_hyper, "{first}{second}");
+            reply.send(build_reply("second")).unwrap();
+        }
     }
 }
 

@@ -29,7 +29,7 @@ use arc_swap::ArcSwap;
 use meridian_config::edge::access_log::AccessLog as Config;
 use meridian_config::edge::{Edge, Site};
 use meridian_edge_base::error::RunError;
-use meridian_edge_http::clock::SharedClock;
+use meridian_edge_base::sys::clock::SharedClock;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 use tracing::warn;

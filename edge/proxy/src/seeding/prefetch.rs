@@ -464,7 +464,8 @@ impl Prefetcher<'_> {
     /// Builds the request of a client with these headers, and applies the site's rules to it.
     fn build_request(&self, headers: &HeaderMap) -> Result<ClientRequest, SeedOutcome> {
         let Self { core, site, target, .. } = *self;
-        let connection = Connection::new(Arc::clone(&core.edge.clock), Arc::default(), u32::MAX);
+        let connection =
+            Connection::new(Arc::clone(&core.edge.clock) as _, Arc::default(), u32::MAX);
         let mut state = RequestState::new(&connection, ([127, 0, 0, 1], 0).into());
         state.peer.trusted = true;
         let destination = Destination::resolve(target);

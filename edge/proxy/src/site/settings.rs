@@ -18,7 +18,7 @@ use meridian_config::network::ProxyProtocol;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::tokens::Tokens;
 use meridian_edge_base::error::RunError;
-use meridian_edge_http::clock::SharedClock;
+use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_http::rate_meter::MinRate;
 use meridian_edge_http::server::limits::{Limits, StallTimeouts};
 use meridian_edge_upstream::server::{PreviousUpstreams, Upstream, UpstreamLimits};

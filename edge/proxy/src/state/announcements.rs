@@ -72,7 +72,8 @@ impl Announcements {
 
 #[cfg(test)]
 mod tests {
-    use meridian_edge_http::clock::{Clock as _, SystemClock};
+    use meridian_edge_base::sys::clock::Clock as _;
+    use meridian_edge_http::clock::SystemClock;
 
     use super::*;
 

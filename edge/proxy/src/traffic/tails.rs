@@ -102,7 +102,8 @@ fn matches_filter(filter: &TailFilter, line: &TailLine) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use meridian_edge_http::clock::{Clock as _, SystemClock};
+    use meridian_edge_base::sys::clock::Clock as _;
+    use meridian_edge_http::clock::SystemClock;
 
     use super::*;
 

@@ -2,7 +2,8 @@
 
 use http::HeaderValue;
 use meridian_config::edge::Site as SiteConfig;
-use meridian_edge_http::clock::{SharedClock, SystemClock};
+use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_http::clock::SystemClock;
 use meridian_edge_upstream::server::Upstream;
 
 use super::*;

@@ -7,10 +7,11 @@ use std::path::Path;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::frame::Hello;
+use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_cache::purge::control_lag::ControlLag;
 use meridian_edge_cache::purge::disk_validity::DiskUsability;
 use meridian_edge_cache::purge::selector::{PurgeReach, Resource, Selector};
-use meridian_edge_http::clock::{SharedClock, SystemClock};
+use meridian_edge_http::clock::SystemClock;
 use serde_json::json;
 
 use super::*;

@@ -5,7 +5,8 @@ mod upgrades;
 
 use std::path::Path;
 
-use meridian_edge_http::clock::{SharedClock, SystemClock};
+use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_http::clock::SystemClock;
 
 use super::*;
 use crate::run::build_edge;

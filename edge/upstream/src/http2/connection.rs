@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use meridian_control_node::stream::Stream;
-use meridian_edge_http::clock::SharedClock;
+use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_http::http2::client::Client;
 use parking_lot::Mutex;
 use tokio::sync::watch;

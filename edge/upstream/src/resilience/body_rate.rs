@@ -11,7 +11,7 @@
 use std::time::Instant;
 
 use meridian_edge_base::error::BodyError;
-use meridian_edge_http::clock::SharedClock;
+use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_http::rate_meter::{MinRate, RateMeter};
 
 use crate::server::Upstream;

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use meridian_edge_http::clock::Clock;
+use meridian_edge_base::sys::clock::Clock;
 use tokio::time::timeout_at;
 
 use crate::resilience::deadline::Deadline;

@@ -3,10 +3,7 @@
 use std::task::Poll;
 use std::time::Duration;
 
-use meridian_edge_semantics::time::Now;
-
 use super::*;
-use crate::clock::Clock;
 use crate::http2_frames::IoProgress;
 use crate::rate_meter::MinRate;
 use crate::server::limits::StallTimeouts;
@@ -15,8 +12,12 @@ use crate::server::limits::StallTimeouts;
 #[derive(Debug)]
 struct TestClock(AtomicU64);
 
-impl Clock for TestClock {
-    fn now(&self) -> Now {
+impl TimeSource for TestClock {
+    fn wall(&self) -> SystemTime {
+        panic!("a connection counts in milliseconds")
+    }
+
+    fn mono(&self) -> Instant {
         panic!("a connection counts in milliseconds")
     }
 
@@ -28,7 +29,7 @@ impl Clock for TestClock {
 /// A connection and its clock.
 fn connection() -> (Arc<TestClock>, Arc<Connection>) {
     let clock = Arc::new(TestClock(AtomicU64::new(1_000)));
-    let connection = Connection::new(Arc::clone(&clock) as SharedClock, Arc::default(), 2);
+    let connection = Connection::new(Arc::clone(&clock) as Arc<dyn TimeSource>, Arc::default(), 2);
     (clock, connection)
 }
 

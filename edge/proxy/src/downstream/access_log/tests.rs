@@ -9,7 +9,8 @@ use std::time::{Duration, SystemTime};
 use http::Request;
 use meridian_config::edge::access_log::AccessLog as Config;
 use meridian_config::units::{ByteSize, Ratio};
-use meridian_edge_http::clock::{SharedClock, SystemClock};
+use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_http::clock::SystemClock;
 
 use super::AccessLog;
 use super::line::{ClientInfo, PendingLine, RequestSummary};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use meridian_config::edge::access_log::AccessLog as Config;
-use meridian_edge_http::clock::SharedClock;
+use meridian_edge_base::sys::clock::SharedClock;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 

@@ -1,8 +1,10 @@
 //! Site changes in batches: their work, the purges among them, and readiness.
 
 use std::sync::atomic::AtomicU64;
+use std::time::{Instant, SystemTime};
 
-use meridian_edge_http::clock::Clock;
+use meridian_edge_base::sys::clock::Clock;
+use meridian_edge_http::clock::TimeSource;
 use meridian_edge_semantics::time::Now;
 use serde_json::Value;
 
@@ -14,10 +16,13 @@ struct TestClock {
     seconds: AtomicU64,
 }
 
-impl Clock for TestClock {
-    fn now(&self) -> Now {
-        let passed = Duration::from_secs(self.seconds.load(Ordering::Relaxed));
-        Now { mono: self.start.mono + passed, wall: self.start.wall + passed }
+impl TimeSource for TestClock {
+    fn wall(&self) -> SystemTime {
+        self.start.wall + Duration::from_millis(self.millis())
+    }
+
+    fn mono(&self) -> Instant {
+        self.start.mono + Duration::from_millis(self.millis())
     }
 
     fn millis(&self) -> u64 {
