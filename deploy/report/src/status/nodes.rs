@@ -242,7 +242,7 @@ fn add_version_problem(mut problems: Vec<NodeProblem>, version: &str) -> Vec<Nod
 
 /// The note for an edge whose status cannot be read.
 fn no_counters_note(edge: &str, error: &ClientError) -> String {
-    format!("no counters of {edge}: {}", error.to_string())
+    format!("no counters of {edge}: {error}")
 }
 
 /// The note for an edge that does not write to its disk cache, with the reason.

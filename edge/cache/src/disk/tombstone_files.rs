@@ -147,8 +147,7 @@ fn decode_file(bytes: &[u8]) -> Option<([u8; 16], Vec<TombstoneRecord>)> {
 mod tests {
     use std::time::UNIX_EPOCH;
 
-    use meridian_edge_base::sys::clock::Clock as _;
-    use meridian_edge_http::clock::SystemClock;
+    use meridian_edge_http::clock::{SystemClock, TimeSource as _};
     use meridian_edge_semantics::time::Now;
 
     use super::*;

@@ -114,8 +114,7 @@ impl NotStoredLog {
 
 #[cfg(test)]
 mod tests {
-    use meridian_edge_base::sys::clock::Clock;
-    use meridian_edge_http::clock::SystemClock;
+    use meridian_edge_http::clock::{SystemClock, TimeSource as _};
 
     use super::*;
 

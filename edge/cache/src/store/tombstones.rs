@@ -292,8 +292,7 @@ impl Tombstones {
 
 #[cfg(test)]
 mod tests {
-    use meridian_edge_base::sys::clock::Clock;
-    use meridian_edge_http::clock::SystemClock;
+    use meridian_edge_http::clock::{SystemClock, TimeSource as _};
 
     use super::*;
 

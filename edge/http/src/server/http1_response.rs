@@ -22,9 +22,11 @@ use crate::server::handler::{Handler, PendingResponse, ResponseBody};
 use crate::server::http1_socket::Http1Socket;
 use crate::server::socket::can_send_files;
 
+/// Boxed, so that idle connections need no memory for it.
+type BoxedResponse<B> = Box<Response<B>>;
+
 /// Waits for a response, and sends interim responses meanwhile. A small response is sent like a
-/// hit, and `None` is returned. Any other is returned boxed, so that idle connections need no
-/// memory for it.
+/// hit, and `None` is returned.
 ///
 /// # Errors
 /// If the client has left.
@@ -33,7 +35,7 @@ pub(super) fn poll_response<S: Transport, H: Handler>(
     connection: &Connection,
     pending: &mut PendingResponse<H::Body>,
     context: &mut Context<'_>,
-) -> Poll<io::Result<Option<Box<Response<H::Body>>>>> {
+) -> Poll<io::Result<Option<BoxedResponse<H::Body>>>> {
     let Poll::Ready(mut response) = pending.as_mut().poll(context) else {
         ready!(Pin::new(&mut *socket).poll_flush(context))?;
         return socket.poll_disconnect(context).map(Err);
@@ -54,7 +56,7 @@ pub(super) fn poll_response<S: Transport, H: Handler>(
 pub(super) async fn send_response<S: Transport, H: Handler>(
     socket: &mut Http1Socket<S, H>,
     connection: &Connection,
-    mut response: Box<Response<H::Body>>,
+    mut response: BoxedResponse<H::Body>,
 ) -> io::Result<bool> {
     let is_last = ends_connection(&response, connection);
     let (mut head, mut length) = write_head(&mut response, connection, is_last);

@@ -61,9 +61,8 @@ mod tests {
     use std::sync::Arc;
     use std::task::{Context, Waker};
 
-    use meridian_edge_base::sys::clock::Clock;
     use meridian_edge_cache::purge::epochs::{EpochLimits, Epochs};
-    use meridian_edge_http::clock::SystemClock;
+    use meridian_edge_http::clock::{SystemClock, TimeSource as _};
     use tokio::sync::oneshot;
 
     use super::*;

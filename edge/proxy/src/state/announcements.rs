@@ -72,8 +72,7 @@ impl Announcements {
 
 #[cfg(test)]
 mod tests {
-    use meridian_edge_base::sys::clock::Clock as _;
-    use meridian_edge_http::clock::SystemClock;
+    use meridian_edge_http::clock::{SystemClock, TimeSource as _};
 
     use super::*;
 

@@ -102,8 +102,7 @@ fn matches_filter(filter: &TailFilter, line: &TailLine) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use meridian_edge_base::sys::clock::Clock as _;
-    use meridian_edge_http::clock::SystemClock;
+    use meridian_edge_http::clock::{SystemClock, TimeSource as _};
 
     use super::*;
 
