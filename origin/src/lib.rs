@@ -81,7 +81,7 @@ use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys::{self, TcpListener, handover};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_edge_http::server::service_listener::{ListenerConfig, serve};
+use meridian_edge_http::server::service_listener::{self, ListenerConfig};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::Semaphore;
@@ -231,14 +231,14 @@ impl Origin {
         let stop_admin = CancellationToken::new();
         let mut tasks = Tasks::new();
         tasks.spawn(handover::take_over(stop_admin.clone()));
-        let data = serve(self.data, listener.clone(), DataService(site), stop);
+        let data = service_listener::serve(self.data, listener.clone(), DataService(site), stop);
         let stop_guard = stop_admin.clone().drop_guard();
         tasks.spawn(async move {
             data.await;
             drop(stop_guard); // also after a panic
         });
         let admin = AdminService(Arc::new(admin));
-        tasks.spawn(serve(self.admin, listener, admin, stop_admin));
+        tasks.spawn(service_listener::serve(self.admin, listener, admin, stop_admin));
         tracing::info!(
             name = %config.name,
             listen = %self.addresses.data,

@@ -5,7 +5,7 @@
 //! Over HTTP/1.1 it sends 400 for a malformed head, and 431 if the head exceeds
 //! `accept.max_header_size` or `accept.max_headers`. Over HTTP/2 the connection sends 431 if a head
 //! exceeds `accept.max_header_size`, and resets the stream of a malformed one; a request with too
-//! many headers is marked, and rejected here. The same applies to HTTP/3 ([`crate::http3`]). The
+//! many headers is marked, and rejected here. The same applies to HTTP/3. The
 //! target parser removes fragments, so neither the cache key nor the origin sees one.
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
