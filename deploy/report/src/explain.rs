@@ -1,7 +1,9 @@
 //! What edges have cached for a URL, and how they will handle the next request.
 //!
 //! The responses stay JSON, with fields that this version does not know. Only the prediction for an
-//! outage is replaced, to include other edges.
+//! outage is replaced, to include other edges. [`wording`] has the words for their codes.
+
+pub mod wording;
 
 use std::collections::{BTreeMap, BTreeSet};
 

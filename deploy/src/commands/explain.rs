@@ -4,12 +4,14 @@
 use meridian_config::shared::Scope;
 use meridian_control_wire::explain::{
     AppliedRules, DiskEntryInfo, ExplainedBreaker, ExplainedFunction, ExplainedPurges, Explanation,
-    INHERITED_BYPASS, MatchingRule, RejectedTag, StoredVariant,
+    MatchingRule, RejectedTag, StoredVariant,
 };
 use meridian_control_wire::outage::Verdict;
 use meridian_report::edges::split_responses;
+use meridian_report::explain::wording::{
+    describe_next, describe_purges, describe_selectors, describe_uncached, name_outcome,
+};
 use meridian_report::explain::{Explanations, explain_url};
-use meridian_report::traffic::wording::explain_reason;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -128,7 +130,7 @@ fn format_disk(disk: &DiskEntryInfo) -> String {
 pub(crate) fn format_explanation(explanation: &Explanation) -> String {
     let mut lines = vec![
         format!("{}  {}", explanation.edge, explanation.url),
-        format!("  next    {}", format_next(explanation)),
+        format!("  next    {}: {}", name_outcome(&explanation.next), describe_next(explanation)),
     ];
     lines.extend(format_credentials(&explanation.next.credentials));
     lines.push(format!("  site    {}", explanation.site));
@@ -160,7 +162,9 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
             (!stored.tags.is_empty()).then(|| format!("tags: {}", format_tags(&stored.tags))),
         ];
         let rejected = stored.refused_tags.iter().map(format_invalid_tag);
-        let details = details.into_iter().flatten().chain(rejected).chain(format_purges(stored));
+        let selectors = describe_selectors(stored).map(|all| format!("matching purges: {all}"));
+        let purges = describe_purges(stored).into_iter().chain(selectors);
+        let details = details.into_iter().flatten().chain(rejected).chain(purges);
         lines.extend(details.map(|detail| format!("          {detail}")));
     }
     lines.extend(explanation.not_stored.as_ref().map(|uncached| {
@@ -259,25 +263,6 @@ fn format_stale(stored: &StoredVariant) -> Option<String> {
     (!parts.is_empty()).then(|| format!("may be served stale {}", parts.join(", ")))
 }
 
-/// Describes the reason token from the `detail` of `Cache-Status`.
-fn describe_uncached(reason: &str, rules: &[MatchingRule]) -> String {
-    let bypassing = rules.iter().filter(|rule| find_bypass(rule) == Some(true));
-    let names: Vec<_> = bypassing.map(|rule| rule.name.as_str()).collect();
-    if reason == "rule" && !names.is_empty() {
-        return format!("the rule {} has bypass", names.join(" or "));
-    }
-    explain_reason(reason)
-}
-
-/// The value of `bypass` in a rule, from the edge's description of its effects.
-fn find_bypass(rule: &MatchingRule) -> Option<bool> {
-    rule.does.iter().find_map(|effect| match effect.as_str() {
-        "bypass" => Some(true),
-        "no bypass" => Some(false),
-        _ => None,
-    })
-}
-
 fn format_function(function: &ExplainedFunction) -> String {
     let version = function.version.as_ref().map_or("not loaded yet", |name| short_name(name));
     let fetched = match function.fetched.as_deref() {
@@ -298,38 +283,6 @@ fn format_applied_rules(rules: &AppliedRules) -> String {
     format!("rules: {}{changed}", rules.names.join(", "))
 }
 
-/// The purge that affected a cached response, or the selectors that would purge it.
-fn format_purges(stored: &StoredVariant) -> Vec<String> {
-    let removed = stored.selectors.iter().filter_map(|matching| {
-        let (purge, action) = match matching.effect.as_deref()? {
-            "purged" => (matching.hard.as_ref()?, "purged by"),
-            "outdated" => (matching.soft.as_ref()?, "marked stale by a soft purge of"),
-            "kept" => (matching.hard.as_ref().or(matching.soft.as_ref())?, "kept by a purge of"),
-            _ => return None,
-        };
-        let exception = if matching.except_immutable { " except immutable files" } else { "" };
-        let id = purge.id.as_ref().map(|id| format!(" (purge id {id})")).unwrap_or_default();
-        Some(format!("{action} {}{exception}{id}", format_selector(&matching.selector)))
-    });
-    let mut parts: Vec<String> = removed.collect();
-    if stored.standing == "current" && !stored.selectors.is_empty() {
-        let plain = stored.selectors.iter().filter(|item| !item.except_immutable);
-        let all: Vec<_> = plain.map(|item| format_selector(&item.selector)).collect();
-        parts.push(format!("matching purges: {}, or a prefix of its path", all.join(", ")));
-    }
-    parts
-}
-
-/// Formats `{"tag":"news"}` as `tag:news`.
-fn format_selector(selector: &Value) -> String {
-    let only = selector.as_object().and_then(|selector| selector.iter().next());
-    match only {
-        Some((kind, Value::String(text))) => format!("{kind}:{text}"),
-        Some((kind, _)) => kind.clone(),
-        None => selector.to_string(),
-    }
-}
-
 fn format_purge_state(purges: &ExplainedPurges) -> String {
     let freshness = match purges.staleness_seconds {
         Some(seconds) => format!("; up to date as of {seconds:.1} s ago"),
@@ -342,62 +295,6 @@ fn format_purge_state(purges: &ExplainedPurges) -> String {
 /// Replaces the control characters that separate the parts of a cache key with `|`.
 fn show_separators(key: &str) -> String {
     key.chars().map(|c| if c.is_control() { '|' } else { c }).collect()
-}
-
-/// Says why the next request bypasses the cache. The last rule that sets `bypass` decides.
-fn describe_bypass(explanation: &Explanation) -> String {
-    let is_inherited = |rule: &&MatchingRule| rule.does.iter().any(|it| it == INHERITED_BYPASS);
-    if let Some(MatchingRule { name, .. }) = explanation.rules.iter().rfind(is_inherited) {
-        return format!(
-            "the rule {name} keeps clients apart, but does not match the rewritten path"
-        );
-    }
-    let request_rules = explanation.rules.iter().filter(|rule| !rule.asks_response);
-    let deciding = request_rules.rev().find_map(|rule| Some((&rule.name, find_bypass(rule)?)));
-    let control = explanation.purges.control.as_ref();
-    match deciding {
-        Some((name, true)) => format!("the rule {name} skips the cache"),
-        _ if control.is_some_and(|control| control.lagging && control.loss == "fail_closed") => {
-            "the edge may have missed purges, and control_loss is fail_closed".to_owned()
-        }
-        _ => "this request cannot be cached".to_owned(),
-    }
-}
-
-/// The outcome of the next request, as `Cache-Status` names it, and what that means.
-fn format_next(explanation: &Explanation) -> String {
-    let next = &explanation.next;
-    let outcome = next.fwd.as_deref().unwrap_or(&next.decision);
-    let verdict = explanation.outage.as_ref();
-    let parent = verdict.and_then(|verdict| verdict.owner.as_ref().or(verdict.shield.as_ref()));
-    let upstream = parent.map_or("the origin", String::as_str);
-    let meaning = match outcome {
-        "hit" => "served from the cache",
-        "bypass" => &describe_bypass(explanation),
-        "uri-miss" => &format!("not in the cache, so it goes to {upstream}"),
-        "miss" => {
-            &format!("the cached response is for anonymous clients, so it goes to {upstream}")
-        }
-        "vary-miss" => &format!("only other variants are cached, so it goes to {upstream}"),
-        "stale" => &format!("expired, so it goes to {upstream}"),
-        "partial" => &format!("only some ranges are cached, so it goes to {upstream}"),
-        "request" => &format!("the request's Cache-Control sends it to {upstream}"),
-        "redirect" => "a rule redirects it",
-        "respond" => "a rule sends a fixed response",
-        "unsatisfiable" => "504, because the request has only-if-cached",
-        _ => "see `meridian help caching`",
-    };
-    let mut text = format!("{outcome}: {meaning}");
-    let more = [
-        (next.validates && !next.refreshes, "revalidates the cached response"),
-        (next.refreshes, "served stale, and refreshed in the background"),
-        (next.stale_may_stand_in, "served stale if the origin is down"),
-    ];
-    for (_, description) in more.iter().filter(|(applies, _)| *applies) {
-        text.push_str("; ");
-        text.push_str(description);
-    }
-    text
 }
 
 fn format_credentials(credentials: &[String]) -> Option<String> {
