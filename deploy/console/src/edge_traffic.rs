@@ -22,6 +22,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::nodes::Nodes;
+use crate::site_host::complete_url;
 
 /// Timeout for the long top lists of an outage report.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -93,8 +94,11 @@ pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::R
     let mut parameters = parse_query(query, &["site", "after", "url"])?;
     let after = parameters.get("after").map(|text| humantime::parse_duration(text)).transpose();
     let after = after.map_err(|error| bad_query(format!("after: {error}")))?;
-    let url =
-        parameters.remove("url").map(|url| WeightedUrl { url, requests: 1, misses: 0, errors: 0 });
+    let url = match parameters.remove("url") {
+        Some(text) if !parameters.contains_key("site") => Some(complete_url(nodes, &text).await?),
+        url => url,
+    };
+    let url = url.map(|url| WeightedUrl { url, requests: 1, misses: 0, errors: 0 });
     let options = Options {
         lists_urls: url.is_some(),
         urls: url.map(|url| UrlList { urls: vec![url], requests: 1 }),

@@ -4,18 +4,25 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use http::StatusCode;
 use meridian_config::shared::Scope;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::edge_status::{EdgeStatus, OriginStatus};
-use meridian_report::edges::{call_edges, split_responses};
+use meridian_control_wire::explain::Explanation;
+use meridian_report::client::error::ClientError;
+use meridian_report::edges::{Edge, call_edges, split_responses};
+use meridian_report::explain::wording::{
+    describe_next, describe_purges, describe_selectors, describe_uncached,
+};
 use meridian_report::explain::{explain_url, find_entrances};
 use meridian_report::watch::Topology;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::edge_traffic::{bad_query, parse_query};
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, to_problem};
+use crate::site_host::complete_url;
 
 /// Max edges that are queried for their view of the origins, or for an explanation.
 const MAX_EDGES: usize = 12;
@@ -54,7 +61,51 @@ pub(crate) struct EdgeExplanation {
     region: String,
     /// As from `meridian explain --json`; `null` after an error.
     explanation: Option<Value>,
+    /// Its codes in the words of `meridian explain`; also `null` if its format is not known.
+    words: Option<ExplanationWords>,
     error: Option<String>,
+}
+
+/// An explanation in words.
+#[derive(Debug, Serialize, JsonSchema)]
+struct ExplanationWords {
+    /// What happens to the next request.
+    next: String,
+    /// Why the last response was not cached.
+    not_stored: Option<String>,
+    /// The purges that have affected the selected variant, or else the newest one.
+    purges: Vec<String>,
+    /// The selectors that would purge that variant.
+    selectors: Option<String>,
+}
+
+impl ExplanationWords {
+    fn new(explanation: &Explanation) -> Self {
+        let Explanation { stored, not_stored, rules, .. } = explanation;
+        let variant = stored.iter().find(|variant| variant.selected).or(stored.last());
+        Self {
+            next: describe_next(explanation),
+            not_stored: not_stored.as_ref().map(|last| describe_uncached(&last.reason, rules)),
+            purges: variant.map(describe_purges).unwrap_or_default(),
+            selectors: variant.and_then(describe_selectors),
+        }
+    }
+}
+
+impl EdgeExplanation {
+    fn new(edge: Edge, response: Result<Value, ClientError>) -> Self {
+        let parsed = response.as_ref().ok().map(Explanation::deserialize);
+        let words = parsed.and_then(Result::ok).as_ref().map(ExplanationWords::new);
+        let (explanation, error) = match response {
+            Ok(explanation) => (Some(explanation), None),
+            // Only the whole message says where a token goes.
+            Err(error) if error.status() == Some(StatusCode::UNAUTHORIZED) => {
+                (None, Some(error.to_string()))
+            }
+            Err(error) => (None, Some(to_problem(error).detail)),
+        };
+        Self { edge: edge.name, region: edge.region, explanation, words, error }
+    }
 }
 
 /// The cache usage of each edge, from its last heartbeat.
@@ -87,6 +138,7 @@ pub(crate) async fn fetch_origins(nodes: &Nodes) -> OriginsView {
 pub(crate) async fn explain(nodes: &Nodes, query: &str) -> Result<Vec<EdgeExplanation>, Problem> {
     let parameters = parse_query(query, &["url", "region"])?;
     let url = parameters.get("url").ok_or_else(|| bad_query("url is missing".to_owned()))?;
+    let url = &complete_url(nodes, url).await?;
     let all = nodes.connect_edges(Scope::Read);
     let mut wanted = all.clone();
     if let Some(region) = parameters.get("region") {
@@ -101,11 +153,6 @@ pub(crate) async fn explain(nodes: &Nodes, query: &str) -> Result<Vec<EdgeExplan
     }
     wanted.truncate(MAX_EDGES);
     let responses = explain_url(&wanted, &all, url, &[]).await.responses;
-    let rows = wanted.into_iter().zip(responses).map(|(edge, (name, response))| EdgeExplanation {
-        edge: name,
-        region: edge.region,
-        error: response.as_ref().err().map(ToString::to_string),
-        explanation: response.ok(),
-    });
-    Ok(rows.collect())
+    let rows = wanted.into_iter().zip(responses);
+    Ok(rows.map(|(edge, (_, response))| EdgeExplanation::new(edge, response)).collect())
 }

@@ -8,7 +8,7 @@
 //! - `event_feed` the event stream · `subscriptions` API paths that streams watch · `test_request`
 //!   a request as a client · `nodes` proxies requests to nodes · `edges` views of all edges ·
 //!   `partitions` the links between regions · [`load_tests`] load tests · `lab` experiments ·
-//!   `purges` the purge form
+//!   `purges` the purge form · `drains` confirms the last drain · `site_host` the host of a path
 //! - `edge_traffic` the reports about all edges · `sites` the site editor · `events` the marks of charts
 //!
 //! # Invariants
@@ -22,6 +22,7 @@ pub mod load_tests;
 
 mod access;
 mod assets;
+mod drains;
 mod edge_traffic;
 mod edges;
 mod event_feed;
@@ -32,6 +33,7 @@ mod partitions;
 mod purges;
 mod routes;
 mod service;
+mod site_host;
 mod sites;
 mod state;
 mod subscriptions;

@@ -5,6 +5,8 @@
 //! - One test runs at a time, for at most [`MAX_DURATION`]. It ends when the console exits.
 //! - The last [`MAX_RUNS`] tests stay in memory, with their reports.
 
+pub(crate) mod request;
+
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io;
@@ -26,15 +28,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::event_feed::EventFeed;
+use crate::load_tests::request::LoadRequest;
+use crate::nodes::Nodes;
+use crate::site_host::find_site_host;
 
 /// Max runs in the history.
 const MAX_RUNS: usize = 8;
-
-/// Max requests of one run.
-const MAX_REQUESTS: u64 = 10_000_000;
-
-/// Max requests per second.
-const MAX_RATE: f64 = 100_000.0;
 
 /// Max duration of one run.
 const MAX_DURATION: Duration = Duration::from_secs(600);
@@ -44,8 +43,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(20);
 
 const MAX_REPORT_SIZE: u64 = 8 << 20;
 
-/// Number of stderr lines that are kept for the error message.
-const MAX_ERROR_LINES: usize = 8;
+/// Number of stderr lines that are kept.
+const MAX_MESSAGES: usize = 8;
 
 /// Max timeline steps of a running test; beyond that, pairs are merged.
 const MAX_STEPS: usize = 150;
@@ -82,18 +81,6 @@ struct Run {
     stop: CancellationToken,
 }
 
-/// The body of `POST /v1/loads`.
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "LoadOrder")]
-pub(crate) struct LoadRequest {
-    /// How many.
-    requests: u64,
-    /// Requests per second; unlimited if absent.
-    #[serde(default)]
-    rate: Option<f64>,
-}
-
 /// A load test.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct LoadView {
@@ -101,13 +88,15 @@ pub(crate) struct LoadView {
     running: bool,
     /// Requests that were sent.
     sent: u64,
-    /// Requests in total.
+    /// Requests in total; an estimate, unless their number was given.
     of: u64,
     /// As in the report. The origin's counts are added when the report is ready.
     timeline: Vec<Value>,
     /// The output of `meridian load --json`.
     report: Option<Value>,
-    /// Why there is no report.
+    /// What the command has said about the run, such as which URLs it requests.
+    notices: Vec<String>,
+    /// Why it has failed. There may still be a report.
     #[serde(skip_serializing_if = "Option::is_none")]
     failure: Option<String>,
 }
@@ -125,21 +114,6 @@ struct StepLine {
     sent: u64,
     of: u64,
     step: Value,
-}
-
-impl LoadRequest {
-    fn validate(&self) -> Result<(), Problem> {
-        let reject = |rule: String| Err(Problem::new(Code::BadRequest, rule));
-        if !(1..=MAX_REQUESTS).contains(&self.requests) {
-            return reject(format!("requests = {}: must be 1 to {MAX_REQUESTS}", self.requests));
-        }
-        match self.rate {
-            Some(rate) if !(rate > 0.0 && rate <= MAX_RATE) => {
-                reject(format!("rate = {rate}: must be above 0 and at most {MAX_RATE}"))
-            }
-            _ => Ok(()),
-        }
-    }
 }
 
 impl LoadTests {
@@ -180,8 +154,19 @@ impl LoadTests {
     }
 
     /// Starts a load test.
-    pub(crate) fn start(self: &Arc<Self>, request: &LoadRequest) -> Result<LoadView, Problem> {
+    pub(crate) async fn start(
+        self: &Arc<Self>,
+        nodes: &Nodes,
+        mut request: LoadRequest,
+    ) -> Result<LoadView, Problem> {
         request.validate()?;
+        if request.host.is_none() && request.count_visitors().is_some() {
+            request.host = find_site_host(nodes).await;
+        }
+        self.start_run(&request)
+    }
+
+    fn start_run(self: &Arc<Self>, request: &LoadRequest) -> Result<LoadView, Problem> {
         let mut runs = self.runs();
         if runs.recent.iter().any(|run| run.view.running) {
             let detail = "a load test is running: stop it first";
@@ -192,8 +177,8 @@ impl LoadTests {
         })?;
         runs.count += 1;
         let id = runs.count.to_string();
-        let view =
-            LoadView { id: id.clone(), running: true, of: request.requests, ..LoadView::default() };
+        let of = request.requests.unwrap_or_default();
+        let view = LoadView { id: id.clone(), running: true, of, ..LoadView::default() };
         let stop = self.stop.child_token();
         runs.recent.push_front(Run { view: view.clone(), stop: stop.clone() });
         runs.recent.truncate(MAX_RUNS);
@@ -206,10 +191,7 @@ impl LoadTests {
     fn spawn(&self, request: &LoadRequest) -> io::Result<Child> {
         let mut command = Command::new(&self.command.program);
         command.arg("load").args(&self.command.arguments).args(["--json", "--steps"]);
-        command.arg("--requests").arg(request.requests.to_string());
-        if let Some(rate) = request.rate {
-            command.arg("--rate").arg(rate.to_string());
-        }
+        command.args(request.list_arguments());
         // Its stdin closes when the console exits, even if it is killed: then the load test stops.
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.kill_on_drop(true).spawn()
@@ -229,13 +211,9 @@ impl LoadTests {
     async fn supervise(&self, id: &str, mut child: Child, stop: CancellationToken) {
         let stdout = child.stdout.take();
         let stderr = child.stderr.take();
-        let mut errors = VecDeque::new();
         let mut report = Vec::new();
         let reading = async {
-            tokio::join!(
-                read_report(stdout, &mut report),
-                self.read_steps(id, stderr, &mut errors)
-            );
+            tokio::join!(read_report(stdout, &mut report), self.read_steps(id, stderr));
         };
         let pid = child.id();
         let stopping = async {
@@ -256,7 +234,7 @@ impl LoadTests {
         // The process has closed its output, so it is about to exit.
         let ended = timeout(GRACE_PERIOD, child.wait()).await;
         let report: Option<Value> = serde_json::from_slice(&report).ok();
-        let errors = Vec::from(errors).join(" ");
+        let status = ended.ok().and_then(Result::ok);
         self.update(id, |view| {
             view.running = false;
             if let Some(total) =
@@ -264,8 +242,8 @@ impl LoadTests {
             {
                 view.sent = total.as_u64().unwrap_or(view.sent);
             }
-            if report.is_none() {
-                let status = ended.ok().and_then(Result::ok);
+            if report.is_none() || status.is_some_and(|status| !status.success()) {
+                let errors = std::mem::take(&mut view.notices).join(" ");
                 let status =
                     status.map_or_else(|| "it was killed".to_owned(), |status| status.to_string());
                 view.failure = Some(if errors.is_empty() { status } else { errors });
@@ -274,13 +252,8 @@ impl LoadTests {
         });
     }
 
-    /// Reads progress lines and error messages from stderr.
-    async fn read_steps(
-        &self,
-        id: &str,
-        stderr: Option<impl AsyncRead + Unpin>,
-        errors: &mut VecDeque<String>,
-    ) {
+    /// Reads progress lines and messages from stderr.
+    async fn read_steps(&self, id: &str, stderr: Option<impl AsyncRead + Unpin>) {
         let Some(stderr) = stderr else { return };
         let mut lines = BufReader::new(stderr).lines();
         while let Ok(Some(line)) = lines.next_line().await {
@@ -292,12 +265,12 @@ impl LoadTests {
                         view.timeline = merge_step_pairs(std::mem::take(&mut view.timeline));
                     }
                 }),
-                Err(_) => {
-                    errors.push_back(line);
-                    if errors.len() > MAX_ERROR_LINES {
-                        errors.pop_front();
+                Err(_) => self.update(id, |view| {
+                    view.notices.push(line);
+                    if view.notices.len() > MAX_MESSAGES {
+                        view.notices.remove(0);
                     }
-                }
+                }),
             }
         }
     }
@@ -339,27 +312,7 @@ fn merge_step_pairs(steps: Vec<Value>) -> Vec<Value> {
 mod tests {
     use serde_json::json;
 
-    use super::{LoadRequest, merge_step_pairs};
-
-    #[test]
-    fn limits_load_tests() {
-        let rows = [
-            (r#"{"requests":1}"#, true),
-            (r#"{"requests":10000000,"rate":0.5}"#, true),
-            (r#"{"requests":0}"#, false),
-            (r#"{"requests":10000001}"#, false),
-            (r#"{"requests":1,"rate":0}"#, false),
-            (r#"{"requests":1,"rate":1e9}"#, false),
-            (r#"{"requests":1,"rate":null}"#, true),
-        ];
-        for (text, want) in rows {
-            let order: LoadRequest = serde_json::from_str(text).unwrap();
-            assert_eq!(order.validate().is_ok(), want, "{text}");
-        }
-        assert!(
-            serde_json::from_str::<LoadRequest>(r#"{"requests":1,"--target":"http://a"}"#).is_err()
-        );
-    }
+    use super::merge_step_pairs;
 
     #[test]
     fn long_courses_lose_no_requests() {

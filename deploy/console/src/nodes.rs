@@ -51,7 +51,7 @@ const PROXIED_ROUTES: &[(Role, &str, &[&str])] = &[
         "POST",
         &["/v1/purges", "/v1/conflicts/**", "/v1/sites/*/rollback", "/v1/sites/*/rollout/*"],
     ),
-    (Role::Control, "PUT", &["/v1/regions/*/intent", "/v1/config/**"]),
+    (Role::Control, "PUT", &["/v1/regions/*/intent", "/v1/edges/*/intent", "/v1/config/**"]),
     (
         Role::Edge,
         "GET",
@@ -293,6 +293,7 @@ mod tests {
             (Role::Control, Method::PUT, "/v1/config/site/shop", true),
             (Role::Control, Method::PUT, "/v1/config/../admin/members", false),
             (Role::Control, Method::PUT, "/v1/regions/fra/intent", true),
+            (Role::Control, Method::PUT, "/v1/edges/fra-1/intent", true),
             (Role::Control, Method::POST, "/v1/admin/members", false),
             (Role::Control, Method::DELETE, "/v1/edges/fra-1", false),
             (Role::Control, Method::POST, "/v1/edges", false),

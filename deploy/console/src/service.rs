@@ -26,6 +26,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
+use crate::drains::check_drain;
 use crate::event_feed::Subscriber;
 use crate::routes::{self, Operation, ROUTES, Route, SiteAction};
 use crate::sites::edge_queries::poll_trial;
@@ -132,7 +133,7 @@ impl Console {
             }
             Operation::ListLoads => json(ok, &self.loads.list()),
             Operation::StartLoad => {
-                json(StatusCode::CREATED, &self.loads.start(&parse_json(&body)?)?)
+                json(StatusCode::CREATED, &self.loads.start(&self.nodes, parse_json(&body)?).await?)
             }
             Operation::ShowLoad => json(ok, &self.loads.get(name)?),
             Operation::StopLoad => json(ok, &self.loads.stop(name)?),
@@ -166,6 +167,7 @@ impl Console {
             Operation::Site(action) => self.dispatch_site(action, name, head, &body).await?,
             Operation::Proxy => {
                 check_proxied(&self.nodes, name, head, &body).await?;
+                check_drain(&self.nodes, name, head, &body).await?;
                 self.nodes.proxy(name, head, body).await?
             }
             Operation::OpenApi => json(ok, &routes::build_openapi()),

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::ACCEPT;
+use http::header::{ACCEPT, HOST};
 use http::{Request, Response};
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::steering::Steering;
@@ -15,6 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::nodes::{ClientFetch, Nodes, unreachable_error};
+use crate::site_host::find_site_host;
 
 const MAX_PATH_LEN: usize = 8 << 10;
 
@@ -71,7 +72,11 @@ pub(crate) async fn send_test_request(
     params.validate()?;
     let cluster = nodes.cluster();
     let edge = select_edge(nodes, &cluster, &params.from).await?;
-    let request = Request::get(&params.path).header(ACCEPT, "*/*").body(Bytes::new());
+    let mut request = Request::get(&params.path).header(ACCEPT, "*/*");
+    if let Some(host) = find_site_host(nodes).await {
+        request = request.header(HOST, host);
+    }
+    let request = request.body(Bytes::new());
     let request = request.map_err(|error| Problem::new(Code::BadRequest, error.to_string()))?;
     let ClientFetch { response, elapsed } =
         nodes.fetch_as_client(&edge, request, MAX_BODY_SIZE, REQUEST_TIMEOUT).await;

@@ -1,12 +1,14 @@
 // The edges: what happens to a URL, and each edge with what it has stored. The sick come first.
 
+import { planEdgeStep } from "./drains.js";
 import { DASH, h, keep, many, narrow, percent, size } from "./draw.js";
 import { answer, describeOutage, silent } from "./explain.js";
 import { RATIO_SECONDS, course, edgesOf, isDown, share, total } from "./figures.js";
 import { at, get, live, on, watch } from "./live.js";
-import { action, notes, quoted, terminal, typed } from "./parts.js";
+import { action, notes, quoted, terminal } from "./parts.js";
 import { findProblems, nameProblem } from "./problems.js";
 import { formatErrorRate, formatRate, hasManyErrors } from "./stats.js";
+import { setText } from "./traffic-common.js";
 
 const PAGE = 50; // rows at a time
 const OPEN = 4; // so many edges give their reasons at once
@@ -19,13 +21,15 @@ function question(signal, only, place, initial) {
   const told = h("p", { class: "told", role: "status" });
   const command = () => `meridian explain ${quoted(url.value.trim() || "/")}${only ? ` --region ${only}` : ""}`;
   const click = async () => {
-    const target = typed(url.value).replace(/["<>`]/g, encodeURIComponent); // as a browser would send it
+    const target = url.value.trim().toWellFormed() || "/";
+    place.replaceChildren();
+    told.replaceChildren();
     const rows = await get(`/v1/explain?url=${encodeURIComponent(target)}&region=${encodeURIComponent(only ?? "")}`, signal);
-    const first = rows.findIndex(({ explanation }) => explanation);
-    if (first < 0) throw new Error(rows[0].error);
+    const first = rows.findIndex(({ words }) => words), describeError = ({ error }) => error ?? "its version differs from that of the console";
+    if (first < 0) throw new Error(describeError(rows[0]));
     const title = (row) => (only ? row.edge : cityOf(row.region));
-    place.replaceChildren(...rows.map((row, n) => (row.explanation ? answer(title(row), row.explanation, narrow.matches ? n === first : rows.length <= OPEN) : silent(title(row), row.error))));
-    const lines = [...place.children].map((section) => section.appendChild(h("p", { class: "quiet" })));
+    place.replaceChildren(...rows.map((row, n) => (row.words ? answer(title(row), row, narrow.matches ? n === first : rows.length <= OPEN) : silent(title(row), describeError(row)))));
+    const lines = [...place.children].map((section) => section.insertBefore(h("p", { class: "quiet outage" }), section.querySelector("details")));
     const show = (describe) => lines.forEach((line, n) => { line.textContent = `In an outage: ${describe(rows[n].region)}`; });
     get(`/v1/outage?url=${encodeURIComponent(target)}`, signal)
       .then((report) => show((region) => describeOutage(report, region)), (error) => show(() => `unknown (${error.message})`));
@@ -66,7 +70,9 @@ function inside(node, signal) {
 /// A row, and below it what the edge says, once it is opened.
 function row(node, signal) {
   const cells = { state: h("td"), ratio: h("td"), errors: h("td"), pace: h("td"), store: h("td") };
-  const more = h("tr", { hidden: true }, h("td", { colspan: 6 })), opener = h("button", { type: "button", class: "opens", "aria-expanded": "false" }, node.name);
+  let step = planEdgeStep(node);
+  const told = h("td", { class: "told", colspan: 7, role: "status" }), drain = action(step.text, { told, command: () => step.command, click: () => step.click() });
+  const more = h("tr", { hidden: true }, h("td", { colspan: 7 })), opener = h("button", { type: "button", class: "opens", "aria-expanded": "false" }, node.name);
   let closed = new AbortController();
   signal.addEventListener("abort", () => closed.abort());
   opener.addEventListener("click", () => {
@@ -77,12 +83,16 @@ function row(node, signal) {
     closed = new AbortController();
     more.firstChild.replaceChildren(...inside(node, closed.signal));
   });
-  const element = h("tbody", {}, h("tr", {}, h("th", { scope: "row" }, opener, " ", h("small", {}, cityOf(node.region))), Object.values(cells)), more);
-  return { element, show({ state, name, stored }) {
+  const element = h("tbody", {}, h("tr", {}, h("th", { scope: "row" }, opener, " ", h("small", {}, cityOf(node.region))), Object.values(cells), h("td", {}, drain)), h("tr", {}, told), more);
+  return { element, show(now) {
+    const { state, name, stored, drained } = now;
+    step = planEdgeStep(now);
+    setText(drain, step.text);
+    drain.ariaLabel = `${step.text}: ${name}`;
     const seconds = course([name]), last = total(seconds.slice(-10)), sick = isDown({ state });
     const recent = total(seconds.slice(-RATIO_SECONDS)), [worst] = findProblems(node);
     cells.state.className = sick || worst?.severity === "critical" ? "fail" : worst ? "warn" : "";
-    cells.state.textContent = !sick && worst ? nameProblem(worst) : state;
+    cells.state.textContent = !sick && worst ? nameProblem(worst) : !sick && drained ? "drained" : state;
     cells.ratio.textContent = percent(share(recent));
     cells.errors.className = hasManyErrors(recent) ? "fail" : "";
     cells.errors.textContent = formatErrorRate(recent.errors, recent.requests);
@@ -93,7 +103,7 @@ function row(node, signal) {
 
 export function edgesPage(page, { path: [only, url], signal }) {
   const title = h("h2", { class: "title" }), place = h("div", { class: "answers" }), more = h("button", { type: "button", hidden: true, click: () => { most += PAGE; show(); } });
-  const table = h("table", { class: "edges" }, h("thead", {}, h("tr", {}, ["Edge", "Status", "Hit ratio", "Error rate", "Requests/s", "Cache size"].map((name) => h("th", { scope: "col" }, name)))));
+  const table = h("table", { class: "edges" }, h("thead", {}, h("tr", {}, ["Edge", "Status", "Hit ratio", "Error rate", "Requests/s", "Cache size"].map((name) => h("th", { scope: "col" }, name)), h("td"))));
   const fill = keep(table, ({ name }) => name, (node) => row(node, signal));
   let most = PAGE, stores = {};
   const show = () => {
@@ -101,9 +111,11 @@ export function edgesPage(page, { path: [only, url], signal }) {
     const nodes = edgesOf(only), sick = nodes.filter(isDown);
     const rank = (node) => (isDown(node) ? 0 : findProblems(node).length > 0 ? 1 : 2);
     const order = nodes.toSorted((one, other) => rank(one) - rank(other)).slice(0, most);
+    const focused = table.contains(document.activeElement) ? document.activeElement : null;
     title.replaceChildren(`${only ? `${cityOf(only)}: ` : ""}${many(nodes.length, "edge")}`, sick.length ? h("span", { class: "fail" }, `, ${sick.length} down`) : "",
       ...(only ? [" ", h("a", { href: "#edges" }, "all regions")] : []));
     fill(order.map((node) => ({ ...node, stored: stores[node.name] })));
+    focused?.focus({ preventScroll: true }); // a row that moves loses the focus
     more.hidden = nodes.length <= most;
     more.textContent = `Show ${Math.min(PAGE, nodes.length - most)} more of ${nodes.length}`;
   };

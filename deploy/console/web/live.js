@@ -9,7 +9,7 @@ const PATIENCE = 20000; // milliseconds until an answer
 const [FIRST, LAST] = [1000, 10000]; // milliseconds until the next attempt
 const KEY = "meridian-key";
 
-/// Sends `state`, `cluster`, `second`, `change`, `waits` and `load`.
+/// Sends `state`, `cluster`, `second`, `change`, `waits` and `load`; other modules add `problems` and `recovery`.
 export const live = Object.assign(new EventTarget(), {
   state: "loading", // then `live`, `lost`, or `locked` without the key
   heard: 0, // when it last spoke

@@ -3,14 +3,16 @@
 import { h } from "./draw.js";
 import { controlPage } from "./control.js";
 import { edgesPage } from "./edges.js";
+import { isDown } from "./figures.js";
 import { follow, live, on, send, takeKey } from "./live.js";
 import { loadPage } from "./load.js";
 import { labPage } from "./lab.js";
 import { mapPage } from "./map.js";
+import { clearErrors, noteTroubles } from "./messages.js";
 import { originsPage } from "./origins.js";
 import { outagePage } from "./outage.js";
 import { action, refresh } from "./parts.js";
-import { createBanner, followProblems, listFailures } from "./problems.js";
+import { createBanner, followProblems, listFailures, listProblems } from "./problems.js";
 import { purgesPage } from "./purges.js";
 import { trafficPage } from "./traffic.js";
 
@@ -92,6 +94,24 @@ on("state problems", forever, () => {
   showBanner();
   showTitle();
 });
+
+on("state cluster problems", forever, () => noteTroubles([
+  ...listProblems().map(({ code, subject, affected }) => `${code} ${subject} ${affected.name}`),
+  ...(live.cluster?.nodes ?? []).filter(isDown).map(({ name }) => name),
+  ...(live.cluster?.broken ?? []).map(({ text }) => text),
+]));
+addEventListener("input", clearErrors, { capture: true });
+
+// A button acts once for a double click, or for a key that is held: it may have become its opposite by then.
+const ignoreRepeat = (event) => {
+  if (!event.target.closest?.("button")) return;
+  event.preventDefault();
+  event.stopPropagation();
+};
+addEventListener("click", (event) => { if (event.detail > 1) ignoreRepeat(event); }, { capture: true });
+addEventListener("keydown", (event) => { if (event.repeat && event.key === "Enter") ignoreRepeat(event); }, { capture: true });
+// Not a link: what follows `#` names a page.
+document.querySelector(".skip").addEventListener("click", () => page.focus());
 
 const root = document.documentElement, dark = matchMedia("(prefers-color-scheme: dark)");
 const light = (scheme) => { root.dataset.theme = scheme; };

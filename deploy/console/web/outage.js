@@ -1,23 +1,21 @@
 // The Outage page: what each region would answer if the origin failed now. Edges read their disks for it, so it never polls.
 
 import { choice, clock, h, many, percent } from "./draw.js";
-import { on, send } from "./live.js";
+import { on } from "./live.js";
+import { createUrlCheck, drawPages, fetchReport, linkUrl } from "./outage-pages.js";
 import { copyAdvice } from "./traffic-causes.js";
-import { buildQuery, describeUnreachable, getCluster } from "./traffic-common.js";
+import { describeUnreachable, getCluster } from "./traffic-common.js";
 
 /**
  * @typedef {{ region: string } & Record<"now" | "after_1h" | "share", number | null>} Region
  * @typedef {{ share: number, page_share: number, is_unknown: boolean, needs_tune: boolean, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
  * @typedef {{ url: string, regions: string[], missing: Record<string, string> }} Page
- * @typedef {{ pages: { checked: number, surviving: number, regions: Region[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], drained_edges: string[], varies_by?: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
+ * @typedef {{ pages: { checked: number, surviving: number, regions: Region[], list: import("./outage-pages.js").PageRow[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], drained_edges: string[], varies_by?: string[], urls: unknown[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
  */
 
 // Not a day, the default limit of stale responses: there, a minute decides between all and nothing.
 const TIMES = [["", "Now"], ["1h", "After 1 h"], ["12h", "After 12 h"]];
 const MAX_ASSETS = 20;
-
-/** @param {string} url */
-const linkUrl = (url) => h("a", { href: `#edges//${encodeURIComponent(url)}` }, url);
 
 /**
  * @param {Failure} row
@@ -35,7 +33,7 @@ function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, page
     h("h3", {}, isUnknown ? `unknown (${reason})` : reason),
     h("small", {}, `${pageShare ? `${percent(pageShare)} of page views, ` : ""}${percent(share)} of all requests; ${many(count, "URL")} in ${regions.join(", ")}`),
     h("p", {}, summary, needsTune && [" For that rule, run ", h("code", {}, "meridian tune"), " with the URL of the origin."]),
-    examples.map((url) => h("p", {}, linkUrl(url))),
+    examples.map((url) => h("p", {}, linkUrl(url))), count > examples.length && h("p", { class: "quiet" }, `and ${many(count - examples.length, "more URL")}`),
     advice && h("div", { class: "advice" }, text, h("button", { type: "button", click: copy }, "Copy")), status));
 }
 
@@ -60,6 +58,7 @@ const drawReport = ({ pages: summary, regions, failures, incomplete_pages: pages
       h("p", {}, linkUrl(asset), ` (${reason}) on ${many(pages.filter(({ missing }) => asset in missing).length, "page")}`))),
   h("section", {}, h("h2", {}, failures.length ? "What fails" : "No checked URL fails"), h("ol", { class: "causes" },
     [...failures].sort((one, other) => other.page_share - one.page_share).map(removeRepeatedAdvice).map(drawFailure))),
+  ...drawPages(summary.list),
 ];
 
 /**
@@ -67,7 +66,8 @@ const drawReport = ({ pages: summary, regions, failures, incomplete_pages: pages
  * @param {{ signal: AbortSignal }} route
  */
 export function outagePage(page, { signal }) {
-  let after = "", latest = 0;
+  let after = "", latest = 0, hasFailed = false;
+  const urlCheck = createUrlCheck(() => after, signal);
   const title = h("h1", {}, "Outage"), note = h("p", { class: "quiet", role: "status" }), problem = h("p", { class: "fail" });
   const results = h("div", { class: "columns" });
   /** @param {Report} report */
@@ -90,17 +90,18 @@ export function outagePage(page, { signal }) {
     title.textContent = "Outage";
     problem.textContent = results.textContent = "";
     note.textContent = "Checking the caches…";
-    const options = { signal, patience: 120_000 };
-    const result = await send("GET", `/v1/outage?${buildQuery({ after })}`, undefined, options).catch((error) => error);
+    const result = await fetchReport(after, "", signal).catch((error) => error);
     if (own !== latest) return;
+    hasFailed = result instanceof Error || result.unreachable.length > 0;
     if (result instanceof Error) note.textContent = `✕ Cannot load the report: ${result.message}`;
     else show(result);
   };
   const start = () => { if (latest === 0 && getCluster()) check(); };
   page.replaceChildren(h("div", { class: "overview" }, h("div", {}, title, note, problem),
-    choice("Show what fails", "after", TIMES, after, (/** @type {string} */ time) => { after = time; check(); }),
-    h("button", { type: "button", click: check }, "Check again")), results,
+    choice("Show what fails", "after", TIMES, after, (/** @type {string} */ time) => { after = time; urlCheck.reset(); check(); }),
+    h("button", { type: "button", click: check }, "Check again")), urlCheck.element, results,
   h("p", { class: "quiet" }, h("code", {}, "meridian outage"), " prints this report. ", h("code", {}, "meridian open --outage"), " shows the outage in your browser only."));
   on("cluster", signal, start);
+  on("recovery", signal, () => { if (hasFailed) check(); });
   start();
 }

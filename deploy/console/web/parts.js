@@ -2,6 +2,7 @@
 
 import { h } from "./draw.js";
 import { barred } from "./live.js";
+import { clearErrors, showError } from "./messages.js";
 
 const buttons = new WeakMap();
 
@@ -9,19 +10,23 @@ const buttons = new WeakMap();
 /// `bars()` says why it cannot be used now, `told` shows why it failed. `free`: it changes nothing.
 export function action(text, { command = "", click, bars = () => "", told, free = false, ...more }) {
   let busy = false;
+  const excuse = h("span", { class: "quiet" });
   const why = () => (free ? "" : barred()) || bars();
   const name = () => {
     const [no, same] = [why(), typeof command === "function" ? command() : command];
     if (no) button.setAttribute("aria-disabled", "true"); else button.removeAttribute("aria-disabled");
+    if (no !== excuse.textContent) excuse.remove();
     button.title = no || (same && `In a terminal: ${same}`);
   };
   const use = async (event) => {
     event.preventDefault();
     if (busy || (button.form && !button.form.reportValidity())) return;
-    if (why()) return tell(told, why(), "quiet");
+    excuse.textContent = why();
+    if (why()) return told?.replaceChildren(excuse);
+    clearErrors();
     busy = true;
     button.setAttribute("aria-busy", "true");
-    try { await click(); } catch (error) { if (error.name !== "AbortError") tell(told, `✕ ${error.message}`, "fail"); }
+    try { await click(); } catch (error) { if (error.name !== "AbortError") showError(told, error); }
     busy = false;
     button.removeAttribute("aria-busy");
   };
@@ -30,7 +35,6 @@ export function action(text, { command = "", click, bars = () => "", told, free 
   name();
   return button;
 }
-const tell = (told, text, kind) => told?.replaceChildren(h("span", { class: kind }, text));
 
 /// A switch that changes something: it is off while nothing can be changed.
 export function guard(fieldset) {
@@ -47,12 +51,6 @@ export function refresh() {
 
 /// A word of a command line, in quotes where a shell needs them.
 export const quoted = (word) => (/^[\w./:=@%+,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
-
-/// A URL or path as people type it: with spaces and any letters, without its first slash or its scheme.
-export function typed(text) {
-  const all = text.trim().toWellFormed().replace(/[^\x21-\x7e]/gu, encodeURIComponent);
-  return all.startsWith("/") || all.includes("://") ? all : /^[^/?]+\.[^/?]+\//.test(all) ? `http://${all}` : `/${all}`;
-}
 
 /// The command that does what a form does, while it is filled in.
 export function terminal(command, form) {
@@ -77,9 +75,10 @@ export function menu(label, name, items) {
   });
   return [opener, list];
 }
-/// An action in a menu, with its command below; the menu closes once it is done.
+/// An action in a menu, with its command below; the menu closes once it has ended, so that it hides no error.
 export const item = (text, command, more) => {
-  const button = action([text, h("code", {}, command)], { command, ...more, click: async () => { await more.click(); button.closest("[popover]")?.hidePopover(); } });
+  const click = () => more.click().finally(() => button.closest("[popover]")?.hidePopover());
+  const button = action([text, h("code", {}, command)], { command, ...more, click });
   return button;
 };
 

@@ -34,6 +34,11 @@ function order(ordered, path) {
     text.required = to !== "all";
   };
   const click = async () => {
+    told.textContent = "";
+    if (kind === "all" && !confirm(`Purge everything, of all sites?\n\n${soft.checked ? "Every cached response must be revalidated" : "Every page must be fetched again"} from the origin.`)) {
+      told.textContent = "Nothing was purged.";
+      return;
+    }
     const { id, edges, note } = await send("POST", "/v1/purges", { kind, text: text.value.toWellFormed(), soft: soft.checked });
     told.textContent = `Applied by ${edges.acked} of ${edges.partial ? "at least " : ""}${many(edges.total, "edge")}.${note ? ` ${note}.` : ""}`;
     ordered(id);
@@ -67,7 +72,7 @@ function arrivals({ delivery }) {
 }
 
 export function purgesPage(page, { path: [path], signal }) {
-  const title = h("h2", { class: "title" }, "Latest purge"), drawn = h("div", { class: "drawn" });
+  const title = h("h2", { class: "title" }, "Latest purge"), drawn = h("div", { class: "drawn" }), problem = h("p", { class: "fail", role: "status", hidden: true });
   const table = h("table", { class: "purges" }, h("thead", {}, h("tr", {}, ["Target", "Site", "Edges", "Time", "User"].map((name) => h("th", { scope: "col" }, name)))));
   let chosen = null, newest = null, shown = null, leave = () => {};
   // One purge is watched in detail: the newest, or the one that was chosen.
@@ -95,16 +100,17 @@ export function purgesPage(page, { path: [path], signal }) {
     drawn.replaceChildren(arrivals(purge));
   };
   watch(signal, "/v1/purges", ({ purges }) => {
+    problem.hidden = true;
     newest = purges[0]?.id ?? null;
     if (!newest) drawn.replaceChildren(h("p", { class: "quiet" }, "No purges yet."));
     list(purges);
     table.hidden = purges.length === 0;
     one();
-  }, (error) => drawn.replaceChildren(h("p", { class: "fail" }, `✕ ${error.message}`)));
+  }, (error) => Object.assign(problem, { hidden: false, textContent: `✕ ${error.message}` }));
   page.replaceChildren(h("div", { class: "split" },
     h("div", { class: "guide" }, h("h1", {}, "Purges"),
       h("p", {}, "A purge removes cached responses at all edges. An unreachable edge applies it when it reconnects."),
       order(look, path)),
-    h("div", { class: "stage" }, title, drawn, h("div", { class: "wide" }, table))));
+    h("div", { class: "stage" }, problem, title, drawn, h("div", { class: "wide" }, table))));
   if (edgesOf().length === 0) drawn.replaceChildren();
 }
