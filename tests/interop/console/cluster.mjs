@@ -24,10 +24,10 @@ export async function enter ({ chromium, link }, page = 'map') {
   return screen
 }
 
-async function pages (place) {
+// Opens every page. `expected` has a text of each that depends on the cluster.
+export async function visitPages (place, expected) {
   const { claim, base } = place
   const screen = await enter(place)
-  const expected = { map: 'Tokyo', sites: 'edge files', traffic: 'Live requests', edges: 'iad-1', origins: 'closed', outage: 'requests', purges: 'No purges yet', control: 'Leader', load: 'measured', lab: 'Start' }
   for (const page of PAGES) {
     await screen.go(page)
     claim(`${page} shows the cluster`, await screen.becomes(`document.querySelector('main').innerText.includes('${expected[page]}')`), await screen.text())
@@ -37,6 +37,9 @@ async function pages (place) {
   const said = await troubles(screen)
   claim('no error, and no breach of the policy', said.length === 0, said.join('\n'))
 }
+
+const pages = place => visitPages(place,
+  { map: 'Tokyo', sites: 'edge files', traffic: 'Live requests', edges: 'iad-1', origins: 'closed', outage: 'requests', purges: 'No purges yet', control: 'Leader', load: 'measured', lab: 'Start' })
 
 async function asking (place) {
   const { claim } = place
@@ -108,6 +111,7 @@ async function changing (place) {
 async function loading (place) {
   const { claim } = place
   const screen = await enter(place, 'load')
+  await screen.press('Known URLs')
   await screen.see("document.querySelector('[name=requests]').value = 600; document.querySelector('[name=rate]').value = 300; 0")
   await screen.press('Start')
   claim('a load test runs, and says what was measured, claimed and predicted',

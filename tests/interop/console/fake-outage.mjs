@@ -3,9 +3,13 @@
 import { MARKUP } from './fake-traffic.mjs'
 
 const PAGE = `http://shop.example/${MARKUP}/${'long'.repeat(40)}`
+const LIST = [
+  { url: `${PAGE}/a`, survives: true, is_unknown: false, regions: [], summary: null },
+  { url: PAGE, survives: false, is_unknown: false, regions: ['fra'], summary: 'The URL is not cached.' }
+]
 
 export const OUTAGE = {
-  pages: { checked: 400, surviving: 212, regions: [{ region: 'fra', now: 0.53, after_1h: 0.5, after_1d: 0 }] },
+  pages: { checked: 400, surviving: 212, regions: [{ region: 'fra', now: 0.53, after_1h: 0.5, after_1d: 0 }], list: LIST },
   sites_in_outage: [],
   share: 0.71,
   coverage: 0.93,

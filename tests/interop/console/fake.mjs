@@ -48,7 +48,7 @@ export class Fake {
   loads = []
   asked = new Set()
   cut = new Set()
-  drained = new Set()
+  drained = new Set() // regions and edges
   breakers = new Map()
   traffic = new FakeTraffic()
   #streams = new Map() // the paths that each watches, with what it was told
@@ -90,7 +90,7 @@ export class Fake {
       const requests = Math.round(pace * (0.8 + 0.4 * this.roll()) * Math.min(1, 8 / this.nodes.length) * 3)
       const attempts = Math.round(requests * 0.08 * (0.5 + this.roll()))
       const errors = this.failures.includes('origin') && at > 270 ? Math.round(requests / 4) : 0
-      if (!this.drained.has(region) && !this.idle) edges[name] = { requests, hits: requests - (errors || attempts), stale: 0, errors, attempts }
+      if (!this.drained.has(region) && !this.drained.has(name) && !this.idle) edges[name] = { requests, hits: requests - (errors || attempts), stale: 0, errors, attempts }
     }
     return { at, edges }
   }
@@ -119,7 +119,7 @@ export class Fake {
       consistency: 'cp',
       site: this.far ? null : 'http://127.0.0.1:8099',
       regions,
-      nodes: [...this.nodes, ...replicas.map(({ name, region }, at) => ({ name, region, role: 'control', state: at && this.failures.includes('quorum') ? 'unreachable' : 'healthy' }))],
+      nodes: [...this.nodes.map(node => ({ ...node, drained: node.role === 'edge' && (this.drained.has(node.region) || this.drained.has(node.name)) })), ...replicas.map(({ name, region }, at) => ({ name, region, role: 'control', state: at && this.failures.includes('quorum') ? 'unreachable' : 'healthy' }))],
       replicas,
       origins: this.far ? [] : [{ name: 'origin-1', region: 'iad', city, latitude, longitude, breakers: { closed: this.nodes.length - 1 - open, open, half_open: 0 } }],
       broken: [...this.cut].map(region => ({ what: 'cut', text: `${region} is cut off from the others` }))
@@ -184,6 +184,7 @@ export class Fake {
       const latency = { p50: 0.0004, p90: 0.001, p99: 0.02, p99_9: 0.1, max: 0.163 }
       load.report = {
         stopped: false,
+        urls: 40,
         notes: [],
         timeline: load.timeline,
         predicted: { hit_ratio: 0.952, byte_hit_ratio: 0.941 },
@@ -220,8 +221,8 @@ export class Fake {
     if (target === 'v1/conflicts') return [200, { conflicts: this.conflicts }]
     if (target.endsWith('/resolve')) { this.conflicts = []; return [200, {}] }
     if (target.endsWith('/intent')) {
-      const region = target.split('/')[2]
-      if (body.state === 'drained') this.drained.add(region); else this.drained.delete(region)
+      const name = target.split('/')[2]
+      if (body.state === 'drained') this.drained.add(name); else this.drained.delete(name)
       this.say('cluster', this.cluster())
       return [200, {}]
     }
@@ -249,13 +250,17 @@ export class Fake {
     const one = {
       status: 200, body_bytes: 3341, selected: true, vary: '', fresh: true, lifetime_seconds: 60, lifetime_from: 'max-age', age_seconds: 12, ttl_seconds: 48,
       stale_while_revalidate_seconds: 0, stale_if_error_seconds: 86400, stale_if_error_ends_in_seconds: 86448, stale_while_revalidate_ends_in_seconds: 48,
-      stale_if_disconnected_ends_in_seconds: 86448, etag: '"a1"', cache_control: 'max-age=60', tags: ['shop', 'news'], selectors: [{ selector: { url } }, { selector: { tag: 'shop' } }]
+      stale_if_disconnected_ends_in_seconds: 86448, etag: '"a1"', cache_control: 'max-age=60', tags: ['shop', 'news']
     }
-    return {
+    const words = has
+      ? { next: 'served from the cache', purges: [], selectors: `url:${url}, tag:shop, or a prefix of its path` }
+      : { next: 'not in the cache, so it goes to the origin', purges: [], selectors: null }
+    const explanation = {
       edge, url, site: 'default', key: url, rules: [{ name: 'assets', does: ['lifetime 1 h'] }], stored: has ? [one] : [], not_stored: null,
       origins: [{ name: 'origin-1', shield: false, in_flight: 0, latency_seconds: [0.012, 0.04], breaker: { state: 'closed' } }], purges: { epoch: 4, staleness_seconds: 0.2 },
       next: has ? { decision: 'hit', variant: 0, validates: false, refreshes: false } : { decision: 'forward', fwd: 'uri-miss', validates: false, refreshes: false }
     }
+    return { explanation, words }
   }
 
   // The console's own API: `[status, body]`, or nothing for an unknown path.
@@ -274,7 +279,7 @@ export class Fake {
       return [200, {}]
     }
     if (url.pathname === '/v1/loads' && body) {
-      this.loads.unshift({ id: String(++this.#number), running: true, sent: 0, of: body.requests, rate: body.rate, timeline: [], report: null })
+      this.loads.unshift({ id: String(++this.#number), running: true, sent: 0, of: body.requests ?? 6000, rate: body.rate, timeline: [], report: null })
       return [201, this.loads[0]]
     }
     if (url.pathname === '/v1/sites') return [200, { sites: { shop: { source: 'control', settings: { hosts: [`${'long'.repeat(15)}.example`] } } } }]
@@ -285,7 +290,7 @@ export class Fake {
     if (url.pathname === '/v1/explain') {
       const only = url.searchParams.get('region')
       const asked = only ? edges.filter(({ region }) => region === only) : this.codes.flatMap(code => edges.find(({ region }) => region === code) ?? [])
-      return [200, asked.slice(0, 12).map(({ name, region }) => ({ edge: name, region, explanation: this.#explain(name, url.searchParams.get('url')), error: null }))]
+      return [200, asked.slice(0, 12).map(({ name, region }) => ({ edge: name, region, ...this.#explain(name, url.searchParams.get('url')), error: null }))]
     }
     if (url.pathname === '/v1/problems') {
       const down = edges.filter(({ state }) => state !== 'healthy').map(({ name }) => describeDown(name))

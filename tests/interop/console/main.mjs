@@ -11,12 +11,15 @@ import { Chromium } from '../clients/chromium.mjs'
 import { Report } from '../clients/report.mjs'
 import { CLUSTER, conflicts } from './cluster.mjs'
 import { DASHBOARD, DASHBOARD_STATES } from './dashboard.mjs'
+import { INPUT_STATES } from './input.mjs'
 import { AVAILABLE, LAB } from './lab.mjs'
+import { startFromInit, startTwoEdges } from './layouts.mjs'
 import { OUTAGE_STATES, checkRealOutage } from './outage.mjs'
 import { objects, pictures, retakeReadme } from './pictures.mjs'
-import { checkInitFolder, checkTokens } from './remote.mjs'
+import { checkTokens } from './remote.mjs'
 import { SITES } from './sites.mjs'
 import { STATES } from './states.mjs'
+import { TASKS, checkFirstSite } from './tasks.mjs'
 import { TRAFFIC_STATES, checkRealTraffic } from './traffic.mjs'
 
 const LIMIT = 900_000 // milliseconds for all of it, which takes some minutes on two busy cores
@@ -71,7 +74,7 @@ await bounded(LIMIT, async () => {
     ran++
   }
   const states = async () => {
-    for (const [name, check] of [...STATES, ...TRAFFIC_STATES, ...DASHBOARD_STATES, ...OUTAGE_STATES]) await carryOut(name, (claim, chromium) => check({ chromium, claim }))
+    for (const [name, check] of [...STATES, ...TRAFFIC_STATES, ...DASHBOARD_STATES, ...OUTAGE_STATES, ...INPUT_STATES]) await carryOut(name, (claim, chromium) => check({ chromium, claim }))
     await started
     await carryOut('real requests', (claim, chromium) => checkRealTraffic({ chromium, claim, meridian: options.meridian }))
     await carryOut('outage: a real cluster', (claim, chromium) => checkRealOutage({ chromium, claim, meridian: options.meridian }))
@@ -85,6 +88,12 @@ await bounded(LIMIT, async () => {
     for (const [name, check] of wanted) await carryOut(name, (claim, chromium) => check({ chromium, claim, meridian: options.meridian, ...up }))
     await stage.end()
   }
+  const layout = async (prefix, startLayout, checks) => {
+    if (!checks.some(([name]) => `${prefix}: ${name}`.includes(options.only))) return
+    const place = await (started = started.then(() => startLayout(options.meridian)))
+    for (const [name, check] of checks) await carryOut(`${prefix}: ${name}`, (claim, chromium) => check({ chromium, claim, ...place }))
+    await place.end()
+  }
   if (options.pictures || options.readme) {
     const stage = new Stage(options.meridian)
     const up = await start(stage, '--replicas', '3', ...await objects(options.meridian))
@@ -97,7 +106,8 @@ await bounded(LIMIT, async () => {
     states(),
     cluster([...LAB, ...CLUSTER]),
     cluster([['two values', conflicts], ...AVAILABLE], '--consistency', 'ap')
-      .then(() => cluster([...SITES, ...DASHBOARD, ['remote: tokens', checkTokens], ['remote: init', checkInitFolder]], '--replicas', '1'))
+      .then(() => cluster([...SITES, ...DASHBOARD, ['remote: tokens', checkTokens]], '--replicas', '1')),
+    layout('two edges', startTwoEdges, TASKS).then(() => layout('init', startFromInit, [['the first site', checkFirstSite], ...TASKS]))
   ])
   if (ran === 0) throw new Failed('nothing to check')
   if (broken > 0) console.log(`FAILED: ${broken} claims are false\n${summary.join('\n')}`)

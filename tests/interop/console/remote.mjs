@@ -1,16 +1,14 @@
-// `meridian console` on its own: with --control, and in the folder of `meridian init`.
+// `meridian console` on its own, with --control.
 
 import fs from 'node:fs'
 import path from 'node:path'
 
 import { run } from '../clients/cdn.mjs'
-import { freePorts } from '../../scripts/support.mjs'
 import { Process, temporaryFolder } from '../cache-tests/processes.mjs'
-import { enter } from './cluster.mjs'
-import { createUser, listen } from './sites.mjs'
+import { listen } from './sites.mjs'
 
 const ADMIN_TOKEN = 'for-edges-0123456789abcdef'
-const readLink = async started => (await started.until('printing its link', async () => /http:\S+\/#[\w-]+/.exec(started.said)))[0]
+export const readLink = async started => (await started.until('printing its link', async () => /http:\S+\/#[\w-]+/.exec(started.said)))[0]
 
 // The replica is real, but names a mock as the admin listener of its edges.
 export async function checkTokens ({ claim, meridian, cluster, headers }) {
@@ -42,35 +40,4 @@ export async function checkTokens ({ claim, meridian, cluster, headers }) {
     checkReceived('the console')
   }
   for (const server of [edge, control]) server.close()
-}
-
-// Such a cluster has mTLS, tokens for reads and encrypted secrets.
-export async function checkInitFolder ({ chromium, claim, meridian: relative }) {
-  const meridian = path.resolve(relative)
-  const cwd = temporaryFolder(), [api, admin, http, https] = freePorts(4), processes = []
-  const start = line => {
-    processes.unshift(new Process(line, [meridian, ...line.split(' ')], { cwd }))
-    return processes[0]
-  }
-  const origin = await listen(({ headers }, response) => response.end(headers['x-key']))
-  try {
-    const replica = start(`init 127.0.0.1 --region iad --port ${api} --origin-networks 127.0.0.1/32 --run`)
-    const token = await replica.until('inviting', async () =>
-      JSON.parse((await run([meridian, 'invite', 'edge', '--region', 'iad', '--json', '--dir', 'meridian-control'], { cwd })).said).token)
-    fs.writeFileSync(path.join(cwd, 'token'), token)
-    start(`join https://127.0.0.1:${api} --token-file token --port ${admin} --listen 127.0.0.1:${http} --https 127.0.0.1:${https} --run`)
-    const screen = await enter({ chromium, link: await readLink(start('console')) }, 'sites/shop')
-    const { edit, press, sees } = createUser(screen, claim)
-    await edit(() => `hosts = ["localhost"]\norigin = "${origin.url}"\n[[rule]]\nrequest_set = ["X-Key: hidden"]`)
-    await press('Save to all edges')
-    await sees('the console finds the cluster and its tokens', 'In use at 1 of 1 edge')
-    await edit(text => `${text}ttl = "1m"`)
-    await press('Save to all edges')
-    await sees('it saves an edit', 'Revision 2')
-    await sees('which the edge uses', 'In use at 1 of 1 edge')
-    claim('with the encrypted secret', await (await fetch(`http://localhost:${http}/`)).text() === 'hidden')
-  } finally {
-    for (const one of processes) await one.end()
-    origin.close()
-  }
 }
