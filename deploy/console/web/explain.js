@@ -4,7 +4,7 @@ import { h, s, size, span } from "./draw.js";
 
 /// The kind of the next answer, and who gives it. The reasons come from the console, in the words of `meridian explain`.
 function next({ next: { decision } }) {
-  if (decision === "hit") return ["hit", "from the cache"];
+  if (decision === "hit") return ["hit", "cache hit"];
   if (decision === "forward") return ["miss", "cache miss"];
   if (decision === "redirect") return ["hit", "redirected"];
   if (decision === "respond") return ["hit", "fixed response"];
@@ -67,7 +67,7 @@ export function describeOutage({ urls, failures }, region) {
 export function answer(name, { explanation: told, words }, open) {
   const [kind, who] = next(told), stored = told.stored.find(({ selected, standing }) => selected && standing !== "purged");
   return h("section", { class: "answer" },
-    h("h3", {}, name), h("p", { class: `from ${kind}` }, who), h("p", { class: "quiet" }, `${capitalize(words.next)}.`), stored ? life(stored) : h("div", { class: "life-of" }),
+    h("h3", {}, name), h("p", { class: `from ${kind}` }, who), h("p", { class: "quiet" }, `${capitalize(words.next)}.`), stored && life(stored),
     h("details", { open }, h("summary", {}, "Details"), h("dl", {}, reasons(told, words).map(([what, text]) => [h("dt", {}, what), h("dd", {}, text)]))));
 }
 export const silent = (name, error) => h("section", { class: "answer" }, h("h3", {}, name), h("p", { class: "fail" }, `✕ ${error}`));

@@ -33,7 +33,7 @@ function chart() {
 const answers = ({ total, predicted, visitors, tool }) => [
   ["Measured", [percent(total.hit_ratio), "hit"], percent(total.byte_hit_ratio)],
   ["Claimed", percent(total.claimed_hit_ratio), DASH],
-  ...[["… for pages", visitors?.pages], ["… for assets", visitors?.assets]].map(([name, counts]) => counts?.responses > 0 && [name, percent(counts.hits / (counts.hits + counts.misses)), DASH]),
+  ...[["… for pages", visitors?.pages], ["… for assets", visitors?.assets]].map(([name, counts]) => counts?.responses > 0 && [name, percent(counts.hits / counts.responses), DASH]),
   predicted && ["Predicted", percent(predicted.hit_ratio), percent(predicted.byte_hit_ratio)],
   tool?.busy > 0.9 && ["Limited by", ["the generator", "fail"], ""],
 ];

@@ -43,6 +43,7 @@ function drawVerdicts(report) {
   const missing = report.incomplete_pages.flatMap(({ missing }) => Object.keys(missing));
   return [
     h("dl", {}, report.regions.map(({ region }) => [h("dt", {}, region), h("dd", {}, describeOutage(report, region))])),
+    ...report.unvisited_hosts.map((text) => h("p", {}, text)),
     missing.length > 0 ? h("p", {}, "It lacks these styles or scripts:", missing.map((url) => [" ", linkUrl(url)])) : "",
     h("p", { class: "fail" }, describeUnreachable(report.unreachable)),
   ];

@@ -10,7 +10,7 @@ import { describeUnreachable, getCluster } from "./traffic-common.js";
  * @typedef {{ region: string } & Record<"now" | "after_1h" | "share", number | null>} Region
  * @typedef {{ share: number, page_share: number, is_unknown: boolean, needs_tune: boolean, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
  * @typedef {{ url: string, regions: string[], missing: Record<string, string> }} Page
- * @typedef {{ pages: { checked: number, surviving: number, regions: Region[], list: import("./outage-pages.js").PageRow[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], drained_edges: string[], varies_by?: string[], urls: unknown[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
+ * @typedef {{ pages: { checked: number, surviving: number, regions: Region[], list: import("./outage-pages.js").PageRow[] }, sites_in_outage: string[], share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], unvisited_hosts: string[], drained_edges: string[], varies_by?: string[], urls: unknown[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
  */
 
 // Not a day, the default limit of stale responses: there, a minute decides between all and nothing.

@@ -52,9 +52,11 @@ export function refresh() {
 /// A word of a command line, in quotes where a shell needs them.
 export const quoted = (word) => (/^[\w./:=@%+,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
+const keepOptionWhole = (part, at) => (at % 2 ? h("span", {}, " ", h("span", { class: "option" }, part.slice(1))) : part);
+
 /// The command that does what a form does, while it is filled in.
 export function terminal(command, form) {
-  const line = h("code"), show = () => { line.textContent = command(); };
+  const line = h("code"), show = () => line.replaceChildren(...command().split(/( --[\w-]+)/).map(keepOptionWhole));
   for (const event of ["input", "change"]) form?.addEventListener(event, show);
   show();
   return Object.assign(h("p", { class: "terminal" }, h("span", { class: "unseen" }, "In a terminal: "), line), { show });
