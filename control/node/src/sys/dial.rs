@@ -21,6 +21,8 @@ type AddressCheck<'c> = &'c (dyn Fn(SocketAddr) -> io::Result<()> + Sync);
 const MAX_ADDRESSES: usize = 16;
 /// If an attempt is still pending after this time, the next address is tried as well (RFC 8305 §5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// Max connections for one call, if the name loses the address of each while it is opened.
+const MAX_CONNECTIONS: usize = 3;
 
 /// Connects to `host:port`. Attempts are paced so that each starts within `limit`.
 pub(super) async fn dial(
@@ -33,27 +35,33 @@ pub(super) async fn dial(
     let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "the address is not host:port");
     let (host, port) = parts.ok_or_else(invalid)?;
     let started_at = resolver.now();
-    let stream = race_addresses(resolver, host, port, limit, check).await?;
-    // An attempt waits while nobody has its address, so the next owner may have accepted it.
-    let ip = stream.peer_addr()?.ip();
-    if is_private(ip) && resolver.now() >= started_at + MAX_AGE {
-        let current = resolver.resolve(host, limit).await.map_err(io::Error::other)?;
-        if !current.iter().any(|address| address.ip() == ip) {
-            let message = format!("{host} no longer has the address {ip}");
-            return Err(io::Error::new(io::ErrorKind::ConnectionRefused, message));
+    let time_left = || limit.saturating_sub(resolver.now().saturating_duration_since(started_at));
+    for number in 0..MAX_CONNECTIONS {
+        let max_wait = if number == 0 { limit } else { time_left() };
+        let addresses = resolver.resolve(host, max_wait).await.map_err(io::Error::other)?;
+        let resolved_at = resolver.now();
+        let stream = race_addresses(resolver, host, port, addresses, time_left(), check).await?;
+        let ip = stream.peer_addr()?.ip();
+        if !is_private(ip) || resolver.now() < resolved_at + MAX_AGE {
+            return Ok(stream);
+        }
+        // An attempt waits while nobody has its address, so the next owner may have accepted it.
+        if resolver.confirm_address(host, ip, time_left()).await.map_err(io::Error::other)? {
+            return Ok(stream);
         }
     }
-    Ok(stream)
+    let message = format!("{host} has lost the address of {MAX_CONNECTIONS} connections in a row");
+    Err(io::Error::new(io::ErrorKind::ConnectionRefused, message))
 }
 
 async fn race_addresses(
     resolver: &Arc<Resolver>,
     host: &str,
     port: u16,
+    mut cached: Vec<SocketAddr>,
     limit: Duration,
     check: AddressCheck<'_>,
 ) -> io::Result<TcpStream> {
-    let mut cached = resolver.resolve(host, limit).await.map_err(io::Error::other)?;
     cached.truncate(MAX_ADDRESSES);
     // Divides `limit` among the cached addresses, plus one share for those of a new lookup.
     let shares = u32::try_from(cached.len() + 1).unwrap_or(u32::MAX);

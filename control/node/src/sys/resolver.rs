@@ -1,12 +1,15 @@
 //! Looks names up with the system's resolver, which reports no TTL and may block for many seconds.
 //!
-//! Restarted containers swap their addresses, so an answer is shared only for a moment. After that
-//! it is a fallback for a resolver that is slow or fails.
+//! Restarted containers swap their addresses, so a private answer is shared only for a moment. A
+//! public one is used while it is refreshed in the background. After that, an answer is a fallback
+//! for a resolver that is slow or fails.
 //!
 //! # Invariants
 //! - Lookups run on threads of their own, so they outlive a caller that times out.
 //! - A caller waits longer than [`GRACE`] only for a name without a fallback.
-//! - A name that does not exist has no address.
+//! - A name that does not exist has no address. No other failure removes one.
+
+mod addresses;
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -20,11 +23,17 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::sys::dns_error::DnsError;
+use crate::sys::resolver::addresses::Addresses;
+
+pub(super) use crate::sys::resolver::addresses::is_private;
 
 /// New connections share an answer for this long, which is less than a container needs to start.
 pub(super) const MAX_AGE: Duration = Duration::from_millis(100);
-/// Interval of the lookups for a name whose connections stay open.
+/// Interval of the lookups in the background.
 pub(super) const REFRESH_AGE: Duration = Duration::from_secs(5);
+/// An older public answer is not used without a lookup. The TTL of cloud load balancers, whose
+/// addresses go to other customers.
+pub(super) const MAX_PUBLIC_AGE: Duration = Duration::from_secs(60);
 /// Max time, from its start, that a lookup may delay callers that have a fallback.
 const GRACE: Duration = Duration::from_millis(250);
 /// Min time between lookups of a name that fails to resolve or to connect.
@@ -54,11 +63,9 @@ struct State {
 }
 
 struct Entry {
-    addresses: Vec<SocketAddr>,
+    addresses: Addresses,
     /// When a lookup last succeeded.
     resolved_at: Instant,
-    /// When the name last lost a private address.
-    moved_at: Option<Instant>,
     /// When the lookup with the last result started.
     asked_at: Option<Instant>,
     /// When a lookup last ended.
@@ -83,9 +90,9 @@ pub(super) struct Lookup {
 /// Queries the system's resolver. Blocks.
 pub(super) fn query_system(host: &str) -> io::Result<Vec<SocketAddr>> {
     // The standard library exposes only the text of `gai_strerror`. These are the messages of glibc
-    // and musl.
-    const NO_SUCH_NAME: [&str; 4] =
-        ["not known", "No address associated", "does not resolve", "no usable address"];
+    // and musl for NXDOMAIN. "No address associated" is none: glibc also reports it if the query for
+    // IPv4 fails while the name has no IPv6 address.
+    const NO_SUCH_NAME: [&str; 2] = ["not known", "does not resolve"];
     (host, 0).to_socket_addrs().map(Iterator::collect).map_err(|error| {
         let text = error.to_string();
         let is_removed = NO_SUCH_NAME.iter().any(|part| text.contains(part));
@@ -100,16 +107,10 @@ fn has_fallback(host: &str) -> bool {
     host.contains('.')
 }
 
-/// Whether `ip` may go to another server at any moment. A public address keeps its owner, and large
-/// sites answer each query with other ones.
-pub(super) fn is_private(ip: IpAddr) -> bool {
-    match ip.to_canonical() {
-        IpAddr::V4(ip) => {
-            let is_shared = matches!(ip.octets(), [100, 64..128, ..]); // RFC 6598
-            ip.is_private() || ip.is_loopback() || is_shared
-        }
-        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
-    }
+/// Whether `host` may be the name of a container, whatever its addresses: pods can have public ones.
+fn is_internal(host: &str) -> bool {
+    let Some((_, top)) = host.trim_end_matches('.').rsplit_once('.') else { return true };
+    ["internal", "local", "svc"].iter().any(|internal| top.eq_ignore_ascii_case(internal))
 }
 
 impl Resolver {
@@ -136,16 +137,37 @@ impl Resolver {
         Ok(addresses)
     }
 
+    /// Whether `host` still has the address `ip`.
+    pub(super) async fn confirm_address(
+        self: &Arc<Self>,
+        host: &str,
+        ip: IpAddr,
+        limit: Duration,
+    ) -> Result<bool, DnsError> {
+        self.look_up(host, limit).await?;
+        let state = self.state.lock();
+        let entry = state.names.get(host);
+        Ok(entry.is_some_and(|entry| entry.is_usable(host) && entry.addresses.contains(ip)))
+    }
+
     /// Brings the entry of `host` up to date. Fails shortly before `limit`, so that the caller
     /// reports a DNS error and not its own timeout.
     async fn look_up(self: &Arc<Self>, host: &str, limit: Duration) -> Result<(), DnsError> {
-        let (may_fall_back, min_age) = {
+        let now = self.now();
+        let (may_fall_back, must_wait, min_age) = {
             let mut state = self.state.lock();
             let full = || DnsError::new(host, "too many lookups are in progress");
-            let entry = state.use_entry(host, self.now()).ok_or_else(full)?;
+            let entry = state.use_entry(host, now).ok_or_else(full)?;
+            let may_fall_back = has_fallback(host) && !entry.addresses.current.is_empty();
+            let is_public = may_fall_back && !is_internal(host) && !entry.addresses.has_private();
+            let must_wait = !is_public || entry.is_older(MAX_PUBLIC_AGE, now);
             let min_age = if entry.error.is_some() { MIN_INTERVAL } else { MAX_AGE };
-            (has_fallback(host) && !entry.addresses.is_empty(), min_age)
+            (may_fall_back, must_wait, min_age)
         };
+        if !must_wait {
+            self.refresh(host, REFRESH_AGE);
+            return Ok(());
+        }
         let Some(lookup) = self.refresh(host, min_age) else { return Ok(()) };
         if may_fall_back {
             timeout(self.grace_left(&lookup).min(limit / 4), lookup.done.cancelled()).await.ok();
@@ -184,7 +206,7 @@ impl Resolver {
         let (moved_at, may_move) = {
             let state = self.state.lock();
             let entry = state.names.get(host)?;
-            (entry.moved_at, entry.addresses.iter().any(|address| is_private(address.ip())))
+            (entry.addresses.moved_at, entry.addresses.has_private())
         };
         if may_move {
             self.refresh(host, REFRESH_AGE);
@@ -206,12 +228,12 @@ impl Resolver {
     pub(super) fn order_addresses(&self, host: &str) -> Vec<SocketAddr> {
         let mut state = self.state.lock();
         let Some(entry) = state.names.get_mut(host) else { return Vec::new() };
-        if entry.error.is_some() && !has_fallback(host) {
+        if !entry.is_usable(host) {
             return Vec::new();
         }
-        let prefers_v6 = entry.addresses.first().is_some_and(SocketAddr::is_ipv6);
+        let prefers_v6 = entry.addresses.current.first().is_some_and(SocketAddr::is_ipv6);
         let (mut first, mut second): (Vec<SocketAddr>, Vec<SocketAddr>) =
-            entry.addresses.iter().partition(|address| address.is_ipv6() == prefers_v6);
+            entry.addresses.current.iter().partition(|address| address.is_ipv6() == prefers_v6);
         for family in [&mut first, &mut second] {
             let by = entry.rotation.checked_rem(family.len()).unwrap_or(0);
             family.rotate_left(by);
@@ -230,9 +252,9 @@ impl Resolver {
         if entry.lookup.is_some() || !entry.is_older(min_age, now) {
             return entry.lookup.clone();
         }
-        let lookup = Lookup { started_at: now, sent_at: now, done: CancellationToken::new() };
+        let lookup = Lookup::new(now);
         entry.lookup = Some(lookup.clone());
-        if entry.addresses.is_empty() {
+        if entry.addresses.current.is_empty() {
             state.queue.push_front(host.to_owned()); // a caller is waiting
         } else {
             state.queue.push_back(host.to_owned());
@@ -282,7 +304,7 @@ impl State {
         let entry = self.names.get_mut(host)?;
         entry.used_at = now;
         if now.saturating_duration_since(entry.resolved_at) >= MAX_STALE {
-            entry.addresses.clear();
+            entry.addresses = Addresses::default();
         }
         Some(entry)
     }
@@ -318,10 +340,14 @@ impl State {
                 if error.kind() == io::ErrorKind::NotFound {
                     entry.replace_addresses(Vec::new(), now);
                 }
-                if entry.error.is_none() && !entry.addresses.is_empty() && has_fallback(host) {
+                if entry.error.is_none()
+                    && !entry.addresses.current.is_empty()
+                    && has_fallback(host)
+                {
                     tracing::warn!(host, %error, "DNS lookup failed; using the last addresses");
                 }
                 entry.error = Some(error.to_string());
+                entry.addresses.repeats = 0;
             }
         }
         entry.asked_at = Some(asked_at);
@@ -329,15 +355,24 @@ impl State {
         if let Some(lookup) = entry.lookup.take() {
             lookup.done.cancel();
         }
+        if entry.addresses.repeats > 0 {
+            entry.lookup = Some(Lookup::new(now));
+            self.queue.push_front(host.to_owned()); // for the thread that has brought this answer
+        }
+    }
+}
+
+impl Lookup {
+    fn new(now: Instant) -> Self {
+        Self { started_at: now, sent_at: now, done: CancellationToken::new() }
     }
 }
 
 impl Entry {
     fn new(now: Instant) -> Self {
         Self {
-            addresses: Vec::new(),
+            addresses: Addresses::default(),
             resolved_at: now,
-            moved_at: None,
             asked_at: None,
             checked_at: None,
             used_at: now,
@@ -351,11 +386,13 @@ impl Entry {
         self.checked_at.is_none_or(|checked_at| now.saturating_duration_since(checked_at) >= age)
     }
 
+    /// Whether connections may use its addresses.
+    fn is_usable(&self, host: &str) -> bool {
+        self.error.is_none() || has_fallback(host)
+    }
+
     fn replace_addresses(&mut self, addresses: Vec<SocketAddr>, now: Instant) {
-        if self.addresses.iter().any(|old| is_private(old.ip()) && !addresses.contains(old)) {
-            self.moved_at = Some(now);
-        }
-        self.addresses = addresses;
+        self.addresses.replace(addresses, now);
         self.resolved_at = now;
     }
 }

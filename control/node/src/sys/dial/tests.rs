@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use parking_lot::{Condvar, Mutex};
 use socket2::{Domain, Socket, Type};
 
 use super::{AddressCheck, dial};
 use crate::sys::dns_error::DnsError;
-use crate::sys::resolver::{MAX_AGE, MAX_NAMES, MAX_STALE, MIN_INTERVAL, REFRESH_AGE, Resolver};
+use crate::sys::resolver::{
+    MAX_AGE, MAX_NAMES, MAX_PUBLIC_AGE, MAX_STALE, MIN_INTERVAL, REFRESH_AGE, Resolver,
+};
 
 /// Only ends a hung test.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -101,9 +104,9 @@ impl Rig {
         self.server.queries.load(Ordering::SeqCst)
     }
 
-    /// Waits for the lookup in progress, if any.
+    /// Waits until no lookup is in progress.
     async fn settle(&self) {
-        if let Some(lookup) = self.resolver.refresh(self.host, Duration::MAX) {
+        while let Some(lookup) = self.resolver.refresh(self.host, Duration::MAX) {
             lookup.done.cancelled().await;
         }
     }
@@ -156,7 +159,7 @@ async fn a_silent_name_server_fails_no_connection() {
         rig.advance(age);
         assert_eq!(rig.connect().await.unwrap(), v4(1));
     }
-    rig.answer(&[2]);
+    rig.answer(&[2, 3]);
     rig.settle().await;
     assert_eq!((rig.connect().await.unwrap(), rig.queries()), (v4(2), 2));
 }
@@ -223,8 +226,54 @@ async fn a_slow_connection_to_a_lost_address_is_not_used() {
         rig.advance(MAX_AGE);
         Ok(())
     };
-    let error = rig.connect_checked(&move_name).await.unwrap_err();
-    assert_eq!(error.to_string(), "app no longer has the address 127.0.0.1");
+    assert_eq!(rig.connect_checked(&move_name).await.unwrap(), v4(2));
+}
+
+#[tokio::test]
+async fn slow_connections_work_if_each_answer_has_another_address() {
+    let mut rig = Rig { host: "app.service.consul", ..Rig::new(&[]) };
+    let server = Arc::clone(&rig.server);
+    let clock = Arc::clone(&rig.server);
+    let query = move |_: &str| {
+        let is_odd = server.queries.fetch_add(1, Ordering::SeqCst) % 2 == 1;
+        Ok(vec![v4(1 + u8::from(is_odd))])
+    };
+    rig.resolver = Resolver::new(query, move || *clock.now.lock());
+    let connect_slowly = |_| {
+        rig.advance(MAX_AGE);
+        Ok(())
+    };
+    rig.connect_checked(&connect_slowly).await.unwrap();
+    rig.settle().await;
+    let moved_at = rig.resolver.find_move(rig.host);
+    for _ in 0..10 {
+        rig.connect_checked(&connect_slowly).await.unwrap();
+    }
+    assert_eq!(rig.resolver.find_move(rig.host), moved_at);
+}
+
+#[tokio::test]
+async fn only_a_recent_public_answer_is_used_without_waiting() {
+    let public = SocketAddr::from(([192, 0, 2, 1], 0));
+    let rows = [
+        ("origin.test", public, REFRESH_AGE, false),
+        ("origin.test", public, MAX_PUBLIC_AGE, true),
+        ("origin.test", v4(1), MAX_AGE, true),
+        ("app", public, MAX_AGE, true),
+        ("app.shop.svc.cluster.local.", public, MAX_AGE, true),
+    ];
+    for row @ (host, address, age, must_wait) in rows {
+        let rig = Rig { host, ..Rig::new(&[]) };
+        rig.script(Some(Ok(vec![address])));
+        rig.resolver.resolve(host, LIMIT).await.unwrap();
+        rig.script(None);
+        rig.advance(age);
+        let at_once = rig.resolver.resolve(host, LIMIT).now_or_never();
+        assert_eq!(at_once.is_none(), must_wait, "{row:?}");
+        rig.answer(&[2]);
+        rig.settle().await;
+        assert_eq!(rig.resolver.order_addresses(host), [v4(2)], "{row:?}");
+    }
 }
 
 #[tokio::test]
@@ -301,7 +350,7 @@ async fn a_refusal_starts_a_lookup_but_does_not_depend_on_it() {
     rig.script(None);
     rig.advance(MIN_INTERVAL);
     assert_eq!(rig.connect().await.unwrap_err().kind(), ErrorKind::ConnectionRefused);
-    rig.answer(&[2]);
+    rig.answer(&[2, 3]);
     rig.settle().await;
     assert_eq!((rig.connect().await.unwrap(), rig.queries()), (v4(2), 2));
 }
