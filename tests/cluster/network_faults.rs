@@ -133,6 +133,28 @@ async fn clients_leave_a_region_without_an_origin_only_if_another_has_one() {
 }
 
 #[tokio::test]
+async fn clients_return_later_to_a_region_that_loses_the_origin_again() {
+    let origin = origin().await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad"]).await;
+    let edge = cluster.edge("fra");
+    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
+    let mut cut_at = Instant::now();
+    for path in ["/miss", "/other"] {
+        cut_at = Instant::now();
+        order(&cluster, "cut fra origin").await;
+        eventually("clients leave the region", WAIT_TIMEOUT, async || {
+            assert!(edge.get(path).await.status.is_server_error());
+            (steered(&cluster, "fra").await == cluster.edge("iad").url).then_some(())
+        })
+        .await;
+        order(&cluster, "heal").await;
+        is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
+    }
+    // A slow machine only adds to the 3 s of silence, four probes and the wait of 15 s.
+    assert!(cut_at.elapsed() > Duration::from_secs(20), "{:?}", cut_at.elapsed());
+}
+
+#[tokio::test]
 async fn edges_without_control_lose_their_clients_but_still_serve() {
     let site = Site::small();
     let cluster = Cluster::with_default_timeouts(&[site.argument(), "--regions", "iad,fra"]).await;

@@ -28,6 +28,7 @@ use meridian_control_wire::{
 };
 
 use crate::edges::health::{HealthRules, Liveness, region_state};
+use crate::edges::origin_loss::OriginLoss;
 use crate::edges::verdict::{Reports, majority_state};
 
 /// One replica's table of edges.
@@ -65,6 +66,7 @@ pub(crate) struct Member {
     is_catching_up: bool,
     /// The edge is reported as unhealthy because it is catching up, so that it gets no clients.
     is_withheld: bool,
+    origin_loss: OriginLoss,
 }
 
 /// Kinds of messages that show that an edge is alive.
@@ -93,6 +95,7 @@ impl Member {
         Self {
             is_catching_up: registration.catching_up,
             is_withheld: registration.catching_up,
+            origin_loss: OriginLoss::default(),
             registration,
             secret,
             persisted: EdgeState::Healthy,
@@ -137,6 +140,11 @@ impl Member {
         let probe = self.ping.origin_probe.as_ref()?;
         (probe.reachable == reachable && self.state() == EdgeState::Healthy)
             .then_some(&probe.origin)
+    }
+
+    /// The origin that it has lost, until it may have its clients back.
+    fn find_lost_origin(&self) -> Option<&String> {
+        self.origin_loss.origin.as_ref().filter(|_| self.state() == EdgeState::Healthy)
     }
 
     /// Whether other edges may fetch from it. After a restart of this replica, the stored state
@@ -322,7 +330,17 @@ impl EdgeTable {
         if signal != EdgeSignal::ForwardedPing {
             member.record_heartbeat(self.rules, now);
         }
+        self.update_origin_loss(name, now);
         Ok(true)
+    }
+
+    fn update_origin_loss(&mut self, name: &str, now: Instant) {
+        let Some(member) = self.members.get(name) else { return };
+        let failing = member.find_probed_origin(false).cloned();
+        let is_replaced = self.find_unreachable_origin(member).is_some();
+        if let Some(member) = self.members.get_mut(name) {
+            member.origin_loss.update(failing, is_replaced, now);
+        }
     }
 
     /// This replica's observations, for the other replicas.
@@ -486,15 +504,19 @@ impl EdgeTable {
     /// An origin that an edge cannot reach, if there is another edge that might.
     pub(crate) fn find_suspect_origin(&self) -> Option<String> {
         let suspect = self.members.values().find_map(|member| member.find_probed_origin(false));
+        let suspect = suspect.or_else(|| self.members.values().find_map(Member::find_lost_origin));
         suspect.filter(|_| self.members.len() > 1).cloned()
     }
 
     /// The origin that `member` cannot reach, if an edge that may take its clients can. Otherwise
     /// they stay, because their edge has the copies of their pages.
     fn find_unreachable_origin<'m>(&self, member: &'m Member) -> Option<&'m String> {
-        let origin = member.find_probed_origin(false)?;
+        let failing = member.find_probed_origin(false);
+        let origin = failing.or_else(|| member.find_lost_origin())?;
         let can_take_over = |other: &Member| {
+            // An edge that is waiting itself is better only than one that fails.
             other.find_probed_origin(true) == Some(origin)
+                && (failing.is_some() || other.find_lost_origin().is_none())
                 && self.intent(&other.registration.region) == Intent::Active
         };
         self.members.values().any(can_take_over).then_some(origin)

@@ -7,7 +7,8 @@
 //! # Invariants
 //! - No probe is sent while origins respond to every edge, and at most one at a time.
 //! - An edge reports a failure only if its own requests have failed, and no other origin has
-//!   responded since: one site must not move the clients of all others.
+//!   responded since: one site must not move the clients of all others. From then on its probes
+//!   count as requests, because it has no clients left to notice a relapse.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -41,6 +42,7 @@ impl OriginProbes {
     pub(crate) async fn run(&self, edge: &Edge) -> Infallible {
         let mut last_origin = String::new();
         let mut successes = 0;
+        let mut has_reported_failure = false;
         loop {
             sleep(sys::align_period(PROBE_INTERVAL)).await;
             let mut origins = edge.list_upstreams();
@@ -49,17 +51,23 @@ impl OriginProbes {
             let Some(origin) = silent.first().copied().or_else(|| self.find_requested(&origins))
             else {
                 successes = 0;
+                has_reported_failure = false;
                 *self.result.lock() = None;
                 continue;
             };
             if last_origin != origin.name {
                 last_origin.clone_from(&origin.name);
                 successes = 0;
+                has_reported_failure = false;
+            }
+            if has_reported_failure {
+                origin.silence.record_request(edge.clock.mono());
             }
             let mut reachable = is_reachable(origin).await;
             // An origin that serves only some regions must not hide that the next one works.
             if !reachable && let [_, .., last] = silent[..] {
                 reachable = is_reachable(last).await;
+                has_reported_failure &= !reachable;
             }
             if reachable {
                 successes += 1;
@@ -69,6 +77,7 @@ impl OriginProbes {
             }
             let is_reported =
                 if reachable { successes >= MIN_SUCCESSES } else { !silent.is_empty() };
+            has_reported_failure |= is_reported && !reachable;
             *self.result.lock() =
                 is_reported.then(|| OriginProbe { origin: origin.name.clone(), reachable });
         }

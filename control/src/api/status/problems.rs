@@ -78,7 +78,9 @@ pub(crate) fn list_all(
     };
     for edge in edges.iter().filter(|edge| edge.state == EdgeState::Unhealthy) {
         if let Some(origin) = &edge.unreachable_origin {
-            let message = format!("it gets no clients: other edges reach {origin}, but it cannot");
+            let message = format!(
+                "it gets no clients: other edges reach {origin}, but it does not, or not reliably"
+            );
             problems.add("edge_without_origin", edge.name.as_str(), message);
             continue;
         }

@@ -294,3 +294,73 @@ fn clients_leave_an_edge_only_for_one_that_reaches_its_origin() {
         assert_eq!(table.find_suspect_origin().as_deref(), Some("app"));
     }
 }
+
+/// Edges in `fra` and `iad` that report their probes of one origin once a second.
+struct Probers {
+    table: EdgeTable,
+    now: Instant,
+    sequence: u64,
+}
+
+impl Probers {
+    fn new() -> Self {
+        let now = sys::now();
+        let rules = HealthRules { timeout: ms(3_000), recovery: ms(500) };
+        let mut table = EdgeTable::new(rules, ms(10_000), 10, 1);
+        for region in ["fra", "iad"] {
+            let secret = Fingerprint::from_secret(SECRET);
+            table.insert(Member::new(registration(region, region), secret, now));
+        }
+        Self { table, now, sequence: 0 }
+    }
+
+    /// Lets a second pass, and returns the states of both edges.
+    fn report(&mut self, fra: bool, iad: bool) -> Vec<EdgeState> {
+        self.now += ms(1_000);
+        self.sequence += 1;
+        for (name, reachable) in [("iad", iad), ("fra", fra)] {
+            let origin_probe = Some(OriginProbe { origin: "app".to_owned(), reachable });
+            let ping = Ping { sequence: self.sequence, origin_probe, ..Ping::default() };
+            self.table.record_signal(name, SECRET, EdgeSignal::Heartbeat, ping, self.now).unwrap();
+        }
+        self.table.edges(self.now).iter().map(|edge| edge.state).collect()
+    }
+
+    /// Cuts and heals `fra`, and returns the seconds until it has its clients back.
+    fn measure_wait(&mut self) -> usize {
+        assert_eq!(self.report(false, true), [Unhealthy, Healthy]);
+        (1..1_000).find(|_| self.report(true, true) == [Healthy, Healthy]).unwrap()
+    }
+}
+
+#[test]
+fn each_relapse_lengthens_the_wait_for_clients() {
+    let mut edges = Probers::new();
+    assert_eq!([(); 8].map(|()| edges.measure_wait()), [1, 15, 30, 60, 120, 240, 300, 300]);
+    assert_eq!(edges.table.find_suspect_origin(), None);
+    for _ in 0..600 {
+        edges.report(true, true);
+    }
+    assert_eq!(edges.measure_wait(), 1, "ten good minutes end the series");
+}
+
+#[test]
+fn an_edge_with_a_flapping_link_gets_clients_only_if_no_other_is_better() {
+    let mut edges = Probers::new();
+    edges.measure_wait();
+    for second in 0..90 {
+        assert_eq!(edges.report(second % 15 >= 12, true), [Unhealthy, Healthy], "{second}");
+        assert_eq!(edges.table.find_suspect_origin().as_deref(), Some("app"), "{second}");
+    }
+    assert_eq!(edges.report(true, false), [Healthy, Unhealthy]);
+}
+
+#[test]
+fn outages_of_the_origin_itself_delay_no_edge() {
+    let mut edges = Probers::new();
+    for _ in 0..3 {
+        assert_eq!(edges.report(false, false), [Healthy, Healthy]);
+    }
+    assert_eq!(edges.report(true, true), [Healthy, Healthy]);
+    assert_eq!(edges.table.find_suspect_origin(), None);
+}
