@@ -7,6 +7,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
+use meridian_control_tls::certificate::subject_names;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::roots;
 use meridian_tests::client::{Client, Reply, get};
@@ -137,6 +138,11 @@ async fn over_tls(cluster: &Cluster, url: &str, host: &str) -> Reply {
     let stream = TcpStream::connect(address(url)).await.unwrap();
     let stream =
         tls_handshake(stream, host, for_origins(roots, None, false).unwrap()).await.unwrap();
+    if host.ends_with("localhost") {
+        // gRPC clients reject a certificate of this CA that also lists an address.
+        let chain = stream.get_ref().1.peer_certificates().unwrap();
+        assert_eq!(subject_names(chain).unwrap(), [host]);
+    }
     let mut client = Client::http1_over("https", host, stream).await.unwrap();
     client.send(get("/")).await.unwrap()
 }

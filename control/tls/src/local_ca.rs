@@ -43,7 +43,7 @@ pub struct LocalCa {
     /// The validity period of the CA's own certificate, as Unix time.
     pub(crate) validity: Range<Duration>,
     /// Each with the time of its renewal. Its expiry may be that of the CA, which no renewal extends.
-    issued: Mutex<HashMap<String, (Certificate, Duration)>>,
+    issued: Mutex<HashMap<Option<String>, (Certificate, Duration)>>,
     /// The hosts of sites that use this CA.
     hosts: ArcSwap<BTreeSet<String>>,
     /// The hosts that the CA's name constraints exclude.
@@ -107,8 +107,9 @@ impl LocalCa {
 
     /// The certificate for `host`, which is `None` for a client without SNI.
     pub fn certificate(&self, host: Option<&str>) -> Option<Certificate> {
-        let host = normalize_host(host.unwrap_or(LOCALHOST));
-        if !is_localhost(&host) && !is_listed(&self.hosts.load(), &host) {
+        let host = host.map(normalize_host);
+        let is_allowed = |host: &str| is_localhost(host) || is_listed(&self.hosts.load(), host);
+        if !host.as_deref().is_none_or(is_allowed) {
             return None;
         }
         let now = (self.clock)();
@@ -116,7 +117,7 @@ impl LocalCa {
         if let Some((cached, _)) = issued.get(&host).filter(|(_, renew_at)| now < *renew_at) {
             return Some(cached.clone());
         }
-        let certificate = self.issue(&host, now).ok()?;
+        let certificate = self.issue(host.as_deref(), now).ok()?;
         if issued.len() >= MAX_CERTIFICATES {
             issued.clear();
         }
@@ -124,8 +125,10 @@ impl LocalCa {
         Some(certificate)
     }
 
-    fn issue(&self, host: &str, now: Duration) -> Result<Certificate, TlsError> {
-        let names = if host == LOCALHOST { &[LOCALHOST, "127.0.0.1", "::1"][..] } else { &[host] };
+    fn issue(&self, host: Option<&str>, now: Duration) -> Result<Certificate, TlsError> {
+        // Only clients without SNI need the addresses. BoringSSL, which gRPC uses, rejects any
+        // certificate with an address if the CA has a name constraint on addresses.
+        let names = if host.is_some() { host.as_slice() } else { &[LOCALHOST, "127.0.0.1", "::1"] };
         let mut issued = self.authority.issue(names, LIFETIME, now)?;
         if self.authority.is_intermediate() {
             issued.chain.push_str(&self.authority.certificate);
@@ -187,8 +190,8 @@ mod tests {
         let names = |host| local.certificate(host).map(|certificate| certificate.names);
         let all = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
         let rows = [
-            (None, Some(all.clone())),
-            (Some("LocalHost."), Some(all)),
+            (None, Some(all)),
+            (Some("LocalHost."), Some(vec!["localhost".to_owned()])),
             (Some("shop.localhost"), Some(vec!["shop.localhost".to_owned()])),
             (Some("a.shop.localhost"), Some(vec!["a.shop.localhost".to_owned()])),
             (Some("notlocalhost"), None),
