@@ -176,7 +176,11 @@ fn reserve_port(ip: IpAddr, port: u16) -> io::Result<(SocketAddr, Option<Socket>
         .as_socket()
         .ok_or_else(|| io::Error::other("a TCP socket has no address"))?;
     probe.set_reuse_port(true)?;
-    let reservation = bind_socket(address, |socket| socket.set_reuse_port(true))?;
+    let reservation = bind_socket(address, |socket| {
+        socket.set_reuse_address(true)?; // another program's connections may be in TIME_WAIT
+        socket.set_reuse_port(true)
+    })?;
+    reservation.set_reuse_address(false)?; // or any program with that option could take the port
     Ok((address, platform::keep_reservation(reservation, address)))
 }
 
@@ -224,6 +228,19 @@ mod tests {
             drop((accepted, listener));
             assert!(TcpListener::bind(address).is_err(), "the port is not up for grabs");
         }
+    }
+
+    #[test]
+    fn reserves_a_port_that_another_program_has_just_left() {
+        let other = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = other.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).unwrap();
+        drop(other.accept().unwrap()); // the side that closes first stays in TIME_WAIT
+        assert_eq!(client.read(&mut [0]).unwrap(), 0);
+        drop((client, other));
+        let _reserved = Ports::starting_at(address.port()).unwrap();
+        assert!(TcpListener::bind(address).is_err(), "the port is not up for grabs");
+        node(address).unwrap();
     }
 
     #[test]
