@@ -56,8 +56,11 @@ use crate::output::{print_notice, write_text};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    let is_worker = std::env::args_os().nth(1).is_some_and(|command| command == "function-worker");
+    let is_child = is_worker || std::env::args_os().any(|argument| argument == "--supervised");
+    run::signals::ignore_harmless_signals(!is_child);
     // Edges start function workers often, so skip the full parsing of the command line for them.
-    if std::env::args_os().nth(1).is_some_and(|command| command == "function-worker") {
+    if is_worker {
         return meridian_edge_function::worker::run();
     }
     // Builds the complete help texts only if parsing fails, since that takes longer than most

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use crate::error::CommandError;
+use crate::error::{CommandError, error_chain};
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +65,17 @@ pub(crate) fn write_unescaped(text: &str) -> Result<(), CommandError> {
     let mut out = io::stdout().lock();
     let end = if text.ends_with('\n') { "" } else { "\n" };
     write!(out, "{text}{end}").and_then(|()| out.flush()).map_err(CommandError::Output)
+}
+
+/// For the greeting of a server, which keeps running if its output is on a full disk.
+pub(crate) fn tolerate_failed_output(result: Result<(), CommandError>) -> Result<(), CommandError> {
+    match result {
+        Err(error @ CommandError::Output(_)) if !error.is_closed_pipe() => {
+            print_notice(&format!("warning: {}", error_chain(&error)));
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 /// Writes a report to a file.

@@ -17,7 +17,7 @@ use crate::cli::target::DEFAULT_DIR;
 use crate::commands::run::{Signals, check_addr_free, on_stdin_closed, runtime};
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
-use crate::output::{print_notice, write_text};
+use crate::output::{print_notice, tolerate_failed_output, write_text};
 use crate::reachable::reachable_addr;
 use crate::telemetry;
 use crate::topology::{describe_dir, follow_cluster};
@@ -66,7 +66,7 @@ pub(crate) fn run_console(args: &ConsoleArgs) -> Result<(), CommandError> {
                 Some(file) => format!("Open {url}/#KEY with the key in {}", file.display()),
                 None => format!("Open {}", login_link(&url, &key)),
             };
-            write_text(&text)?;
+            tolerate_failed_output(write_text(&text))?;
         }
         let serving = bound.serve(stop.clone());
         tokio::pin!(serving);

@@ -11,10 +11,10 @@ pub(crate) mod joined;
 pub(crate) mod own_token;
 pub(crate) mod reload;
 mod runtime;
+pub(crate) mod signals;
 mod upgrade;
 
 use std::error::Error;
-use std::fs::File;
 use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::process;
@@ -31,11 +31,10 @@ use meridian_config::units::NodeName;
 use meridian_control_node::metrics::record_process_start;
 use meridian_control_node::open_files;
 use meridian_control_node::reload::Reloader;
-use meridian_control_node::sys::{handover, platform};
+use meridian_control_node::sys::handover;
 use meridian_control_node::upgrade::{is_restarting, set_restarting};
 use meridian_edge_front as front;
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -49,6 +48,7 @@ use crate::service_manager::notify_loop;
 use crate::telemetry;
 
 pub(crate) use crate::commands::run::runtime::runtime;
+pub(crate) use crate::commands::run::signals::Signals;
 
 pub(crate) mod traces;
 
@@ -327,59 +327,6 @@ pub(crate) fn on_stdin_closed(callback: impl FnOnce() + Send + 'static) {
         }
         callback();
     });
-}
-
-/// The signals that stop a process. SIGHUP means reload to a daemon, so it only stops a process
-/// whose terminal was closed.
-pub(crate) struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    hang_up: Signal,
-    /// Whether closing the terminal stops the process; false under `nohup` and for daemons.
-    needs_terminal: bool,
-    /// Called for a SIGHUP that does not stop the process.
-    on_hang_up: Box<dyn Fn() + Send + Sync>,
-}
-
-impl Signals {
-    /// Installs handlers, so that these signals no longer kill the process.
-    pub(crate) fn new(on_hang_up: impl Fn() + Send + Sync + 'static) -> Result<Self, CommandError> {
-        let needs_terminal = has_terminal() && !platform::ignores_hang_up();
-        let listen = |kind| {
-            signal(kind)
-                .map_err(|source| CommandError::System { action: "listen to signals", source })
-        };
-        // Scripts for nginx send it after they rotate logs. A renamed log is reopened before its next
-        // line anyway, so it is enough to install the handler, which stays for good.
-        drop(listen(SignalKind::user_defined1())?);
-        Ok(Self {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-            hang_up: listen(SignalKind::hangup())?,
-            needs_terminal,
-            on_hang_up: Box::new(on_hang_up),
-        })
-    }
-
-    /// The name of the next signal that stops the process. Cancel-safe.
-    pub(crate) async fn recv(&mut self) -> &'static str {
-        loop {
-            tokio::select! {
-                _ = self.interrupt.recv() => return "SIGINT",
-                _ = self.terminate.recv() => return "SIGTERM",
-                _ = self.hang_up.recv() => {}
-            }
-            if self.needs_terminal && !has_terminal() {
-                return "SIGHUP";
-            }
-            (self.on_hang_up)();
-        }
-    }
-}
-
-/// Whether this process has a terminal that is open.
-fn has_terminal() -> bool {
-    File::open("/dev/tty").is_ok()
 }
 
 #[cfg(test)]

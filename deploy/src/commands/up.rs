@@ -14,6 +14,7 @@
 //!
 //! # Invariants
 //! - `cluster.json` exists only while all nodes are ready.
+//! - Once the nodes run, no failed write stops them.
 //! - No child process outlives `run_up`, however it ends.
 //! - Links run in this process, on their own threads, from before the first node starts until after
 //!   the last one exits. So they survive restarts of nodes.
@@ -84,7 +85,9 @@ use crate::commands::up::scrape_targets::format_targets;
 use crate::commands::up::topology::{PendingChange, Topology};
 use crate::error::{CommandError, error_chain};
 use crate::local_authority::CaDir;
-use crate::output::{Format, warn_of_debug_build, write_result, write_text};
+use crate::output::{
+    Format, tolerate_failed_output, warn_of_debug_build, write_result, write_text,
+};
 
 /// Startup timeout. It restarts whenever a node becomes ready or reports progress.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -94,6 +97,9 @@ const MAX_EVENTS: usize = 1_024;
 
 /// Log lines to print when a node fails.
 const TAIL_LINES: usize = 12;
+
+/// The pause before files that could not be written are tried again.
+const WRITE_RETRY: Duration = Duration::from_secs(1);
 
 /// Threads that monitor the nodes and read their output.
 const WORKERS: usize = 2;
@@ -217,6 +223,8 @@ struct Supervisor {
     /// Region changes in progress.
     pending: Vec<PendingChange>,
     dedup: LogDedup,
+    /// When to write the files again, after a failure.
+    rewrite_at: Option<Instant>,
 }
 
 /// The state of a node.
@@ -282,11 +290,17 @@ impl Supervisor {
         let kill = CancellationToken::new();
         let stage = || DrainStage { stop: CancellationToken::new(), tasks: JoinSet::new() };
         let stages = NodeKind::ALL.map(|kind| (kind, stage())).into();
-        let nodes_so_far = Vec::new();
-        let pending = Vec::new();
-        let dedup = LogDedup::default();
-        let mut supervisor =
-            Self { nodes: nodes_so_far, cluster, sender, events, stages, kill, pending, dedup };
+        let mut supervisor = Self {
+            nodes: Vec::new(),
+            cluster,
+            sender,
+            events,
+            stages,
+            kill,
+            pending: Vec::new(),
+            dedup: LogDedup::default(),
+            rewrite_at: None,
+        };
         for node in nodes {
             supervisor.spawn_node(node, None, dir);
         }
@@ -325,14 +339,13 @@ impl Supervisor {
                 site_file::show_stopped_edit(edit, options, &self.cluster, dir).await;
             }
             let listener = AdminSocket::bind(dir.path())?; // commands connect once cluster.json exists
-            self.write_addresses(dir)?;
-            dir.save_options(&options.to_saved())?;
-            self.print_summary(options, dir, started.elapsed()).await?;
+            self.write_files(&topology);
+            tolerate_failed_output(self.print_summary(options, dir, started.elapsed()).await)?;
             warn_if_unreachable(&options.site).await;
             if let Some(file) = &options.site_file {
                 site_file::print_warnings(&file.path, &file.loaded);
             }
-            self.event_loop(listener, &mut topology, &mut signals).await?
+            self.event_loop(listener, &mut topology, &mut signals).await
         };
         let text = format!("{signal} received: stopping gracefully (repeat to stop immediately)");
         report::print_event("up", &text);
@@ -430,7 +443,7 @@ impl Supervisor {
         listener: AdminSocket,
         topology: &mut Topology<'_>,
         signals: &mut Signals,
-    ) -> Result<&'static str, UpError> {
+    ) -> &'static str {
         let (sender, mut requests): (_, mpsc::Receiver<ChangeRequest>) = mpsc::channel(1);
         let mut tasks = JoinSet::new(); // dropping it stops the admin socket and the other tasks
         tasks.spawn(listener.serve(sender));
@@ -453,9 +466,11 @@ impl Supervisor {
             tasks.spawn(file.clone().watch(sender));
         }
         loop {
+            let rewrite = sleep_until(self.rewrite_at.unwrap_or_else(Instant::now).into());
             tokio::select! { // all of these are cancel-safe
-                signal = signals.recv() => return Ok(signal),
-                Some(event) = self.events.recv() => self.report_event(event, Some(topology))?,
+                signal = signals.recv() => return signal,
+                () = rewrite, if self.rewrite_at.is_some() => self.write_files(topology),
+                Some(event) = self.events.recv() => self.report_event(event, Some(topology)),
                 Some(request) = requests.recv() => self.apply_change(topology, request),
                 Some(()) = saves.recv() => site_file::apply_saved(&self.cluster, topology).await,
             }
@@ -464,12 +479,8 @@ impl Supervisor {
 
     /// Reports one event. Updates cluster.json when a restarted node is ready again, unless the
     /// nodes are draining (no `topology`).
-    fn report_event(
-        &mut self,
-        event: Event,
-        topology: Option<&Topology<'_>>,
-    ) -> Result<(), UpError> {
-        let Some(state) = self.nodes.get_mut(event.index) else { return Ok(()) };
+    fn report_event(&mut self, event: Event, topology: Option<&Topology<'_>>) {
+        let Some(state) = self.nodes.get_mut(event.index) else { return };
         let name = state.node.name.to_string();
         match event.kind {
             EventKind::Log(text) if self.dedup.is_repeat(&text) => {}
@@ -486,26 +497,47 @@ impl Supervisor {
             EventKind::Killed => report::print_event(&name, "did not stop in time and was killed"),
             EventKind::Ready { pid } => {
                 let is_new = state.pid.replace(pid).is_none();
-                let Some(topology) = topology else { return Ok(()) }; // the nodes are draining
+                let Some(topology) = topology else { return }; // the nodes are draining
                 self.cluster.edges.extend(state.entry.take());
                 let verb = if is_new { "started" } else { "restarted" };
                 report::print_event(&name, &format!("{verb} (pid {pid})"));
-                self.write_addresses(topology.dir)?;
+                self.write_files(topology);
                 self.on_node_change(event.index, topology.net);
             }
             EventKind::Stopped if state.node.kind == NodeKind::Console => {} // it could not start
             EventKind::Stopped => {
-                let Some(topology) = topology else { return Ok(()) }; // the nodes are draining
+                let Some(topology) = topology else { return }; // the nodes are draining
                 report::print_event(&name, "stopped");
-                self.write_addresses(topology.dir)?;
+                self.write_files(topology);
                 self.on_node_change(event.index, topology.net);
             }
         }
-        Ok(())
     }
 
-    /// Writes the addresses: `cluster.json` with the current processes, and the targets for Prometheus.
-    fn write_addresses(&mut self, dir: &ClusterDir) -> Result<(), UpError> {
+    /// Writes the files that describe this run. After a failure, as on a full disk, the event loop
+    /// tries again.
+    fn write_files(&mut self, topology: &Topology<'_>) {
+        self.update_pids();
+        let dir = topology.dir;
+        let running =
+            self.nodes.iter().filter(|node| node.pid.is_some() && !node.stop.is_cancelled());
+        let results = [
+            dir.save_options(&topology.options.to_saved()),
+            dir.write_scrape_targets(&format_targets(running.map(|running| &running.node))),
+            self.cluster.write(dir.path()).map_err(UpError::file("write", dir.cluster_file())),
+        ];
+        let was_failing = self.rewrite_at.take().is_some();
+        for error in results.into_iter().filter_map(Result::err) {
+            self.rewrite_at = Some(Instant::now() + WRITE_RETRY);
+            if !was_failing {
+                let text = format!("warning: {}; retrying", error_chain(&error));
+                report::print_event("up", &text);
+            }
+        }
+    }
+
+    /// Puts the current processes into the content of `cluster.json`.
+    fn update_pids(&mut self) {
         let pid = |nodes: &[NodeState], name: &NodeName| {
             nodes.iter().find(|state| state.node.name == *name).and_then(|found| found.pid)
         };
@@ -523,10 +555,6 @@ impl Supervisor {
         for edge in &mut self.cluster.edges {
             edge.pid = pid(&self.nodes, &edge.name);
         }
-        let running =
-            self.nodes.iter().filter(|node| node.pid.is_some() && !node.stop.is_cancelled());
-        dir.write_scrape_targets(&format_targets(running.map(|running| &running.node)))?;
-        self.cluster.write(dir.path()).map_err(UpError::file("write", dir.cluster_file()))
     }
 
     /// Removes edges of earlier runs from the edge registry. A failure is not fatal.
@@ -568,7 +596,7 @@ impl Supervisor {
 
     /// Stops the nodes, stage by stage; a signal kills the rest.
     async fn drain(&mut self, dir: &ClusterDir, signals: &mut Signals) -> Result<(), CommandError> {
-        dir.remove_addresses()?;
+        dir.remove_addresses().ok(); // `run_up` tries again after the drain, and reports a failure
         for kind in NodeKind::ALL {
             let Some(mut stage) = self.stages.remove(&kind) else { continue };
             stage.stop.cancel();
@@ -578,13 +606,13 @@ impl Supervisor {
                         Some(joined) => joined.map_err(UpError::Panicked)?,
                         None => break,
                     },
-                    Some(event) = self.events.recv() => self.report_event(event, None)?,
+                    Some(event) = self.events.recv() => self.report_event(event, None),
                     _ = signals.recv(), if !self.kill.is_cancelled() => self.kill.cancel(),
                 }
             }
         }
         while let Ok(event) = self.events.try_recv() {
-            self.report_event(event, None)?;
+            self.report_event(event, None);
         }
         report::print_event("up", "all nodes have stopped");
         Ok(())

@@ -171,7 +171,7 @@ struct ChildProcess {
 
 impl ChildProcess {
     fn start(spec: &ChildSpec, events: &mpsc::Sender<Event>) -> io::Result<Self> {
-        let mut log = LogFile::open(&spec.log)?;
+        let mut log = LogFile::new(&spec.log);
         let mut child = Command::new(platform::find_program())
             .arg(spec.kind.subcommand())
             .args(&spec.arguments)

@@ -33,32 +33,37 @@ const MAX_SHOWN_LEN: usize = 300;
 #[derive(Debug)]
 pub(crate) struct LogFile {
     path: PathBuf,
-    file: File,
+    /// `None` until a line can open it.
+    file: Option<File>,
     size: u64,
     max_size: u64,
 }
 
 impl LogFile {
     /// Appends to the file at `path`.
-    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn new(path: &Path) -> Self {
         Self::with_limit(path, MAX_FILE_SIZE)
     }
 
-    fn with_limit(path: &Path, max_size: u64) -> io::Result<Self> {
-        let file = OpenOptions::new().create(true).append(true).open(path)?;
-        let size = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, size, max_size })
+    fn with_limit(path: &Path, max_size: u64) -> Self {
+        let size = fs::metadata(path).map_or(0, |metadata| metadata.len());
+        Self { path: path.to_owned(), file: None, size, max_size }
     }
 
     pub(crate) fn write(&mut self, line: &str) -> io::Result<()> {
         let length = line.len() as u64 + 1;
         if self.size > 0 && self.size + length > self.max_size {
-            let mut old = self.path.clone().into_os_string();
-            old.push(".1");
-            fs::rename(&self.path, old)?;
-            *self = Self::with_limit(&self.path, self.max_size)?;
+            match fs::rename(&self.path, self.path.with_added_extension("1")) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {} // logrotate may have moved it
+            }
+            *self = Self::with_limit(&self.path, self.max_size);
         }
-        self.file.write_all(format!("{line}\n").as_bytes())?;
+        let file = match self.file.take() {
+            Some(file) => file,
+            None => OpenOptions::new().create(true).append(true).open(&self.path)?,
+        };
+        self.file.insert(file).write_all(format!("{line}\n").as_bytes())?;
         self.size += length;
         Ok(())
     }
@@ -205,7 +210,7 @@ mod tests {
     fn bounds_the_log_and_keeps_the_newest_lines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.log");
-        let mut log = LogFile::with_limit(&path, 100).unwrap();
+        let mut log = LogFile::with_limit(&path, 100);
         for number in 0..100 {
             log.write(&format!("line number {number:03}")).unwrap(); // 16 bytes with the newline
         }
@@ -215,7 +220,7 @@ mod tests {
         assert!(size("a.log") <= 100 && size("a.log.1") <= 100);
         assert_eq!(size("a.log.1"), 96, "six lines fit into a hundred bytes");
         // A new run appends to the existing file and counts its size.
-        let mut log = LogFile::with_limit(&path, 100).unwrap();
+        let mut log = LogFile::with_limit(&path, 100);
         for _ in 0..6 {
             log.write("line number 100").unwrap();
         }

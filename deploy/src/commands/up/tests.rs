@@ -66,6 +66,7 @@ fn starting() -> (Supervisor, mpsc::Sender<Event>) {
         kill: CancellationToken::new(),
         pending: Vec::new(),
         dedup: LogDedup::default(),
+        rewrite_at: None,
     };
     (running, sender)
 }

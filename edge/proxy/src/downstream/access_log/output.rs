@@ -28,6 +28,11 @@ pub(super) enum Output {
     Off,
     LineWriter(LineWriter),
     File(LogFile),
+    /// A file for which the disk has had no room so far.
+    PendingFile {
+        path: PathBuf,
+        rotation: Option<Rotation>,
+    },
     Syslog(Syslog),
 }
 
@@ -44,6 +49,10 @@ impl WriteError {
     }
 }
 
+fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 impl Output {
     /// Opens the destination. Blocks.
     pub(super) fn open(config: &AccessLog) -> io::Result<Self> {
@@ -55,7 +64,12 @@ impl Output {
             Destination::File(path) => {
                 let keep = config.rotate_keep.map_or(DEFAULT_ROTATE_KEEP, NonZeroU8::get);
                 let rotation = config.rotate_size.map(|size| Rotation { size: size.get(), keep });
-                Self::File(LogFile::open(path, rotation)?)
+                match LogFile::open(path, rotation) {
+                    Err(error) if is_disk_full(&error) => {
+                        Self::PendingFile { path: path.clone(), rotation }
+                    }
+                    opened => Self::File(opened?),
+                }
             }
             Destination::Syslog(path) => {
                 let (path, socket) = (path.clone(), connect_syslog(path)?);
@@ -72,6 +86,11 @@ impl Output {
         match self {
             Self::Off => Ok(()),
             Self::LineWriter(stream) => stream.write(lines),
+            Self::PendingFile { path, rotation } => {
+                let opened = LogFile::open(path, *rotation);
+                *self = Self::File(opened.map_err(|cause| WriteError::for_lines(lines, cause))?);
+                self.write(lines)
+            }
             Self::File(file) => match file.reopen_if_rotated() {
                 Ok(()) => file.stream.write(lines),
                 Err(cause) => Err(WriteError::for_lines(lines, cause)),
@@ -123,7 +142,7 @@ pub(super) struct LogFile {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Rotation {
+pub(super) struct Rotation {
     size: u64,
     keep: u8,
 }
@@ -221,6 +240,17 @@ mod tests {
 
     fn open(to: &str) -> Output {
         Output::open(&AccessLog { to: to.parse().unwrap(), ..AccessLog::default() }).unwrap()
+    }
+
+    #[test]
+    fn a_pending_file_is_created_once_that_is_possible() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("log/access.log");
+        let mut output = Output::PendingFile { path: path.clone(), rotation: None };
+        assert_eq!(output.write(b"1\n2\n").unwrap_err().lines, 2);
+        fs::create_dir(folder.path().join("log")).unwrap();
+        output.write(b"3\n").unwrap();
+        assert_eq!(fs::read_to_string(path).unwrap(), "3\n");
     }
 
     #[test]
