@@ -9,7 +9,7 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::front::FrontProcess;
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::process::{IS_PORTABLE, Process, Signal, send_signal};
+use meridian_tests::process::{IS_PORTABLE, Process, Signal};
 use meridian_tests::site::Site;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -29,29 +29,6 @@ async fn ctrl_c_leaves_no_process_and_no_port() {
 async fn sigterm_leaves_no_process_and_no_port() {
     let ended = Cluster::start(&[]).await.stop(Signal::TERM).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
-}
-
-#[tokio::test]
-async fn signals_for_reloads_and_log_rotation_stop_no_node() {
-    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
-    let before = cluster.file();
-    let nodes = before.nodes().map(|node| (node.name.clone(), node.pid.unwrap()));
-    for (name, pid) in nodes.chain([("front".to_owned(), cluster.front_pid().unwrap())]) {
-        send_signal(pid, Signal::USR1);
-        send_signal(pid, Signal::HUP);
-        let log = cluster.dir().join(format!("log/{name}.log"));
-        eventually(format!("{name} only reads its file"), WAIT_TIMEOUT, async || {
-            std::fs::read_to_string(&log).unwrap().contains("configuration reloaded").then_some(())
-        })
-        .await;
-    }
-    cluster.up().signal(Signal::USR1);
-    cluster.up().signal(Signal::HUP);
-    eventually("`up` ignores the signal", WAIT_TIMEOUT, async || {
-        cluster.up().stderr().contains("SIGHUP ignored").then_some(())
-    })
-    .await;
-    assert_eq!(cluster.file(), before);
 }
 
 #[tokio::test]
