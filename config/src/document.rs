@@ -14,7 +14,7 @@ use crate::edge::site_file::{add_defaults, is_site_file};
 use crate::key::{Key, Step};
 use crate::site_secrets::ENCRYPTED_PREFIX;
 use crate::sources::Sources;
-use crate::text::typography_hint;
+use crate::syntax_errors::{SyntaxError, list_syntax_errors};
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, display_value};
 
 /// A parsed TOML file, merged with the files that it includes.
@@ -54,21 +54,16 @@ impl<'t> Document<'t> {
     /// Parses `text`, or returns at most `max` syntax errors.
     pub(crate) fn parse(file: &str, text: &'t str, max: usize) -> Result<Self, Vec<Violation>> {
         let (root, errors) = DeTable::parse_recoverable(text);
-        let lines = LineIndex::new(text);
         if errors.is_empty() {
-            let main = SourceText { text, lines };
+            let main = SourceText { text, lines: LineIndex::new(text) };
             let root = root.into_inner();
             let included = Vec::new();
             let sources = Sources::default();
             return Ok(Self { main, included, sources, root, is_handwritten: false });
         }
-        let violation = |error: toml::de::Error| {
-            let line = error.span().map(|span| lines.line_at(span.start));
-            let hint = line.map_or_else(String::new, |line| typography_hint(text, line));
-            let rule = format!("is not valid TOML: {}{hint}", error.message());
-            Violation { line, ..KeyPath::root(file).error(rule) }
-        };
-        Err(errors.into_iter().take(max).map(violation).collect())
+        let locate =
+            |SyntaxError { line, rule }| Violation { line, ..KeyPath::root(file).error(rule) };
+        Err(list_syntax_errors(text, &errors, max).into_iter().map(locate).collect())
     }
 
     /// The root table.

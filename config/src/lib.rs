@@ -25,7 +25,7 @@
 //!
 //! Between text and role: `document` finds positions, `decode` continues after errors, `decode_error`
 //! translates serde's messages, `key` is the path of a value, `checks` has common checks,
-//! `environment` inserts variables.
+//! `environment` inserts variables, `syntax_errors` reports invalid TOML.
 //!
 //! The doc comments of the configuration structs are the source of the reference page, the example
 //! files and the JSON Schemas. `tests/config/generated.rs` describes their format.
@@ -87,3 +87,4 @@ mod decode_error;
 mod document;
 mod environment;
 mod key;
+mod syntax_errors;

@@ -38,7 +38,7 @@ pub fn check_parse_limits(text: &str) -> Result<(), String> {
 }
 
 /// The length of the first token.
-fn measure_token(text: &str) -> usize {
+pub(crate) fn measure_token(text: &str) -> usize {
     let is_space = |byte| matches!(byte, b' ' | b'\t');
     let is_separator =
         |byte| matches!(byte, b'[' | b']' | b'{' | b'}' | b'.' | b',' | b'=' | b':' | b'\n');

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::key::Key;
 use crate::site_secrets;
-use crate::text::typography_hint;
+use crate::syntax_errors::{SyntaxError, list_syntax_errors};
 
 /// Max number of reported violations.
 pub(crate) const MAX_VIOLATIONS: usize = 100;
@@ -262,9 +262,10 @@ pub(crate) fn redact_password(text: &str) -> String {
 
 /// Describes an error in the TOML `text`. Its own `Display` quotes the line, which may have a secret.
 pub fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
-    let before = text.get(..error.span().unwrap_or_default().start).unwrap_or_default();
-    let line = before.matches('\n').count() + 1;
-    format!("is not valid TOML: {}{} (line {line})", error.message(), typography_hint(text, line))
+    match list_syntax_errors(text, std::slice::from_ref(error), 1).pop() {
+        Some(SyntaxError { line: Some(line), rule }) => format!("{rule} (line {line})"),
+        _ => format!("is not valid TOML: {}", error.message()),
+    }
 }
 
 /// The message of a serde `error` without the string that it quotes, which may be a secret.
