@@ -13,7 +13,7 @@
 //!   has lost its origin
 //! - [`replica_rotation`] chooses the replica · [`replica_connection`] connects to it
 
-mod function_updates;
+pub(crate) mod function_updates;
 mod heartbeat;
 mod limit_exchange;
 mod origin_probes;

@@ -5,7 +5,8 @@
 //!
 //! `GET /v1/sites/{name}/file`: its version in the edge's file.
 //!
-//! `POST /v1/sites/{name}/preview`: what another version of it would purge.
+//! `POST /v1/sites/{name}/preview`: whether this edge would accept another version of it, and what
+//! that would purge.
 //!
 //! `POST /v1/loss-checks`: whether a change or a purge would take a site offline in an outage.
 
@@ -23,6 +24,7 @@ use meridian_edge_proxy::respond::problem;
 use crate::admin::handlers::{Admin, AsyncCall, SyncCall, auth_error_response, json_response};
 use crate::admin::purges::read_json;
 use crate::admin::traffic::{bad_request, into_response, run_blocking};
+use crate::control_plane::function_updates::load_code;
 use crate::control_plane::site_updates::outages::{describe_loss, drops_site, probe_outages};
 
 impl Admin {
@@ -33,6 +35,7 @@ impl Admin {
         }
         let preview = async {
             let value = read_json(request.into_body()).await.map_err(bad_request)?;
+            load_code(&self.edge, &name, &value, false).await;
             let preview = run_blocking(move || self.sites.preview_site(&self.edge, &name, value));
             preview
                 .await?

@@ -68,7 +68,7 @@ pub(super) async fn preload_code(edge: &Edge, frames: &[Frame], may_queue: bool)
 }
 
 /// Loads or queues the code that the site in `value` references.
-async fn load_code(edge: &Edge, site: &str, value: &Value, may_queue: bool) {
+pub(crate) async fn load_code(edge: &Edge, site: &str, value: &Value, may_queue: bool) {
     // A starting edge must load its functions before it is ready.
     let has_caught_up = edge.counters.caught_up.load(Ordering::Relaxed) != 0;
     let code_store = &edge.functions.code_store;

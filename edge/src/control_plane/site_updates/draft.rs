@@ -225,20 +225,8 @@ impl Draft<'_> {
         if self.find_managed(name) == site.as_ref() {
             return Ok(());
         }
-        let removed = count_origins(self.find_managed(name));
-        let added = count_origins(&site);
-        if added > removed {
-            let all = *self
-                .origin_count
-                .get_or_insert_with(|| count_origins(self.managed.values().map(Arc::as_ref)));
-            self.registry.check_origin_count(all + added - removed)?;
-        }
-        let before = self.find_site(name);
+        let origin_count = self.check_change(key, name, site.as_ref())?;
         let after = site.as_ref().or_else(|| self.file_sites.get(name).copied());
-        if let Some(after) = after {
-            self.validate(key, after)?;
-            function_updates::check_site(&self.registry.code_store, before, after)?;
-        }
         // While resuming, `end_resuming` compares with the journal instead.
         if !self.registry.is_resuming.load(Ordering::Relaxed) {
             let found = self.find_outdated(name, site.as_ref(), Depth::Content);
@@ -252,9 +240,32 @@ impl Draft<'_> {
             None => self.managed.remove(name),
         };
         self.replaced.entry(name.to_owned()).or_insert(old);
-        self.origin_count = self.origin_count.map(|all| all + added - removed);
+        self.origin_count = origin_count;
         self.accepted += 1;
         Ok(())
+    }
+
+    /// Decides whether `site` may become the control plane's version of `name`, also for previews.
+    /// Returns the value of `origin_count` after that change.
+    fn check_change(
+        &self,
+        key: &str,
+        name: &str,
+        site: Option<&SiteConfig>,
+    ) -> Result<Option<usize>, SiteUpdateError> {
+        let removed = count_origins(self.find_managed(name));
+        let added = count_origins(site);
+        let mut all = self.origin_count;
+        if added > removed {
+            let count_all = || count_origins(self.managed.values().map(Arc::as_ref));
+            self.registry
+                .check_origin_count(*all.get_or_insert_with(count_all) + added - removed)?;
+        }
+        if let Some(after) = site.or_else(|| self.file_sites.get(name).copied()) {
+            self.validate(key, after)?;
+            function_updates::check_site(&self.registry.code_store, self.find_site(name), after)?;
+        }
+        Ok(all.map(|all| all + added - removed))
     }
 
     /// Validates `site` together with its origins and the sites that may claim the same hosts.
