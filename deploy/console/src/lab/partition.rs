@@ -278,6 +278,15 @@ impl Partition {
         LinkChange::between(Action::Heal, &self.far_replica().name, Role::Control.as_str())
     }
 
+    /// Removes the register in AP mode, so that no conflict is left. Each replica must remove what
+    /// it has: a write from behind the cut may not have reached the others yet.
+    fn list_removals(&self) -> Vec<UndoAction> {
+        let path = format!("/v1/config/{KEY}");
+        let remove =
+            |node: &Node| UndoAction::Delete { node: node.name.clone(), path: path.clone() };
+        if self.is_ap { self.replicas.iter().map(remove).collect() } else { Vec::new() }
+    }
+
     /// Heals the partition, if there is one.
     async fn restore(&mut self, cluster: &LabCluster) -> Result<(), Problem> {
         if self.is_cut {
@@ -525,7 +534,13 @@ impl Experiment for Partition {
     }
 
     fn undo<'a>(&'a mut self, cluster: &'a LabCluster) -> StepFuture<'a> {
-        Box::pin(self.restore(cluster))
+        Box::pin(async move {
+            let mut result = self.restore(cluster).await;
+            for removal in self.list_removals() {
+                result = result.and(removal.apply(&cluster.nodes).await);
+            }
+            result
+        })
     }
 
     fn active_faults(&self) -> Vec<ActiveFault> {
@@ -535,7 +550,9 @@ impl Experiment for Partition {
     }
 
     fn undo_actions(&self) -> Vec<UndoAction> {
-        vec![UndoAction::Links(self.heal_request())]
+        let mut actions = vec![UndoAction::Links(self.heal_request())];
+        actions.extend(self.list_removals());
+        actions
     }
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http::Request;
+use http::{Request, StatusCode};
 use meridian_control_node::problem::{Code, Problem};
 use meridian_links::change::LinkChange;
 use serde::{Deserialize, Serialize};
@@ -27,22 +27,29 @@ pub(crate) enum UndoAction {
         path: String,
         body: Value,
     },
+    /// `DELETE` at the API of a node, unless there is nothing.
+    Delete {
+        node: String,
+        path: String,
+    },
 }
 
 impl UndoAction {
     pub(crate) async fn apply(&self, nodes: &Nodes) -> Result<(), Problem> {
-        let (name, path, body) = match self {
+        let (name, head, body) = match self {
             Self::Links(change) => {
                 return partitions::change_links(nodes, change).await.map(|_changed| ());
             }
-            Self::Put { node, path, body } => (node, path, body),
+            Self::Put { node, path, body } => (node, Request::put(path), Some(body)),
+            Self::Delete { node, path } => (node, Request::delete(path), None),
         };
         let not_found = || Problem::new(Code::NotFound, format!("no node {name}"));
         let node = nodes.find(name).ok_or_else(not_found)?;
-        let request = build_request(Request::put(path), Some(body))
-            .map_err(|error| Problem::new(Code::BadRequest, format!("{path}: {error}")))?;
+        let request = build_request(head, body)
+            .map_err(|error| Problem::new(Code::BadRequest, error.to_string()))?;
         let response = nodes.send(&node, request, TIMEOUT).await?;
-        if response.status().is_success() {
+        let is_absent = body.is_none() && response.status() == StatusCode::NOT_FOUND;
+        if response.status().is_success() || is_absent {
             return Ok(());
         }
         Err(Problem::new(Code::Conflict, format!("{name} answers {}", response.status())))
