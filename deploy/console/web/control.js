@@ -4,6 +4,7 @@ import { DASH, clock, count, h, keep, many, ms } from "./draw.js";
 import { at, live, on, send, watch } from "./live.js";
 import { action, notes, quoted } from "./parts.js";
 import { findProblems, lacksQuorum, nameProblem } from "./problems.js";
+import { setText } from "./traffic-common.js";
 
 const SHORT = 80; // characters of a value in the list
 
@@ -59,10 +60,8 @@ export function controlPage(page, { signal }) {
   const showRegisters = keep(registers, ({ key }) => key, ({ key }) => {
     const opener = h("summary"), whole = h("pre");
     return { element: h("tbody", {}, h("tr", {}, h("th", { scope: "row" }, key), h("td", {}, h("details", {}, opener, whole)))), show(register) {
-      const value = register.siblings ? `${register.siblings.length} values` : brief(register.value);
-      if (opener.textContent === value && !register.siblings) return;
-      opener.textContent = value;
-      whole.textContent = json(register.value ?? register.siblings, 2);
+      setText(opener, register.siblings ? `${register.siblings.length} values` : brief(register.value));
+      setText(whole, json(register.siblings ?? register.value, 2));
     } };
   });
   const cluster = () => {
@@ -81,7 +80,7 @@ export function controlPage(page, { signal }) {
     showRegisters([]);
     empty.textContent = status === 401 ? "Open the link that meridian up printed to see the configuration." : `✕ ${message}`;
   });
-  watch(signal, at("control", "v1/conflicts"), ({ conflicts: open }) => showConflicts(open.filter(({ kind }) => kind === "siblings")));
+  watch(signal, at("control", "v1/conflicts"), ({ conflicts: open }) => showConflicts(open.filter(({ kind }) => kind === "siblings")), () => showConflicts([]));
   watch(signal, at("control", "v1/pacelc"), (costs) => {
     const rows = priceRows(costs);
     price.show(rows);
