@@ -4,7 +4,8 @@
 import { waits, wire } from "./breaker.js";
 import { animate, calm, choice, h, narrow, s } from "./draw.js";
 import { lifelines } from "./lifelines.js";
-import { live, on, send, watch } from "./live.js";
+import { get, live, on, send, watch } from "./live.js";
+import { clearErrors, showError } from "./messages.js";
 import { action, guard, notes, steps } from "./parts.js";
 
 const PATIENCE = 90000; // milliseconds: a cluster may have to start
@@ -76,28 +77,36 @@ export function labPage(page, { path, signal }) {
     h("a", { href: `#lab/${one}`, "aria-current": one === name && "page" }, link)));
   const told = h("p", { class: "told", role: "status" }), moment = h("p", { class: "moment quiet" });
   const table = notes("Results", about.columns), stage = h("div", { class: "stage" });
-  let view = null, looking = null, variant = about.ways?.[1][0], drawing = null, starting = false;
+  // `latest` is the console's last experiment, or undefined until that is known; `view` is the last one of this tab.
+  let latest, offered = "", view = null, looking = null, variant = about.ways?.[1][0], drawing = null, starting = false;
 
   // Does it, and says why if it was refused.
   const attempt = async (does) => {
-    told.textContent = "";
+    clearErrors();
     looking = null;
-    try { await does(); } catch (error) { if (!signal.aborted) told.replaceChildren(h("span", { class: "fail" }, `✕ ${error.message}`)); }
+    try { await does(); } catch (error) { showError(told, error); }
   };
   const begin = () => attempt(async () => {
     const slow = setTimeout(() => { told.textContent = "Starting a separate cluster…"; }, 700);
     starting = true;
-    try { show(await send("POST", "/v1/lab", { experiment: name, ...(variant && { variant }) }, { patience: PATIENCE }), true); } finally {
+    try { show(await send("POST", "/v1/lab", { experiment: name, ...(variant && { variant }) }, { patience: PATIENCE })); } finally {
       starting = false;
       clearTimeout(slow);
+      told.textContent = "";
+      show(latest); // a start that fails has ended the previous one too
     }
-    told.textContent = "";
   });
+  const end = () => attempt(async () => {
+    show(await send("DELETE", `/v1/lab/${latest.id}`, undefined, { patience: PATIENCE }));
+    buttons.element.querySelector(".next")?.focus();
+  });
+  const findElsewhere = () => (latest?.running && latest.experiment !== name ? EXPERIMENTS[latest.experiment] : null);
   const act = (step) => (step === "begin" ? begin() : attempt(async () => show(await send("POST", `/v1/lab/${view.id}/steps`, { step }, { patience: PATIENCE }))));
   const other = () => { const [, ...all] = about.ways ?? []; return all[(all.findIndex(([way]) => way === variant) + 1) % all.length]; };
   const pick = (way) => { variant = way; const input = ways?.querySelector(`[value="${way}"]`); if (input) input.checked = true; };
   const turn = (way) => { pick(way); return begin(); };
   const forth = () => {
+    if (latest === undefined) return undefined;
     if (looking !== null) { looking = looking + 2 < view.rows.length ? looking + 1 : null; return draw(); }
     if (!view?.running) return begin();
     if (view.steps.length === 0) return undefined; // it is still being prepared
@@ -106,6 +115,8 @@ export function labPage(page, { path, signal }) {
   const back = () => { if (view?.rows.length && name !== "breaker") { looking = Math.max(0, (looking ?? view.rows.length - 1) - 1); draw(); } };
   const buttons = steps({ signal, act, forth, back });
   const ways = about.ways && guard(choice(about.ways[0], "way", about.ways.slice(1), variant, turn));
+  const again = action("Start again", { click: begin, told }), elsewhere = h("p", { class: "elsewhere", role: "status" });
+  const controls = h("div", { class: "controls" }, again, action("End the experiment", { click: end, told }));
 
   // What is drawn stays while the same takes part.
   const build = ({ lines, wall }) => {
@@ -122,28 +133,47 @@ export function labPage(page, { path, signal }) {
     drawing = { of, show: (rows) => life.show(rows.map((row) => ({ ...row, heads: heads(row), ...(about.everywhere && { on: "all" }) })), looking) };
     stage.replaceChildren(life.element, moment);
   };
+  // Buttons stay while they say the same, so that one keeps its focus.
+  const drawButtons = () => {
+    const runs = view?.running, away = findElsewhere(), last = runs && view.steps.length > 0 && !view.next && other();
+    const start = { name: "begin", text: away ? `End ${away.link}, and start this one` : view ? "Start again" : "Start", command: "meridian demo" };
+    const list = runs ? view.steps : latest === undefined ? [] : [start], next = runs ? view.next : "begin", now = JSON.stringify([list, next, last]);
+    if (now === offered) return;
+    offered = now;
+    buttons.show(list, next, last ? [action(`Now: ${last[1]}`, { class: "next", click: forth })] : []);
+    elsewhere.replaceChildren(...away ? [h("a", { href: `#lab/${latest.experiment}` }, away.link), " is still running."] : []);
+    again.hidden = !runs;
+  };
   const draw = () => {
-    const runs = view?.running, last = runs && view.steps.length > 0 && !view.next && other();
-    buttons.show(runs ? view.steps : [{ name: "begin", text: view ? "Start again" : "Start", command: "meridian demo" }], runs ? view.next : "begin",
-      last ? [action(`Now: ${last[1]}`, { class: "next", click: forth })] : []);
+    drawButtons();
+    controls.hidden = !latest?.running;
+    for (const link of chapters.children) link.classList.toggle("running", Boolean(latest?.running) && link.hash === `#lab/${latest.experiment}`);
     build(view ?? { lines: about.lines(), wall: name === "cap" });
     drawing.show?.(view?.rows ?? []);
-    moment.textContent = looking === null ? "" : `Showing the state at ${view.rows[looking].at.toFixed(1)} s. The cluster keeps running.`;
+    moment.textContent = looking === null ? "" : `Showing the state at ${view.rows[looking].at.toFixed(1)} s.${view.running ? " The cluster keeps running." : ""}`;
     table.element.hidden = !view;
     if (view) table.show(view.notes.map(({ name: row, cells }) => [row, ...cells.map(({ text, kind }) => (text ? [text, MARKS[kind]] : ["not tried", "quiet"]))]));
   };
-  function show(next, begun = false) {
-    // The console was started again, and knows of no experiment.
-    if (next === null && view?.running && !starting) next = { ...view, running: false, steps: [], next: null };
-    if (signal.aborted || next?.experiment !== name || (starting && !begun && !next.running)) return;
-    if (next.id === view?.id && next.change < view.change) return; // the stream was faster than an answer
-    view = next;
-    pick(view.variant);
+  function show(next) {
+    if (signal.aborted) return;
+    if (next && next.id === latest?.id && next.change < latest.change) return; // the stream was faster than an answer
+    // Every page follows an experiment that has just started, and the link "Lab" leads to the running one.
+    const follows = next?.running && (latest === undefined ? !path[0] : next.id !== latest?.id);
+    latest = next;
+    if (follows && next.experiment !== name) return location.replace(`#lab/${next.experiment}`);
+    if (starting && !next?.running) return; // the previous one has ended
+    if (next?.experiment === name) {
+      if (next.id !== view?.id) looking = null;
+      view = next;
+      pick(view.variant);
+    } else if (view) {
+      view = { ...view, running: false, steps: [], next: null }; // also if the console was started again
+    }
     draw();
   }
 
   page.replaceChildren(h("div", { class: "lab" },
-    h("div", { class: "guide" }, chapters, h("div", { class: "title" }, h("h1", {}, about.title), h("p", {}, about.text)), ways, buttons.element, told, table.element),
+    h("div", { class: "guide" }, chapters, h("div", { class: "title" }, h("h1", {}, about.title), h("p", {}, about.text)), elsewhere, ways, buttons.element, controls, told, table.element),
     stage));
   draw();
   on("waits", signal, (told) => { if (view?.running) drawing.move?.({ ...told, edge: view.lines[1].name }); });
@@ -152,4 +182,6 @@ export function labPage(page, { path, signal }) {
   on("state", signal, () => { if (!view) draw(); });
   // What is watched is kept alive: 45 s after the last page has left, the console heals what the experiment broke.
   watch(signal, "/v1/lab", show);
+  // From one tab to the next the stream goes on, and repeats nothing.
+  get("/v1/lab", signal).catch(() => null).then((found) => { if (latest === undefined) show(found); });
 }

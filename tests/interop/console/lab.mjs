@@ -196,6 +196,34 @@ async function orders (place) {
   claim('the verdict is still: once', await eventually(async () => await note(screen, 'Verdict') === 'with a key: once'), await screen.text())
 }
 
+// Two browsers, with an experiment that needs no cluster of its own.
+async function tabs (place) {
+  const { claim } = place
+  const first = await enter(place, 'lab/orders')
+  await first.becomes("document.querySelector('.steps button')")
+  if (!await first.see("document.querySelector('.record .say') !== null")) await next(first)
+  await said(first, 'the order book is open')
+  const second = await enter(place, 'lab/copies')
+  const openTab = name => first.see(`document.querySelector('.chapters [href="#lab/${name}"]').click(); 0`)
+  await second.becomes("document.querySelector('.steps button')")
+  claim('a running experiment can be started again', await first.press('Start again'), await first.text())
+  claim('a second browser follows to the experiment', await said(second, 'the order book is open'), await second.text())
+  const { id } = await readLab(place)
+  await first.press('with an idempotency key')
+  claim('and to its steps', await said(second, '1 order\nthe client gets'), await second.text())
+
+  await openTab('breaker')
+  claim('another tab names the running experiment', await said(first, 'Idempotency is still running'), await first.text())
+  await openTab('orders')
+  claim('its own tab shows it again', await said(first, '1 order\nthe client gets'), await first.text())
+  await first.go('lab')
+  claim('and so does the link to the lab', await first.becomes("location.hash === '#lab/orders'") && await said(first, '1 order\nthe client gets'), await first.text())
+  claim('without a new start', (await readLab(place)).id === id)
+
+  claim('it can be ended', await first.press('End the experiment') && await eventually(async () => !(await readLab(place)).running), await first.text())
+  claim('in both browsers', await second.becomes("/^1\\s*Start again$/.test(document.querySelector('.steps').innerText)"), await second.text())
+}
+
 const WIRE = "document.querySelector('.wire').textContent"
 const asking = screen => screen.becomes("document.querySelector('.waits .miss').getAttribute('d').length > 100", STARTS)
 
@@ -274,11 +302,16 @@ async function left (place) {
   await said(screen, 'v1 is everywhere', STARTS)
   await screen.press('Cut ')
   await said(screen, 'all links are cut')
+  for (const [number, text] of [[2, 'write v2'], [4, 'write v3']]) {
+    await digit(screen, number)
+    claim(`each side of the cut takes a value: ${text}`, await said(screen, text), await screen.text())
+  }
   claim('every page says what is cut', await screen.becomes("/cut off/.test(document.querySelector('.notice').innerText)") && await cut(), await screen.text())
   await screen.go('map')
   claim('it is healed once no page shows it', await screen.becomes("!/cut off/.test(document.querySelector('.notice').innerText)", SLOW) && !await cut(), await screen.text())
   const { faults } = await json(`${cluster.origins[0].admin}/v1/faults`)
   claim('no fault is left', faults.length === 0, JSON.stringify(faults))
+  await agree(place, '404,404,404') // so no conflict is left either
 }
 
 export const LAB = [
@@ -286,7 +319,8 @@ export const LAB = [
   ['lab: sick origin', sick],
   ['lab: retry storm', storm],
   ['lab: cache busting', copies],
-  ['lab: idempotency', orders]
+  ['lab: idempotency', orders],
+  ['lab: tabs and browsers', tabs]
 ]
 
 // Before a cluster whose replicas answer for themselves.
