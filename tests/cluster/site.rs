@@ -13,6 +13,7 @@ mod outage_queries;
 mod outage_report;
 mod outage_states;
 mod presets;
+mod rejections;
 mod round_trip;
 mod secrets;
 mod short_reports;

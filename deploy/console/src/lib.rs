@@ -71,6 +71,7 @@ use crate::lab::cluster::Launcher;
 use crate::load_tests::{LoadCommand, LoadTests};
 use crate::nodes::Nodes;
 use crate::service::Service;
+use crate::sites::trials::Trials;
 use crate::state::Console;
 use crate::subscriptions::Subscriptions;
 
@@ -163,6 +164,7 @@ impl BoundConsole {
             subscriptions,
             loads: Arc::new(LoadTests::new(settings.load, Arc::clone(&feed), stop.clone())),
             feed,
+            trials: Trials::default(),
             lab,
             problems: ProblemSource::new(Arc::clone(&settings.describe)),
             series: SeriesSource::default(),

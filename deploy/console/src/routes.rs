@@ -2,6 +2,7 @@
 
 use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::openapi;
+use meridian_control_wire::site_history::RollbackRequest;
 use meridian_report::outage;
 use meridian_report::problems::ProblemList;
 use meridian_report::series::SeriesView;
@@ -17,9 +18,10 @@ use crate::load_tests::request::LoadRequest;
 use crate::load_tests::{LoadList, LoadView};
 use crate::partitions::{ChangedLinks, CutRequest};
 use crate::purges::{TypedPurge, TypedPurgeResult};
-use crate::sites::edge_queries::Trial;
+use crate::sites::changes::{RolloutStart, SiteApplied, SiteRemoved, SiteSaved};
 use crate::sites::stored::SiteList;
-use crate::sites::{RolloutStart, SiteCheck, SiteEdit, SiteSaved, SiteState, SiteText, TrialStart};
+use crate::sites::trials::Trial;
+use crate::sites::{SiteCheck, SiteEdit, SiteState, SiteText, TrialStart};
 use crate::test_request::{TestRequest, TestResult};
 
 /// An endpoint and its operation.
@@ -66,9 +68,11 @@ pub(crate) enum SiteAction {
     List,
     Read,
     Save,
+    Remove,
     Check,
     ShowState,
     RollOut,
+    RollBack,
     PollTrial,
     StartTrial,
     StopTrial,
@@ -288,7 +292,13 @@ pub(crate) static ROUTES: &[Route] = &[
         operation: Operation::Site(SiteAction::Save),
     },
     Route {
-        endpoint: change("POST", "/v1/sites/{name}/check", "Validates a site file, with a diff")
+        endpoint: change("DELETE", "/v1/sites/{name}", "Removes a site from the control plane")
+            .parameters(&[Parameter::query("version", "The version that was read")])
+            .returns::<SiteRemoved>(),
+        operation: Operation::Site(SiteAction::Remove),
+    },
+    Route {
+        endpoint: change("POST", "/v1/sites/{name}/check", "Checks a site file at all edges")
             .takes::<SiteEdit>()
             .returns::<SiteCheck>(),
         operation: Operation::Site(SiteAction::Check),
@@ -303,6 +313,12 @@ pub(crate) static ROUTES: &[Route] = &[
             .takes::<RolloutStart>()
             .returns::<SiteSaved>(),
         operation: Operation::Site(SiteAction::RollOut),
+    },
+    Route {
+        endpoint: change("POST", "/v1/sites/{name}/rollback", "Restores a revision of a site")
+            .takes::<RollbackRequest>()
+            .returns::<SiteApplied>(),
+        operation: Operation::Site(SiteAction::RollBack),
     },
     Route {
         endpoint: get("/v1/sites/{name}/trial", "Shows a trial")

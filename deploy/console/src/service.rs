@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use crate::drains::check_drain;
 use crate::event_feed::Subscriber;
 use crate::routes::{self, Operation, ROUTES, Route, SiteAction};
-use crate::sites::edge_queries::poll_trial;
+use crate::sites::changes;
 use crate::sites::loss::{check_proxied, is_forced};
 use crate::sites::stored::list_sites;
 use crate::state::Console;
@@ -183,6 +183,7 @@ impl Console {
     ) -> Result<ApiResponse, Problem> {
         let ok = StatusCode::OK;
         let nodes = &*self.nodes;
+        let trials = &self.trials;
         let name = sites::parse_name(name);
         let query = head.uri.query().unwrap_or_default();
         let is_forced = is_forced(head);
@@ -190,20 +191,26 @@ impl Console {
             SiteAction::List => json(ok, &list_sites(nodes).await?),
             SiteAction::Read => json(ok, &sites::read_text(nodes, name?).await?),
             SiteAction::Save => {
-                json(ok, &sites::save_edit(nodes, name?, parse_json(body)?, is_forced).await?)
+                json(ok, &changes::save_edit(nodes, name?, parse_json(body)?, is_forced).await?)
+            }
+            SiteAction::Remove => {
+                json(ok, &changes::remove_site(nodes, name?, query, is_forced).await?)
             }
             SiteAction::Check => {
                 json(ok, &sites::check_edit(nodes, name?, parse_json(body)?).await?)
             }
             SiteAction::ShowState => json(ok, &sites::read_state(nodes, name?).await?),
             SiteAction::RollOut => {
-                json(ok, &sites::start_rollout(nodes, name?, parse_json(body)?, is_forced).await?)
+                json(ok, &changes::start_rollout(nodes, name?, parse_json(body)?, is_forced).await?)
+            }
+            SiteAction::RollBack => {
+                json(ok, &changes::roll_back(nodes, name?, parse_json(body)?, is_forced).await?)
             }
             SiteAction::StartTrial => {
-                json(ok, &sites::start_trial(nodes, name?, parse_json(body)?).await?)
+                json(ok, &sites::start_trial(nodes, trials, name?, parse_json(body)?).await?)
             }
-            SiteAction::PollTrial => json(ok, &poll_trial(nodes, name?, query, false).await?),
-            SiteAction::StopTrial => json(ok, &poll_trial(nodes, name?, query, true).await?),
+            SiteAction::PollTrial => json(ok, &trials.poll(nodes, name?, query, false).await?),
+            SiteAction::StopTrial => json(ok, &trials.poll(nodes, name?, query, true).await?),
         })
     }
 

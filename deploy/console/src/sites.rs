@@ -1,9 +1,9 @@
-//! `/v1/sites/...`: lists, checks, tries and saves sites as text. The page gets history and
-//! rollouts through `nodes`.
+//! `/v1/sites/...`: reads and checks sites as text. The page gets their history and ends rollouts
+//! through `nodes`.
 //!
+//! - `changes` saves and removes them · `trials` tries them · `loss` guards purges in an outage
 //! - `stored` reads and writes registers · `edge_queries` queries edges · `draft` converts between
-//!   a site and its text, with `comments` and `layout` · `loss` guards purges in an
-//!   outage
+//!   a site and its text, with `comments` and `layout`
 //!
 //! # Invariants
 //! - An edit names the version that it started from, and is written only if that is still the
@@ -12,34 +12,38 @@
 //! - No response has a stored secret, and no text makes the console read a file or an environment
 //!   variable.
 
+pub(crate) mod changes;
 mod comments;
 mod draft;
-pub(crate) mod edge_queries;
+mod edge_queries;
 mod layout;
 pub(crate) mod loss;
 pub(crate) mod stored;
 #[cfg(test)]
 mod tests;
+pub(crate) mod trials;
 
 use std::collections::BTreeMap;
 
 use meridian_config::host_pattern::HostPattern;
-use meridian_config::shared::Scope;
 use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
 use meridian_control_wire::site_purge::pick_host;
 use meridian_control_wire::trial::TrialRequest;
+use meridian_report::sites::Source;
+use meridian_report::sites::check::CheckPurpose;
 use meridian_report::sites::home::SiteHome;
-use meridian_report::sites::{Source, trial};
+use meridian_report::text::format_list;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::nodes::{Nodes, to_problem};
-use crate::sites::draft::{Draft, Finding, OriginalSite};
-use crate::sites::edge_queries::{EdgeSiteState, Trial};
+use crate::nodes::Nodes;
+use crate::sites::draft::{Draft, Finding, OriginalSite, locate_refusal};
+use crate::sites::edge_queries::{EdgeSiteState, check_at_edges};
 use crate::sites::stored::{StoredSite, read_control};
+use crate::sites::trials::{Trial, Trials};
 
 /// A site as a site file.
 #[derive(Serialize, JsonSchema)]
@@ -74,17 +78,6 @@ pub(crate) struct TrialStart {
     seconds: u64,
 }
 
-/// Starts a staged rollout.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct RolloutStart {
-    edit: SiteEdit,
-    /// The regions in order. The others follow last.
-    stages: Vec<String>,
-    /// The min duration of a stage, such as `2m`.
-    hold: String,
-}
-
 /// The result of a check.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct SiteCheck {
@@ -94,15 +87,6 @@ pub(crate) struct SiteCheck {
     warnings: Vec<Finding>,
     /// The hunks of a unified diff; empty with errors.
     diff: String,
-}
-
-/// The site is written, or its rollout has started.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct SiteSaved {
-    /// The version for a further edit. The end of a rollout changes it.
-    version: String,
-    /// Why its comments were not saved.
-    comments_error: Option<String>,
 }
 
 /// Where a site is in use.
@@ -169,10 +153,26 @@ pub(crate) async fn check_edit(
     edit: SiteEdit,
 ) -> Result<SiteCheck, Problem> {
     let stored = StoredSite::read(nodes, name).await?.require_version(&edit.version)?;
-    Ok(match with_original(&stored, move |original| original.parse_edit(&edit.text)).await? {
-        Ok(Draft { warnings, diff, .. }) => SiteCheck { warnings, diff, errors: Vec::new() },
-        Err(errors) => SiteCheck { errors, ..SiteCheck::default() },
-    })
+    let text = edit.text.clone();
+    let draft = with_original(&stored, move |original| original.parse_edit(&text)).await?;
+    let Draft { value, mut warnings, diff, .. } = match draft {
+        Ok(draft) => draft,
+        Err(errors) => return Ok(SiteCheck { errors, ..SiteCheck::default() }),
+    };
+    match check_at_edges(nodes, &stored.name, &value, CheckPurpose::DryRun).await {
+        Ok(preview) => {
+            if let Some(first) = preview.unknown.first() {
+                let edges = format_list(preview.unknown.iter().map(|one| &one.edge));
+                let message = format!("not checked at {edges}: {}", first.error);
+                warnings.push(Finding { line: None, message });
+            }
+            Ok(SiteCheck { warnings, diff, errors: Vec::new() })
+        }
+        Err(refusal) => {
+            let errors = locate_refusal(&refusal.to_string(), &edit.text);
+            Ok(SiteCheck { errors, ..SiteCheck::default() })
+        }
+    }
 }
 
 async fn accept_edit(
@@ -189,80 +189,15 @@ async fn accept_edit(
     Ok((stored, draft))
 }
 
-/// Refuses a write in the wrong place, or one that loses the site in an outage. Stores the site of
-/// `up` before its first change, so that this can be rolled back. Returns whether it did.
-async fn prepare_write(
-    nodes: &Nodes,
-    stored: &mut StoredSite,
-    draft: &Draft,
-    is_forced: bool,
-) -> Result<bool, Problem> {
-    let initial = match stored.home.clone() {
-        SiteHome::Control { initial } => initial,
-        SiteHome::File { refusal } => return Err(Problem::new(Code::Conflict, refusal)),
-    };
-    if !is_forced {
-        loss::check_change(nodes, stored.name.as_str(), Some(&draft.value), false).await?;
-    }
-    let Some(initial) = initial else { return Ok(false) };
-    stored.write_site(nodes, &initial).await?;
-    Ok(true)
-}
-
-/// The number of the newest revision; 0 without a history.
-async fn read_revision(nodes: &Nodes, name: &SiteName) -> Result<u64, Problem> {
-    let history = read_control::<Value>(nodes, &format!("/v1/sites/{name}/history")).await?;
-    Ok(history.and_then(|history| history.pointer("/revisions/0/revision")?.as_u64()).unwrap_or(0))
-}
-
-pub(crate) async fn save_edit(
-    nodes: &Nodes,
-    name: SiteName,
-    edit: SiteEdit,
-    is_forced: bool,
-) -> Result<SiteSaved, Problem> {
-    let (mut stored, draft) = accept_edit(nodes, name, edit).await?;
-    prepare_write(nodes, &mut stored, &draft, is_forced).await?;
-    stored.write_site(nodes, &draft.value).await?;
-    Ok(save_comments(nodes, stored, &draft).await)
-}
-
-pub(crate) async fn start_rollout(
-    nodes: &Nodes,
-    name: SiteName,
-    start: RolloutStart,
-    is_forced: bool,
-) -> Result<SiteSaved, Problem> {
-    // Read before the version is checked, so that `from` covers every later change.
-    let mut from = read_revision(nodes, &name).await?;
-    let target = format!("/v1/sites/{name}/rollout");
-    let (mut stored, draft) = accept_edit(nodes, name, start.edit).await?;
-    if prepare_write(nodes, &mut stored, &draft, is_forced).await? {
-        from += 1;
-    }
-    let body =
-        json!({"value": draft.value, "stages": start.stages, "hold": start.hold, "from": from});
-    nodes.connect_control()?.post::<Value>(&target, &body).await.map_err(to_problem)?;
-    Ok(save_comments(nodes, stored, &draft).await)
-}
-
-async fn save_comments(nodes: &Nodes, mut stored: StoredSite, draft: &Draft) -> SiteSaved {
-    let result = stored.write_comments(nodes, draft).await;
-    SiteSaved {
-        version: stored.compute_version(),
-        comments_error: result.err().map(|problem| problem.detail),
-    }
-}
-
 /// Starts a trial of an edit at all edges. Trials check no credentials, so the edges get dummies in
 /// place of the stored secrets.
 pub(crate) async fn start_trial(
     nodes: &Nodes,
+    trials: &Trials,
     name: SiteName,
     start: TrialStart,
 ) -> Result<Trial, Problem> {
     let (stored, draft) = accept_edit(nodes, name, start.edit).await?;
     let body = TrialRequest { id: start.id, site: draft.masked, seconds: start.seconds };
-    let edges = nodes.connect_edges(Scope::Operate);
-    Ok(edge_queries::collect_reports(trial::start_trial(&edges, stored.name.as_str(), &body).await))
+    Ok(trials.start(nodes, stored.name, body).await)
 }

@@ -12,6 +12,7 @@ use crate::events::EventSource;
 use crate::lab::Lab;
 use crate::load_tests::LoadTests;
 use crate::nodes::Nodes;
+use crate::sites::trials::Trials;
 use crate::subscriptions::Subscriptions;
 
 #[derive(Debug)]
@@ -22,6 +23,7 @@ pub(crate) struct Console {
     pub(crate) feed: Arc<EventFeed>,
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) loads: Arc<LoadTests>,
+    pub(crate) trials: Trials,
     pub(crate) lab: Arc<Lab>,
     pub(crate) problems: ProblemSource,
     pub(crate) series: SeriesSource,

@@ -13,8 +13,16 @@ import { action } from "./parts.js";
  * @property {() => string} findObstacle Why the edit cannot be used now.
  */
 
+const TIMEOUT = 45_000; // a change waits for the edges, before and after it is written
+
+/** What the list shows once, about the site that was just deleted. */
+export const removal = { message: "" };
+
 /** @type {(method: string, path: string, body?: unknown) => Promise<any>} */
-export const call = (method, path, body) => send(method, path, body);
+export const call = (method, path, body) => send(method, path, body, { patience: TIMEOUT });
+
+/** @param {string} text */
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /** @type {(text: string, options: { told: Element, click: () => unknown, command: string, bars?: () => string, class?: string }) => HTMLButtonElement} */
 export const createAction = action;

@@ -3,7 +3,7 @@
 import { h, many } from "./draw.js";
 import { at } from "./live.js";
 import { refresh } from "./parts.js";
-import { call, createAction, createStatus, drawDiff, showError } from "./sites-common.js";
+import { call, createAction, createStatus, drawDiff, removal, showError } from "./sites-common.js";
 import { createEditor, drafts } from "./sites-editor.js";
 import { drawHistory } from "./sites-history.js";
 import { createRolloutView, drawRolloutForm } from "./sites-rollout.js";
@@ -12,10 +12,11 @@ import { setText, startPolling } from "./traffic-common.js";
 
 /**
  * @typedef {{ version: string, purge_host: string, edges: Record<string, { state: string, detail?: string }>, rollout: import("./sites-rollout.js").Rollout | null }} State
+ * @typedef {{ edges: string[], failure: string | null }} Applied
  * @typedef {import("./sites-common.js").Edit} Edit
  */
 
-const POLL_INTERVAL = 1500, APPLY_TIMEOUT = 10_000;
+const POLL_INTERVAL = 1500;
 const CHANGED = "This site has changed since you opened it.";
 /** @type {Record<string, string>} */
 const NOTES = { new: "This site is not saved yet.", file: "This site comes from the options of meridian up. A save moves it to the control plane." };
@@ -33,21 +34,19 @@ function describeEdges(edges) {
     problems.map(([edge, { state, detail }]) => `✕ ${state === "rejected" ? "Rejected by" : "No data from"} ${edge}: ${detail}`).join("\n")];
 }
 
-/**
- * Purges once the edges have the site: before that, they would fill their caches under the old rules.
- * @param {string} name
- */
-async function purgeSite(name) {
+/** @type {(applied: Applied, done: string) => string} Says `done` only if the edges have applied the change. */
+function describeApplied({ edges, failure }, done) {
+  if (failure) return `✕ The control plane has the change, but ${failure}`;
+  return edges.length > 0 ? `✓ ${done}` : "The control plane has the change, but no edge has confirmed it.";
+}
+
+/** @type {(name: string, applied: Applied) => Promise<string>} */
+async function purgeSite(name, { failure }) {
+  if (failure) return "\nNothing is purged: that edge would fill its cache under the old rules again.";
   try {
-    const deadline = Date.now() + APPLY_TIMEOUT;
-    let state = await readState(name);
-    const isBehind = () => Object.values(state.edges).some((edge) => edge.state === "different");
-    while (isBehind() && Date.now() < deadline) {
-      await new Promise((resolve) => setTimeout(resolve, 250));
-      state = await readState(name);
-    }
-    const { edges } = await call("POST", at("control", "v1/purges?ack=effective&timeout=5s"), { selectors: [{ host: state.purge_host }] });
-    return `Purged at ${edges.acked} of ${edges.partial ? "at least " : ""}${many(edges.total, "edge")}.${isBehind() ? " Purge again once all edges use the site." : ""}`;
+    const host = (await readState(name)).purge_host;
+    const { edges } = await call("POST", at("control", "v1/purges?ack=effective&timeout=5s"), { selectors: [{ host }] });
+    return `Purged at ${edges.acked} of ${edges.partial ? "at least " : ""}${many(edges.total, "edge")}.`;
   } catch (error) {
     return `✕ The purge failed: ${Object(error).message}`;
   }
@@ -69,7 +68,7 @@ const createChanges = (name, getEdit) => ({
   async save(purges) {
     const saved = await call("PUT", `/v1/sites/${name}`, getEdit());
     drafts.delete(name);
-    return `✓ Saved. ${purges ? await purgeSite(name) : ""}${describeComments(saved)}`;
+    return `${describeApplied(saved.applied, "Saved.")} ${purges ? await purgeSite(name, saved.applied) : ""}${describeComments(saved)}`;
   },
   /** @param {object} order */
   async rollOut(order) {
@@ -80,10 +79,23 @@ const createChanges = (name, getEdit) => ({
   },
   /** @param {{ to: number }} order */
   async rollBack(order) {
-    await call("POST", at("control", `v1/sites/${name}/rollback`), { ...order, keep_cached: true });
-    return `✓ Rolled back to revision ${order.to}.`;
+    return describeApplied(await call("POST", `/v1/sites/${name}/rollback`, order), `Rolled back to revision ${order.to}.`);
+  },
+  /** @param {string} version */
+  async remove(version) {
+    const { applied, is_in_file: isInFile } = await call("DELETE", `/v1/sites/${name}?version=${version}`);
+    drafts.delete(name);
+    removal.message = describeApplied(applied, `Site ${name} is deleted${isInFile ? " from the control plane. Edges use the one in their files" : ""}.`);
+    location.hash = "sites";
   },
 });
+
+/** @type {(name: string, remove: () => unknown) => HTMLElement} */
+function drawRemoval(name, remove) {
+  const told = createStatus(), click = () => confirm(`Delete site ${name}?\n\nEdges stop serving it, and drop its cache.`) && remove();
+  return h("section", {}, h("h2", {}, "Delete"), h("div", { class: "row" }, createAction("Delete this site", { command: `meridian site remove ${name}`, told, click })),
+    h("small", {}, "Its history stays: ", h("code", {}, `meridian site rollback ${name}`), " restores it."), told);
+}
 
 /** @type {(page: HTMLElement, name: string, left: AbortSignal, message?: unknown) => Promise<void>} */
 export async function openSite(page, name, left, message) {
@@ -124,7 +136,8 @@ export async function openSite(page, name, left, message) {
         createAction("Save to all edges", { command: `meridian site put ${name} FILE`, class: "next", told, bars: () => refusal || findObstacle(), click: () => apply(() => changes.save(purge.checked)) }),
         createAction("Discard", { command: "", told, bars: () => (drafts.has(name) ? "" : "No changes."), click: discard }),
         h("label", { class: "tick" }, purge, "Purge on save")), told),
-      stored.source !== "new" && [drawTrial(site), !refusal && drawRolloutForm(site, (order) => apply(() => changes.rollOut(order)))]),
+      stored.source !== "new" && [drawTrial(site), !refusal && drawRolloutForm(site, (order) => apply(() => changes.rollOut(order)))],
+      stored.source === "control" && drawRemoval(name, () => apply(() => changes.remove(stored.version)))),
     stored.source === "control" && drawHistory(name, (order) => apply(() => changes.rollBack(order)))));
   if (message !== undefined) { outcome.focus(); scrollTo(0, 0); }
   startPolling(signal, POLL_INTERVAL, async () => {
@@ -133,6 +146,8 @@ export async function openSite(page, name, left, message) {
     rollout.show(state.rollout);
     setText(use, stored.source === "new" || rollout.isRunning() ? "" : summary);
     setText(problems, errors);
+    const isRejected = Object.values(state.edges).some((edge) => edge.state === "rejected");
+    if (isRejected && String(message).startsWith("✓")) outcome.replaceChildren(); // by an edge that has returned since
     const isStaged = staged.get(name) === area.value;
     if (isStaged && state.rollout?.state === "done") drafts.delete(name);
     if (!rollout.isRunning()) staged.delete(name);

@@ -1,6 +1,7 @@
 // The text of a site with line numbers, and its errors and diff while it is typed.
 
 import { h } from "./draw.js";
+import { on } from "./live.js";
 import { refresh } from "./parts.js";
 import { call, drawDiff } from "./sites-common.js";
 
@@ -83,6 +84,10 @@ export function createEditor(name, stored, signal) {
   area.addEventListener("input", () => {
     if (area.value === stored.text) drafts.delete(name); else drafts.set(name, getEdit());
     scheduleCheck();
+  });
+  // What the edges have found depends on them, and on the other sites.
+  on("change", signal, (/** @type {{ what: string }} */ { what }) => {
+    if (findings.firstChild && (what === "config" || what === "node")) checkAfter(CHECK_DELAY);
   });
   scheduleCheck();
   const element = h("section", {}, h("h2", {}, "Site file"), h("div", { class: "editor" }, gutter, area), findings,

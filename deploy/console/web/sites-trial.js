@@ -1,30 +1,26 @@
 // A trial: the edges evaluate the edited site on live traffic without applying it.
 
 import { choice, count, h, many, percent } from "./draw.js";
-import { call, createAction, createStatus, drawTable, showError } from "./sites-common.js";
+import { call, capitalize, createAction, createStatus, drawTable, showError } from "./sites-common.js";
 import { describeUnreachable, setText, startPolling } from "./traffic-common.js";
 
 /**
- * @typedef {Record<"hits" | "refused" | "redirected", number>} Counts
- * @typedef {{ running: boolean, requests: number, conflicts: number, current: Counts, proposed: Counts, examples: { url: string, inputs: string[], difference?: string }[] }} Report
+ * @typedef {Record<"hit_ratio" | "refused" | "redirected", number>} Counts
+ * @typedef {{ url: string, inputs: string[], difference?: string }} Example
+ * @typedef {{ requests: number, conflicts: number, undecided: boolean, current: Counts, proposed: Counts, examples: Example[] }} Outcome
  */
 
-/** @param {Report[]} reports */
-function drawResult(reports) {
-  /** @param {(report: Report) => number} read */
-  const sum = (read) => reports.reduce((total, report) => total + read(report), 0);
-  const requests = sum((one) => one.requests), conflicts = sum((one) => one.conflicts);
+/** @param {{ outcome: Outcome, objection: string | null }} trial */
+function drawResult({ outcome, objection }) {
+  const { requests, undecided, examples } = outcome;
   if (requests === 0) return [h("p", {}, "No requests.")];
-  const all = reports.flatMap((one) => one.examples), examples = new Map(all.map(({ url, inputs }) => [url, inputs.join(" ")]));
-  const verdict = all.length > 0 && all.every((one) => one.difference)
-    ? h("p", { class: "miss" }, `Cannot decide: these pages differ even between identical requests or repeat their query, first at ${all[0].difference}`)
-    : h("p", { class: "fail" }, `✕ Do not apply this file: ${many(conflicts, "request")} would have received a wrong response.`);
-  return [
-    drawTable([many(requests, "request"), "Hit ratio", "Denied", "Redirected"], /** @type {const} */ (["current", "proposed"]).map((key) =>
-      [key, percent(sum((one) => one[key].hits) / requests), count(sum((one) => one[key].refused)), count(sum((one) => one[key].redirected))])),
-    ...conflicts === 0 ? [h("p", {}, "No conflicts. Both began with an empty cache.")] : [
-      verdict, drawTable(["URL", "Requests differed in"], [...examples].slice(0, 10))],
-  ];
+  const figures = drawTable([many(requests, "request"), "Hit ratio", "Denied", "Redirected"], /** @type {const} */ (["current", "proposed"]).map((key) =>
+    [key, percent(outcome[key].hit_ratio), count(outcome[key].refused), count(outcome[key].redirected)]));
+  if (!objection) return [figures, h("p", {}, "No conflicts. Both began with an empty cache.")];
+  const verdict = undecided
+    ? h("p", { class: "miss" }, `Cannot decide: these pages differ even between identical requests or repeat their query, first at ${examples[0].difference}`)
+    : h("p", { class: "fail" }, `✕ ${capitalize(objection)}.`);
+  return [figures, verdict, drawTable(["URL", "Requests differed in"], examples.slice(0, 10).map(({ url, inputs }) => [url, inputs.join(" ")]))];
 }
 
 /** @param {import("./sites-common.js").Site} site */
@@ -32,20 +28,20 @@ export function drawTrial({ name, signal, getEdit, findObstacle }) {
   const told = createStatus(), result = h("div", { class: "result" }), path = `/v1/sites/${name}/trial`;
   const outdated = h("p", { class: "miss", hidden: true }, "The file has changed since this trial started.");
   let id = "", seconds = 60, text = "";
-  /** @type {Record<string, Report>} The last of each edge, so that one that fails does not hide its conflicts. */
-  let reports = {};
   /** @type {(method: string, body?: object) => Promise<void>} */
   const update = async (method, body) => {
     const own = id, trial = await call(method, `${path}?id=${id}`, body);
     if (own !== id) return;
-    const all = Object.values(Object.assign(reports, trial.reports)), isRunning = Object.values(trial.reports).some((one) => one.running);
+    const { edges } = trial.outcome, isRunning = Object.values(trial.reports).some((one) => one.running);
     if (!isRunning) id = "";
+    const hadFocus = start === document.activeElement || stop === document.activeElement;
     [start.hidden, stop.hidden] = [isRunning, !isRunning];
-    setText(told, all.length === 0 ? "The trial did not start." : `${isRunning ? "Running" : "Ended"} at ${many(all.length, "edge")}.`);
-    result.replaceChildren(...drawResult(all), h("p", { class: "fail" }, describeUnreachable(trial.unreachable)));
+    if (hadFocus) (isRunning ? stop : start).focus();
+    setText(told, edges === 0 ? "The trial did not start." : `${isRunning ? "Running" : "Ended"} at ${many(edges, "edge")}.`);
+    result.replaceChildren(...drawResult(trial), h("p", { class: "fail" }, describeUnreachable(trial.unreachable)));
   };
   const start = createAction("Start the trial", { command: `meridian site try ${name} FILE`, told, bars: findObstacle, click: () => {
-    [id, text, reports] = [Math.random().toString(36).slice(2), getEdit().text, {}];
+    [id, text] = [Math.random().toString(36).slice(2), getEdit().text];
     return update("PUT", { edit: getEdit(), id, seconds });
   } });
   const stop = createAction("Stop the trial", { command: "", told, click: () => update("DELETE") });

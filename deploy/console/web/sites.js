@@ -2,7 +2,7 @@
 
 import { h, many } from "./draw.js";
 import { on } from "./live.js";
-import { call, createAction, createStatus, drawTable, labelInput, showError } from "./sites-common.js";
+import { call, createAction, createStatus, drawTable, labelInput, removal, showError } from "./sites-common.js";
 import { openSite } from "./sites-detail.js";
 import { drafts } from "./sites-editor.js";
 import { getCluster } from "./traffic-common.js";
@@ -49,7 +49,10 @@ async function openList(page, signal) {
   };
   filter.addEventListener("input", show);
   show();
-  page.replaceChildren(h("h1", {}, many(sites.length, "site")), h("div", { class: "panes" }, h("section", { class: "list" }, filter, list), drawAddForm()));
+  const outcome = h("p", { class: "status", tabindex: -1 }, removal.message);
+  page.replaceChildren(h("h1", {}, many(sites.length, "site")), outcome, h("div", { class: "panes" }, h("section", { class: "list" }, filter, list), drawAddForm()));
+  if (removal.message) outcome.focus();
+  removal.message = "";
 }
 
 /** @type {(page: HTMLElement, route: { path: string[], signal: AbortSignal }) => void} */
@@ -60,9 +63,12 @@ export function drawPage(page, { path: [name], signal }) {
     if (isOpen || !getCluster()) return;
     isOpen = true;
     status.textContent = "Loading…";
-    await (name ? openSite(page, encodeURIComponent(name), signal) : openList(page, signal)).catch((error) => showError(status, error));
+    await (name ? openSite(page, encodeURIComponent(name), signal) : openList(page, signal)).catch((error) => {
+      isOpen = false;
+      showError(status, error);
+    });
   };
   page.replaceChildren(h("h1", {}, "Sites"), status);
-  on("cluster", signal, open);
+  on("cluster recovery", signal, open);
   open();
 }

@@ -1,14 +1,19 @@
 //! The sites of a cluster, wherever they are defined.
 //!
-//! - [`home`] where a site may be changed · [`loss`] whether a change takes it offline · [`trial`]
-//!   the trial of a new version · [`secrets`] hides its secrets
+//! - [`home`] where a site may be changed · [`check`] whether the edges would accept a change ·
+//!   [`loss`] whether it takes the site offline · [`confirm`] whether they have applied it
+//! - [`remove`] removes a site · [`trial`] the trial of a new version · [`secrets`] hides its secrets
 
+pub mod check;
+pub mod confirm;
 pub mod home;
 pub mod loss;
+pub mod remove;
 pub mod secrets;
 pub mod trial;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use meridian_config::stored_site::upgrade_site;
 use meridian_control_wire::edge_status::EdgeStatus;
@@ -19,11 +24,13 @@ use serde_json::Value;
 
 use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
-use crate::edges::{Edge, call_edges};
+use crate::edges::{Edge, Unreachable, call_edges, split_responses};
 use crate::sites::secrets::remove_secrets;
 
 /// Prefix of the keys that hold sites.
 pub const SITE_PREFIX: &str = "site/";
+
+const EDGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where a site is defined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
@@ -91,6 +98,30 @@ pub async fn locate_sites<'e>(
     found
 }
 
+/// What the edges have under the name of a site.
+#[derive(Debug)]
+pub struct EdgeSite {
+    /// The name of the first edge that runs the site, and the site.
+    pub found: Option<(String, Value)>,
+    /// The edges that have not told whether they run it.
+    pub unreachable: Vec<Unreachable>,
+}
+
+/// The site `name` as edges run it. `with_secrets` is for moving it to the control plane: that
+/// result must not be shown.
+pub async fn fetch_edge_site(edges: &[Edge], name: &str, with_secrets: bool) -> EdgeSite {
+    let query = if with_secrets { "?secrets=stored" } else { "" };
+    let target = &format!("/v1/sites/{}{query}", encode_query(name));
+    let calls = call_edges(edges, |edge| async move {
+        edge.api.clone().with_timeout(EDGE_TIMEOUT).get::<Value>(target).await
+    });
+    let mut responses = calls.await;
+    responses.retain(|(_, response)| !response.as_ref().is_err_and(ClientError::is_not_found));
+    let (sites, unreachable) = split_responses(responses);
+    let found = sites.into_iter().next().map(|(edge, site)| (edge, upgrade_site(site)));
+    EdgeSite { found, unreachable }
+}
+
 /// Why `edge` rejects the site `name`, if it does.
 pub async fn find_rejection(edge: &Client, name: &str) -> Result<Option<String>, ClientError> {
     let mut problems = edge.get::<EdgeStatus>("/v1/status").await?.problems.into_iter();
@@ -99,10 +130,11 @@ pub async fn find_rejection(edge: &Client, name: &str) -> Result<Option<String>,
 }
 
 /// Whether `edge` uses `site` as the site `name`, as far as that is visible without the secrets.
+/// `null` is no site.
 pub async fn is_in_use(edge: &Client, name: &str, site: &Value) -> Result<bool, ClientError> {
     match edge.get(&format!("/v1/sites/{name}")).await {
         Ok(actual) => Ok(is_same_site(&actual, site)),
-        Err(error) if error.is_not_found() => Ok(false),
+        Err(error) if error.is_not_found() => Ok(site.is_null()),
         Err(error) => Err(error),
     }
 }

@@ -1,5 +1,18 @@
 //! Text for people.
 
+/// Max entries of a list in a line of text.
+const MAX_LISTED: usize = 8;
+
+/// The first of `texts` with commas, and the number of the others.
+pub fn format_list<'t>(texts: impl IntoIterator<Item = &'t String>) -> String {
+    let mut texts = texts.into_iter().map(String::as_str);
+    let first = texts.by_ref().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
+    match texts.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
 /// Quotes `word` for a POSIX shell or fish.
 pub fn quote_word(word: &str) -> String {
     shlex::Quoter::new().allow_nul(true).quote(word).expect("only NUL can fail").into_owned()

@@ -85,7 +85,7 @@ pub(crate) struct ConfigResolveArgs {
     /// JSON, or @FILE (JSON, or TOML if it ends in .toml), or - for JSON on standard input
     #[arg(value_name = "VALUE|@FILE|-", default_value = "-", hide_default_value = true)]
     pub(crate) value: String,
-    /// Go ahead even if it purges a whole site whose origin is down
+    /// Go ahead even if it purges a whole site whose origin is down, or edges would reject the site
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -110,7 +110,7 @@ pub(crate) struct ConfigSetArgs {
     /// sets a nested key
     #[arg(value_name = "NAME=VALUE", required = true)]
     pub(crate) changes: Vec<String>,
-    /// Go ahead even if it purges a whole site whose origin is down
+    /// Go ahead even if it purges a whole site whose origin is down, or edges would reject the site
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]

@@ -99,7 +99,7 @@ pub(crate) struct SiteRollbackArgs {
     /// Purge only what the change requires; this is the default
     #[arg(long, conflicts_with = "purge")]
     pub(crate) keep_cached: bool,
-    /// Go ahead even if it purges a whole site whose origin is down
+    /// Go ahead even if it purges a whole site whose origin is down, or only some edges accept it
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -206,7 +206,7 @@ pub(crate) struct SitePutArgs {
     /// Also purge the site, so that cached responses follow the new rules
     #[arg(long)]
     pub(crate) purge: bool,
-    /// Go ahead even if it purges a whole site whose origin is down
+    /// Go ahead even if it purges a whole site whose origin is down, or only some edges accept it
     #[arg(long)]
     pub(crate) force: bool,
     /// Roll it out to these regions in order, then to the rest; roll back if errors or origin requests rise

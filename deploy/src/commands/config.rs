@@ -27,7 +27,7 @@ use crate::cli::config::{
 };
 use crate::commands::config::assign::assign_field;
 use crate::commands::config::example::print_example;
-use crate::commands::config::site::{WITH_SECRETS, check_origins, fetch_edge_site};
+use crate::commands::config::site::{check_register, find_running_site};
 use crate::commands::run::runtime;
 use crate::commands::site::home::Home;
 use crate::commands::site::loss::check_change;
@@ -66,7 +66,8 @@ fn run_get(args: &ConfigGetArgs) -> Result<(), CommandError> {
     let runtime = runtime(1)?;
     let read = runtime.block_on(target.control.get_with_etag(&register_path(&args.key)));
     if read.as_ref().is_err_and(ClientError::is_not_found)
-        && let Some((edge, site)) = runtime.block_on(fetch_edge_site(&target, &args.key, ""))?
+        && let Some((edge, site)) =
+            runtime.block_on(find_running_site(&target, &args.key, false))?
     {
         print_notice(&format!("from the configuration file of {edge}"));
         let found = json!({"key": args.key, "value": site, "edge": edge});
@@ -85,8 +86,8 @@ fn run_put(args: &ConfigPutArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
     let written = runtime(1)?.block_on(async {
         let home = Home::check(&target, &args.key).await?;
-        check_origins(&target, &args.key, &value).await?;
         if !args.force {
+            check_register(&target, &args.key, &value).await?;
             check_change(&target, &args.key, Some(&value), false).await?;
         }
         let mut etag = args.if_match.clone();
@@ -115,8 +116,8 @@ fn run_set(args: &ConfigSetArgs) -> Result<(), CommandError> {
         for change in &args.changes {
             assign_field(&mut value, change).map_err(CommandError::Usage)?;
         }
-        check_origins(&target, &args.key, &value).await?;
         if !args.force {
+            check_register(&target, &args.key, &value).await?;
             check_change(&target, &args.key, Some(&value), false).await?;
         }
         let etag = home.store_initial(&value).await?.or(etag);
@@ -136,7 +137,7 @@ pub(crate) async fn fetch_effective(
     if let Some(found) = fetch_value(&target.control, key).await? {
         return Ok(found);
     }
-    let from_file = fetch_edge_site(target, key, WITH_SECRETS).await?;
+    let from_file = find_running_site(target, key, true).await?;
     Ok((from_file.map_or_else(|| json!({}), |(_edge, site)| site), None))
 }
 

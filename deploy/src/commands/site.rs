@@ -1,6 +1,6 @@
 //! `meridian site`: adds, shows and removes the sites of the control plane, and tests site files.
 
-pub(crate) mod confirm;
+mod confirm;
 mod history;
 pub(crate) mod home;
 pub(crate) mod loss;
@@ -24,7 +24,9 @@ use meridian_control_wire::site_change::{HOME_PREFIX, SiteInFile};
 use meridian_control_wire::site_purge::pick_host;
 use meridian_control_wire::wait::PurgeWait;
 use meridian_edge::fingerprint::ALL_PATHS;
+use meridian_report::sites::confirm::NotApplied;
 use meridian_report::sites::home::{list_file_sites, read_home};
+use meridian_report::sites::remove::{self, Removal};
 use meridian_report::sites::secrets::Secrets;
 use meridian_report::sites::{self, Source, is_same_site};
 use serde::Serialize;
@@ -35,14 +37,14 @@ use crate::cli::site::{
     SiteWriteArgs,
 };
 use crate::cli::target::TargetArgs;
-use crate::commands::config::site::{check_origins, fetch_edge_site, list_visible_edges};
-use crate::commands::config::{fetch_ap_etag, fetch_value, register_path, write_register};
+use crate::commands::config::site::{find_running_site, list_visible_edges};
+use crate::commands::config::{fetch_ap_etag, fetch_value, write_register};
 use crate::commands::purge::{check_outcome, random_key, send_purge};
 use crate::commands::run::runtime;
-use crate::commands::site::confirm::Confirmation;
+use crate::commands::site::confirm::{begin_confirmation, check_confirmed};
 use crate::commands::site::home::{Home, connect_edges};
 use crate::commands::site::loss::check_change;
-use crate::commands::site::preview::Preview;
+use crate::commands::site::preview::{add_purge, check_site, describe_preview, select_purpose};
 use crate::commands::site::site_file::{LoadedSite, export_site, format_key, read_site};
 use crate::error::CommandError;
 use crate::numbers::format_count;
@@ -87,7 +89,7 @@ async fn add_site(args: &SiteAddArgs) -> Result<(), CommandError> {
             "site {name} exists: `meridian site put` replaces it"
         )));
     }
-    write_site(&target, None, &site, without_defaults(&site), write, false).await
+    write_site(&target, None, &site, without_defaults(&site), write, PutOptions::default()).await
 }
 
 /// Copies a site from the files of the edges to the control plane.
@@ -127,7 +129,7 @@ async fn move_site(args: &SiteMoveArgs) -> Result<(), CommandError> {
     Secrets::extract_encrypted(&mut masked);
     let site = site_from_json(name.as_str(), &masked)?;
     reject_function_file(&site, &key)?;
-    write_site(&target, None, &site, value, &args.write, false).await?;
+    write_site(&target, None, &site, value, &args.write, PutOptions::default()).await?;
     if !is_initial {
         print_notice(&format!(
             "now delete site {name} from the files and reload, or start `meridian up` with its \
@@ -172,19 +174,41 @@ async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
     if !args.force {
         check_change(&target, &key, Some(&value), args.purge).await?;
     }
-    if let Some(file) = &args.home {
-        write_home(&target, &args.name, &json!(file)).await?;
-    }
+    let options = PutOptions { purge: args.purge, force: args.force, file: args.home.as_deref() };
     if !args.stages.is_empty() {
-        let preview = Preview::fetch(&target, &args.name, &value, false).await?;
-        print_notice(&preview.describe("drops"));
-        check_origins(&target, &key, &value).await?;
-        if let Some(home) = &home {
-            home.store_initial(&value).await?;
-        }
+        let purpose = select_purpose(args.force);
+        let preview = check_site(&target, args.name.as_str(), &value, purpose).await?;
+        print_notice(&describe_preview(&preview, "drops"));
+        prepare_home(&target, home.as_ref(), &args.name, &value, options.file).await?;
         return rollout::start_rollout(&target, args, value).await;
     }
-    write_site(&target, home.as_ref(), &site, value, &args.write, args.purge).await
+    write_site(&target, home.as_ref(), &site, value, &args.write, options).await
+}
+
+/// The options that only `site put` has.
+#[derive(Clone, Copy, Default)]
+struct PutOptions<'o> {
+    purge: bool,
+    force: bool,
+    /// That of `--home`.
+    file: Option<&'o str>,
+}
+
+/// Writes the registers that precede `value`. Call it after the last check.
+async fn prepare_home(
+    target: &Target,
+    home: Option<&Home<'_>>,
+    name: &SiteName,
+    value: &Value,
+    file: Option<&str>,
+) -> Result<(), CommandError> {
+    if let Some(file) = file {
+        write_home(target, name, &json!(file)).await?;
+    }
+    if let Some(home) = home {
+        home.store_initial(value).await?;
+    }
+    Ok(())
 }
 
 async fn write_home(target: &Target, name: &SiteName, home: &Value) -> Result<(), CommandError> {
@@ -213,19 +237,17 @@ async fn write_site(
     site: &Site,
     value: Value,
     args: &SiteWriteArgs,
-    purge: bool,
+    options: PutOptions<'_>,
 ) -> Result<(), CommandError> {
+    let PutOptions { purge, force, file } = options;
     let key = format_key(&site.name);
-    check_origins(target, &key, &value).await?;
     let before = fetch_value(&target.control, &key).await?.map(|(before, _)| before);
     // Together, so that a hung edge costs one wait.
-    let (confirmation, preview) = tokio::try_join!(
-        Confirmation::begin(target, &site.name),
-        Preview::fetch_accepted(target, &site.name, &value, purge)
+    let (confirmation, mut preview) = tokio::try_join!(
+        begin_confirmation(target, &site.name),
+        check_site(target, site.name.as_str(), &value, select_purpose(force))
     )?;
-    if let Some(home) = home {
-        home.store_initial(&value).await?;
-    }
+    prepare_home(target, home, &site.name, &value, file).await?;
     write_register(
         &target.control,
         &key,
@@ -233,8 +255,9 @@ async fn write_site(
         fetch_ap_etag(&target.control, &key).await?.as_deref(),
     )
     .await?;
-    let edges = confirmation.wait(&value, args.timeout.get()).await?;
+    let edges = check_confirmed(&site.name, confirmation.wait(&value, args.timeout.get()).await)?;
     if purge {
+        add_purge(&mut preview);
         purge_paths(target, site, &[ALL_PATHS.to_owned()], false, args.timeout)
             .await
             .inspect_err(|_| print_notice(&format!("site {} is saved", site.name)))?;
@@ -255,7 +278,11 @@ async fn write_site(
             return format!("site {} is saved; no edge has confirmed it", site.name);
         }
         let edges = format_count(edges.len() as u64, "edge");
-        format!("site {} is in use at {edges}\n{}", site.name, preview.describe("dropped"))
+        format!(
+            "site {} is in use at {edges}\n{}",
+            site.name,
+            describe_preview(&preview, "dropped")
+        )
     })
 }
 
@@ -291,7 +318,7 @@ async fn find_site(
     if let Some((site, _etag)) = fetch_value(&target.control, key).await? {
         return Ok(Some((site, None)));
     }
-    Ok(fetch_edge_site(target, key, "").await?.map(|(edge, site)| (site, Some(edge))))
+    Ok(find_running_site(target, key, false).await?.map(|(edge, site)| (site, Some(edge))))
 }
 
 async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
@@ -321,7 +348,7 @@ async fn remove_site(args: &SiteEndArgs) -> Result<(), CommandError> {
     let key = format_key(&args.name);
     let name = &args.name;
     let Some((_, etag)) = fetch_value(&target.control, &key).await? else {
-        return Err(CommandError::Failed(match fetch_edge_site(&target, &key, "").await? {
+        return Err(CommandError::Failed(match find_running_site(&target, &key, false).await? {
             Some((edge, _)) => {
                 format!("site {name} is in the configuration file of {edge}: remove it there")
             }
@@ -331,14 +358,20 @@ async fn remove_site(args: &SiteEndArgs) -> Result<(), CommandError> {
     if !args.force {
         check_change(&target, &key, None, false).await?;
     }
-    target.control.delete_if(&register_path(&key), etag.as_deref()).await?; // edges purge a removed site themselves
-    if read_home(&target.control, name.as_str()).await?.is_some() {
-        let key = format!("{HOME_PREFIX}{name}");
-        let etag = fetch_ap_etag(&target.control, &key).await?;
-        target.control.delete_if(&register_path(&key), etag.as_deref()).await?;
+    let edges = connect_edges(&target).await;
+    let Removal { is_in_file, confirmed } =
+        remove::remove_site(&target.control, &edges, name.as_str(), etag.as_deref()).await?;
+    match confirmed.failure {
+        Some(NotApplied::Late { edge }) => {
+            print_notice(&format!("{edge} has not applied the removal yet"));
+        }
+        Some(rejection) => {
+            return Err(CommandError::Failed(format!(
+                "site {name} is now that of the edges' files, but {rejection}"
+            )));
+        }
+        None => {}
     }
-    let is_in_file =
-        !list_file_sites(&connect_edges(&target).await, name.as_str()).await.is_empty();
     write_result(&json!({"removed": name}), Format::from_flag(args.target.json), |_| {
         if is_in_file {
             return format!("removed site {name} from the control plane; edges use their files");

@@ -229,7 +229,7 @@ async fn a_front_door_avoids_a_new_edge_that_lacks_a_rejected_site() {
     start_outage(&cluster, "fra-1").await;
     // Outside `origin_networks`.
     let site = r#"{"hosts": ["shop.example"], "origin": "http://[::1]:9"}"#;
-    cluster.run(&["config", "put", "site/shop", site]).await;
+    cluster.run_json(&["config", "put", "site/shop", site, "--force"]).await;
     cluster.add("edge", "fra").await;
     wait_for_text(&cluster, "fra-2", "/v1/status", "site_rejected").await;
     cluster.add("front", "fra").await;

@@ -53,6 +53,7 @@ const CONSOLE: &str = "\
     PUT /v1/nodes/{path}, GET /v1/openapi.json, GET /v1/origins, GET /v1/outage, GET /v1/stores, \
     GET /v1/explain, GET /v1/problems, GET /v1/series, GET /v1/events, GET /v1/purges, POST /v1/purges, \
     GET /v1/sites, GET /v1/sites/{name}, PUT /v1/sites/{name}, POST /v1/sites/{name}/check, \
+    DELETE /v1/sites/{name}, POST /v1/sites/{name}/rollback, \
     POST /v1/sites/{name}/rollout, GET /v1/sites/{name}/state, GET /v1/sites/{name}/trial, \
     PUT /v1/sites/{name}/trial, DELETE /v1/sites/{name}/trial, GET /v1/traffic, GET /v1/traffic/tail";
 

@@ -214,15 +214,31 @@ async fn functions_and_secrets_are_staged_and_broken_code_rolls_back() {
             ),
         )
     });
+    // Unlike the command, the API does not ask the edges first.
+    let start_unchecked = async |hash: &str| {
+        let function = json!({"code": format!("sha256:{hash}")});
+        let site = json!({"default": true, "origin": "origin-1", "function": function});
+        let body = json!({"value": site, "stages": ["nrt"]}).to_string();
+        world.control.call(Method::POST, "/v1/sites/default/rollout", &[], body).await
+    };
     for (hash, code, rule) in [&good, &broken] {
-        assert!(put_site(&world, "new", rule, "--stages nrt").await.stderr.contains("needs code/"));
+        let refused = put_site(&world, "new", rule, "--stages nrt").await;
+        assert!(refused.stderr.contains("of its function has not arrived"), "{refused:?}");
+        assert!(start_unchecked(hash).await.text().contains("needs code/"));
         world
             .cluster
             .run_ok(&["config", "put", &format!("code/{hash}"), &json!(code).to_string()])
             .await;
     }
     let ended = put_site(&world, "new", &broken.2, "--stages nrt").await;
-    assert!(ended.stdout.contains("nrt-1 rejects the site: its function"), "{ended:?}");
+    assert!(ended.stderr.contains("would reject it: its function"), "{ended:?}");
+    let started = start_unchecked(broken.0).await;
+    assert!(started.status.is_success(), "{started:?}");
+    eventually("the rejection ends the rollout", WAIT_TIMEOUT, async || {
+        let shown = world.cluster.run_ok(&["site", "status", "default"]).await;
+        shown.contains("nrt-1 rejects the site: its function").then_some(())
+    })
+    .await;
     stage_site(&world, "new", &good.2, "nrt").await;
     assert_eq!((nrt.get("/").await.text(), fra.get("/").await.text()), ("swordfish", "page"));
     let shown = world.cluster.run_ok(&["site", "status", "default"]).await;

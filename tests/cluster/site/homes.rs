@@ -217,7 +217,7 @@ async fn the_first_save_in_the_console_can_be_rolled_back() {
     let console = Console::of(&cluster);
     assert_eq!(console.add_rules(DENY).await.status, 200);
     wait_for_admin(&cluster, 403).await;
-    let path = "/v1/nodes/control/v1/sites/default/rollback";
+    let path = "/v1/sites/default/rollback";
     let reply = console.ask(Method::POST, path, &json!({"to": 1, "from": 2})).await;
     assert_eq!(reply.status, 200, "{reply:?}");
     wait_for_admin(&cluster, 200).await;

@@ -48,9 +48,9 @@ async fn a_rollback_of_a_browser_ttl_keeps_the_pages() {
     begin_outage(&origin, &cluster).await;
     let done = cluster.run_ok(&["site", "rollback", "default"]).await;
     assert!(is_served(&cluster).await && done.contains("dropped no cached"), "{done}");
-    let path = "/v1/nodes/control/v1/sites/default/rollback";
+    let path = "/v1/sites/default/rollback";
     let reply = console.ask(Method::POST, path, &json!({"to": 2})).await;
-    assert!(reply.status == 200 && reply.json()["purge"].is_null(), "{reply:?}");
+    assert!(reply.status == 200 && reply.json()["failure"].is_null(), "{reply:?}");
     cluster.run_ok(&["site", "rollback", "default", "--to", "2"]).await; // waits for the edge
     assert!(is_served(&cluster).await);
 }

@@ -163,8 +163,7 @@ async function checkConflicts ({ screen, claim, base, open, call, command, edit,
   await sees('the edit stays visible', '+default_ttl = "7m"', '.status .diff')
   claim('above the other change', (await read()).includes('stale_max = "3h"'), await read())
 
-  await edit(text => text.replace(/"http:.*"/, '"no-such-origin"'))
-  await press('Save to all edges')
+  await command('config', 'set', 'site/blog', 'origin=no-such-origin', '--force')
   await sees('an edge that rejects a site is named', 'Rejected by fra-1')
 
   const { version } = await (await call('GET')).json()
@@ -173,6 +172,48 @@ async function checkConflicts ({ screen, claim, base, open, call, command, edit,
   claim('one of four simultaneous saves succeeds', statuses === '200,409,409,409', statuses)
   await sees('an unedited page follows', 'Revision 4')
   claim('reading needs the key', (await fetch(`${base}/v1/sites/blog`)).status === 401)
+}
+
+async function checkRefusals ({ screen, claim, open, origin, visit, command, edit, read, sees, press, checkLayout }) {
+  const countErrors = () => screen.see("document.querySelectorAll('.findings .fail').length")
+  const isBarred = () => screen.see("document.querySelector('.next').ariaDisabled === 'true'")
+  await command('site', 'add', 'neighbour', 'neighbour.example', '--origin', origin.url)
+  await open()
+  const good = await read()
+  await edit(() => good.replace(']', ''))
+  await sees('a missing bracket is found in its own line', 'Line 2 is not valid TOML: a `[` lacks its `]`', '.findings')
+  claim('and is one error', await countErrors() === 1, await screen.text())
+  await edit(() => good.replace(/"http:.*"/, '"no-such-origin"'))
+  await sees('an unknown origin fails the check', 'Line 3 no edge has the origin "no-such-origin"', '.findings')
+  claim('and cannot be saved', await isBarred())
+  await edit(() => good.replace('wiki.example', 'neighbour.example'))
+  await sees('so does the host of another site', 'already belongs to site neighbour', '.findings')
+  claim('which cannot be saved either', await isBarred())
+  await checkLayout('refused')
+
+  await command('site', 'remove', 'neighbour')
+  await sees('the error goes with its cause', '+hosts = ["neighbour.example"]', '.side')
+  await screen.see('window.confirm = () => false; 0')
+  await press('Delete this site')
+  claim('a deletion can be declined', (await command('site', 'list')).includes('wiki'))
+  await screen.see('window.confirm = () => true; 0')
+  await press('Delete this site')
+  await sees('or confirmed', '✓ Site wiki is deleted.')
+  claim('the list no longer has it', !await screen.see("document.querySelector('.list').innerText.includes('wiki')"), await screen.text())
+  claim('nor have the edges', !(await visit('fra', '/a')).includes('/a undefined'))
+  await checkLayout('deleted')
+  await command('site', 'rollback', 'wiki')
+  claim('a rollback restores it, as the page has said', await visit('fra', '/a') === '200 /a undefined')
+}
+
+async function checkLongValue ({ screen, command, press, sees }) {
+  const put = end => command('config', 'put', 'notes/long', JSON.stringify(`${'a long value, '.repeat(8)}${end}`))
+  await put('old end')
+  await screen.go('control')
+  await press('a long value')
+  await sees('a value opens', 'old end', '.registers')
+  await put('new end')
+  await sees('and follows a change of its end', 'new end', '.registers')
 }
 
 async function checkSiteOfUp ({ screen, claim, visit, type, edit, sees, press }) {
@@ -284,6 +325,8 @@ async function checkRollouts ({ screen, claim, open, visit, type, edit, read, se
 export const SITES = [
   ['sites: editing', withSite('shop', checkEditing)],
   ['sites: conflicts', withSite('blog', checkConflicts)],
+  ['sites: refusals and deletion', withSite('wiki', checkRefusals)],
+  ['control: a long value', withSite('none', checkLongValue)],
   ['sites: of up', withSite('default', checkSiteOfUp)],
   ['sites: in a file', withSite('filed', checkFileHome)],
   ['sites: rollouts', withSite('news', checkRollouts)],

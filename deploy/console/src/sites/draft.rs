@@ -99,6 +99,22 @@ impl OriginalSite {
     }
 }
 
+/// A finding for each line of an edge's `refusal`. Edges know no lines, so it gets the first line of
+/// `text` with the value that it quotes.
+pub(super) fn locate_refusal(refusal: &str, text: &str) -> Vec<Finding> {
+    let find_line = |message: &str| {
+        let value = message.split('"').nth(1)?.to_lowercase();
+        let has_value = |line: &str| {
+            let mut strings = line.split(['"', '\'']).skip(1).step_by(2);
+            let key = line.split('=').next().unwrap_or_default().trim();
+            !key.starts_with('#') && key != "name" && strings.any(|it| it.to_lowercase() == value)
+        };
+        text.lines().position(has_value).map(|index| index + 1)
+    };
+    let locate = |message: &str| Finding { line: find_line(message), message: message.to_owned() };
+    refusal.lines().map(locate).collect()
+}
+
 fn format_text(site: &Value, comments: &Comments, secrets: &Secrets) -> Result<String, String> {
     let folded = fold_preset(site);
     let text =

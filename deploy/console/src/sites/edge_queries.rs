@@ -1,21 +1,18 @@
-//! Queries edges about a site: whether they use it, and its trial.
+//! Queries edges about a site: whether they would accept it, and whether they use it.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 
 use meridian_config::shared::Scope;
 use meridian_config::units::SiteName;
-use meridian_control_node::problem::Problem;
-use meridian_control_wire::trial::TrialReport;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
-use meridian_report::edges::{Unreachable, call_edges, split_responses};
-use meridian_report::sites::{find_rejection, is_in_use, trial};
+use meridian_report::edges::call_edges;
+use meridian_report::sites::check::{CheckPurpose, Preview, Refusal, check_site};
+use meridian_report::sites::{find_rejection, is_in_use};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::edge_traffic::parse_query;
 use crate::nodes::Nodes;
 
 /// Whether an edge uses the current version of a site.
@@ -33,13 +30,15 @@ pub(super) enum EdgeSiteState {
     Unknown(String),
 }
 
-/// A trial at all edges.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Trial {
-    /// By edge.
-    reports: BTreeMap<String, TrialReport>,
-    /// The edges that do not run it.
-    unreachable: Vec<Unreachable>,
+pub(super) async fn check_at_edges(
+    nodes: &Nodes,
+    name: &SiteName,
+    site: &Value,
+    purpose: CheckPurpose,
+) -> Result<Preview, Refusal> {
+    let readers = nodes.connect_edges(Scope::Read);
+    let operators = nodes.connect_edges(Scope::Operate);
+    check_site(&readers, &operators, name.as_str(), site, purpose).await
 }
 
 pub(super) async fn compare_site(
@@ -63,24 +62,4 @@ async fn compare_edge(
     }
     let is_current = is_in_use(edge, name, site).await?;
     Ok(if is_current { EdgeSiteState::Current } else { EdgeSiteState::Different })
-}
-
-/// Reads the trial with the `id` in `query`, and stops it if `stops` is set. Another caller's trial
-/// is left alone.
-pub(crate) async fn poll_trial(
-    nodes: &Nodes,
-    name: SiteName,
-    query: &str,
-    stops: bool,
-) -> Result<Trial, Problem> {
-    let id = parse_query(query, &["id"])?.remove("id").unwrap_or_default();
-    let edges = nodes.connect_edges(Scope::Operate);
-    Ok(collect_reports(trial::poll_trial(&edges, name.as_str(), &id, stops).await))
-}
-
-pub(super) fn collect_reports(
-    responses: Vec<(String, Result<TrialReport, impl Display>)>,
-) -> Trial {
-    let (reports, unreachable) = split_responses(responses);
-    Trial { reports: reports.into_iter().collect(), unreachable }
 }

@@ -8,7 +8,6 @@ use meridian_control_node::problem::{Code, Problem};
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::register::NewValue;
 use meridian_control_wire::site_change::LossQuery;
-use meridian_control_wire::site_history::{RollbackRequest, SiteHistory};
 use meridian_report::sites::loss::find_loss;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -56,10 +55,6 @@ pub(crate) async fn check_proxied(
             let Some(NewValue { value }) = parse_body(body) else { return Ok(()) };
             check_change(nodes, name, Some(&value), false).await
         }
-        ["v1", "sites", name, "rollback"] => match parse_body(body) {
-            Some(request) => check_rollback(nodes, name, &request).await,
-            None => Ok(()),
-        },
         ["v1", "sites", name, "rollout", "abort"] => {
             let stored: Option<Value> =
                 read_control(nodes, &format!("/v1/config/site/{name}")).await?;
@@ -71,18 +66,6 @@ pub(crate) async fn check_proxied(
 
 fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
     serde_json::from_slice(body).ok()
-}
-
-async fn check_rollback(
-    nodes: &Nodes,
-    name: &str,
-    request: &RollbackRequest,
-) -> Result<(), Problem> {
-    let history = read_control::<SiteHistory>(nodes, &format!("/v1/sites/{name}/history")).await?;
-    let Some(history) = history else { return Ok(()) };
-    let restored = history.revisions.into_iter().find(|entry| entry.revision == request.to);
-    let Some(value) = restored.and_then(|entry| entry.value) else { return Ok(()) };
-    check_change(nodes, name, Some(&value), !request.keep_cached).await
 }
 
 async fn check_edges(nodes: &Nodes, query: &LossQuery) -> Result<(), Problem> {

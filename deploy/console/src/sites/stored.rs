@@ -9,9 +9,10 @@ use meridian_config::shared::Scope;
 use meridian_config::site_secrets::redact_site;
 use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
+use meridian_report::edges::Unreachable;
 use meridian_report::sites::home::{SiteHome, find_stored_home, find_unstored_home};
 use meridian_report::sites::secrets::compute_id;
-use meridian_report::sites::{self, SITE_PREFIX, Source, locate_sites};
+use meridian_report::sites::{self, EdgeSite, SITE_PREFIX, Source, fetch_edge_site, locate_sites};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -35,7 +36,7 @@ pub(super) struct StoredSite {
     pub(super) site: Value,
     pub(super) comments: CommentHistory,
     pub(super) home: SiteHome,
-    site_etag: Option<String>,
+    pub(super) site_etag: Option<String>,
     comments_etag: Option<String>,
 }
 
@@ -89,7 +90,7 @@ impl StoredSite {
                     body.get("value").cloned().ok_or(Problem::new(Code::Conflict, detail))?;
                 (Source::Control, site, etag)
             }
-            None => match fetch_edge_site(nodes, &name).await? {
+            None => match read_file_site(nodes, &name).await? {
                 Some(site) => (Source::File, site, None),
                 None => (Source::New, Value::Null, None),
             },
@@ -200,17 +201,22 @@ pub(super) async fn read_control<T: DeserializeOwned>(
 }
 
 /// A site that only edges have, with its secrets, which are needed to move it to the control plane.
-async fn fetch_edge_site(nodes: &Nodes, name: &SiteName) -> Result<Option<Value>, Problem> {
+async fn read_file_site(nodes: &Nodes, name: &SiteName) -> Result<Option<Value>, Problem> {
     let operators = nodes.connect_edges(Scope::Operate);
+    let EdgeSite { found, unreachable } = fetch_edge_site(&operators, name.as_str(), true).await;
+    if found.is_some() || unreachable.is_empty() {
+        return Ok(found.map(|(_, site)| site));
+    }
+    // Without a token that reads sites, one that exists must not be taken for a new one.
     let sites = locate_sites(&nodes.connect_edges(Scope::Read), &operators).await;
-    let Some(edge) = sites.get(name.as_str()) else { return Ok(None) };
-    let site = edge.api.get(&format!("/v1/sites/{name}?secrets=stored")).await;
-    site.map(Some).map_err(|error| {
-        Problem::new(
+    let owner = sites.get(name.as_str()).map(|edge| &edge.name);
+    match unreachable.iter().find(|failed| Some(&failed.edge) == owner) {
+        Some(Unreachable { edge, error }) => Err(Problem::new(
             Code::Unreachable,
-            format!("cannot read site {name} from {}: {error}", edge.name),
-        )
-    })
+            format!("cannot read site {name} from {edge}: {error}"),
+        )),
+        None => Ok(None),
+    }
 }
 
 pub(crate) async fn list_sites(nodes: &Nodes) -> Result<SiteList, Problem> {

@@ -1,8 +1,6 @@
 //! A site has one home: the file that `site put --home` has named, or else the control plane if that
 //! has it, or else a file of the edges. Only sites of the control plane, and new ones, may be changed.
 
-use std::time::Duration;
-
 use http::StatusCode;
 use meridian_control_wire::site_change::{HOME_PREFIX, SiteInFile, format_refusal};
 use serde_json::Value;
@@ -10,8 +8,7 @@ use serde_json::Value;
 use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
 use crate::edges::{Edge, call_edges, split_responses};
-
-const EDGE_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::sites::EDGE_TIMEOUT;
 
 /// Whether a site may be written to the control plane.
 #[derive(Debug, Clone)]

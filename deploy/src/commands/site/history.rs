@@ -8,14 +8,15 @@ use meridian_control_wire::site_history::{
     RollbackReceipt, RollbackRequest, SiteDiff, SiteHistory, SiteRevision,
 };
 use meridian_report::client::error::ClientError;
+use meridian_report::sites::check::Preview;
 use serde_json::json;
 
 use crate::cli::site::{SiteDiffArgs, SiteNameArgs, SiteRollbackArgs};
 use crate::commands::purge::{list_pending, wait_for_full_list};
-use crate::commands::site::confirm::Confirmation;
+use crate::commands::site::confirm::{begin_confirmation, check_confirmed};
 use crate::commands::site::home::Home;
 use crate::commands::site::loss::check_change;
-use crate::commands::site::preview::Preview;
+use crate::commands::site::preview::{add_purge, check_site, describe_preview, select_purpose};
 use crate::commands::site::site_file::format_key;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
@@ -98,18 +99,20 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
         ))
     })?;
     let restored = revisions.iter().find(|entry| entry.revision == to);
-    let mut preview = None;
+    let mut preview = Preview::default();
     // Without a value, the replica explains why it cannot be restored.
     if let Some(value) = restored.and_then(|entry| entry.value.as_ref()) {
         if !args.force {
             check_change(&target, &key, Some(value), args.purge).await?;
         }
-        preview = Some(Preview::fetch(&target, name, value, args.purge).await?);
+        preview = check_site(&target, name.as_str(), value, select_purpose(args.force)).await?;
     }
-    let preview = preview.unwrap_or_default();
+    if args.purge {
+        add_purge(&mut preview);
+    }
     let from = revisions.first().map(|newest| newest.revision);
     let request = RollbackRequest { to, from, keep_cached: !args.purge };
-    let confirmation = Confirmation::begin(&target, name).await?;
+    let confirmation = begin_confirmation(&target, name).await?;
     let control = target.control.with_timeout(REQUEST_TIMEOUT);
     let path = format!("/v1/sites/{name}/rollback?ack=effective");
     let flag = if args.purge { " --purge" } else { "" };
@@ -123,8 +126,8 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
         receipt
     };
     let RollbackReceipt { revision, value, mut purge } = send().await?;
-    let edges =
-        confirmation.wait(&value, args.write.timeout.get()).await.inspect_err(|_| advise())?;
+    let confirmed = confirmation.wait(&value, args.write.timeout.get()).await;
+    let edges = check_confirmed(name, confirmed).inspect_err(|_| advise())?;
     if args.purge {
         // Again: where sites and purges use different engines, an edge may get the first purge before the site.
         purge = send().await?.purge;
@@ -145,7 +148,7 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
             Some(purge) => {
                 format!("purged at {} of {} edges", purge.edges.acked, purge.edges.total)
             }
-            None => preview.describe("dropped"),
+            None => describe_preview(&preview, "dropped"),
         };
         format!("site {name} is rolled back to revision {to}, as revision {revision}; {cache}")
     })?;

@@ -53,7 +53,8 @@ impl<'h> Home<'h> {
     /// entity tag of that version.
     pub(crate) async fn store_initial(&self, next: &Value) -> Result<Option<String>, CommandError> {
         // A write that the control plane will reject must not move the site.
-        let Some(initial) = self.initial.as_ref().filter(|_| self.is_valid(next)) else {
+        let name = self.key.trim_start_matches(SITE_PREFIX);
+        let Some(initial) = self.initial.as_ref().filter(|_| is_valid_site(name, next)) else {
             return Ok(None);
         };
         let body = json!({ "value": initial });
@@ -64,10 +65,11 @@ impl<'h> Home<'h> {
     fn format_path(&self) -> String {
         format!("/v1/config/{}", encode_query(&self.key))
     }
+}
 
-    fn is_valid(&self, site: &Value) -> bool {
-        let mut site = site.clone();
-        Secrets::extract_encrypted(&mut site);
-        site_from_json(self.key.trim_start_matches(SITE_PREFIX), &site).is_ok()
-    }
+/// Whether the control plane would accept `site`, as far as that is visible without its secrets.
+pub(crate) fn is_valid_site(name: &str, site: &Value) -> bool {
+    let mut site = site.clone();
+    Secrets::extract_encrypted(&mut site);
+    site_from_json(name, &site).is_ok()
 }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::cli::site::{SiteEndArgs, SiteNameArgs, SitePromoteArgs, SitePutArgs};
 use crate::commands::config::fetch_value;
-use crate::commands::site::confirm::Confirmation;
+use crate::commands::site::confirm::{begin_confirmation, check_confirmed};
 use crate::commands::site::loss::check_change;
 use crate::commands::site::site_file::format_key;
 use crate::error::CommandError;
@@ -51,11 +51,11 @@ pub(super) async fn start_rollout(
     write_result(&status, Format::from_flag(args.write.target.json), format_summary)?;
     match status.rollout.state {
         RolloutState::Running => Ok(()),
-        RolloutState::Done => Confirmation::begin(target, name)
-            .await?
-            .wait(&value, args.write.timeout.get())
-            .await
-            .map(drop),
+        RolloutState::Done => {
+            let confirmation = begin_confirmation(target, name).await?;
+            let confirmed = confirmation.wait(&value, args.write.timeout.get()).await;
+            check_confirmed(name, confirmed).map(drop)
+        }
         RolloutState::RolledBack | RolloutState::Aborted => {
             Err(CommandError::Failed(format!("{} was not rolled out", args.file.display())))
         }

@@ -1,6 +1,5 @@
 //! `meridian site try`: the edges evaluate a proposed site on live traffic, without applying it.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,10 +10,8 @@ use meridian_config::violation::KeyPath;
 use meridian_control_wire::traffic::SET_COOKIE;
 use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
 use meridian_report::edges::{Edge, Unreachable};
-use meridian_report::sites::trial::{self, TrialError, poll_trial};
-use meridian_report::traffic::compute_share;
+use meridian_report::sites::trial::{self, TrialError, TrialOutcome, poll_trial, sum_reports};
 use meridian_report::traffic::wording::describe_inputs;
-use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::site::SiteTryArgs;
@@ -52,31 +49,6 @@ struct EdgeTrial {
     report: TrialReport,
     /// Why the last call failed.
     error: Option<String>,
-}
-
-/// The result, summed over the edges.
-#[derive(Debug, Default, Serialize)]
-struct TrialOutcome {
-    site: String,
-    edges: usize,
-    unreachable: Vec<Unreachable>,
-    requests: u64,
-    skipped: u64,
-    current: VersionStats,
-    proposed: VersionStats,
-    conflicts: u64,
-    examples: Vec<Conflict>,
-    inputs: BTreeSet<String>,
-    /// All pages with conflicts also differ between identical requests.
-    undecided: bool,
-}
-
-/// The simulated results of the current or the proposed site.
-#[derive(Debug, Default, Serialize)]
-struct VersionStats {
-    hit_ratio: f64,
-    #[serde(flatten)]
-    counts: TrialCounts,
 }
 
 /// Edges accept no directory over the network. A trial contacts no origin, so any URL will do.
@@ -129,7 +101,7 @@ pub(super) async fn try_site(args: &SiteTryArgs, loaded: LoadedSite) -> Result<(
              more,\nvisitors reach other pages without them, so the real hit ratio may be lower or higher",
         );
     }
-    check_outcome(&outcome).map_err(CommandError::Failed)
+    outcome.check().map_err(CommandError::Failed)
 }
 
 impl Trial {
@@ -193,50 +165,13 @@ impl Trial {
     }
 
     fn summarize(self) -> TrialOutcome {
-        let site = self.site;
-        let edges = self.trials.len();
-        let unreachable = self.absent;
-        let mut sum = TrialOutcome { site, edges, unreachable, ..TrialOutcome::default() };
+        let mut unreachable = self.absent;
+        let mut reports = Vec::new();
         for (edge, EdgeTrial { report, error }) in self.edges.into_iter().zip(self.trials) {
-            sum.unreachable.extend(error.map(|error| Unreachable { edge: edge.name, error }));
-            sum.requests += report.requests;
-            sum.skipped += report.skipped;
-            sum.conflicts += report.conflicts;
-            sum.current.add_counts(report.current, sum.requests);
-            sum.proposed.add_counts(report.proposed, sum.requests);
-            sum.examples.extend(report.examples);
-            sum.inputs.extend(report.inputs);
+            unreachable.extend(error.map(|error| Unreachable { edge: edge.name, error }));
+            reports.push(report);
         }
-        // Real conflicts first, so that neither the limit nor another edge hides them.
-        sum.examples.sort_by_key(|one| (one.difference.is_some(), one.url.clone()));
-        sum.undecided = sum.examples.first().is_some_and(|first| first.difference.is_some());
-        let mut seen = BTreeSet::new();
-        sum.examples.retain(|one| seen.insert(one.url.clone()));
-        sum
-    }
-}
-
-impl VersionStats {
-    /// Adds `more`, and updates the hit ratio. `requests` is the new total, including the requests
-    /// of `more`.
-    fn add_counts(&mut self, more: TrialCounts, requests: u64) {
-        self.counts.hits += more.hits;
-        self.counts.refused += more.refused;
-        self.counts.redirected += more.redirected;
-        self.hit_ratio = compute_share(self.counts.hits, requests);
-    }
-}
-
-fn check_outcome(outcome: &TrialOutcome) -> Result<(), String> {
-    if outcome.undecided {
-        Err("the trial cannot decide whether this file is safe; nothing was applied".to_owned())
-    } else if outcome.conflicts > 0 {
-        let requests = format_count(outcome.conflicts, "request");
-        Err(format!("do not apply this file: {requests} would have received a wrong response"))
-    } else if outcome.requests == 0 {
-        Err(format!("site {} had no requests during the trial", outcome.site))
-    } else {
-        Ok(())
+        sum_reports(self.site, reports, unreachable)
     }
 }
 
@@ -366,6 +301,6 @@ mod tests {
         let outcome = trial.summarize();
         assert_eq!((outcome.requests, outcome.proposed.hit_ratio), (40, 0.75));
         assert!(outcome.unreachable.iter().map(|one| &one.edge).eq(["edge-2", "edge-1"]));
-        assert!(check_outcome(&outcome).unwrap_err().contains("2 requests"));
+        assert!(outcome.check().unwrap_err().contains("2 requests"));
     }
 }
