@@ -46,11 +46,7 @@ const PROXIED_ROUTES: &[(Role, &str, &[&str])] = &[
             "/v1/sites/*/diff",
         ],
     ),
-    (
-        Role::Control,
-        "POST",
-        &["/v1/purges", "/v1/conflicts/**", "/v1/sites/*/rollback", "/v1/sites/*/rollout/*"],
-    ),
+    (Role::Control, "POST", &["/v1/purges", "/v1/conflicts/**", "/v1/sites/*/rollout/*"]),
     (Role::Control, "PUT", &["/v1/regions/*/intent", "/v1/edges/*/intent", "/v1/config/**"]),
     (
         Role::Edge,
