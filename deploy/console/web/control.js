@@ -28,7 +28,8 @@ function replica({ name, region }) {
     role.textContent = reachable ? ROLES[now] ?? now : node?.state === "healthy" ? "Isolated" : "Down";
     alarms.replaceChildren(...findProblems({ name, role: "control" }).filter(() => reachable).map((one) => h("li", { "data-tone": one.severity }, nameProblem(one))));
     role.className = reachable ? "share" : "share fail";
-    term.textContent = `${reachable ? "Term" : "Last seen: term"} ${number ?? DASH}, log index ${count(applied)}`;
+    const position = now === "peer" ? "Log index" : `Term ${number ?? DASH}, log index`; // peers elect no leader
+    term.textContent = `${reachable ? position : `Last seen: ${position.toLowerCase()}`} ${count(applied)}`;
     lag.textContent = behind == null || !reachable ? "" : `Lag: ${many(behind, "entry", "entries")}`;
   } };
 }
@@ -39,7 +40,7 @@ function conflict(told) {
     const value = ({ value: one, removed, by, at: when, replica: where }) => {
       const command = `meridian config resolve ${quoted(key)} ${quoted(json(one ?? null))}`;
       const click = () => send("POST", at("control", `v1/conflicts/${path(key)}/resolve`), { value: one ?? null }, { "If-Match": etag });
-      return h("li", {}, h("pre", {}, removed ? "removed" : json(one, 1)), h("p", { class: "quiet" }, `${by} at ${where}, ${clock(when)}`,
+      return h("li", {}, h("pre", {}, removed ? "removed" : json(one, 1)), h("p", { class: "quiet" }, `Written by ${by} at ${where}, ${clock(when)}`,
         json(one) === json(effective) ? ". Edges use it until one is chosen." : ""), !removed && action("Choose", { command, click, told }));
     };
     return { element: h("section", { class: "conflict" }, h("h3", {}, `${key} has ${siblings.length} values`), h("ul", {}, siblings.map(value))) };

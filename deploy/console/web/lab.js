@@ -172,9 +172,11 @@ export function labPage(page, { path, signal }) {
     draw();
   }
 
+  const isFromTab = document.activeElement.matches(".chapters a");
   page.replaceChildren(h("div", { class: "lab" },
     h("div", { class: "guide" }, chapters, h("div", { class: "title" }, h("h1", {}, about.title), h("p", {}, about.text)), elsewhere, ways, buttons.element, controls, told, table.element),
     stage));
+  if (isFromTab) chapters.querySelector("[aria-current]").focus();
   draw();
   on("waits", signal, (told) => { if (view?.running) drawing.move?.({ ...told, edge: view.lines[1].name }); });
   // The chart is drawn for one width, which changes when a phone or a tablet is turned.

@@ -30,9 +30,6 @@ export const createAction = action;
 /** @returns {HTMLElement} */
 export const createStatus = () => h("p", { class: "status", role: "status" });
 
-/** @type {(status: Element, error: Error) => void} */
-export const showError = (status, error) => status.replaceChildren(h("span", { class: "fail" }, `✕ ${error.message}`));
-
 /** @type {(text: string, input: Element) => HTMLElement} */
 export const labelInput = (text, input) => h("label", { class: "field" }, text, input);
 

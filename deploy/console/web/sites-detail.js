@@ -2,8 +2,9 @@
 
 import { h, many } from "./draw.js";
 import { at } from "./live.js";
+import { showError } from "./messages.js";
 import { refresh } from "./parts.js";
-import { call, createAction, createStatus, drawDiff, removal, showError } from "./sites-common.js";
+import { call, createAction, createStatus, drawDiff, removal } from "./sites-common.js";
 import { createEditor, drafts } from "./sites-editor.js";
 import { drawHistory } from "./sites-history.js";
 import { createRolloutView, drawRolloutForm } from "./sites-rollout.js";

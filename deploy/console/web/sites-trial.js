@@ -1,7 +1,8 @@
 // A trial: the edges evaluate the edited site on live traffic without applying it.
 
 import { choice, count, h, many, percent } from "./draw.js";
-import { call, capitalize, createAction, createStatus, drawTable, showError } from "./sites-common.js";
+import { showError } from "./messages.js";
+import { call, capitalize, createAction, createStatus, drawTable } from "./sites-common.js";
 import { describeUnreachable, setText, startPolling } from "./traffic-common.js";
 
 /**

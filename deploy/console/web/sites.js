@@ -2,7 +2,8 @@
 
 import { h, many } from "./draw.js";
 import { on } from "./live.js";
-import { call, createAction, createStatus, drawTable, labelInput, removal, showError } from "./sites-common.js";
+import { showError } from "./messages.js";
+import { call, createAction, createStatus, drawTable, labelInput, removal } from "./sites-common.js";
 import { openSite } from "./sites-detail.js";
 import { drafts } from "./sites-editor.js";
 import { getCluster } from "./traffic-common.js";
