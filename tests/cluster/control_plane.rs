@@ -6,4 +6,5 @@ mod api_input;
 mod cp_replicas;
 mod mixed_consistency;
 mod pacelc;
+mod saved_state;
 mod stalled_replicas;

@@ -163,18 +163,24 @@ async fn local_certificates_need_no_encryption_key() {
     let site = json!({"hosts": ["a.example"], "origins": ["origin-1"], "certificate": "local"});
     let put = ask(replica.address, "PUT", "/v1/config/site/a").bearer(CONFIGURER);
     assert_eq!(put.body(json!({ "value": site })).send().await.status, 200);
-    let door = Door::start(&[("control-1", replica.address)], |config| {
-        let local_authority = Some(folder.path().to_owned());
-        config.tls = Some(Tls { local_authority, ..tls() });
-    })
-    .await;
-    eventually("the certificate is made", async || {
-        shows(&door, &authority, "a.example").await.then_some(())
-    })
-    .await;
-    assert!(!shows(&door, &authority, "b.example").await);
-    door.stop().await;
+    let replicas = [("control-1", replica.address)];
+    let check_door = async || {
+        let door = Door::start(&replicas, |config| {
+            let local_authority = Some(folder.path().to_owned());
+            config.tls = Some(Tls { local_authority, ..tls() });
+            config.state = Some(folder.path().join("state"));
+        })
+        .await;
+        eventually("the certificate is made", async || {
+            shows(&door, &authority, "a.example").await.then_some(())
+        })
+        .await;
+        assert!(!shows(&door, &authority, "b.example").await);
+        door.stop().await;
+    };
+    check_door().await;
     replica.stop().await;
+    check_door().await; // from its saved state
 }
 
 #[tokio::test]

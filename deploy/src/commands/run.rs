@@ -12,6 +12,7 @@ pub(crate) mod own_token;
 pub(crate) mod reload;
 mod runtime;
 pub(crate) mod signals;
+pub(crate) mod state_dir;
 mod upgrade;
 
 use std::error::Error;
@@ -41,6 +42,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::node::{HoldArgs, ProcessArgs};
 use crate::commands::run::own_token::{OwnToken, add_own_token};
+use crate::commands::run::state_dir::{SavedState, add_default_state};
 use crate::commands::run::traces::TracedRole;
 use crate::commands::run::upgrade::{Predecessor, Upgrader};
 use crate::error::CommandError;
@@ -172,7 +174,7 @@ pub(crate) fn run_node<C, F, E>(
     run: impl FnOnce(Arc<Reloader<C>>, CancellationToken) -> F,
 ) -> Result<(), CommandError>
 where
-    C: NodeConfig + OwnToken + TracedRole,
+    C: NodeConfig + OwnToken + SavedState + TracedRole,
     F: Future<Output = Result<(), E>>,
     E: Error + Send + Sync + 'static,
 {
@@ -190,7 +192,10 @@ where
     telemetry::init(config.log_level());
     reloader.set_process_hook(|config| telemetry::set_level(config.log_level()));
     let port = config.health_addr().port();
-    reloader.set_completion(Box::new(move |config| add_own_token(config, port)));
+    reloader.set_completion(Box::new(move |config| {
+        add_own_token(config, port);
+        add_default_state(config);
+    }));
     let name = config.name().to_string();
     traces::start_tracing(&config, &name)?;
     let stop_timeout = config.handover_timeout() + config.drain_timeout() + CLEANUP_GRACE;

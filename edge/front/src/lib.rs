@@ -2,7 +2,7 @@
 //! requests.
 //!
 //! - `state.rs`: the state of the edges. `poller.rs`: updates it and the query policies of sites
-//!   from any replica, and keeps them while none is reachable. `saved_edges.rs`: for restarts
+//!   from any replica, and keeps them while none is reachable. `saved_state.rs`: for restarts
 //! - `edge_monitor.rs`: detects immediately when an edge stops listening. `edge_probes.rs`: whether
 //!   this node can reach edges that the control plane reports as unhealthy
 //! - `dns.rs`: steering by DNS, if configured; `dns_zone.rs`: from a query to its response;
@@ -40,7 +40,7 @@ mod proxy;
 mod redirect;
 pub mod reload;
 mod run;
-mod saved_edges;
+mod saved_state;
 #[cfg(not(feature = "simulation"))]
 mod socket_holder;
 mod sockets;

@@ -28,7 +28,7 @@ use meridian_control_wire::steering::MAX_POLICIES_SIZE;
 use meridian_edge_url::key_targets::KeyTargets;
 use tokio_util::sync::CancellationToken;
 
-use crate::saved_edges::{load_edges, save_edges};
+use crate::saved_state::{load_state, save_edges, save_local_hosts};
 use crate::state::FrontState;
 
 /// The local state of a replica is enough: a quorum read might wait for an election.
@@ -58,8 +58,8 @@ enum PollError {
 /// without any response, since all replicas may be slow.
 const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Min timeout until the first response: a new process has no connection yet, and no edges to fall
-/// back on.
+/// Min timeout until the first response: a new process has no connection yet, and perhaps no edges
+/// to fall back on.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A raised timeout is halved after this many consecutive responses. Each timeout costs a new TLS
@@ -77,6 +77,10 @@ pub(crate) async fn poll_control_plane(
 ) {
     let mut poller = Poller { stop, ..Poller::default() };
     let forever = async {
+        // In an upgrade the old process continues instead: the new configuration may be at fault.
+        if !handover::has_predecessor() {
+            load_state(&front).await;
+        }
         let mut replicas = Vec::new();
         loop {
             if *front.replicas.borrow() != replicas {
@@ -121,6 +125,8 @@ struct Poller {
     has_warned: bool,
     /// When the hosts for the local CA were last polled.
     hosts_polled_at: Option<Instant>,
+    /// Those in the `state` directory.
+    saved_hosts: Option<LocalHosts>,
     /// When the query policies were last polled.
     policies_polled_at: Option<Instant>,
     /// The `ETag` of the query policies in use.
@@ -162,13 +168,6 @@ impl Poller {
             return;
         }
         front.metrics.poll_failures.inc();
-        // In an upgrade the old process continues instead: the new configuration may be at fault.
-        if self.failures == 0
-            && front.view.load().updated_at.is_none()
-            && !handover::has_predecessor()
-        {
-            load_edges(front).await;
-        }
         if let Some(error) = last_error.filter(|_| self.failures == 0) {
             tracing::warn!(%error, "no replica answers; continuing with the last known edges");
         }
@@ -317,10 +316,16 @@ impl Poller {
         let response =
             self.send_request(front, address, request, max_size, limits.call_timeout.get()).await;
         let response = response.ok().filter(|response| response.status() == StatusCode::OK);
-        match response.map(|response| serde_json::from_slice::<LocalHosts>(response.body())) {
-            Some(Ok(local)) => tls.certs.set_local_hosts(local.hosts.into_iter().collect()),
-            _ => tracing::debug!(%address, "cannot request the hosts with local certificates"),
+        let local = response.map(|response| serde_json::from_slice::<LocalHosts>(response.body()));
+        let Some(Ok(local)) = local else {
+            return tracing::debug!(%address, "cannot request the hosts with local certificates");
+        };
+        let is_saved = self.saved_hosts.as_ref() == Some(&local);
+        if !is_saved && !handover::is_preparing() {
+            save_local_hosts(front, &local).await;
+            self.saved_hosts = Some(local.clone());
         }
+        tls.certs.set_local_hosts(local.hosts.into_iter().collect());
     }
 
     /// Fetches the query policies of sites. On failure the previous ones stay in use, and without

@@ -236,14 +236,15 @@ impl FrontState {
     }
 
     /// Checks readiness: there has been a usable edge, and at least `min_edges` edges are healthy
-    /// now, drained or not.
+    /// now, drained or not. An edge that is only known from the saved state is not counted.
     pub(crate) fn check_ready(&self, min_edges: usize) -> Result<(), ApiError> {
         if !*self.ready.borrow() {
             let detail = "no replica has reported a usable edge yet";
             return Err(ApiError::new(ErrorCode::NotReady, detail));
         }
         let view = self.view.load();
-        let healthy = view.edges.iter().filter(|edge| edge.state == EdgeState::Healthy).count();
+        let reported = view.edges.iter().filter(|edge| edge.heard_ms_ago.is_some());
+        let healthy = reported.filter(|edge| edge.state == EdgeState::Healthy).count();
         if healthy < min_edges {
             let detail = format!("{healthy} edges are healthy, but {min_edges} are required");
             return Err(ApiError::new(ErrorCode::NotReady, detail));

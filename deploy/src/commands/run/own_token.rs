@@ -1,6 +1,5 @@
 //! Decides whether a node generates a token, and where it keeps it.
 
-use std::env;
 use std::io;
 use std::path::PathBuf;
 
@@ -11,10 +10,8 @@ use meridian_config::own_paths;
 use meridian_config::shared::{Scope, Token};
 use meridian_control_node::generated_token::ensure_token;
 
+use crate::commands::run::state_dir::find_state_dir;
 use crate::local_authority::find_data_dir;
-
-/// The variable with the directory for a node's state, which systemd and `meridian up` set.
-pub(crate) const STATE_VARIABLE: &str = "STATE_DIRECTORY";
 
 /// The configuration of a role that may generate a token.
 pub(crate) trait OwnToken {
@@ -65,8 +62,6 @@ pub(super) fn add_own_token(config: &mut impl OwnToken, port: u16) {
 }
 
 fn find_dir() -> io::Result<PathBuf> {
-    let state = env::var_os(STATE_VARIABLE).filter(|dirs| !dirs.is_empty());
-    let state = state.and_then(|dirs| env::split_paths(&dirs).next());
-    let dir = state.or_else(|| Some(find_data_dir()?.join("meridian")));
+    let dir = find_state_dir().or_else(|| Some(find_data_dir()?.join("meridian")));
     Ok(dir.ok_or_else(|| io::Error::other("this account has no home directory"))?.join("tokens"))
 }

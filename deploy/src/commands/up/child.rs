@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::commands::run::own_token::STATE_VARIABLE;
+use crate::commands::run::state_dir::STATE_VARIABLE;
 use crate::commands::up::log::{LineLimiter, LogFile, read_lines, terminal_message};
 use crate::commands::up::plan::NodeKind;
 use crate::telemetry::{FUNCTION_TARGET, LogLine};

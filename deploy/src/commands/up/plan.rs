@@ -263,7 +263,7 @@ impl Planner<'_> {
             tls: self.layout.https.as_ref().map(|https| https.tls(https.listen)),
             certificate: Vec::new(),
             encryption_key_file: None,
-            state: None,
+            state: Some(self.dir.data_dir(&name)),
             dns: None,
             identity: self.identity(&name),
             limits: Limits { drain_timeout: OTHER_DRAIN, ..Limits::default() },
