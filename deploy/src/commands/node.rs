@@ -24,6 +24,8 @@ use crate::target::Target;
 
 /// How long a removal waits for the cache of an edge to move.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it waits for the replicas to notice that an edge has stopped.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) fn manage_nodes(args: &NodesArgs) -> Result<(), CommandError> {
@@ -113,13 +115,6 @@ fn warn_of_loss(cause: &str) {
 
 /// Drains `name` and waits until its cache has moved, because other edges refuse a revoked one.
 async fn move_cache(control: &Client, name: &NodeName) -> Result<(), CommandError> {
-    let Nodes { nodes } = retry_call(async || control.get("/v1/nodes").await).await?;
-    // Other clusters refuse the removal, which must not leave the edge drained.
-    let is_from_init = nodes.iter().any(|node| node.joined.is_some());
-    let is_edge = nodes.iter().any(|node| node.name == *name && node.role == JoinRole::Edge);
-    if !is_from_init || !is_edge {
-        return Ok(());
-    }
     if find_sender(&list_edges(control).await?, name).is_none() {
         return Ok(());
     }
@@ -151,10 +146,26 @@ async fn move_cache(control: &Client, name: &NodeName) -> Result<(), CommandErro
     }
 }
 
+/// An edge that was killed a moment ago is still listed as healthy.
+async fn wait_for_silence(control: &Client, name: &NodeName) -> Result<(), ClientError> {
+    let deadline = sys::now() + SILENCE_TIMEOUT;
+    let is_running = |edge: &EdgeView| edge.name == *name && edge.state == EdgeState::Healthy;
+    while sys::now() < deadline && list_edges(control).await?.iter().any(is_running) {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
 async fn remove_node(args: &NodeRemoveArgs) -> Result<(), CommandError> {
     let NodeNameArgs { name, target } = &args.node;
     let control = Target::find(target)?.control;
-    if !args.force {
+    let Nodes { nodes } = retry_call(async || control.get("/v1/nodes").await).await?;
+    let is_from_init = nodes.iter().any(|node| node.joined.is_some());
+    let is_edge = nodes.iter().any(|node| node.name == *name && node.role == JoinRole::Edge);
+    if is_edge && !is_from_init {
+        // Such a cluster removes only an edge that has stopped, which has no cache to move.
+        wait_for_silence(&control, name).await?;
+    } else if is_edge && !args.force {
         move_cache(&control, name).await?;
     }
     let path = format!("/v1/nodes/{name}");
@@ -166,6 +177,9 @@ async fn remove_node(args: &NodeRemoveArgs) -> Result<(), CommandError> {
     };
     retry_call(remove).await?;
     write_result(&json!({"removed": name}), Format::from_flag(target.json), |_| {
+        if is_edge && !is_from_init {
+            return format!("removed {name}: purges no longer wait for it");
+        }
         format!(
             "removed {name}\nIf it is a node, stop it and delete its directory. It still has the \
              shared secrets: if it was compromised, see `meridian help start/cluster`."

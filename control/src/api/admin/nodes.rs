@@ -19,13 +19,11 @@ use meridian_control_wire::join::{
 };
 use meridian_control_wire::members::MemberChange;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::{EdgeView, Intent, IntentRequest};
+use meridian_control_wire::{EdgeState, EdgeView, Intent, IntentRequest};
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::api::admin::joins::{
-    OPERATE, format_time, leader_route, list_replicas, require_joins, write_intent,
-};
+use crate::api::admin::joins::{OPERATE, format_time, leader_route, list_replicas, write_intent};
 use crate::api::admin::membership_error;
 use crate::api::consistency::store_error;
 use crate::api::input::{query_param, read_json};
@@ -48,7 +46,7 @@ pub(in crate::api) const REMOVE: Route = leader_route(
         "DELETE",
         "/v1/nodes/{name}",
         OPERATE,
-        "Removes a replica or an invitation, or revokes an edge or a front door",
+        "Removes a node or an invitation, and revokes a joined edge or front door",
     )
     .statuses(&[204]),
     "node",
@@ -171,8 +169,10 @@ async fn set_intent(call: Call<'_>) -> Result<ApiResponse, ApiError> {
 async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
-    let joins = require_joins(context)?;
     let name: NodeName = name.parse().map_err(|_rule: String| unknown_node_error(name))?;
+    let Some(joins) = &context.joins else {
+        return remove_configured_node(context, &name, &by).await;
+    };
     let store = context.store(DataClass::Config);
     store.barrier(ReadLevel::Linearizable).await.map_err(store_error)?;
     let joined = joins.read::<Roster>(store).await?.nodes.remove(&name);
@@ -208,17 +208,48 @@ async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
             .ok_or_else(|| store_error(OperationError::Unknown))?
             .map_err(|error| membership_error(&error))?;
     } else {
-        // Deregister before the drain ends, or front doors would use the edge meanwhile.
-        let health = context.store(DataClass::Health);
-        let removed = context.registry.remove_edge(health, name.clone()).await;
-        let was_registered = removed.map_err(store_error)?.is_some();
-        let was_drained = write_intent(context, name.as_str(), Intent::Active, &by).await?;
-        if !was_listed && !was_registered && !was_drained && !is_unlisted {
+        let was_known = forget_edge(context, &name, &by).await?;
+        if !was_listed && !was_known && !is_unlisted {
             return Err(unknown_node_error(name.as_str()));
         }
     }
     tracing::info!(token = by, node = %name, "node removed");
     Ok(empty(StatusCode::NO_CONTENT))
+}
+
+/// Removes an edge from a cluster without `[join]`. That cannot revoke it, so it must have stopped.
+async fn remove_configured_node(
+    context: &Context,
+    name: &NodeName,
+    by: &str,
+) -> Result<ApiResponse, ApiError> {
+    let peers = context.replication_view().map(|view| view.peers).unwrap_or_default();
+    if *name == context.config.name || peers.iter().any(|peer| peer.name == *name) {
+        let detail = format!(
+            "{name} is a replica of a cluster that is not from `meridian init`: \
+             see `meridian help operate/control-plane`"
+        );
+        return Err(ApiError::new(ErrorCode::NotOffered, detail));
+    }
+    let is_running = |edge: &EdgeView| edge.name == *name && edge.state == EdgeState::Healthy;
+    if list_edges(context).iter().any(is_running) {
+        let detail = format!("{name} is running, and would register again: stop it first");
+        return Err(ApiError::new(ErrorCode::InvalidValue, detail));
+    }
+    if !forget_edge(context, name, by).await? {
+        return Err(unknown_node_error(name.as_str()));
+    }
+    tracing::info!(token = by, node = %name, "node removed");
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+/// Ends the registration and the drain of an edge. Returns whether it had either.
+async fn forget_edge(context: &Context, name: &NodeName, by: &str) -> Result<bool, ApiError> {
+    // Deregister before the drain ends, or front doors would use the edge meanwhile.
+    let removed = context.registry.remove_edge(context.store(DataClass::Health), name.clone());
+    let was_registered = removed.await.map_err(store_error)?.is_some();
+    let was_drained = write_intent(context, name.as_str(), Intent::Active, by).await?;
+    Ok(was_registered || was_drained)
 }
 
 /// Rejects a removal that would leave no majority. If the leader itself is removed, it transfers
