@@ -124,7 +124,7 @@ async fn a_replica_waits_to_stop_while_the_majority_needs_it() {
     cluster.node_mut("control-2").stop(Signal::TERM).await;
     let addresses = REPLICAS.map(|name| cluster.node(name).admin.replace("http://", ""));
     let all = addresses.join(",");
-    let [_, stopped, needed] =
+    let [other, stopped, needed] =
         addresses.each_ref().map(|own| ["node", "wait-to-stop", own, "--all", &all]);
     let logs = tempfile::tempdir().unwrap();
     let mut waiting = Process::start(logs.path(), &needed);
@@ -133,6 +133,15 @@ async fn a_replica_waits_to_stop_while_the_majority_needs_it() {
     let is_waiting = async || waiting.stderr().contains(&addresses[2]).then_some(());
     eventually("the command waits", WAIT_TIMEOUT, is_waiting).await;
     assert!(waiting.is_running());
+
+    // As when the replicas are scaled to 0: none will return, so none waits.
+    let ended = Process::run(&other).await;
+    assert!(ended.status.success(), "{ended:?}");
+    assert!(waiting.wait().await.status.success());
+
+    let mut waiting = Process::start(logs.path(), &needed);
+    let is_waiting = async || waiting.stderr().contains(&addresses[2]).then_some(());
+    eventually("the command waits again", WAIT_TIMEOUT, is_waiting).await;
     cluster.node_mut("control-2").start().await;
     assert!(waiting.wait().await.status.success());
 }
