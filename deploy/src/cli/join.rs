@@ -67,6 +67,9 @@ pub(crate) struct NewNodeArgs {
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
+    /// With --run: a TOML file whose keys replace those of the node's own file, at each start
+    #[arg(long, value_name = "FILE", requires = "run")]
+    pub(crate) settings: Option<PathBuf>,
 }
 
 /// `meridian invite`.

@@ -8,6 +8,7 @@
 
 pub(crate) mod new_node;
 pub(crate) mod node_config;
+mod settings;
 
 use std::io;
 use std::net::TcpStream;

@@ -15,6 +15,7 @@ use serde_json::json;
 
 use crate::cli::join::NewNodeArgs;
 use crate::commands::join::node_config::to_failure;
+use crate::commands::join::settings::write_merged;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 
@@ -101,7 +102,11 @@ impl<'a> NewNode<'a> {
     pub(crate) fn run(&self) -> Result<(), CommandError> {
         let failed = |source| CommandError::System { action: "start the node", source };
         let mut command = Command::new(env::current_exe().map_err(failed)?);
-        command.args([self.role.as_str(), "--config"]).arg(self.directory.config(self.role));
+        let mut config = self.directory.config(self.role);
+        if let Some(settings) = &self.args.settings {
+            config = write_merged(&config, settings)?;
+        }
+        command.args([self.role.as_str(), "--config"]).arg(config);
         Err(failed(command.exec()))
     }
 }
