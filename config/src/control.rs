@@ -430,8 +430,9 @@ pub struct Front {
         skip_serializing_if = "Option::is_none"
     )]
     pub encryption_key_file: Option<PathBuf>,
-    /// The directory for these certificates and for TLS session secrets, so that HTTPS can start
-    /// without the control plane. No other node may use the same one. An empty string means none.
+    /// The directory for the list of edges, these certificates and TLS session secrets, so that it
+    /// can start without the control plane. No other node may use the same one. If it is unset or
+    /// empty, it is `state` in the directory `STATE_DIRECTORY`, which systemd sets, or else none.
     /// Example: `"state"`
     #[serde(
         default,

@@ -334,7 +334,9 @@ pub struct ControlPlane {
     #[serde(default = "default_ready_after")]
     pub ready_after: HumanDuration,
     /// The directory for the last sites and certificates received from the control plane, and for
-    /// TLS session secrets. Without it, a restarted edge begins with the sites in its own file.
+    /// TLS session secrets. If it is unset, it is `state` in the directory `STATE_DIRECTORY`, which
+    /// systemd sets, unless that is in `disk.folder`. Without any, a restarted edge begins with the
+    /// sites in its own file.
     /// Example: `"state"`
     #[serde(default)]
     pub state: Option<PathBuf>,
