@@ -157,7 +157,7 @@ pub(crate) enum NodeCommand {
     Drain(NodeNameArgs),
     /// Undo a drain
     Undrain(NodeNameArgs),
-    /// Remove a replica or an invitation, or revoke an edge or a front door
+    /// Remove a node or an invitation; without `init`, only an edge that has stopped
     Remove(NodeRemoveArgs),
     /// Wait until a replica can stop without ending the majority; the Helm chart runs this
     WaitToStop {
