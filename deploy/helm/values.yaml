@@ -1,11 +1,21 @@
-# Manual: meridian help start/kubernetes
+# Manual: meridian help reference/helm-chart
 
 # The image of deploy/build-image, in your registry.
 image: localhost/meridian
 imagePullSecrets: []
 
-# The Secret of `deploy/prepare --kubernetes`.
+# The Secret of `deploy/prepare --kubernetes`. With `join`, it only has the key join-token.
 secret: meridian
+
+# Joins a cluster that began with `meridian init`, instead of creating one. The release then has only the edges of the
+# one region in `regions`, each with a volume. Sites, certificates, replicas and the console are those of the cluster.
+join:
+  # The URL that `meridian invite edge` prints.
+  url: ""
+  # Where the rest of the cluster reaches the node ports. Default: the IP address of each edge's node.
+  address: ""
+  # Edge N has the node ports nodePorts + N and nodePorts + 10 + N, for N from 1 to 9.
+  nodePorts: 30050
 
 # The site "default". Set `url` or `builtin`, or use only `sites`.
 origin:
@@ -38,7 +48,7 @@ sites: {}
 
 # Clients of unknown location go to the first region. Each region may have:
 #   replicas       the number of edges, also 0 or auto. Default: edge.replicas
-#   nodeSelector   default: {topology.kubernetes.io/region: NAME}; {} allows any node
+#   nodeSelector   default: {topology.kubernetes.io/region: NAME}, or with `join` {}, which allows any node
 #   storageClass   default: edge.storageClass
 #   service        {type, annotations}: a Service for this region alone, for GeoDNS or a global load balancer
 #   url            where clients reach that Service; only for front.mode: redirect
@@ -72,7 +82,8 @@ edge:
   # If empty, the cache is on the node, and the pod requests diskCacheGiB + 2 of ephemeral-storage.
   storage: ""
   storageClass: ""
-  # Where the origins of `meridian site put` may be. The sites above are not restricted.
+  # Where the origins of `meridian site put` may be. The sites above are not restricted. With `join`, the default stands
+  # for the networks of the cluster.
   originNetworks: [public]
   resources:
     requests: {cpu: 500m, memory: 512Mi}
@@ -93,6 +104,11 @@ front:
   # Or auto.
   replicas: 2
   service: {type: LoadBalancer, annotations: {}}
+  # A volume for the list of edges, with which a pod starts while the replicas are down. If empty, the list lasts only
+  # as long as its pod, but a rollout starts each new pod first, which suits `replicas: 1`.
+  storage: 1Gi
+  # Default: control.storageClass.
+  storageClass: ""
   resources:
     requests: {cpu: 100m, memory: 64Mi}
     limits: {memory: 256Mi}

@@ -1,8 +1,13 @@
 {{/* The files in /etc/meridian. "meridian.config" merges a role's `config` into its file. */}}
 
 {{- define "meridian.files" -}}
-{{- $files := dict "cluster.json" (include "meridian.console.config" .) }}
-{{- range list "control" "edge" "front" (ternary "origin" "" .Values.origin.builtin) | compact }}
+{{- $files := dict }}
+{{- $roles := list "edge" }}
+{{- if not (.Values.join).url }}
+{{- $files = dict "cluster.json" (include "meridian.console.config" .) }}
+{{- $roles = list "control" "edge" "front" (ternary "origin" "" .Values.origin.builtin) | compact }}
+{{- end }}
+{{- range $roles }}
 {{- $_ := set $files (print . ".toml") (include "meridian.config" (dict "root" $ "role" .)) }}
 {{- end }}
 {{- if or .Values.origin.url .Values.origin.builtin }}
@@ -48,8 +53,11 @@ strict = true
 {{- end }}
 {{- end }}
 
+{{/* Not empty if so. Joined edges get certificates from their cluster. */}}
+{{- define "meridian.hasHttps" }}{{ if or .Values.tls.secrets (.Values.join).url }}yes{{ end }}{{ end }}
+
 {{- define "meridian.tls" -}}
-{{- if .Values.tls.secrets }}
+{{- if include "meridian.hasHttps" . }}
 [tls]
 listen = "0.0.0.0:8443"
 public_port = 443
@@ -191,6 +199,7 @@ listen = "0.0.0.0:8080"
 admin = "0.0.0.0:9080"
 require_read_token = true
 replicas = ["control-1", "control-2", "control-3"]
+state = "/data"
 default_from = {{ toJson (first .Values.regions).name }}
 {{- if (.Values.ingress).enabled }}
 trusted_proxies = {{ toJson .Values.ingress.trustedProxies }}

@@ -1,6 +1,7 @@
 {{/* The file of a role: the chart's TOML with the role's `config` merged into it. Takes root and role. */}}
 {{- define "meridian.config" -}}
-{{- $generated := include (print "meridian." .role ".config") .root }}
+{{- $template := (.root.Values.join).url | empty | ternary .role "join" }}
+{{- $generated := include (print "meridian." $template ".config") .root }}
 {{- $text := (get .root.Values .role).config | default "" }}
 {{- /* `cores = ${CORES}` is TOML only once the node has expanded it. A number can stand in, inside and outside strings. */}}
 {{- $variables := dict }}
@@ -26,7 +27,7 @@
 {{/* Changes `into`. Sprig's merge would replace lists, and so drop the chart's tokens, certificates and sites. */}}
 {{- define "meridian.mergeTable" -}}
 {{- /* Ports, volumes and Services are made for these keys. */}}
-{{- $fixed := splitList " " "name region listen site admin admin_url public_url data replicas tls.listen raft.listen disk.folder disk.capacity control.state" }}
+{{- $fixed := splitList " " "name region listen site admin admin_url public_url data state replicas tls.listen raft.listen disk.folder disk.capacity control.state" }}
 {{- range $key, $value := .from }}
 {{- $path := print $.path $key }}
 {{- $old := get $.into $key }}

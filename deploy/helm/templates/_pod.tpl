@@ -16,6 +16,9 @@
     "front" "admin-token read-token node-secret ca.pem front.pem front.key"
     "origin" "token ca.pem origin.pem origin.key"
     "console" "token admin-token console-key ca.pem") .role }}
+{{- if ($all.join).url }}
+{{- $secrets = "join-token" }}
+{{- end }}
 {{- $config := include "meridian.console.config" .root }}
 {{- if ne .role "console" }}
 {{- $config = include "meridian.config" . }}
@@ -65,7 +68,7 @@ spec:
       volumeMounts:
         - {name: config, mountPath: /etc/meridian, readOnly: true}
         - {name: credentials, mountPath: /run/secrets, readOnly: true}
-        {{- if has .role (list "control" "edge" "origin") }}
+        {{- if ne .role "console" }}
         - {name: data, mountPath: /data}
         {{- end }}
         {{- range .values.volumeMounts }}
@@ -92,6 +95,8 @@ spec:
           {{- end }}
     {{- if $hasEmptyDir }}
     - {name: data, emptyDir: {sizeLimit: {{ $emptyDirSize }}}}
+    {{- else if and (eq .role "front") (not .values.storage) }}
+    - {name: data, emptyDir: {}}
     {{- end }}
     {{- range .values.volumes }}
     - {{ toJson . }}
@@ -129,7 +134,8 @@ topologySpreadConstraints:
   - {{ toJson $constraint }}
   {{- end }}
 {{- with .region }}
-nodeSelector: {{ hasKey . "nodeSelector" | ternary .nodeSelector (dict "topology.kubernetes.io/region" .name) | toJson }}
+{{- $default := ($.root.Values.join).url | empty | ternary (dict "topology.kubernetes.io/region" .name) dict }}
+nodeSelector: {{ hasKey . "nodeSelector" | ternary .nodeSelector $default | toJson }}
 {{- end }}
 {{- with .values.nodeSelector }}
 nodeSelector: {{ toJson . }}
@@ -147,6 +153,12 @@ securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true,
 
 {{- define "meridian.nodeSettings" -}}
 {{- $admin := eq .role "control" | ternary "api" "admin" -}}
+{{- if (.root.Values.join).url -}}
+args:
+  {{- include "meridian.join.args" .root | nindent 2 }}
+env:
+  {{- include "meridian.join.environment" .root | nindent 2 }}
+{{- else -}}
 args: [{{ .role }}]
 env:
   - {name: MERIDIAN_CONFIG, value: /etc/meridian/{{ .role }}.toml}
@@ -154,6 +166,7 @@ env:
   {{- with .region }}
   {{- include "meridian.edgeEnvironment" . | nindent 2 }}
   {{- end }}
+{{- end }}
   {{- range .values.env }}
   - {{ toJson . }}
   {{- end }}
@@ -164,7 +177,7 @@ ports:
   {{- else }}
   - {name: http, containerPort: 8080}
   - {name: admin, containerPort: 9080}
-  {{- if and .root.Values.tls.secrets (ne .role "origin") }}
+  {{- if and (include "meridian.hasHttps" .root) (ne .role "origin") }}
   - {name: https, containerPort: 8443}
   {{- end }}
   {{- end }}

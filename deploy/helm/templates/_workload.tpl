@@ -59,6 +59,24 @@ spec:
   selector: {matchLabels: {{ include "meridian.labels" . }}}
 {{- end }}
 
+{{/* Edges or front doors. A volume belongs to the name of its node, so those pods need stable names. */}}
+{{- define "meridian.clientWorkload" }}
+{{- if .values.storage }}
+{{- include "meridian.statefulSet" . }}
+  {{- include "meridian.replicas" . }}
+  ordinals: {start: 1}
+  podManagementPolicy: Parallel
+  minReadySeconds: 20
+  {{- /* Only the volume of a joined edge has something that cannot be fetched again: its key. */}}
+  {{- if not (.root.Values.join).url }}
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}
+  {{- end }}
+{{- else }}
+{{- include "meridian.deployment" . }}
+{{- end }}
+{{- include "meridian.disruptionBudget" . }}
+{{- end }}
+
 {{- define "meridian.clientService" }}
 {{- $service := (.region | default .values).service | default dict }}
 {{- $type := $service.type | default "LoadBalancer" }}
@@ -76,7 +94,7 @@ spec:
   selector: {{ include "meridian.labels" . }}
   ports:
     - {name: http, port: 80, targetPort: http}
-    {{- if .root.Values.tls.secrets }}
+    {{- if include "meridian.hasHttps" .root }}
     - {name: https, port: 443, targetPort: https}
     {{- end }}
 {{- end }}

@@ -9,7 +9,7 @@ metadata:
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 data:
-  {{- include "meridian.files" . | nindent 2 }}
+  {{- include "meridian.files" (dict "Values" .Values "isCheck" true) | nindent 2 }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -29,9 +29,15 @@ spec:
       containers:
         - {{- include "meridian.containerSettings" $check | nindent 10 }}
           resources: {{ toJson .Values.edge.resources }}
+          {{- if (.Values.join).url }}
+          args: [check, --skip-files, /etc/meridian/edge.toml]
+          env:
+            {{- include "meridian.join.environment" . | nindent 12 }}
+          {{- else }}
           args: [check, --skip-files, /etc/meridian/control.toml, /etc/meridian/edge.toml, /etc/meridian/front.toml]
           env:
             {{- include "meridian.edgeEnvironment" (first .Values.regions) | nindent 12 }}
+          {{- end }}
             {{- /* One process checks the files against each other, so it needs the variables of all three. */}}
             {{- $names := list "POD_IP" "REGION" "URL" }}
             {{- range concat (.Values.edge.env | default list) (.Values.front.env | default list) (.Values.control.env | default list) }}

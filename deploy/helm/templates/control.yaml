@@ -1,3 +1,4 @@
+{{- if not (.Values.join).url }}
 {{- $control := dict "root" . "name" "control" "role" "control" "values" .Values.control }}
 {{- include "meridian.statefulSet" $control }}
   replicas: 3
@@ -18,3 +19,4 @@ spec:
   ports:
     - {name: api, port: 8080, targetPort: api}
     - {name: raft, port: 7080, targetPort: raft}
+{{- end }}

@@ -1,19 +1,16 @@
-{{- range .Values.regions }}
-{{- $edge := dict "root" $ "name" (print "edge-" .name) "role" "edge" "values" $.Values.edge "region" . }}
-{{- if $.Values.edge.storage }}
-{{- /* A disk cache belongs to the name of its edge, so the pods need stable names. */}}
-{{- include "meridian.statefulSet" $edge }}
-  {{- include "meridian.replicas" $edge }}
-  ordinals: {start: 1}
-  podManagementPolicy: Parallel
-  minReadySeconds: 20
-  # The volumes hold only a cache.
-  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}
-{{- else }}
-{{- include "meridian.deployment" $edge }}
+{{- $isJoined := (.Values.join).url }}
+{{- $values := .Values.edge }}
+{{- if and $isJoined (not $values.storage) }}
+{{- /* Without a volume, each new pod would join again. */}}
+{{- $values = set (deepCopy $values) "storage" (printf "%dGi" (add $values.diskCacheGiB 3)) }}
 {{- end }}
-{{- include "meridian.disruptionBudget" $edge }}
-{{- if or .url (hasKey . "service") }}
+{{- range .Values.regions }}
+{{- $edge := dict "root" $ "name" (print "edge-" .name) "role" "edge" "values" $values "region" . }}
+{{- include "meridian.clientWorkload" $edge }}
+{{- if or .url (hasKey . "service") $isJoined }}
 {{- include "meridian.clientService" $edge }}
+{{- end }}
+{{- if $isJoined }}
+{{- include "meridian.join.services" $edge }}
 {{- end }}
 {{- end }}

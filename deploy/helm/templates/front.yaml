@@ -1,4 +1,6 @@
-{{- $front := dict "root" . "name" "front" "role" "front" "values" .Values.front }}
-{{- include "meridian.deployment" $front }}
-{{- include "meridian.disruptionBudget" $front }}
+{{- if not (.Values.join).url }}
+{{- $values := set (deepCopy .Values.front) "storageClass" (.Values.front.storageClass | default .Values.control.storageClass) }}
+{{- $front := dict "root" . "name" "front" "role" "front" "values" $values }}
+{{- include "meridian.clientWorkload" $front }}
 {{- include "meridian.clientService" $front }}
+{{- end }}

@@ -54,14 +54,17 @@ spec:
   policyTypes: [Egress]
   egress: {{ toJson .Values.networkPolicy.egress }}
 
+{{- if (.Values.join).url }}
+{{- include "meridian.join.policy" . }}
+{{- else }}
 {{- include "meridian.policy" (dict "role" "control" "prometheus" $prometheus) }}
     - from: {{ include "meridian.rolePeers" "control" }}
-      ports: [{port: 8080}, {port: 7080}]
+      ports: [{port: 8080}, {port: 7080}, {port: 8080, protocol: UDP}] # UDP is for the preStop hook
     - from: {{ include "meridian.rolePeers" "edge front console reload" }}
       ports: [{port: 8080}]
   egress:
     - to: {{ include "meridian.rolePeers" "control" }}
-      ports: [{port: 8080}, {port: 7080}]
+      ports: [{port: 8080}, {port: 7080}, {port: 8080, protocol: UDP}]
     - to: {{ include "meridian.rolePeers" "edge" }} # for `meridian explain`
       ports: [{port: 9080}]
 
@@ -104,5 +107,6 @@ spec:
   egress:
     - to: {{ include "meridian.rolePeers" "control edge front" }}
       ports: [{port: 8080}, {port: 9080}]
+{{- end }}
 {{- end }}
 {{- end }}

@@ -1,6 +1,11 @@
 {{- /* Rules between values, which values.schema.json cannot explain. */}}
 {{- $origin := .Values.origin }}
-{{- if and $origin.url $origin.builtin }}
+{{- $isJoined := (.Values.join).url }}
+{{- if $isJoined }}
+{{- include "meridian.join.validate" . }}
+{{- else if (.Values.join).address }}
+{{- fail "join.address needs join.url" }}
+{{- else if and $origin.url $origin.builtin }}
 {{- fail "set origin.url or origin.builtin, not both" }}
 {{- else if or $origin.url $origin.builtin }}
 {{- if hasKey .Values.sites "default" }}
@@ -26,10 +31,10 @@
 {{- fail (printf "regions: %s is listed twice" .name) }}
 {{- else if and (eq $.Values.front.mode "redirect") (not .url) }}
 {{- fail (printf "regions: %s needs a url with front.mode: redirect" .name) }}
-{{- else if and (eq $.Values.front.mode "proxy") .url }}
+{{- else if and (eq $.Values.front.mode "proxy") .url (not $isJoined) }}
 {{- fail (printf "regions: the url of %s needs front.mode: redirect" .name) }}
 {{- end }}
-{{- if and .storageClass (not $.Values.edge.storage) }}
+{{- if and .storageClass (not $.Values.edge.storage) (not $isJoined) }}
 {{- fail (printf "regions: the storageClass of %s needs edge.storage" .name) }}
 {{- end }}
 {{- $names = append $names .name }}
@@ -41,14 +46,18 @@
 {{- fail (printf "edge.storage must be at least %dGi: edge.diskCacheGiB, and 3Gi for free space and the file system" $minGiB) }}
 {{- end }}
 {{- else }}
-{{- if .Values.edge.storageClass }}
+{{- if and .Values.edge.storageClass (not $isJoined) }}
 {{- fail "edge.storageClass needs edge.storage" }}
 {{- end }}
 {{- end }}
 
+{{- if and .Values.front.storageClass (not .Values.front.storage) }}
+{{- fail "front.storageClass needs front.storage" }}
+{{- end }}
+
 {{- range $role := list "edge" "front" "control" "origin" "console" }}
 {{- range (get $.Values $role).env }}
-{{- if regexMatch `^(NAME|MERIDIAN_(CONFIG|TOKEN|ADMIN_TOKEN|READ_TOKEN))$` .name | or (and (eq $role "edge") (has .name (list "POD_IP" "REGION" "URL"))) (and (eq $role "console") (eq .name "MERIDIAN_AUTHORITY")) }}
+{{- if regexMatch `^(NAME|MERIDIAN_(CONFIG|TOKEN|ADMIN_TOKEN|READ_TOKEN))$` .name | or (and (eq $role "edge") (has .name (list "POD_IP" "REGION" "URL" "NODE_ADDRESS" "POD_INDEX"))) (and (eq $role "console") (eq .name "MERIDIAN_AUTHORITY")) }}
 {{- fail (printf "%s.env: remove %s; the chart sets it" $role .name) }}
 {{- end }}
 {{- end }}
@@ -70,7 +79,7 @@
 {{- if and $hasChanged $isRolling (eq (dig "status" "readyReplicas" 0 $running | int) 2) }}
 {{- range lookup "v1" "Pod" .Release.Namespace "control-3" | dig "status" "conditions" list }}
 {{- if and (eq .type "Ready") (eq .status "True") }}
-{{- fail "a replica is not ready, and this upgrade would stop a second one: see \"Replicas\" in `meridian help start/kubernetes`" }}
+{{- fail "a replica is not ready, and this upgrade would stop a second one: see \"Replicas\" in `meridian help reference/helm-chart`" }}
 {{- end }}
 {{- end }}
 {{- end }}

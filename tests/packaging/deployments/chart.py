@@ -7,7 +7,7 @@ from pathlib import Path
 import tomllib
 import yaml
 from commands import expect_failure, run
-from manifests import APPLICATION, EXTENDED, RELEASED, TEMPLATE, render, run_check
+from manifests import APPLICATION, EXTENDED, JOINED, RELEASED, TEMPLATE, render, run_check
 
 REJECTED = [
     ({}, "set origin.url"),
@@ -29,6 +29,13 @@ REJECTED = [
     (APPLICATION | {"edge": {"env": [{"name": "REGION", "value": "iad"}]}}, "remove REGION"),
     (APPLICATION | {"ingress": {"enabled": True}}, "ingress.trustedProxies"),
     (RELEASED | {"ingress": {"enabled": True}}, "ingress.hosts"),
+    (APPLICATION | {"front": {"storage": "", "storageClass": "fast"}}, "needs front.storage"),
+    (APPLICATION | {"join": {"address": "fra.example"}}, "needs join.url"),
+    (JOINED | {"origin": {"builtin": True}}, "remove origin"),
+    (JOINED | {"front": {"config": "cores = 1"}}, "only edges"),
+    (JOINED | {"edge": {"replicas": 10}}, "at most 9"),
+    (JOINED | {"edge": {"config": 'name = "fra-1"'}}, "remove name"),
+    ({"join": JOINED["join"]}, "region of the token"),
 ]
 # A workload of the chart, or NAMESPACE/ for another pod.
 ALLOWED = """control>control:7080 control>edge-fra:9080 edge-fra>control:8080 front>control:8080 front>edge-fra:8080
@@ -41,9 +48,7 @@ DENIED = """edge-fra>control:7080 edge-fra>other/:8000 edge-fra>edge-syd:9080 fr
 
 def run_check_job(objects):
     [container] = objects["Job", "meridian-check"]["spec"]["template"]["spec"]["containers"]
-    files = objects["ConfigMap", "meridian-check"]["data"]
-    assert files == objects["ConfigMap", "meridian"]["data"]
-    return run_check(container, files)
+    return run_check(container, objects["ConfigMap", "meridian-check"]["data"])
 
 
 def matches(selector, labels):
@@ -109,12 +114,42 @@ def check_disks(application, extended):
         assert find_requests(objects, "edge-fra").get("ephemeral-storage") == wanted, kind
 
 
+def check_saved_state(application):
+    """Each node that serves visitors has its state on a volume, which for a front door outlasts the pod."""
+    files = application["ConfigMap", "meridian"]["data"]
+    states = {"front": tomllib.loads(files["front.toml"]), "edge-fra": tomllib.loads(files["edge.toml"])["control"]}
+    for name, table in states.items():
+        mounts = find_pod(application, name)["spec"]["containers"][0]["volumeMounts"]
+        assert {"name": "data", "mountPath": table["state"]} in mounts, name
+    objects = render(APPLICATION | {"control": {"storageClass": "fast"}})
+    [claim] = objects["StatefulSet", "front"]["spec"]["volumeClaimTemplates"]
+    assert claim["spec"]["storageClassName"] == "fast", claim
+    objects = render(APPLICATION | {"front": {"storage": None}})  # as after `helm upgrade --reuse-values`
+    assert {"name": "data", "emptyDir": {}} in objects["Deployment", "front"]["spec"]["template"]["spec"]["volumes"]
+
+
+def check_join():
+    join = JOINED["join"] | {"address": "fra.example", "nodePorts": 31090}
+    objects = render(JOINED | {"join": join, "networkPolicy": {"origins": [{"ports": [{"port": 443}]}]}})
+    assert [key for key in objects if key[0] in ("Deployment", "StatefulSet")] == [("StatefulSet", "edge-fra")]
+    assert "persistentVolumeClaimRetentionPolicy" not in objects["StatefulSet", "edge-fra"]["spec"]
+    text = objects["ConfigMap", "meridian"]["data"]["edge.toml"]
+    settings = tomllib.loads(text.replace("${NODE_ADDRESS}", "fra.example").replace("${POD_INDEX:-1}", "9"))
+    assert "name" not in settings and settings["control"].keys() == {"state"}, settings
+    http, admin = (port["nodePort"] for port in objects["Service", "edge-fra-9"]["spec"]["ports"])
+    assert (settings["public_url"], settings["admin_url"]) == (f"http://fra.example:{http}", f"https://fra.example:{admin}")
+    assert (http, admin) == (31099, 31109)
+    for flow in ["other/>edge-fra:9080", "other/>edge-fra:8080", "edge-fra>other/:8082", "edge-fra>other/:443"]:
+        assert is_allowed(objects, flow), flow
+    assert not is_allowed(objects, "edge-fra>other/:8000") and is_allowed(render(JOINED), "edge-fra>other/:8000")
+
+
 def check_replicas():
     regions = [{"name": "fra"}, {"name": "iad", "replicas": 0}]
     for kind, storage in [("Deployment", ""), ("StatefulSet", "13Gi")]:
         edge = {"replicas": "auto", "storage": storage}
         objects = render(APPLICATION | {"regions": regions, "edge": edge, "front": {"replicas": "auto"}})
-        assert "replicas" not in objects[kind, "edge-fra"]["spec"] | objects["Deployment", "front"]["spec"]
+        assert "replicas" not in objects[kind, "edge-fra"]["spec"] | objects["StatefulSet", "front"]["spec"]
         assert objects[kind, "edge-iad"]["spec"]["replicas"] == 0
 
 
@@ -169,7 +204,8 @@ def check_optional_objects(application, extended):
 version = re.search(r'(?m)^version = "(.*)"', Path("Cargo.toml").read_text())[1]
 assert f"\nversion: {version}\n" in Path("deploy/helm/Chart.yaml").read_text(), "update the version in Chart.yaml"
 application, released, extended = map(render, [APPLICATION, RELEASED, EXTENDED])
-for values, objects in [(APPLICATION, application), (RELEASED, released), (EXTENDED, extended)]:
+for values, objects in [(APPLICATION, application), (RELEASED, released), (EXTENDED, extended), (JOINED, render(JOINED))]:
+    assert values is JOINED or objects["ConfigMap", "meridian-check"]["data"] == objects["ConfigMap", "meridian"]["data"]
     run("helm", "lint", "--strict", "deploy/helm", "--values", "-", input=json.dumps(values))
     result = run_check_job(objects)
     assert result.returncode == 0 and "warning" not in result.stdout + result.stderr, result
@@ -183,6 +219,8 @@ print(f"the chart passes helm lint and meridian check, and rejects {len(REJECTED
 
 check_merge(extended)
 check_disks(application, extended)
+check_saved_state(application)
+check_join()
 check_replicas()
 check_pod_settings()
 check_optional_objects(application, extended)

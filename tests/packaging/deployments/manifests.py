@@ -26,6 +26,7 @@ RELEASED = {
     "control": {"wideArea": False},
     "regions": [{"name": "fra", "url": "http://fra.cdn.example"}],
 }
+JOINED = {"join": {"url": "https://10.0.0.1:8082"}, "regions": [{"name": "fra"}]}
 EDGE_CONFIG = """cores = ${CORES}
 require_read_token = false
 [cache]
@@ -60,11 +61,11 @@ def render(values):
 
 
 def resolve_environment(container, name, address):
-    fields, environment = {"metadata.name": name, "status.podIP": address}, {}
+    fields, environment = {"metadata.name": name, "status.podIP": address, "status.hostIP": address}, {}
     for variable in container["env"]:
         match variable:
             case {"valueFrom": {"fieldRef": field}}:
-                value = fields[field["fieldPath"]]
+                value = fields.get(field["fieldPath"], "")  # a Job lacks the labels of a StatefulSet
             case {"value": value}:
                 for earlier, replacement in environment.items():
                     value = value.replace(f"$({earlier})", replacement)

@@ -179,5 +179,5 @@ def start_cluster():
     start_runtime()
     start_node()
     start_dns(has_cache=True)
-    create_objects(*map(describe_volume, range(60)))  # none is used twice
+    create_objects(*map(describe_volume, range(100)))  # none is used twice
     create_origin_service()

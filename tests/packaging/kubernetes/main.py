@@ -5,9 +5,11 @@ import time
 import traceback
 
 import deployment
+import joining
 import operations
 import options
 import release
+import stopped
 import volumes
 from cluster import start_cluster
 from commands import attempt
@@ -24,6 +26,8 @@ STEPS = {
     "empty-region": operations.check_empty_region,
     "lost-replica": operations.check_lost_replica,
     "replica-down": operations.check_rollout_without_replica,
+    "replicas-stopped": stopped.check_stopped_replicas,
+    "join": joining.check_join,
     "backup": operations.check_backup,
     "slow-downloads": operations.check_slow_downloads,
     "deployment": deployment.check_deployment,

@@ -37,7 +37,7 @@ def check_install():
     assert (seen["host"], seen["x-forwarded-proto"]) == ("shop.example", "https"), seen.items()
     assert seen["x-forwarded-for"].split(",")[0] == NODE, seen.items()
     run(*CONSOLE, "explain", "https://shop.example/", CONTROL)
-    purge, forward = release.find_commands("Commands, console and monitoring").splitlines()
+    purge, forward = release.find_commands("Commands and the console").splitlines()
     release.run_shell(purge)
     tunnel = subprocess.Popen(forward.split(), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     wait_until("the console", lambda: is_listening(("127.0.0.1", 8100)), processes=[tunnel])

@@ -11,7 +11,8 @@ from cluster import HOME, list_objects, wait_for_command, write_file
 from commands import attempt, create_certificate, run
 from support import TIME_SCALE, wait_until
 
-MANUAL = Path("deploy/manual/start/kubernetes.md").read_text()
+MANUAL = "".join(Path("deploy/manual", page).read_text() for page in ["reference/helm-chart.md", "start/multi-region.md"])
+INSTALLATION = "Run everything in one Kubernetes cluster"
 CHART = Path("deploy/helm").resolve()
 EDGES = "--selector=app.kubernetes.io/component=edge"
 REGIONS = ["fra", "iad"]
@@ -20,7 +21,13 @@ CONSOLE = ["kubectl", "exec", "deploy/console", "--", "/meridian"]
 CONTROL = "--control=https://control:8080"
 # The manual's values, for one small node.
 SMALL = {role: {"resources": {"requests": {"cpu": "50m"}}} for role in ["edge", "front", "control", "origin"]}
-VALUES = yaml.safe_load(re.search(r"(?s)```yaml\n(.*?)```", MANUAL)[1]) | {
+
+
+def find_block(heading, language):
+    return re.findall(rf"(?s)```{language}\n(.*?)```", MANUAL.split(f"# {heading}\n")[1])[0]
+
+
+VALUES = yaml.safe_load(find_block(INSTALLATION, "yaml")) | {
     "regions": [{"name": name, "nodeSelector": {}} for name in REGIONS],
 }
 
@@ -48,7 +55,7 @@ def read_secret(name):
 
 
 def find_commands(heading):
-    return re.findall(r"(?s)```sh\n(.*?)```", MANUAL.split(f"# {heading}\n")[1])[0]
+    return find_block(heading, "sh")
 
 
 def run_shell(commands):
@@ -60,14 +67,18 @@ def run_manual(heading, values):
     return run_shell(find_commands(heading))
 
 
-def create_namespace():
-    """Removes any release, and follows the manual up to its Helm command, which it returns."""
+def delete_namespace():
     if attempt("kubectl", "get", "namespace", "meridian").returncode == 0:
         run("kubectl", "delete", "deployments,statefulsets,replicasets,jobs", "--all")
         run("kubectl", "delete", "pods", "--all", "--grace-period=1")
         run("kubectl", "delete", "namespace", "meridian")
-    *lines, helm = find_commands("Install on Kubernetes with Helm").splitlines()
-    run_shell("\n".join(line for line in lines if "docker push" not in line))  # the node has the image
+
+
+def create_namespace():
+    """Removes any release, and follows the manual up to its Helm command, which it returns."""
+    delete_namespace()
+    *lines, helm = find_commands(INSTALLATION).splitlines()
+    run_shell("\n".join(lines))
     return helm
 
 
@@ -105,15 +116,29 @@ def wait_for_pods():
     wait_until("the pods", is_settled, seconds=600, pause=3)
 
 
+def list_ids(kinds, *options):
+    return {one["metadata"]["uid"] for one in list_objects(kinds, *options)}
+
+
+def wait_for_ready_pods(selector, count):
+    """Until Services lead to them. Unlike `wait_for_pods`, it allows for other pods that are missing or restarted."""
+    def count_ready():
+        pods = {one["metadata"]["uid"] for one in list_objects("pods", selector) if is_ready(one)}
+        endpoints = [endpoint for one in list_objects("endpointslices") for endpoint in one["endpoints"] or []]
+        return len(pods & {one["targetRef"]["uid"] for one in endpoints if one["conditions"]["ready"]})
+
+    def is_ready(pod):
+        return any(one["ready"] for one in pod["status"].get("containerStatuses", []))
+
+    wait_until(selector, lambda: count_ready() == count, seconds=300, pause=1)
+
+
 def delete_objects(kinds, selector, *options):
     """kubectl's own wait can hang if an object returns at once under the same name."""
-    def list_ids():
-        return {one["metadata"]["uid"] for one in list_objects(kinds, selector)}
-
-    old = list_ids()
+    old = list_ids(kinds, selector)
     assert old, (kinds, selector)
     run("kubectl", "delete", kinds, selector, "--wait=false", *options)
-    wait_until("the deletion", lambda: old.isdisjoint(list_ids()), seconds=600, pause=1)
+    wait_until("the deletion", lambda: old.isdisjoint(list_ids(kinds, selector)), seconds=600, pause=1)
 
 
 def is_rolled_out(workload):

@@ -14,7 +14,7 @@ def check_volumes():
 
     values = release.require_release() | {"edge": {"storage": "13Gi"}}
     with Traffic() as traffic:
-        release.run_manual("Move edges to volumes", values)
+        release.run_manual("Move pods to volumes", values)
         release.wait_for_pods()
         volumes = list_volumes()
         assert len(volumes) == 4, volumes
