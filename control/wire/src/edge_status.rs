@@ -238,9 +238,19 @@ pub struct OriginStatus {
     /// Since when it has failed without a success, in seconds since 1970.
     #[serde(default)]
     pub failing_since: Option<u64>,
+    /// When it passed a connection check, in seconds since 1970; `null` unless that was its last
+    /// check, and in the last 30 seconds.
+    #[serde(default)]
+    pub reached_at: Option<u64>,
+    /// A connection check has failed in the last 30 seconds, and nothing has succeeded since.
+    #[serde(default)]
+    pub check_failed: bool,
+    /// It gets no connection checks: it is a shield, no site has it, or only shields have used it.
+    #[serde(default)]
+    pub check_skipped: bool,
 }
 
-/// A failed request or health check.
+/// A failed request or check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OriginError {
     /// The error as in `Proxy-Status`, such as `connection_refused`; or `status` or `health_check`.

@@ -26,6 +26,7 @@ use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::seeding::upload;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::seed_queue::SeedJob;
+use meridian_edge_upstream::connection_check::check_origins;
 use meridian_edge_upstream::resilience::breaker::ForcedState;
 use meridian_edge_upstream::server::Upstream;
 use prometheus_client::registry::Registry;
@@ -36,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 use crate::admin::explain::explain;
 use crate::admin::metrics;
 use crate::admin::resolve::ProbeRequest;
-use crate::admin::status::build_status;
+use crate::admin::status::{build_status, list_checked_origins};
 use crate::control_plane::site_updates::SiteRegistry;
 
 /// Max body size of a breaker update.
@@ -231,8 +232,21 @@ impl Admin {
         }
     }
 
-    pub(super) fn get_status(&self, call: &SyncCall<'_>) -> Response<Body> {
-        json_response(&build_status(&self.edge, self.get_readiness(call).status().is_success()))
+    pub(super) async fn get_status(self, call: AsyncCall) -> Response<Body> {
+        let (head, _) = call.request.into_parts();
+        let query = head.uri.query().unwrap_or_default();
+        match parse_params(query).find(|param| param.name == "check").map(|param| param.raw) {
+            Some("check=origins") => {
+                check_origins(list_checked_origins(&self.edge), self.edge.clock.mono()).await;
+            }
+            Some(_) => {
+                let detail = "check must be origins";
+                return problem(&head.method, StatusCode::BAD_REQUEST, "bad_request", detail);
+            }
+            None => {}
+        }
+        let call = SyncCall { method: &head.method, name: "", query: "", headers: &head.headers };
+        json_response(&build_status(&self.edge, self.get_readiness(&call).status().is_success()))
     }
 
     /// `GET /v1/uncounted`: the header value that excludes the console's requests from statistics.

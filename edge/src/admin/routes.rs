@@ -65,8 +65,13 @@ const PUBLISH: &[Access] = &[Access::Token(Scope::Publish)];
 pub(super) const ROUTES: &[Route] = &[
     Route {
         endpoint: Endpoint::get("/v1/status", "Returns the status of this edge")
+            .parameters(&[Parameter::query(
+                "check",
+                "`origins`: first connects to origins that were not checked in the last 10 \
+                 seconds, which takes up to 5 seconds",
+            )])
             .returns::<EdgeStatus>(),
-        handler: Handler::Immediate(Admin::get_status),
+        handler: Handler::Async(|admin, call| Box::pin(admin.get_status(call))),
     },
     Route {
         endpoint: Endpoint::get("/v1/explain", "Explains what this edge does with a URL")

@@ -1,5 +1,7 @@
 //! `GET /v1/status`: the counters behind `/metrics` as one small JSON object.
 
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use meridian_control_wire::edge_status::{
@@ -20,6 +22,26 @@ use crate::admin::disk_metrics;
 use crate::admin::metrics::estimate::HitRatioEstimates;
 use crate::admin::metrics::load;
 
+/// The origins that reports check: those of sites. Behind a working shield, only those that this edge
+/// has used itself, as a firewall may admit only shields.
+pub(crate) fn list_checked_origins(edge: &Edge) -> Vec<Arc<Upstream>> {
+    let now = edge.clock.mono();
+    let settings = edge.settings();
+    let peers = edge.peers.load();
+    let shields = peers.select_shields(&settings.shields).all();
+    let has_shield = shields.iter().any(|shield| shield.guard.is_up(now));
+    let sites = edge.sites.load();
+    let mut names = HashSet::new();
+    let mut origins = Vec::new();
+    for origin in sites.all().iter().flat_map(|site| site.origins.iter()) {
+        let is_needed = !has_shield || load(&origin.counters.requests) > 0;
+        if !origin.is_shield && is_needed && names.insert(&origin.name) {
+            origins.push(Arc::clone(origin));
+        }
+    }
+    origins
+}
+
 /// The current state of `edge`; `ready` as in `/readyz`.
 pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
     let cache = edge.store.stats();
@@ -28,6 +50,8 @@ pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
     let connections = edge.counters.connections.load(Ordering::Relaxed);
     let HitRatioEstimates { by_memory, by_disk } = HitRatioEstimates::for_edge(edge);
     let uptime = edge.clock.mono().saturating_duration_since(edge.started_at);
+    let checked = list_checked_origins(edge);
+    let checked: HashSet<_> = checked.iter().map(|origin| &origin.name).collect();
     EdgeStatus {
         name: edge.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -53,7 +77,7 @@ pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
         origins: edge
             .list_upstreams()
             .iter()
-            .map(|upstream| build_origin_status(edge, upstream))
+            .map(|upstream| build_origin_status(edge, upstream, checked.contains(&upstream.name)))
             .collect(),
         purges: PurgeStatus {
             applied: load(&edge.purger.counters.applied),
@@ -104,7 +128,7 @@ fn hit_ratio(requests: &RequestCounts) -> Option<f64> {
     (requests.total > 0).then(|| requests.hits as f64 / requests.total as f64)
 }
 
-fn build_origin_status(edge: &Edge, upstream: &Upstream) -> OriginStatus {
+fn build_origin_status(edge: &Edge, upstream: &Upstream, is_checked: bool) -> OriginStatus {
     let guard = &upstream.guard;
     let now = edge.clock.mono();
     let breaker = guard.breaker(now);
@@ -138,6 +162,9 @@ fn build_origin_status(edge: &Edge, upstream: &Upstream) -> OriginStatus {
         body_bytes: load(&upstream.counters.body_bytes),
         latency_seconds: guard.latency(0.5).map(|time| time.as_secs_f64()),
         failing_since: failure.as_ref().and_then(|failure| failure.failing_since).map(to_seconds),
+        reached_at: upstream.check.find_success(now).map(to_seconds),
+        check_failed: upstream.check.has_failed(&guard.counters.last_failure, now),
+        check_skipped: !is_checked,
         last_error: failure.map(|failure| OriginError {
             kind: failure.kind.to_owned(),
             message: failure.message,

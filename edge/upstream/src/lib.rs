@@ -13,6 +13,7 @@
 //! - [`request_headers`] the headers of a request, as text
 //! - [`idempotency`] which requests are idempotent · [`subrequest`] the edge's own requests
 //! - [`resilience`] breaker, retries, limits, deadlines · [`health_check`] active health checks
+//! - [`connection_check`] whether an origin accepts connections, for reports
 //! - [`stale_timeout`] how long a client waits before it gets a stale response
 //! - [`shields`], [`shield_response`] other edges as upstreams · [`peers`] the region cache ·
 //!   [`owner_key`] the hash of both · [`siblings`] the edges that exchange their caches
@@ -23,6 +24,7 @@ pub mod backlog;
 pub mod body;
 pub mod bypasses;
 mod connect;
+pub mod connection_check;
 pub mod directory;
 pub mod exchange;
 pub mod health_check;

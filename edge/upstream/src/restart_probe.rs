@@ -3,9 +3,11 @@
 //! A probe is a connection without a request. While it is refused it costs the origin nothing, and
 //! the first that succeeds is the last. [`crate::resilience::restart`] judges the results.
 
+use std::io::ErrorKind;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use meridian_control_node::stream::Stream;
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_edge_base::error::FetchError;
 use tokio::io::AsyncReadExt as _;
@@ -73,24 +75,31 @@ async fn run_probes(upstream: Weak<Upstream>) {
 }
 
 async fn send_probe(upstream: &Upstream) -> ProbeResult {
-    let limit = upstream.limits.connect;
-    let started_at = upstream.clock.mono();
-    let mut stream = match timeout(limit, open_stream(upstream, AlpnOffer::Http2, limit)).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) if is_refusal(&error) || is_broken_connection(&error) => {
-            return ProbeResult::Down;
-        }
+    match open_probe(upstream, upstream.limits.connect).await {
+        Err(error) if is_refusal(&error) || is_broken_connection(&error) => ProbeResult::Down,
         // Waiting does not cure a wrong certificate.
-        Ok(Err(FetchError::TlsHandshake { .. })) => return ProbeResult::Up,
-        Ok(Err(_)) | Err(_) => return ProbeResult::Unknown,
-    };
+        Ok(_) | Err(FetchError::TlsHandshake { .. }) => ProbeResult::Up,
+        Err(_) => ProbeResult::Unknown,
+    }
+}
+
+/// Opens a connection within `limit`, and makes sure that a server is at its end.
+pub(crate) async fn open_probe(upstream: &Upstream, limit: Duration) -> Result<Stream, FetchError> {
+    let name = || upstream.name.clone();
+    let started_at = upstream.clock.mono();
+    let opened = timeout(limit, open_stream(upstream, AlpnOffer::Http2, limit)).await;
+    let mut stream =
+        opened.map_err(|_elapsed| FetchError::ConnectionTimeout { upstream: name(), limit })??;
     if upstream.tls.is_some() {
-        return ProbeResult::Up; // it has answered the handshake
+        return Ok(stream); // it has answered the handshake
     }
     let round_trip =
         upstream.clock.mono().saturating_duration_since(started_at).min(PROBE_INTERVAL);
     match timeout(round_trip + MIN_OPEN_TIME, stream.read_u8()).await {
-        Ok(Err(_closed)) => ProbeResult::Down,
-        Ok(Ok(_)) | Err(_) => ProbeResult::Up,
+        Ok(Err(_closed)) => {
+            let source = ErrorKind::ConnectionReset.into();
+            Err(FetchError::ConnectionRefused { upstream: name(), source })
+        }
+        Ok(Ok(_)) | Err(_) => Ok(stream),
     }
 }

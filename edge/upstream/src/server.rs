@@ -28,6 +28,7 @@ use meridian_edge_http::rate_meter::MinRate;
 use tracing::{info, warn};
 
 use crate::bypasses::Bypasses;
+use crate::connection_check::ConnectionCheck;
 use crate::directory::open_directory;
 use crate::http1_support::Http1Support;
 use crate::http2::pool::Http2Pool;
@@ -82,6 +83,7 @@ pub struct Upstream {
     pub guard: Arc<UpstreamGuard>,
     pub silence: SilenceDetector,
     pub restart: RestartTracker,
+    pub check: ConnectionCheck,
     /// Health check settings.
     pub health_check: Health,
     /// The request header that carries the response timeout.
@@ -396,6 +398,7 @@ impl Upstream {
             ),
             silence: SilenceDetector::new(clock.mono()),
             restart: RestartTracker::new(config),
+            check: ConnectionCheck::default(),
             health_check: config.health.clone(),
             deadline_header: deadline_header.or(is_shield.then_some(TIMEOUT_HEADER)),
             pools: Pools::new(cores, config.max_idle.get(), config.idle_timeout.get()),

@@ -211,11 +211,14 @@ fn check_upstreams(
         let has_changed = window.sample_increase(changes.sum(), now) > 0;
         history.breakers.insert(name.clone(), window);
         let has_failed = has_changed && breaker.last_reason.is_some(); // none after an operator set `auto`
+        // Only a request would end a half-open breaker or a hang.
+        let failures = &guard.counters.last_failure;
+        let has_returned = upstream.check.has_returned(failures, now);
         if breaker.forced == ForcedState::Open {
             let message = format_args!("an operator has opened the circuit breaker of this {role}");
             problems.add("breaker_open", name, message);
         } else if breaker.phase == BreakerPhase::Open
-            || breaker.phase == BreakerPhase::HalfOpen && has_failed
+            || breaker.phase == BreakerPhase::HalfOpen && has_failed && !has_returned
         {
             let exception = if breaker.passes_clients {
                 "; requests without a stale response still pass"
@@ -229,7 +232,9 @@ fn check_upstreams(
         if !guard.is_up(now) || upstream.restart.is_down() {
             let code = if upstream.is_shield { "shield_unhealthy" } else { "origin_unhealthy" };
             problems.add(code, name, format_args!("health checks or requests to this {role} fail"));
-        } else if guard.is_unresponsive(now) {
+        } else if upstream.check.has_failed(failures, now) {
+            problems.add("origin_unhealthy", name, "connections to this origin fail");
+        } else if guard.is_unresponsive(now) && !has_returned {
             let message = "this origin hangs: several requests in a row got no response within \
                            breaker.slow_call";
             problems.add("origin_unhealthy", name, message);
