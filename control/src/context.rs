@@ -30,6 +30,7 @@ use crate::edges::edge_registry::EdgeRegistry;
 use crate::edges::feed::Broadcaster;
 use crate::edges::limit_relay::LimitRelay;
 use crate::edges::seed_schedule::SeedScheduler;
+use crate::front_contacts::FrontContacts;
 use crate::joins::Joins;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
@@ -74,6 +75,7 @@ pub(crate) struct Context {
     /// The current stage of each running rollout by site, while this replica is the leader.
     pub(crate) stages: Mutex<BTreeMap<String, StageMonitor>>,
     pub(crate) repeated_purges: RepeatedPurges,
+    pub(crate) front_contacts: Mutex<FrontContacts>,
     pub(crate) started: Instant,
 }
 

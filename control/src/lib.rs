@@ -12,6 +12,7 @@
 //! - [`reencryption`] encrypts the secrets of sites that were stored in clear text
 //! - [`site_history`] the revisions of sites
 //! - [`context`] the shared state of API resources
+//! - [`front_contacts`] the reports of front doors
 //! - [`policy_cache`] the query policies of sites, for steering
 //! - [`repeated_purges`] the purges that wait to be repeated
 //! - [`rollout_plan`] decides whether a staged rollout continues
@@ -34,6 +35,7 @@ mod certificates;
 mod context;
 mod disk_histories;
 mod edges;
+mod front_contacts;
 pub mod joins;
 mod membership;
 mod metrics;

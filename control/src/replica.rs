@@ -225,6 +225,7 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
         site_locks: Default::default(),
         stages: Mutex::default(),
         repeated_purges: RepeatedPurges::default(),
+        front_contacts: Mutex::default(),
         started: sys::now(),
     });
     Ok(BoundReplica {

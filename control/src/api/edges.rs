@@ -65,6 +65,7 @@ pub(super) fn get_edges(context: &Context, request: &Request<ClientBody>) -> Api
     if !wanted.is_some_and(|kind| kind.is_ok_and(|kind| kind == "steering")) {
         return json(StatusCode::OK, &listed);
     }
+    context.front_contacts.lock().record(request.headers(), now);
     let etag = compute_steering_etag(&listed);
     let mut response = if request.headers().get(IF_NONE_MATCH) == Some(&etag) {
         empty(StatusCode::NOT_MODIFIED)

@@ -36,6 +36,9 @@ pub(super) fn get_status(context: &Context) -> ApiResponse {
         context.replication_view().unwrap_or_else(|| standalone_view(config, journal.last));
     let certificates = list_certificates(context);
     let (problems, reported_problems) = problems::list_all(context, &certificates);
+    let mut front_doors = context.front_contacts.lock().list(now);
+    // The roster lists the joined front doors that should run, and no longer those that were removed.
+    front_doors.retain(|contact| contact.is_polling || context.joins.is_none());
     let status = ReplicaStatus {
         name: config.name.clone(),
         region: config.region.clone(),
@@ -64,6 +67,7 @@ pub(super) fn get_status(context: &Context) -> ApiResponse {
         acme_directory: config.acme.as_ref().map(|acme| acme.directory.clone()),
         problems,
         reported_problems,
+        front_doors: Some(front_doors),
     };
     json(StatusCode::OK, &status)
 }

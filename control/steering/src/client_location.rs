@@ -119,6 +119,11 @@ impl PrefixMap {
         Ok(table)
     }
 
+    /// Whether it can locate no address.
+    pub fn is_empty(&self) -> bool {
+        self.v4.is_empty() && self.v6.is_empty() && self.database.is_none()
+    }
+
     /// The location of `address`, by the longest matching prefix, or else by the database.
     pub fn find(&self, address: IpAddr) -> Option<ClientLocation> {
         let by_database = || {

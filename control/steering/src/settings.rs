@@ -6,7 +6,8 @@ use meridian_config::control::{Control, Front};
 use meridian_config::units::Region;
 use meridian_control_node::error::NodeError;
 
-use crate::client_location::PrefixMap;
+use crate::client_location::{ClientLocation, PrefixMap, locate_label};
+use crate::nearest_edge::EdgeMap;
 
 /// The reloadable steering settings.
 #[derive(Debug)]
@@ -43,5 +44,13 @@ impl SteeringSettings {
             trust_from: config.trust_from,
             default_from: config.default_from.clone(),
         })
+    }
+
+    /// Where clients with an unknown location count as being.
+    pub fn locate_default(&self, map: &EdgeMap) -> Option<ClientLocation> {
+        let configured = self.default_from.as_ref();
+        configured
+            .and_then(|label| locate_label(label, |region| map.locate(region)))
+            .or_else(|| map.first_location())
     }
 }

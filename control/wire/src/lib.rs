@@ -8,7 +8,7 @@
 //! - [`frame`]: the stream to an edge. [`cursor`]: an edge's position in it; [`lineage`]:
 //!   positions across elections
 //! - [`observation`]: the state of an edge as seen by single replicas
-//! - [`front_tls`]: certificates of sites for front doors
+//! - [`front_tls`]: certificates of sites for front doors. [`front_report`]: what visitors get there
 //! - [`peers`]: the edges that an edge fetches from, and the owner of a URL
 //! - [`limits`]: the rate limit counters that the edges of a region share
 //! - [`register`], [`site_history`], [`rollout`], [`seed`], [`steering`], [`pacelc`], [`members`],
@@ -47,6 +47,7 @@ pub mod edge_status;
 pub mod endpoint;
 pub mod explain;
 pub mod frame;
+pub mod front_report;
 pub mod front_tls;
 pub mod function;
 pub mod join;

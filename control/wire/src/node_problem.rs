@@ -13,6 +13,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::front_report::FrontReport;
 use crate::seed::Timestamp;
 
 /// Max entries per code. Further subjects are only counted.
@@ -48,6 +49,9 @@ pub struct FrontStatus {
     pub name: String,
     /// Its current problems.
     pub problems: Vec<NodeProblem>,
+    /// What its visitors get; absent up to 0.7.0.
+    #[serde(default)]
+    pub visitors: Option<FrontReport>,
 }
 
 impl NodeProblem {

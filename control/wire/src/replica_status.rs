@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::cursor::Position;
+use crate::front_report::FrontContact;
 use crate::node_problem::NodeProblem;
 use crate::seed::Timestamp;
 
@@ -67,6 +68,9 @@ pub struct ReplicaStatus {
     /// Summaries of the problems that edges and other replicas currently report to it, by node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reported_problems: BTreeMap<NodeName, Vec<NodeProblem>>,
+    /// The front doors that poll it, or that were the last to do so; absent up to 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub front_doors: Option<Vec<FrontContact>>,
 }
 
 /// The certificate of a site, ordered from a CA.

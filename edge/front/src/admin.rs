@@ -186,5 +186,9 @@ fn build_status(front: &FrontState, site: Option<&Proxy>) -> FrontStatus {
     if let Some(acme) = &front.acme {
         acme.add_problems(&mut problems);
     }
-    FrontStatus { name: front.config.name.to_string(), problems: problems.into_list() }
+    FrontStatus {
+        name: front.config.name.to_string(),
+        problems: problems.into_list(),
+        visitors: Some(front.build_report()),
+    }
 }

@@ -10,6 +10,7 @@
 //! - `redirect.rs`: from a request to its `Location`. `admin.rs`: metrics, health and status
 //! - `proxy.rs`: the proxy listener, which forwards requests to edges; also purges at the
 //!   redirecting listener. `error_response.rs`: the errors of both
+//! - `visitor_report.rs`: what visitors get, for `meridian status`
 //! - `reload.rs`: applies a changed configuration. `memory.rs`: the memory budget
 //! - `tls.rs`: HTTPS on all client listeners; `acme_certificates.rs`: ACME certificates and
 //!   challenges from the control plane
@@ -46,6 +47,7 @@ mod socket_holder;
 mod sockets;
 mod state;
 mod tls;
+mod visitor_report;
 
 pub use crate::run::{BoundFront, bind, run};
 #[cfg(not(feature = "simulation"))]

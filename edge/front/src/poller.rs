@@ -22,6 +22,7 @@ use meridian_control_node::sys::{self, handover};
 use meridian_control_node::tokens::{format_bearer, read_secret};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::Edges;
+use meridian_control_wire::front_report::FRONT_REPORT;
 use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
 use meridian_control_wire::observation::Observers;
 use meridian_control_wire::steering::MAX_POLICIES_SIZE;
@@ -214,6 +215,10 @@ impl Poller {
             request.headers_mut().insert(IF_NONE_MATCH, etag.clone());
         }
         request.headers_mut().insert(CONSISTENCY, READ_LEVEL);
+        let report = serde_json::to_vec(&front.build_report()).unwrap_or_default();
+        if let Ok(report) = HeaderValue::try_from(report) {
+            request.headers_mut().insert(FRONT_REPORT, report);
+        }
         let response = self
             .send_request(front, address, request, max_size, limit)
             .await

@@ -31,6 +31,7 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -48,6 +49,7 @@ use meridian_control_node::reached_limits::ReachedLimits;
 use meridian_control_node::response::{self, without_body};
 use meridian_control_node::sys;
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_steering::nearest_edge::Candidate;
 use meridian_control_wire::EdgeView;
 use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::plugin_purge::{METHODS, is_purge_link};
@@ -84,6 +86,7 @@ use crate::proxy::resume::build_refetch;
 use crate::proxy::upload::Upload;
 use crate::redirect::{SteeringInput, request_host};
 use crate::state::FrontState;
+use crate::visitor_report::is_visitor;
 
 /// Each request needs a local port, and Linux has 28,232 for one edge.
 const MAX_DEFAULT_REQUESTS: usize = 24_576;
@@ -127,6 +130,16 @@ impl Proxy {
         self.0.failover.edges.describe_problem(edge)
     }
 
+    /// Whether there are usable edges, but requests can be proxied to none of them.
+    fn is_cut_off(&self) -> bool {
+        let view = self.0.front.view.load();
+        let works = |candidate: &Candidate| {
+            let edge = view.edges.iter().find(|edge| edge.name == candidate.name);
+            edge.is_some_and(|edge| self.describe_edge_problem(edge).is_none())
+        };
+        view.map.is_usable() && !view.map.has_usable(works)
+    }
+
     /// Retries failed connections to edges until `stop`.
     pub(crate) async fn retry_failed(self, stop: CancellationToken) {
         while stop
@@ -155,6 +168,7 @@ impl Proxy {
             .is_some()
         {
             self.0.failover.edges.close_idle();
+            self.0.front.visitors.is_proxy_cut_off.store(self.is_cut_off(), Ordering::Relaxed);
         }
         self.0.purges.close();
         let limit = self.0.front.config.limits.drain_timeout.get();
@@ -227,6 +241,7 @@ impl HttpService for Proxy {
         }
         let is_head = *request.method() == Method::HEAD;
         let is_browser = accepts_html(request.headers());
+        let is_counted = is_visitor(request.headers());
         let span = self.start_span(&mut request, &connection);
         let result = self.0.proxy_request(request, &connection).await;
         let outcome = match &result {
@@ -237,6 +252,9 @@ impl HttpService for Proxy {
         let mut response = result.unwrap_or_else(|error| {
             let name = self.0.front.config.name.as_str();
             let response = build_error_response(name, error, is_browser);
+            if is_counted {
+                self.0.front.visitors.count_error(response.status());
+            }
             let response = if is_head { without_body(response) } else { response };
             response.map(ProxyBody::Local)
         });

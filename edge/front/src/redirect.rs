@@ -26,14 +26,11 @@ use http::header::{
 };
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, Version};
-use meridian_config::units::Region;
 use meridian_control_node::query::{Param, Plus};
 use meridian_control_node::response::{ApiResponse, empty};
 use meridian_control_node::sys;
 use meridian_control_steering::api_error::ApiError;
-use meridian_control_steering::client_location::{
-    ClientLocation, ParsedLocation, PrefixMap, locate_label, parse_location,
-};
+use meridian_control_steering::client_location::{ClientLocation, ParsedLocation, parse_location};
 use meridian_control_steering::nearest_edge::{Candidate, EdgeMap};
 use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_wire::base_url::BaseUrl;
@@ -315,25 +312,18 @@ impl Target {
 
 /// The sources for the client's location.
 struct LocationSources<'d> {
-    prefixes: &'d PrefixMap,
-    trust_from: bool,
-    default_from: Option<&'d Region>,
+    steering: &'d SteeringSettings,
     map: &'d EdgeMap,
 }
 
 impl<'d> LocationSources<'d> {
     fn new(steering: &'d SteeringSettings, view: &'d ClusterView) -> Self {
-        Self {
-            prefixes: &steering.prefixes,
-            trust_from: steering.trust_from,
-            default_from: steering.default_from.as_ref(),
-            map: &view.map,
-        }
+        Self { steering, map: &view.map }
     }
 
     /// The location of a client of which only the address is known.
     fn locate_address(&self, from: IpAddr) -> Option<ClientLocation> {
-        self.prefixes.find(from).or_else(|| self.default_location())
+        self.steering.prefixes.find(from).or_else(|| self.steering.locate_default(self.map))
     }
 
     /// The client's location; `None` if there is no source and no region.
@@ -352,7 +342,7 @@ impl<'d> LocationSources<'d> {
             }
             Some(ParsedLocation::UnknownAddress(_)) | None => {}
         }
-        let header = headers.get(FROM_HEADER).filter(|_| self.trust_from);
+        let header = headers.get(FROM_HEADER).filter(|_| self.steering.trust_from);
         if let Some(text) = header.and_then(|value| value.to_str().ok())
             && let ParsedLocation::Found(client) = self.parse_location(text.trim())
         {
@@ -362,14 +352,7 @@ impl<'d> LocationSources<'d> {
     }
 
     fn parse_location(&self, text: &str) -> ParsedLocation {
-        parse_location(text, self.prefixes, |region| self.map.locate(region))
-    }
-
-    fn default_location(&self) -> Option<ClientLocation> {
-        let configured = self.default_from;
-        configured
-            .and_then(|label| locate_label(label, |region| self.map.locate(region)))
-            .or_else(|| self.map.first_location())
+        parse_location(text, &self.steering.prefixes, |region| self.map.locate(region))
     }
 }
 

@@ -46,6 +46,7 @@ use crate::redirect::{redirect, request_host};
 use crate::sockets::Sockets;
 use crate::state::{self, FrontState};
 use crate::tls::FrontTlsState;
+use crate::visitor_report::{VisitorTracker, is_visitor};
 use crate::{edge_monitor, edge_probes, poller};
 
 /// Runs a front door until `stop`, then drains running requests and aborts those left after
@@ -151,6 +152,7 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         edge_unhealthy: Notify::new(),
         loads: Mutex::new(EdgeLoads::new(sys::now())),
         metrics: FrontMetrics::new(),
+        visitors: VisitorTracker::default(),
         ready: watch::Sender::new(false),
     });
     let site = site.map(|(listeners, _)| (listeners, Proxy::new(&front)));
@@ -463,7 +465,11 @@ impl RedirectService {
                 };
                 self.front.metrics.count_request(outcome);
                 let name = self.front.config.name.as_str();
-                build_error_response(name, error, accepts_html(request.headers()))
+                let response = build_error_response(name, error, accepts_html(request.headers()));
+                if is_visitor(request.headers()) {
+                    self.front.visitors.count_error(response.status());
+                }
+                response
             }
         }
     }

@@ -26,6 +26,7 @@ use meridian_control_steering::api_error::ApiError;
 use meridian_control_steering::nearest_edge::{EdgeLoads, EdgeMap, LocalHealth};
 use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_wire::base_url::BaseUrl;
+use meridian_control_wire::front_report::FrontReport;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::{EdgeState, EdgeView, Edges, Intent};
 use meridian_edge_http::http3::shared::Http3Shared;
@@ -38,6 +39,7 @@ use crate::acme_certificates::AcmeCertificates;
 use crate::memory::FrontMemory;
 use crate::metrics::FrontMetrics;
 use crate::tls::FrontTlsState;
+use crate::visitor_report::VisitorTracker;
 
 /// The shared state of the front door.
 #[derive(Debug)]
@@ -78,6 +80,7 @@ pub(crate) struct FrontState {
     pub(crate) loads: Mutex<EdgeLoads>,
     pub(crate) memory: Arc<FrontMemory>,
     pub(crate) metrics: FrontMetrics,
+    pub(crate) visitors: VisitorTracker,
     /// Set once an edge has been usable, or all healthy edges were drained. Never reset.
     pub(crate) ready: watch::Sender<bool>,
 }
@@ -119,6 +122,10 @@ impl FrontState {
         {
             response.headers_mut().insert(header::ALT_SVC, http3.alt_svc.clone());
         }
+    }
+
+    pub(crate) fn build_report(&self) -> FrontReport {
+        self.visitors.build_report(&self.config, &self.steering.load(), &self.view.load().map)
     }
 
     /// Applies the report of a replica.

@@ -7,6 +7,7 @@ use meridian_config::control::Prefix;
 use meridian_control_steering::client_location::PrefixMap;
 use meridian_control_steering::nearest_edge::EdgeMap;
 use meridian_control_steering::nearest_edge::LocalHealth;
+use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_wire::problem::ErrorCode;
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
@@ -69,8 +70,13 @@ fn http11_requests_need_one_host() {
 
 #[test]
 fn sources_of_the_place_have_an_order() {
-    let net = Prefix { net: "192.0.2.0/24".to_owned(), from: "syd".to_owned() };
-    let prefixes = PrefixMap::from_config(&[net]).unwrap();
+    let nets = [Prefix { net: "192.0.2.0/24".to_owned(), from: "syd".to_owned() }];
+    let configure = |trust_from, default_from: Option<&str>| SteeringSettings {
+        prefixes: PrefixMap::from_config(&nets).unwrap(),
+        full_at: None,
+        trust_from,
+        default_from: default_from.map(|label| label.parse().unwrap()),
+    };
     let map = EdgeMap::new(&[edge("lab-1", "lab"), edge("nrt-1", "nrt")], &LocalHealth::default());
     let (known, unknown) = ("192.0.2.7", "203.0.113.7");
     let rows = [
@@ -91,14 +97,12 @@ fn sources_of_the_place_have_an_order() {
         (None, None, true, unknown, Some("moon"), Ok("lab")), // unknown region: as if not configured
         (None, None, true, unknown, None, Ok("lab")),
     ];
-    for (parameter, field, trust_from, from, default_from, want) in rows {
+    for (parameter, field, trust_from, from, default, want) in rows {
         let mut headers = HeaderMap::new();
         if let Some(field) = field {
             headers.insert("meridian-from", HeaderValue::from_static(field));
         }
-        let default = default_from.map(|label| label.parse().unwrap());
-        let default_from = default.as_ref();
-        let sources = LocationSources { prefixes: &prefixes, trust_from, default_from, map: &map };
+        let sources = LocationSources { steering: &configure(trust_from, default), map: &map };
         let asker = sources.locate_client(parameter, &headers, from.parse().unwrap());
         let label = asker.map(|asker| asker.unwrap().label.unwrap().to_string());
         let label = label.map_err(|refusal| refusal.code());
@@ -106,12 +110,7 @@ fn sources_of_the_place_have_an_order() {
         assert_eq!(label, want, "{parameter:?} {field:?} {trust_from} {from} {default:?}");
     }
     let nobody = EdgeMap::default();
-    let sources = LocationSources {
-        prefixes: &prefixes,
-        trust_from: false,
-        default_from: None,
-        map: &nobody,
-    };
+    let sources = LocationSources { steering: &configure(false, None), map: &nobody };
     let asker = sources.locate_client(None, &HeaderMap::new(), IpAddr::from([127, 0, 0, 1]));
     assert_eq!(asker.unwrap(), None);
 }
