@@ -56,7 +56,7 @@ impl Console {
     }
 
     /// Reads `path` until the answer fits.
-    async fn read_until(&self, path: &str, fits: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) async fn read_until(&self, path: &str, fits: impl Fn(&Value) -> bool) -> Value {
         eventually(format!("{path} has the expected answer"), WAIT_TIMEOUT, async || {
             let reply = self.ask(Method::GET, path, &Value::Null).await;
             (reply.status == 200).then(|| reply.json()).filter(&fits)

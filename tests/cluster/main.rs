@@ -28,6 +28,7 @@ mod front_posts;
 mod frozen_nodes;
 mod full_disk;
 mod functions;
+mod health;
 mod http2_pings;
 mod https_origin;
 mod joined;

@@ -206,7 +206,15 @@ impl ScriptedOrigin {
     /// Like [`Self::start`], with a fixed send buffer. Thousands of stalled responses would
     /// otherwise use up the TCP memory of the machine, which the edge needs too.
     pub async fn with_send_buffer(size: Option<usize>) -> Self {
-        let address = reserve_address();
+        Self::listen(reserve_address(), size).await
+    }
+
+    /// Starts an origin at the `address` of one that was dropped and has closed its port.
+    pub async fn start_at(address: &str) -> Self {
+        Self::listen(address.parse().unwrap(), None).await
+    }
+
+    async fn listen(address: SocketAddr, size: Option<usize>) -> Self {
         let listener = TcpListener::bind(address).await.unwrap();
         if let Some(size) = size {
             socket2::SockRef::from(&listener).set_send_buffer_size(size).unwrap();

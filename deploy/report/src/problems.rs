@@ -1,11 +1,12 @@
 //! The problems that a check has found, worst first, with their start and their effect on visitors.
 //!
-//! - `wording` titles, effects and ranks · `onsets` start times
+//! - `wording` titles, effects and ranks · `onsets` start times · `impact` figures
 //!
 //! # Invariants
 //! - The console's banner and the first line of `meridian status` say the same.
 //! - The check runs only for callers. Start times come from the polls that run anyway.
 
+mod impact;
 mod onsets;
 mod wording;
 
@@ -15,7 +16,7 @@ use std::time::Duration;
 use meridian_control_node::sys;
 use meridian_control_wire::edge_status::OriginStatus;
 use meridian_control_wire::node_problem::{NodeProblem, STATUS_UNKNOWN};
-use meridian_control_wire::series::{ResponseKind, SeriesRange, SeriesStep};
+use meridian_control_wire::series::SeriesRange;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -24,16 +25,18 @@ use crate::cluster::{Cluster, DescribeCluster, Role};
 use crate::edges::Edge;
 use crate::memo::Memo;
 use crate::poller::EdgeProbe;
+use crate::problems::impact::{ProblemImpact, measure_impact};
 use crate::problems::onsets::{Key, Onset, Onsets};
 use crate::problems::wording::{
-    About, EDGE_LOST, FRONT_LOST, NO_CHANGES, ORIGIN_LOST, REPLICA_LOST, Wording, describe_failure,
-    find_wording,
+    About, EDGE_LOST, FRONT_LOST, NO_CHANGES, ORIGIN_LOST, REPLICA_LOST, SITE_LOST, Wording,
+    describe_failure, find_wording,
 };
 use crate::series::{EdgeResponse, SeriesSource, fetch_series};
-use crate::status::nodes::NodeStatus;
+use crate::status::nodes::{NodeStatus, Probe};
+use crate::status::origin_health::{OriginHealth, OriginState};
 use crate::status::problems::Problem;
+use crate::status::visitors::{Reach, Visitors};
 use crate::status::{Caller, Check, check_cluster};
-use crate::traffic::{compute_share, format_share};
 use crate::view::{ClusterView, NodeState};
 use crate::watch::ClusterWatcher;
 
@@ -42,8 +45,7 @@ const CHECK_TTL: Duration = Duration::from_secs(5);
 const MAX_PROBLEMS: usize = 100;
 /// Max sites for which figures are fetched, each from all edges.
 const MAX_SITES: usize = 4;
-/// Max period of the figures of an effect, in seconds.
-const IMPACT_SECONDS: u64 = 30;
+const MAX_ORIGINS: usize = 100;
 const NODE_DOWN: &str = "node_down";
 
 /// What is wrong in the cluster.
@@ -51,6 +53,11 @@ const NODE_DOWN: &str = "node_down";
 pub struct ProblemList {
     /// One for each code and subject, worst first; at most 100.
     problems: Vec<ClusterProblem>,
+    visitors: Visitors,
+    /// The origins and shields, worst first; at most 100.
+    origins: Vec<OriginHealth>,
+    /// Some origin in use was not checked, so an empty list of problems proves less.
+    has_unchecked_origin: bool,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -76,43 +83,14 @@ struct ClusterProblem {
     next: NextStep,
 }
 
-/// Recent requests, since the problem has started.
-#[derive(Debug, Serialize, JsonSchema)]
-struct ProblemImpact {
-    seconds: u64,
-    requests: u64,
-    /// Those served from the cache, fresh or stale.
-    cached: u64,
-    /// Those with a status of 500 or more.
-    failed: u64,
-    /// Those whose client left before there was a response.
-    abandoned: u64,
-    /// Those that still wait for a response, after at least 5 s.
-    waiting: u64,
-}
-
-impl ProblemImpact {
-    fn format_shares(&self) -> String {
-        let format = |count| format_share(compute_share(count, self.requests));
-        let unanswered = match self.abandoned + self.waiting {
-            0 => String::new(),
-            count => format!(" {} got no answer,", format(count)),
-        };
-        format!(
-            "{} of requests in the last {} s were served from the cache,{unanswered} {} failed.",
-            format(self.cached),
-            self.seconds.max(1),
-            format(self.failed)
-        )
-    }
-}
-
 #[derive(Debug, Default, Serialize, JsonSchema)]
 struct AffectedPart {
     /// `origin`, `edge`, `replica`, `front`, `site` or `cluster`.
     kind: &'static str,
     /// Empty for the cluster; the first one if there are several nodes.
     name: String,
+    /// The nodes that have the problem themselves, without those that only report it.
+    nodes: Vec<String>,
     /// The address of an origin.
     address: Option<String>,
     region: Option<String>,
@@ -153,6 +131,13 @@ fn build_key(node: &str, problem: &NodeProblem) -> Key {
     match problem.code.as_str() {
         NODE_DOWN | "not_ready" => (problem.code.clone(), node.to_owned()),
         _ => (problem.code.clone(), problem.subject.clone()),
+    }
+}
+
+fn format_names(nodes: &[String]) -> String {
+    match nodes {
+        [first, _, _, ..] => format!("{first} and {} others", nodes.len() - 1),
+        _ => nodes.join(" and "),
     }
 }
 
@@ -222,9 +207,16 @@ impl ProblemSource {
                     series.fetch(cluster, SeriesRange::FiveMinutes, site.as_deref()).await;
                 responses.insert(site.clone(), fetched);
             }
-            responses.get(&site).into_iter().for_each(|responses| problem.add_impact(responses));
+            if let Some(responses) = responses.get(&site) {
+                problem.add_impact(responses, &result.visitors);
+            }
         }
-        ProblemList { problems }
+        ProblemList {
+            problems,
+            visitors: result.visitors.clone(),
+            origins: result.origins.iter().take(MAX_ORIGINS).cloned().collect(),
+            has_unchecked_origin: result.has_unchecked_origin(),
+        }
     }
 }
 
@@ -234,14 +226,21 @@ pub async fn summarize_problems(check: &Check, edges: &[Edge]) -> Option<String>
     let onset = Onset { since: sys::wall().as_secs(), is_exact: false };
     let mut worst = check.rank_problems(|_| onset).into_iter().next()?;
     let summary = format!("{}. {}", worst.title, worst.effect);
+    // Shares would include the requests from before that.
+    if check.visitors.reach == Reach::None {
+        return Some(match check.visitors.failed {
+            0 => summary,
+            count => {
+                format!("{summary}\nRequests that failed at front doors in the last 30 s: {count}.")
+            }
+        });
+    }
     if !worst.since_exact {
         worst.since = 0;
     }
-    worst.add_impact(&fetch_series(edges, "/v1/series").await);
+    worst.add_impact(&fetch_series(edges, "/v1/series").await, &check.visitors);
     // Good figures may be older than a problem whose start is not known.
-    let is_telling = |impact: &&ProblemImpact| {
-        worst.since_exact || impact.failed + impact.abandoned + impact.waiting > 0
-    };
+    let is_telling = |impact: &&ProblemImpact| worst.since_exact || impact.has_losses();
     match worst.impact.as_ref().filter(|_| worst.has_figures()).filter(is_telling) {
         Some(impact) => Some(format!("{}\n{}.", impact.format_shares(), worst.title)),
         None => Some(summary),
@@ -260,7 +259,7 @@ impl Check {
         for (key, (problem, reporters)) in groups {
             ranked.push(self.describe(problem, reporters, find_onset(&key)));
         }
-        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.sort_by_key(|(rank, problem)| (problem.effect != SITE_LOST, *rank));
         ranked.into_iter().take(MAX_PROBLEMS).map(|(_, problem)| problem).collect()
     }
 
@@ -275,9 +274,23 @@ impl Check {
         views.min_by_key(|origin| origin.failing_since.unwrap_or(u64::MAX))
     }
 
+    fn find_health(&self, origin: &str) -> Option<&OriginHealth> {
+        self.origins.iter().find(|health| health.name == origin)
+    }
+
     fn choose_wording(&self, problem: &NodeProblem, reporter: &str) -> (usize, Wording) {
         let has_role = |name, role| self.find_node(name).is_some_and(|node| node.role == role);
+        let origin_state = self.find_health(&problem.subject).map(|health| health.state);
+        let is_running =
+            self.find_node(&problem.subject).is_some_and(|it| it.probe == Probe::Ready);
+        let is_served = matches!(self.visitors.reach, Reach::All | Reach::Some);
         find_wording(match problem.code.as_str() {
+            "origin_unhealthy" | "breaker_open"
+                if origin_state == Some(OriginState::PartlyReachable) =>
+            {
+                "origin_cut"
+            }
+            "edge_down" if is_running && is_served => "edge_cut",
             NODE_DOWN if has_role(reporter, Role::Origin) => "origin_down",
             "breaker_open" if self.find_origin(&problem.subject).is_some_and(|it| it.shield) => {
                 "shield_breaker_open"
@@ -287,7 +300,8 @@ impl Check {
         })
     }
 
-    fn find_affected(&self, about: About, problem: &NodeProblem, reporter: &str) -> AffectedPart {
+    fn find_affected(&self, about: About, problem: &NodeProblem, nodes: &[String]) -> AffectedPart {
+        let reporter = nodes.first().map_or("", String::as_str);
         let subject = problem.subject.as_str();
         let name = match about {
             About::Site if !subject.is_empty() => {
@@ -302,7 +316,7 @@ impl Check {
             About::Site | About::Cluster => {
                 return AffectedPart { kind: "cluster", ..AffectedPart::default() };
             }
-            About::Reporter | About::Cut => reporter,
+            About::Reporter | About::Cut | About::OriginLink => reporter,
             About::Peer | About::Origin => subject,
         };
         let node = self.find_node(name);
@@ -321,6 +335,10 @@ impl Check {
         AffectedPart {
             kind,
             name: name.to_owned(),
+            nodes: match about {
+                About::Peer | About::Origin => vec![name.to_owned()],
+                _ => nodes.to_vec(),
+            },
             address: address.filter(|address| kind == "origin" && !address.is_empty()),
             region: node.and_then(|node| node.region.clone()),
             site: name
@@ -342,17 +360,9 @@ impl Check {
 
     /// The effect of losing a node of this kind.
     fn describe_loss(&self, kind: &str) -> &'static str {
-        let is_down = |edge: &NodeStatus| {
-            self.problems.iter().any(|Problem { node, problem }| match problem.code.as_str() {
-                NODE_DOWN => *node == edge.name,
-                code => code == "edge_down" && problem.subject == edge.name,
-            })
-        };
-        let mut edges = self.nodes.iter().filter(|node| node.role == Role::Edge);
-        let are_all_down = edges.all(is_down);
         match kind {
-            "edge" if are_all_down => {
-                "No other edge is in service, so visitors cannot reach the site."
+            "edge" if !self.visitors.has_front_doors => {
+                "There is no front door to send its visitors to another edge."
             }
             "edge" => EDGE_LOST,
             "replica" if self.lacks_majority() => NO_CHANGES,
@@ -360,6 +370,18 @@ impl Check {
             "origin" => ORIGIN_LOST,
             _ => FRONT_LOST,
         }
+    }
+
+    /// Whether the problem is a reason why no visitor reaches the site.
+    fn blocks_site(&self, code: &str, kind: &str) -> bool {
+        let is_on_the_way = match code {
+            "no_edge" | "no_front_door" => true,
+            NODE_DOWN | "not_ready" | "edge_down" | "edge_unreachable" => {
+                matches!(kind, "edge" | "front")
+            }
+            _ => false,
+        };
+        is_on_the_way && self.visitors.reach == Reach::None
     }
 
     /// The entry for a problem, without figures, and its rank.
@@ -371,23 +393,24 @@ impl Check {
     ) -> (usize, ClusterProblem) {
         let reporter = nodes.first().map_or("", String::as_str);
         let (rank, wording) = self.choose_wording(problem, reporter);
-        let affected = self.find_affected(wording.about, problem, reporter);
+        let affected = self.find_affected(wording.about, problem, &nodes);
         let origin = self.find_origin(&affected.name).filter(|_| affected.kind == "origin");
         let failing_since =
             origin.and_then(|origin| origin.failing_since).filter(|since| *since <= onset.since);
-        let name = match (wording.about, nodes.as_slice()) {
-            (About::Reporter | About::Cut, [first, second]) => format!("{first} and {second}"),
-            (About::Reporter | About::Cut, [first, _, ..]) => {
-                format!("{first} and {} others", nodes.len() - 1)
-            }
+        let name = match wording.about {
+            About::Reporter | About::Cut | About::OriginLink => format_names(&nodes),
             _ if affected.name.is_empty() => "several sites".to_owned(),
             _ => affected.address.as_ref().unwrap_or(&affected.name).clone(),
         };
         let (role, page, label) = match affected.kind {
             "origin" => ("Origin", "origins", "Check the origin"),
+            _ if wording.about == About::OriginLink => {
+                (if nodes.len() == 1 { "Edge" } else { "Edges" }, "origins", "Check the links")
+            }
             "edge" => ("Edge", "edges", "Check the edges"),
             "front" => ("Front door", "edges", "Check the nodes"),
             _ if wording.case == "no_edge" => ("", "edges", "Check the edges"),
+            _ if wording.case == "no_front_door" => ("", "edges", "Check the nodes"),
             _ if wording.case == "serving_stale" => ("", "origins", "Check the origin"),
             _ if wording.case == "server_errors" => ("", "traffic", "See the errors"),
             "site" => ("", "sites", "Open the site"),
@@ -395,23 +418,30 @@ impl Check {
         };
         let target = match wording.about {
             About::Cut => Some("control"),
-            About::Peer | About::Origin if wording.effect != EDGE_LOST => {
-                Some(problem.subject.as_str())
-            }
+            About::Peer if problem.code == "edge_down" || wording.effect == EDGE_LOST => None,
+            About::Peer | About::Origin | About::OriginLink => Some(problem.subject.as_str()),
             _ => None,
         };
         let links = nodes
             .iter()
             .filter_map(|from| Some(FailingLink { from: from.clone(), to: target?.to_owned() }));
+        let blocks_site = self.blocks_site(&problem.code, affected.kind);
         let effect = match wording.effect {
+            _ if blocks_site => SITE_LOST,
             "" | EDGE_LOST | REPLICA_LOST => self.describe_loss(affected.kind),
             effect => effect,
         };
+        // Other edges may just not have noticed yet, so the title only says where it was seen.
+        let is_partial =
+            self.find_health(&problem.subject).is_some_and(|it| nodes.len() < it.edges);
+        let edges =
+            if is_partial { format!(" at {}", format_names(&nodes)) } else { String::new() };
         let title =
             wording.title.replace("{Role}", role).replace("{failure}", describe_failure(origin));
+        let title = title.replace("{edges}", &edges);
         let described = ClusterProblem {
             problem: problem.clone(),
-            severity: if wording.is_critical { "critical" } else { "warning" },
+            severity: if wording.is_critical || blocks_site { "critical" } else { "warning" },
             title: title.replace("{}", &name),
             effect: effect.to_owned(),
             impact: None,
@@ -428,34 +458,24 @@ impl Check {
 
 impl ClusterProblem {
     fn has_figures(&self) -> bool {
-        // Requests that a front door loses reach no edge, so nothing counts them.
-        let is_critical = self.severity == "critical" && self.affected.kind != "front";
-        is_critical || ["serving_stale", "disk_off"].contains(&self.problem.code.as_str())
+        // Nothing counts the requests for a front door that is down.
+        let is_lost = self.affected.kind == "front" || self.problem.code == "no_front_door";
+        (self.severity == "critical" && !is_lost)
+            || ["serving_stale", "disk_off"].contains(&self.problem.code.as_str())
     }
 
-    /// Adds the figures of all edges, or of those that have the problem themselves.
-    fn add_impact(&mut self, responses: &[EdgeResponse]) {
+    /// Adds the figures of all edges and front doors, or of the edges that have the problem themselves.
+    fn add_impact(&mut self, responses: &[EdgeResponse], visitors: &Visitors) {
         let answered =
             || responses.iter().filter_map(|it| Some((&it.edge, it.series.as_ref().ok()?)));
         let is_edge = self.affected.kind == "edge";
-        let count = answered().filter(|(edge, _)| is_edge && self.nodes.contains(edge)).count();
-        let mut sum = SeriesStep::default();
-        let mut seconds = 0;
-        for (_, series) in answered().filter(|(edge, _)| count == 0 || self.nodes.contains(edge)) {
-            let start = self.since.max(series.until.saturating_sub(IMPACT_SECONDS));
-            for step in series.steps.iter().filter(|step| step.at >= start) {
-                seconds = seconds.max(series.until.saturating_sub(step.at));
-                sum.add(step);
-            }
-        }
-        let impact = ProblemImpact {
-            seconds,
-            requests: sum.count(&ResponseKind::ALL) + sum.waiting,
-            cached: sum.count(&[ResponseKind::Hit, ResponseKind::Stale]),
-            failed: sum.count(&[ResponseKind::Error]),
-            abandoned: sum.abandoned,
-            waiting: sum.waiting,
-        };
+        let is_local = is_edge && visitors.reach != Reach::None;
+        let count = answered().filter(|(edge, _)| is_local && self.nodes.contains(edge)).count();
+        let series = answered().filter(|(edge, _)| count == 0 || self.nodes.contains(edge));
+        let series = Vec::from_iter(series.map(|(_, series)| series));
+        // Front doors do not know the site of a request, or the edge that it was meant for.
+        let failures = (count == 0 && self.affected.site.is_none()).then_some(&visitors.failures);
+        let impact = measure_impact(&series, failures, self.since, sys::wall().as_secs());
         if impact.requests == 0 {
             return;
         }
@@ -463,7 +483,7 @@ impl ClusterProblem {
         let total = responses.len();
         let figures = match count {
             1.. if count < total => format!("At {count} of {total} edges, {figures}"),
-            0 if is_edge && answered().count() < total => format!("At the other edges, {figures}"),
+            0 if is_local && series.len() < total => format!("At the other edges, {figures}"),
             _ => figures,
         };
         let replaces_effect =

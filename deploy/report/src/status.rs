@@ -4,12 +4,16 @@
 //! without the control plane.
 //!
 //! - [`nodes`] queries one node · [`origins`] as an edge sees them · `control_plane` what a replica
-//!   knows · [`problems`] collects those of all nodes
+//!   knows · [`problems`] collects those of all nodes · `partitions` whose reports count
+//! - [`visitors`] whether they reach the site · [`origin_health`] origins as all edges see them
 
 mod control_plane;
 pub mod nodes;
+pub mod origin_health;
 pub mod origins;
+mod partitions;
 pub mod problems;
+pub mod visitors;
 
 use futures_util::future::join_all;
 use meridian_control_wire::edge_status::EdgeStatus;
@@ -20,7 +24,10 @@ use crate::client::Client;
 use crate::cluster::{Cluster, Node, Role, Source};
 use crate::status::control_plane::{ControlView, lacks_quorum, read_view, select_replica};
 use crate::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, new_status, query_node};
+use crate::status::origin_health::{OriginHealth, OriginState, judge_origins};
+use crate::status::partitions::drop_isolated_reports;
 use crate::status::problems::{Problem, collect_problems};
+use crate::status::visitors::{Visitors, check_visitors};
 
 /// What a check has found.
 #[derive(Debug, Default, Serialize)]
@@ -32,9 +39,40 @@ pub struct Check {
     pub notes: Vec<String>,
     /// Everything that is wrong. `--check` fails unless it is empty.
     pub problems: Vec<Problem>,
+    pub visitors: Visitors,
+    /// The origins and shields, worst first.
+    pub origins: Vec<OriginHealth>,
 }
 
 impl Check {
+    /// Draws the conclusions from what the nodes have reported.
+    fn conclude(mut self) -> Self {
+        let has_quorum = self.has_quorum();
+        drop_isolated_reports(&self.nodes, &mut self.problems, has_quorum);
+        self.visitors = check_visitors(&self.nodes, &mut self.problems);
+        self.origins = judge_origins(&self.nodes, &self.problems);
+        let is_external =
+            |node: &&mut NodeStatus| node.role == Role::Origin && node.admin.is_none();
+        for node in self.nodes.iter_mut().filter(is_external) {
+            if let Some(origin) = self.origins.iter().find(|origin| origin.name == node.name) {
+                origin.state.describe().clone_into(&mut node.health);
+            }
+        }
+        if let Some(region) = &self.visitors.sole_region {
+            self.notes.push(format!(
+                "all visitors go to {region}, because the front doors do not know their locations: \
+                 set steering.database of each front door to a GeoIP file (.mmdb)"
+            ));
+        }
+        self
+    }
+
+    /// Whether some origin in use was not checked, as by an edge that cannot be reached from here.
+    pub fn has_unchecked_origin(&self) -> bool {
+        self.nodes.iter().all(|node| node.traffic.is_none())
+            || self.origins.iter().any(|origin| origin.state == OriginState::Unchecked)
+    }
+
     /// A follower may still hear a leader that has lost its majority, so both must agree.
     pub(crate) fn has_quorum(&self) -> bool {
         let is_isolated =
@@ -60,7 +98,7 @@ pub async fn check_edge(edge: Node, client: &Client, status: EdgeStatus) -> Chec
     node.record_edge(status);
     let notes = Vec::from_iter(node.note.clone());
     let nodes = vec![node];
-    Check { problems: collect_problems(&nodes, None), nodes, notes, regions: Vec::new() }
+    Check { problems: collect_problems(&nodes, None), nodes, notes, ..Check::default() }.conclude()
 }
 
 /// Checks the nodes of `cluster`, and those that its control plane knows.
@@ -98,7 +136,7 @@ pub async fn check_cluster(cluster: &Cluster, caller: Caller) -> Check {
     let notes = list_notes(&nodes, &view);
     let edges = registry.unwrap_or_default();
     let nodes = nodes.into_iter().map(|node| with_control_state(node, edges)).collect();
-    Check { nodes, regions: view.regions, notes, problems }
+    Check { nodes, regions: view.regions, notes, problems, ..Check::default() }.conclude()
 }
 
 fn rank_role(node: &NodeStatus) -> usize {

@@ -95,6 +95,8 @@ pub enum NodeState {
     Draining,
     /// The node responds, but is not ready yet.
     Starting,
+    /// The node is not polled.
+    Unknown,
 }
 
 impl NodeState {
@@ -106,6 +108,7 @@ impl NodeState {
             Self::Unreachable => "unreachable",
             Self::Draining => "draining",
             Self::Starting => "starting",
+            Self::Unknown => "unknown",
         }
     }
 }
@@ -221,9 +224,9 @@ fn node_view(snapshot: &ClusterSnapshot, node: &Node) -> NodeView {
     }
 }
 
-/// An external web server is not polled: its state is derived from the breakers of the edges.
+/// An external web server is not polled: the breakers of the edges can only show a failure.
 fn external_origin_state(Breakers { closed, open, .. }: Breakers) -> NodeState {
-    if open > 0 && closed == 0 { NodeState::Unhealthy } else { NodeState::Healthy }
+    if open > 0 && closed == 0 { NodeState::Unhealthy } else { NodeState::Unknown }
 }
 
 /// The state of an edge, from the control plane's view and from the direct poll, if there was one.

@@ -11,14 +11,14 @@ use meridian_config::shared::Scope;
 use meridian_config::units::ByteSize;
 use meridian_control_node::sys;
 use meridian_control_wire::RegionView;
-use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryPressure, MemoryStatus};
+use meridian_control_wire::edge_status::{DiskStatus, MemoryPressure, MemoryStatus};
 use meridian_control_wire::node_problem::{NodeProblem, STATUS_UNKNOWN};
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_report::client::Client;
 use meridian_report::cluster::{Node, Role};
 use meridian_report::edges::Edge;
 use meridian_report::problems::summarize_problems;
-use meridian_report::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic};
+use meridian_report::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic, fetch_edge_status};
 use meridian_report::status::origins::OriginView;
 use meridian_report::status::problems::Problem;
 use meridian_report::status::{Caller, Check, check_cluster, check_edge};
@@ -135,7 +135,7 @@ fn explain_no_replica(nodes: &[NodeStatus]) -> CommandError {
 
 async fn collect_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
     let client = edge.connect(Scope::Read).await?;
-    let status: EdgeStatus = client.get("/v1/status").await?;
+    let status = fetch_edge_status(&client).await?;
     edge.check_name(&status.name)?;
     let config = edge.config.as_deref();
     let url = config.map(|file| file.public_url.clone().unwrap_or_else(|| local_url(file.listen)));
@@ -217,7 +217,16 @@ fn format_headline(status: &Status) -> String {
     let checked = status.check.nodes.iter().filter(|node| node.probe != Probe::None);
     let ready = checked.clone().filter(|node| node.probe == Probe::Ready).count();
     let nodes = format!("{ready} of {} ready", format_count(checked.count() as u64, "node"));
-    let Some(summary) = &status.summary else { return format!("No problems, {nodes}.") };
+    let Some(summary) = &status.summary else {
+        let mut text = format!("No problems, {nodes}.");
+        if status.control.is_some() && !status.check.visitors.has_front_doors {
+            text += " No front door was found: visitors must go straight to the edges.";
+        }
+        if status.check.has_unchecked_origin() {
+            text += " Not all origins were checked.";
+        }
+        return text;
+    };
     let Some(down) = status.check.problems.iter().find(|it| it.problem.code == "node_down") else {
         return format!("{summary}\nFor what to do: meridian help problems");
     };
@@ -433,6 +442,7 @@ fn format_memory(nodes: &[NodeStatus], all: bool) -> String {
 
 #[cfg(test)]
 mod tests {
+    use meridian_control_wire::edge_status::EdgeStatus;
     use meridian_report::status::nodes::{new_status, query_node};
     use serde_json::json;
 

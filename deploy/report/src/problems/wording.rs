@@ -13,6 +13,8 @@ pub(super) enum About {
     Peer,
     /// The origin in its subject, and the links to it.
     Origin,
+    /// The edges that report it, and their links to the origin in its subject.
+    OriginLink,
     /// The site in its subject, or all sites.
     Site,
     Cluster,
@@ -38,6 +40,7 @@ pub(super) const REPLICA_LOST: &str =
     "Visitors are not affected. Purges and site changes need a majority of the replicas.";
 pub(super) const FRONT_LOST: &str =
     "Its visitors reach the site only if another front door takes over.";
+pub(super) const SITE_LOST: &str = "Visitors cannot reach the site.";
 pub(super) const NO_CHANGES: &str =
     "Edges keep serving visitors, but purges and site changes are refused.";
 const PURGES_MISSED: &str = "Visitors there may get pages that were purged.";
@@ -69,17 +72,18 @@ const WORDINGS: &[Wording] = &[
         "No edge is in service",
         "Requests through a front door or DNS fail.",
     ),
+    critical("no_front_door", About::Cluster, "No front door is running", SITE_LOST),
     critical(
         "front_refused",
         About::Reporter,
         "A front door is rejected at {}",
         "Its requests there fail.",
     ),
-    critical("origin_unhealthy", About::Origin, "Origin {} {failure}", ORIGIN_LOST),
+    critical("origin_unhealthy", About::Origin, "Origin {} {failure}{edges}", ORIGIN_LOST),
     critical(
         "breaker_open",
         About::Origin,
-        "Origin {} {failure}, and its circuit breaker is open",
+        "Origin {} {failure}, and its circuit breaker is open{edges}",
         ORIGIN_LOST,
     ),
     critical("origin_down", About::Reporter, "Origin {} is down", ORIGIN_LOST),
@@ -94,6 +98,12 @@ const WORDINGS: &[Wording] = &[
     critical("node_down", About::Reporter, "{Role} {} is down", ""),
     critical("edge_down", About::Peer, "Edge {} is down", EDGE_LOST),
     critical("edge_without_origin", About::Peer, "Edge {} cannot reach the origin", EDGE_LOST),
+    critical(
+        "origin_cut",
+        About::OriginLink,
+        "{Role} {} cannot reach the origin",
+        "Other edges reach it. Requests that are not cached fail until visitors are sent there.",
+    ),
     critical(
         "server_errors",
         About::Site,
@@ -129,6 +139,12 @@ const WORDINGS: &[Wording] = &[
         About::Cut,
         "The control plane rejects {}",
         "Purges and site changes do not arrive there.",
+    ),
+    warning(
+        "edge_cut",
+        About::Peer,
+        "The replicas get no heartbeats from {}",
+        "It is running, and visitors are served, but it may miss purges.",
     ),
     warning("not_ready", About::Reporter, "{Role} {} is not ready", ""),
     warning(
@@ -361,6 +377,9 @@ pub(super) fn describe_failure(origin: Option<&OriginStatus>) -> &'static str {
         Some("dns_error") => "has no DNS address",
         Some(kind) if kind.ends_with("timeout") => "times out",
         Some(kind) if kind.starts_with("tls") => "fails the TLS handshake",
+        _ if origin.is_some_and(|origin| origin.last_error.is_some()) && failing.is_none() => {
+            "has failed"
+        }
         _ => "is failing",
     }
 }

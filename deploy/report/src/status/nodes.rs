@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use meridian_control_wire::TOO_OLD;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus, OriginStatus};
+use meridian_control_wire::front_report::FrontReport;
 use meridian_control_wire::node_problem::{FrontStatus, NodeProblem, STATUS_UNKNOWN};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::Timestamp;
@@ -18,6 +19,8 @@ use crate::status::origins::{OriginView, list_origins};
 
 /// A node that does not respond within this timeout is unhealthy.
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// An edge takes up to 5 seconds longer to check its origins.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(7);
 
 #[derive(Debug, Serialize)]
 pub struct NodeStatus {
@@ -46,6 +49,9 @@ pub struct NodeStatus {
     pub upstreams: Vec<OriginStatus>,
     /// The progress of a control replica.
     pub replica: Option<ReplicaStatus>,
+    /// What visitors get at a front door.
+    #[serde(skip)]
+    pub visitors: Option<FrontReport>,
     /// When its node certificate expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_expires: Option<Timestamp>,
@@ -119,6 +125,7 @@ pub fn new_status(node: Node) -> NodeStatus {
         origins: Vec::new(),
         upstreams: Vec::new(),
         replica: None,
+        visitors: None,
         certificate_expires: None,
         note: None,
         probe: Probe::None,
@@ -135,7 +142,7 @@ pub async fn query_node(mut node: NodeStatus, token: Option<String>) -> NodeStat
         (None, Role::Control) => (&node.url, "/readyz"),
         (None, Role::Front) => (&node.url, "/"), // the address that several front doors share
         (None, _) => {
-            node.health = "not monitored".to_owned(); // an external web server has no health endpoint
+            node.health = "not checked".to_owned(); // only edges check an external web server
             return node;
         }
     };
@@ -149,7 +156,9 @@ pub async fn query_node(mut node: NodeStatus, token: Option<String>) -> NodeStat
     // The front door of a local CDN is ready only if it redirects a request for a page.
     let pages = Client::new(&node.url, None).ok();
     match pages.filter(|_| node.role == Role::Front && node.admin.as_ref() != Some(&node.url)) {
-        Some(pages) => node.check_health(&pages.with_timeout(NODE_TIMEOUT), "/").await,
+        Some(pages) => {
+            node.check_health(&pages.with_timeout(NODE_TIMEOUT).with_uncounted(true), "/").await;
+        }
         None => node.check_health(&client, target).await,
     }
     // A local front door is checked at another listener, so its status may still be readable.
@@ -158,7 +167,7 @@ pub async fn query_node(mut node: NodeStatus, token: Option<String>) -> NodeStat
     }
     let client = client.with_challenge_token(token);
     let result = match node.role {
-        Role::Edge => client.get("/v1/status").await.map(|status| node.record_edge(status)),
+        Role::Edge => fetch_edge_status(&client).await.map(|status| node.record_edge(status)),
         Role::Control => client.get("/v1/status").await.map(|status| node.record_replica(status)),
         Role::Front if node.admin.is_some() => {
             client.get("/v1/status").await.map(|status| node.record_front(status))
@@ -171,6 +180,11 @@ pub async fn query_node(mut node: NodeStatus, token: Option<String>) -> NodeStat
         node.status_error = Some(error.to_string());
     }
     node
+}
+
+/// The status of an edge, after it has checked its origins.
+pub async fn fetch_edge_status(client: &Client) -> Result<EdgeStatus, ClientError> {
+    client.clone().with_timeout(CHECK_TIMEOUT).get("/v1/status?check=origins").await
 }
 
 impl NodeStatus {
@@ -219,7 +233,9 @@ impl NodeStatus {
     }
 
     fn record_front(&mut self, status: FrontStatus) {
-        (self.name, self.problems) = (status.name, Some(status.problems));
+        self.name = status.name;
+        self.problems = Some(status.problems);
+        self.visitors = status.visitors;
     }
 
     fn record_replica(&mut self, status: ReplicaStatus) {

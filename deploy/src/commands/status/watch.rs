@@ -71,7 +71,8 @@ fn format_screen(time: &str, snapshot: &ClusterTick, changes: &VecDeque<String>)
     }
     text += &format!("\n{}", replica_table(view));
     let others = view.nodes.iter().filter(|node| !matches!(node.role, "edge" | "control"));
-    for node in others.filter(|node| node.state != NodeState::Healthy) {
+    for node in others.filter(|node| !matches!(node.state, NodeState::Healthy | NodeState::Unknown))
+    {
         text += &format!("\n{} is {}\n", node.name, node.state.as_str());
     }
     for fault in &view.broken {
