@@ -26,7 +26,7 @@ export const share = ({ requests, hits }) => (requests > 0 ? hits / requests : n
 
 export const edgesOf = (region) => (live.cluster?.nodes ?? []).filter((node) => node.role === "edge" && (!region || node.region === region));
 export const names = (nodes) => nodes.map(({ name }) => name);
-export const isDown = ({ state }) => state !== "healthy" && state !== "draining" && state !== "starting";
-/// An edge that control does not hear still answers: its clients, and the console.
+/// An edge that is only `unhealthy` still answers, and the problems say what it lacks.
+export const isDown = ({ state }) => state === "unreachable";
 /// Seconds over which ratios are shown: those of the effects in the banner.
 export const RATIO_SECONDS = 30;

@@ -3,7 +3,7 @@
 import { DASH, count, h, many, percent, s } from "./draw.js";
 import { RATIO_SECONDS, course, edgesOf, isDown, names, share, total } from "./figures.js";
 import { live } from "./live.js";
-import { findProblems, getHealth, lacksQuorum, listProblems, nameProblem } from "./problems.js";
+import { findProblems, getHealth, getReport, lacksQuorum, listProblems, nameProblem } from "./problems.js";
 import { createStats, formatErrorRate, formatRate, hasManyErrors } from "./stats.js";
 import { setText } from "./traffic-common.js";
 
@@ -24,6 +24,12 @@ const SHAPES = {
 const getCluster = () => live.cluster;
 /** @param {number} seconds */
 const countRequests = (seconds) => total(course(names(edgesOf()), seconds));
+
+/** The recent requests of visitors, with those that failed at a front door and so reached no edge. */
+function countVisits() {
+  const counts = countRequests(RATIO_SECONDS), failed = getReport()?.visitors.failed ?? 0;
+  return { ...counts, requests: counts.requests + failed, errors: counts.errors + failed, failed };
+}
 
 /**
  * What is wrong with the edges and replicas of a region, worst first.
@@ -76,7 +82,7 @@ function describeNodes(nodes, whole) {
 
 /** @type {(cluster: Cluster) => Stat[]} */
 function listStats({ nodes, replicas }) {
-  const now = countRequests(RATE_SECONDS), recent = countRequests(RATIO_SECONDS), { errors } = countRequests(60);
+  const now = countRequests(RATE_SECONDS), recent = countVisits(), { errors } = countRequests(60);
   const edges = nodes.filter(({ role }) => role === "edge"), controls = nodes.filter(({ role }) => role === "control");
   const origin = findOriginAlarm(), reached = replicas.filter(({ reachable }) => reachable).length;
   const ratioNote = `last ${RATIO_SECONDS} s`;
@@ -87,7 +93,8 @@ function listStats({ nodes, replicas }) {
     { label: "Cache hit ratio", value: percent(share({ ...recent, requests: recent.requests + waiting })),
       note: waiting ? `${count(waiting)} still waiting` : ratioNote, tone: recent.requests > 0 && "hit" },
     { label: "Error rate (5xx)", value: formatErrorRate(recent.errors, recent.requests), tone: hasManyErrors(recent) && "critical",
-      ...errors ? { note: `${many(errors, "error")} in 1 min`, href: "#traffic//errors" } : { note: ratioNote } },
+      ...recent.failed ? { note: `${count(recent.failed)} at front doors` }
+        : errors ? { note: `${many(errors, "error")} in 1 min`, href: "#traffic//errors" } : { note: ratioNote } },
     { label: "Origin", href: "#origins", tone: origin?.severity,
       ...origin ? { value: "Failing", note: `${formatRate(now.attempts / RATE_SECONDS)} requests/s` } : { value: `${formatRate(now.attempts / RATE_SECONDS)}/s`, note: "origin requests" } },
     { label: "Edges", value: `${count(edges.filter((node) => !isDown(node)).length)} / ${count(edges.length)}`, note: describeNodes(edges, "edges up"), href: "#edges", tone: findTone(edges) },
@@ -98,13 +105,15 @@ function listStats({ nodes, replicas }) {
 
 /** @type {(cluster: Cluster | null) => [string, string]} The tone and the headline. */
 function judgeCluster(cluster) {
-  const health = getHealth(), recent = countRequests(RATIO_SECONDS);
+  const health = getHealth(), recent = countVisits(), report = getReport();
   if (!cluster || health === "unknown") return ["", live.state === "loading" || (live.state === "live" && listProblems().length === 0) ? "Checking the cluster…" : "Status unknown"];
+  if (report?.visitors.reach === "none") return ["critical", "The site is down"];
   // The figures and the states of nodes can show a failure a few seconds before the problems do.
   const isFailing = hasManyErrors(recent);
   if (health === "critical" || cluster.nodes.some(isDown)) return ["critical", isFailing ? "Requests are failing" : "Partial outage"];
   if (isFailing) return ["critical", "Elevated error rate"];
-  return health === "warning" || cluster.broken.length > 0 ? ["warning", "Degraded"] : ["ok", "All systems operational"];
+  if (health === "warning" || cluster.broken.length > 0) return ["warning", "Degraded"];
+  return report?.has_unchecked_origin ? ["", "No problems found, but not all origins were checked"] : ["ok", "All systems operational"];
 }
 
 export function createSummary() {

@@ -1,8 +1,8 @@
 // The health of one origin, from what its edges report: address, status, last error and breakers.
 
-import { count, h, many } from "./draw.js";
+import { count, h } from "./draw.js";
 import { live } from "./live.js";
-import { formatSince, listProblems } from "./problems.js";
+import { formatSince, getHealth, getReport } from "./problems.js";
 import { setText } from "./traffic-common.js";
 
 /**
@@ -10,25 +10,26 @@ import { setText } from "./traffic-common.js";
  * @property {string} name
  * @property {string} [address]
  * @property {boolean} shield
- * @property {boolean} up
  * @property {{ state: string }} breaker
  * @property {number} requests
  * @property {number} failures
  * @property {{ message: string, at: number } | null} [last_error]
- * @property {number | null} [failing_since]
  * @typedef {{ name: string, edges: { name: string, of: Origin }[] }} Group
  */
 
 const STATES = ["open", "half-open", "ramping-up", "closed"];
 
-/** @param {Origin} origin */
-export const isFailing = ({ up, breaker, failing_since: since }) => !up || Boolean(since) || breaker.state === "open" || breaker.state === "half-open";
+/** @type {Record<string, string>} */
+const TONES = { failing: "critical", partly_reachable: "warning", doubtful: "warning", healthy: "ok" };
 
-/** @param {Group} group */
-const countFailing = ({ edges }) => edges.filter(({ of }) => isFailing(of)).length;
+/** @param {string} origin */
+const findHealth = (origin) => getReport()?.origins.find(({ name }) => name === origin);
+
+/** @type {(origin: string, edge: string) => boolean} */
+export const isFailing = (origin, edge) => findHealth(origin)?.failing_edges.includes(edge) ?? false;
 
 /**
- * The failing origins come first.
+ * The worst come first.
  * @type {(edges: { edge: string, origins: Origin[] }[]) => Group[]}
  */
 export function groupOrigins(edges) {
@@ -37,18 +38,15 @@ export function groupOrigins(edges) {
   for (const { edge, origins } of edges) {
     for (const of of origins) groups.set(of.name, { name: of.name, edges: [...groups.get(of.name)?.edges ?? [], { name: edge, of }] });
   }
-  return [...groups.values()].sort((one, other) => Math.sign(countFailing(other)) - Math.sign(countFailing(one)));
+  const ranks = new Map(getReport()?.origins.map(({ name }, rank) => [name, rank]));
+  return [...groups.values()].sort((one, other) => (ranks.get(one.name) ?? ranks.size) - (ranks.get(other.name) ?? ranks.size));
 }
 
 /** @type {(group: Group) => [string, string]} The tone and the text. */
-function judgeOrigin(group) {
-  const { name, edges } = group, failing = countFailing(group);
-  const problem = listProblems().find(({ affected }) => affected.kind === "origin" && affected.name === name);
-  const start = Math.min(problem?.since ?? Infinity, ...edges.map(({ of }) => of.failing_since ?? Infinity));
-  const since = Number.isFinite(start) ? ` since ${formatSince(start)}` : "";
-  if (failing > 0) return ["critical", `Failing at ${failing} of ${many(edges.length, "edge")}${since}`];
-  if (problem) return [problem.severity, `Failing${since}`];
-  return edges.some(({ of }) => of.requests > 0) ? ["ok", "Healthy"] : ["", "No requests yet"];
+function describeHealth({ name }) {
+  const health = findHealth(name);
+  if (!health || getHealth() === "unknown") return ["", "Not checked"];
+  return [TONES[health.state] ?? "", health.since ? `${health.summary} since ${formatSince(health.since)}` : health.summary];
 }
 
 /** @param {Group} group */
@@ -76,7 +74,7 @@ export function createOriginStatus() {
   const element = h("div", {}, h("header", {}, title, status), h("dl", {}, Object.entries(cells).map(([label, cell]) => [h("dt", {}, label), cell])));
   /** @type {(group: Group) => string} Returns the tone. */
   const show = (group) => {
-    const views = group.edges.map(({ of }) => of), [tone, text] = judgeOrigin(group);
+    const views = group.edges.map(({ of }) => of), [tone, text] = describeHealth(group);
     const sum = (/** @type {"requests" | "failures"} */ key) => count(views.reduce((total, view) => total + view[key], 0));
     const states = STATES.map((state) => ({ state, edges: views.filter(({ breaker }) => breaker.state === state).length }));
     setText(title, views[0].shield ? `${group.name} (shield)` : group.name);

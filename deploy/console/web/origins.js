@@ -96,7 +96,7 @@ function line({ name, of }, signal) {
     before = now;
     drawing.turn(breaker.state);
     state.textContent = `Breaker ${breaker.state === "ramping-up" ? "ramping up" : breaker.state}`;
-    element.classList.toggle("failing", isFailing(now));
+    element.classList.toggle("failing", isFailing(of.name, name));
     const load = [now.requests_waiting && `${count(now.requests_waiting)} queued`, now.requests_in_flight && `${count(now.requests_in_flight)} in flight`, now.latency_seconds != null && `p50 ${ms(now.latency_seconds * 1000)}`];
     why.textContent = breaker.set !== "auto" ? `set by an operator: ${NOW[breaker.state]}` : breaker.state === "closed" && load.some(Boolean) ? load.filter(Boolean).join(", ") : NOW[breaker.state];
     for (const to in orders) orders[to].setAttribute("aria-pressed", String(to === breaker.set));
@@ -116,7 +116,7 @@ function originCard(signal) {
 export function originsPage(page, { signal }) {
   const rest = h("p", { class: "quiet" }, "Loading…"), cards = h("div", { class: "origin-cards" });
   const sums = notes("Totals since the edges started"), form = faults(signal), place = h("div");
-  let begun = false, groups = [];
+  let begun = false, views = [];
   const fill = keep(cards, ({ name }) => name, () => originCard(signal));
   const cluster = () => {
     if (!origin()) return;
@@ -126,8 +126,8 @@ export function originsPage(page, { signal }) {
   };
   watch(signal, "/v1/origins", ({ edges, more }) => {
     const all = groupOrigins(edges), found = edges.flatMap(({ origins }) => origins);
-    groups = all.slice(0, MAX_ORIGINS);
-    fill(groups);
+    views = edges;
+    fill(all.slice(0, MAX_ORIGINS));
     const sum = (what) => found.reduce((total, one) => total + one[what], 0), blocked = found.reduce((total, { breaker }) => total + breaker.refusals, 0);
     sums.show([["Origin requests", count(sum("requests"))], ["Attempts per request", (sum("attempts") / Math.max(1, sum("requests"))).toFixed(2)],
       ["Retries over budget", count(sum("retries_denied"))], ["Blocked by breakers", count(blocked)]]);
@@ -135,7 +135,7 @@ export function originsPage(page, { signal }) {
     rest.textContent = edges.length === 0 ? "No edge answers." : omitted.length ? `Not shown: ${omitted.join(", ")}.` : "";
   }, (error) => rest.replaceChildren(h("span", { class: "fail" }, `✕ ${error.message}`)));
   on("cluster", signal, cluster);
-  on("problems", signal, () => fill(groups));
+  on("problems", signal, () => fill(groupOrigins(views).slice(0, MAX_ORIGINS)));
   page.replaceChildren(h("div", { class: "split" },
     h("div", { class: "guide" }, h("h1", {}, "Origins"),
       h("p", {}, "Each edge has a circuit breaker for each origin. It opens when the origin fails or times out, so that clients do not wait and the origin can recover."), place, sums.element),

@@ -13,13 +13,18 @@ import { setText } from "./traffic-common.js";
  * @property {{ waiting: number } | null} [impact]
  * @property {number} since
  * @property {boolean} since_exact
- * @property {{ kind: string, name: string, site?: string | null }} affected
+ * @property {{ kind: string, name: string, nodes: string[], site?: string | null }} affected
  * @property {{ from: string, to: string }[]} links
  * @property {string[]} nodes
  * @property {string} subject
  * @property {string} message
  * @property {{ page: string, label: string } | null} next
- * @typedef {{ name: string, role: string }} ClusterNode
+ * @typedef {{ name: string, state: string, summary: string, failing_edges: string[], since: number | null }} OriginHealth
+ * @typedef {object} Report
+ * @property {Problem[]} problems
+ * @property {{ reach: "all" | "some" | "none" | "unknown", failed: number }} visitors
+ * @property {OriginHealth[]} origins
+ * @property {boolean} has_unchecked_origin
  */
 
 const MAX_ROWS = 3;
@@ -29,16 +34,18 @@ const MAX_NAMES = 5;
 const HIDDEN_INTERVAL_MS = 15_000;
 
 const ORIGIN_SYMPTOMS = ["server_errors", "serving_stale"];
+const ORIGIN_CODES = ["origin_unhealthy", "breaker_open", "edge_without_origin"];
 const QUORUM_CODES = ["no_quorum", "control_plane_down"];
 const QUORUM_SYMPTOMS = ["control_unreachable", "purge_stream_lost", "purge_lag", "replica_unreachable"];
 const DOWN_CODES = ["node_down", "edge_down", "edge_unreachable", "replica_unreachable"];
 /** @type {Record<string, string>} Where the code itself is not plain enough. */
 const SHORT_NAMES = {
-  node_down: "down", edge_down: "down", edge_unreachable: "unreachable", replica_unreachable: "unreachable",
+  origin_unhealthy: "no origin", breaker_open: "no origin", edge_without_origin: "no origin",
+  node_down: "down", edge_down: "no heartbeats", edge_unreachable: "unreachable", replica_unreachable: "unreachable",
   disk_off: "disk cache off", storage_failed: "disk full or failed", purge_stream_lost: "no purges", control_unreachable: "no control plane",
 };
 
-/** @type {Problem[] | null} Null until the first answer. */
+/** @type {Report | null} Null until the first answer. */
 let reported = null;
 /** @type {{ at: number, message: string } | null} Why the last check failed. */
 let failure = null;
@@ -46,7 +53,7 @@ let failure = null;
 /** @type {(title: string, effect: string, at: number, message: string) => Problem} */
 const describeBlindness = (title, effect, at, message) => ({
   code: "status_unknown", severity: "warning", title, effect, since: at / 1000, since_exact: true,
-  affected: { kind: "console", name: "" }, links: [], nodes: [], subject: "", message, next: null,
+  affected: { kind: "console", name: "", nodes: [] }, links: [], nodes: [], subject: "", message, next: null,
 });
 
 /** All problems, worst first. That the page cannot know them comes before all. */
@@ -54,24 +61,22 @@ export function listProblems() {
   const effect = "The state of the cluster is unknown, and this page may be out of date. Retrying.";
   const own = live.state === "lost" ? [describeBlindness("The console does not answer", effect, live.heard || performance.timeOrigin, "")]
     : failure && live.state !== "locked" ? [describeBlindness("The health check fails", effect, failure.at, failure.message)] : [];
-  return [...own, ...reported ?? []];
+  return [...own, ...reported?.problems ?? []];
 }
 
+export const getReport = () => reported;
+
 /** @returns {"unknown" | "ok" | "warning" | "critical"} */
-export const getHealth = () => (live.state !== "live" || failure || !reported ? "unknown" : reported[0]?.severity ?? "ok");
+export const getHealth = () => (live.state !== "live" || failure || !reported ? "unknown" : reported.problems[0]?.severity ?? "ok");
 
 /** A replica that is cut off reports `no_quorum` too, but then the problem is its own. */
 export const lacksQuorum = () => listProblems().some(({ code, affected }) => QUORUM_CODES.includes(code) && affected.kind === "cluster");
 
 /**
  * The problems of a node itself, worst first; not those that it reports about others.
- * @param {ClusterNode} node
+ * @param {{ name: string }} node
  */
-export const findProblems = ({ name, role }) => listProblems().filter(({ affected, nodes, subject }) => {
-  // Nodes of several roles can share a problem that has no subject, and `affected` is only the first of them.
-  const isShared = ["edge", "replica", "front"].includes(affected.kind) && (!subject || (role === "edge" && affected.kind === "edge"));
-  return (affected.kind === (role === "control" ? "replica" : role) && affected.name === name) || (isShared && nodes.includes(name));
-});
+export const findProblems = ({ name }) => listProblems().filter(({ affected }) => affected.nodes.includes(name));
 
 /** @param {Problem} problem */
 export const nameProblem = ({ code }) => (Object.hasOwn(SHORT_NAMES, code) ? SHORT_NAMES[code] : code.replaceAll("_", " "));
@@ -82,8 +87,10 @@ function explains(cause, other) {
   if (QUORUM_CODES.includes(cause.code)) {
     return [...QUORUM_CODES, ...QUORUM_SYMPTOMS].includes(other.code) || (other.affected.kind === "replica" && ["node_down", "not_ready"].includes(other.code));
   }
-  if (kind === "origin" && ORIGIN_SYMPTOMS.includes(other.code)) return true;
+  const lacksOrigin = kind === "origin" || ORIGIN_CODES.includes(cause.code);
+  if (lacksOrigin && ORIGIN_SYMPTOMS.includes(other.code)) return true;
   const isSame = kind === other.affected.kind && name === other.affected.name;
+  if (isSame && lacksOrigin && ORIGIN_CODES.includes(other.code)) return true;
   return isSame && (kind === "origin" || DOWN_CODES.includes(cause.code) || other.code === "not_ready");
 }
 
@@ -159,8 +166,8 @@ export function createBanner(element) {
  * @param {AbortSignal} signal
  */
 export function followProblems(signal) {
-  const accept = (/** @type {{ problems: Problem[] }} */ { problems }) => {
-    reported = problems;
+  const accept = (/** @type {Report} */ report) => {
+    reported = report;
     failure = null;
     live.dispatchEvent(new CustomEvent("problems"));
   };
