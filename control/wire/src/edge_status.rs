@@ -23,8 +23,11 @@ pub struct EdgeStatus {
     /// What is wrong at this edge.
     #[serde(default)]
     pub problems: Vec<NodeProblem>,
-    /// Requests of all sites.
+    /// Requests of all sites. At a shield, they include those of other edges.
     pub requests: RequestCounts,
+    /// Only those of clients, so the counts of several edges add up.
+    #[serde(default)]
+    pub clients: ClientCounts,
     /// Requests that are not completely answered yet.
     pub requests_in_flight: u64,
     /// Requests for an unknown host.
@@ -75,6 +78,19 @@ pub struct RequestCounts {
     /// Those that went upstream, by cause.
     #[serde(default)]
     pub by_cause: BTreeMap<String, u64>,
+}
+
+/// Requests of clients that were answered completely, or whose client has left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ClientCounts {
+    /// All of them.
+    pub requests: u64,
+    /// Those that needed no fetch of their own.
+    pub hits: u64,
+    /// Those answered by a stale response.
+    pub stale: u64,
+    /// Those answered with a status of 500 or more.
+    pub errors: u64,
 }
 
 /// One site.

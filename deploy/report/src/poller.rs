@@ -270,14 +270,12 @@ impl ClusterSnapshot {
         let mut all: BTreeMap<String, RequestCounts> = by_replicas.collect();
         for (name, probe) in &self.probed {
             let EdgeProbe::Status(status) = probe else { continue };
-            let requests = &status.requests;
-            let outcome = |name: &str| requests.by_outcome.get(name).copied();
             let origins = status.origins.iter().filter(|origin| !origin.shield);
             let counts = RequestCounts {
-                requests: requests.total,
-                hits: Some(requests.hits),
-                stale: outcome("hit-stale"),
-                errors: Some(requests.server_errors),
+                requests: status.clients.requests,
+                hits: Some(status.clients.hits),
+                stale: Some(status.clients.stale),
+                errors: Some(status.clients.errors),
                 attempts: Some(origins.map(|origin| origin.attempts).sum()),
             };
             let existing = all.entry(name.clone()).or_insert(counts);

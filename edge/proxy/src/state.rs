@@ -28,6 +28,7 @@ use meridian_control_node::reached_limits::ReachedLimits;
 use meridian_control_node::sys;
 use meridian_control_tls::shared_secrets::SharedSecrets;
 use meridian_control_wire::edge_admin::EdgePurgeReceipt;
+use meridian_control_wire::edge_status::ClientCounts;
 use meridian_control_wire::peers::PeerList;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_edge_base::error::RunError;
@@ -373,6 +374,15 @@ impl Edge {
         let peers = self.peers.load();
         let announced = if settings.shields.is_empty() { peers.shields.all() } else { &[] };
         [&settings.upstreams, announced, self.sites.load().site_upstreams()].concat()
+    }
+
+    /// The requests of clients to all sites.
+    pub fn count_clients(&self) -> ClientCounts {
+        let mut sum = ClientCounts::default();
+        for site in self.sites.load().all() {
+            site.counters.iter().for_each(|core| core.add_clients_to(&mut sum));
+        }
+        sum
     }
 
     /// Starts to use the edges that the control plane has announced.

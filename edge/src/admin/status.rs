@@ -59,6 +59,7 @@ pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
         ready,
         problems: problems::list(edge),
         requests: sum_request_counts(&sites),
+        clients: edge.count_clients(),
         requests_in_flight: edge.loads.iter().map(|load| load.request_count()).sum(),
         misdirected_requests: load(&edge.counters.misdirected),
         client_connections: u64::try_from(connections).unwrap_or(0),

@@ -26,7 +26,6 @@ use meridian_control_wire::limits::{LimitReport, LimitResponse};
 use meridian_control_wire::operation::Pong;
 use meridian_edge_proxy::handover::has_handed_over;
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_proxy::traffic::counters::SiteCounters;
 use meridian_edge_upstream::resilience::breaker::BreakerPhase;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -85,10 +84,7 @@ pub(crate) fn is_catching_up(edge: &Edge) -> bool {
 /// The current load of the edge.
 fn collect_load(edge: &Edge) -> Ping {
     let counts = edge.store.stats();
-    let sites = edge.sites.load();
-    let sum = |read: fn(&SiteCounters) -> u64| -> u64 {
-        sites.all().iter().flat_map(|site| site.counters.iter()).map(|core| read(core)).sum()
-    };
+    let clients = edge.count_clients();
     let now = edge.clock.mono();
     let settings = edge.settings();
     let upstreams = edge.list_upstreams();
@@ -99,10 +95,10 @@ fn collect_load(edge: &Edge) -> Ping {
     };
     Ping {
         active_requests: edge.loads.iter().map(|load| load.request_count()).sum(),
-        requests_total: sum(SiteCounters::requests),
-        hits_total: sum(SiteCounters::hits),
-        stale_total: sum(SiteCounters::stale),
-        errors_total: sum(|core| core.server_errors.load(Ordering::Relaxed)),
+        requests_total: clients.requests,
+        hits_total: clients.hits,
+        stale_total: clients.stale,
+        errors_total: clients.errors,
         attempts_total: origins()
             .map(|origin| origin.counters.requests.load(Ordering::Relaxed))
             .sum(),

@@ -86,6 +86,8 @@ pub enum Probe {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Traffic {
     pub requests: u64,
+    /// Those of clients. A shield gets the others from edges.
+    pub client_requests: u64,
     /// Requests without their own origin fetch: served from the cache, or collapsed.
     pub hits: u64,
     pub hit_ratio: Option<f64>,
@@ -272,6 +274,7 @@ impl Traffic {
         let by_disk = edge.disk_hit_ratio_estimates.iter();
         Self {
             requests: edge.requests.total,
+            client_requests: edge.clients.requests,
             hits: edge.requests.hits,
             hit_ratio: edge.requests.hit_ratio,
             store_bytes: edge.store.bytes,

@@ -5,6 +5,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use meridian_control_wire::edge_status::ClientCounts;
+use meridian_control_wire::series::ResponseKind;
 use meridian_control_wire::traffic::Cause;
 use parking_lot::Mutex;
 
@@ -125,9 +127,21 @@ impl SiteCounters {
             .sum()
     }
 
-    /// The count of stale responses.
-    pub fn stale(&self) -> u64 {
-        self.read_outcome(Outcome::HitStale) + self.stale_for_errors.load(Ordering::Relaxed)
+    /// Adds the requests of clients to `sum`, without those of other edges.
+    pub fn add_clients_to(&self, sum: &mut ClientCounts) {
+        sum.requests += self.read_outcome(Outcome::Abandoned);
+        let Some(clients) = self.responses.clients() else { return };
+        sum.hits += clients.stale_hits.load(Ordering::Relaxed);
+        for (kind, count) in ResponseKind::ALL.into_iter().zip(&clients.kinds) {
+            let count = count.load(Ordering::Relaxed);
+            sum.requests += count;
+            match kind {
+                ResponseKind::Hit => sum.hits += count,
+                ResponseKind::Stale => sum.stale += count,
+                ResponseKind::Error => sum.errors += count,
+                _ => {}
+            }
+        }
     }
 
     /// The number of waiting requests that were already waiting at the previous call.

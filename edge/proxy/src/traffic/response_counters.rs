@@ -55,6 +55,8 @@ pub struct ResponseCounters {
 pub(crate) struct ClientCounters {
     /// In the order of [`ResponseKind::ALL`].
     pub(crate) kinds: [AtomicU64; ResponseKind::ALL.len()],
+    /// The stale responses that needed no fetch; the others replace an error.
+    pub(crate) stale_hits: AtomicU64,
     pub(crate) codes: StatusCodeCounters,
     pub(crate) first_byte: [AtomicU64; BUCKETS],
 }
@@ -62,7 +64,8 @@ pub(crate) struct ClientCounters {
 impl Default for ClientCounters {
     fn default() -> Self {
         let first_byte = [const { AtomicU64::new(0) }; BUCKETS];
-        Self { kinds: Default::default(), codes: StatusCodeCounters::default(), first_byte }
+        let codes = StatusCodeCounters::default();
+        Self { kinds: Default::default(), stale_hits: AtomicU64::new(0), codes, first_byte }
     }
 }
 
@@ -112,9 +115,12 @@ impl ResponseCounters {
         if is_for_edge {
             self.edge_codes.get_or_init(Box::default).count(status);
         } else {
-            let ClientCounters { kinds, codes, first_byte } =
+            let ClientCounters { kinds, stale_hits, codes, first_byte } =
                 &**self.clients.get_or_init(Box::default);
             codes.count(status);
+            if outcome == Some(Outcome::HitStale) && status < 500 {
+                stale_hits.fetch_add(1, Ordering::Relaxed);
+            }
             if let Some(count) = kinds.get(response.classify() as usize) {
                 count.fetch_add(1, Ordering::Relaxed);
             }
