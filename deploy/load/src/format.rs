@@ -43,6 +43,17 @@ pub(crate) fn format_duration(seconds: f64) -> String {
     }
 }
 
+/// A period in its largest whole unit, up to hours: `45 seconds`, `3 minutes`.
+#[expect(clippy::cast_possible_truncation, reason = "rounded, and far below the limit")]
+pub(crate) fn format_period(seconds: f64) -> String {
+    let (length, unit) = match seconds {
+        ..90.0 => (1.0, "second"),
+        ..5_400.0 => (60.0, "minute"),
+        _ => (3_600.0, "hour"),
+    };
+    format_count((seconds / length).round() as u64, unit)
+}
+
 pub(crate) fn format_bytes(bytes: u64) -> String {
     ByteSize::b(bytes).to_string().replace(".0 ", " ")
 }

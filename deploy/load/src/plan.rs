@@ -22,6 +22,7 @@ use crate::hash::hash;
 use crate::options::{CacheSettings, RegionTarget};
 use crate::placement::{Placement, select_entry};
 use crate::plan::caching::{MIN_UNIX_TIME, SiteRules, TraceClock, TtlSources};
+use crate::plan::document::describe_short_log;
 use crate::plan::forecast::Forecaster;
 use crate::plan::grid::{MIN_BYTES, list_round_sizes};
 use crate::plan::results::{Plan, PlanView, RegionResult, Unit};
@@ -218,14 +219,17 @@ pub fn plan_capacity(options: &Options, progress: &dyn Fn(String)) -> Result<Pla
     let mut doubts = build_notes(&SkippedLines { ignored: 0, ..skipped.clone() });
     doubts.extend(summary.list_doubts());
     doubts.extend(check_overhead(options, &requests, total_size));
+    let mut notes = build_notes(&skipped);
+    notes.extend(describe_short_log(clock.measure_duration()));
     let edges = options.edges.get();
     Ok(Plan {
         version: 1,
         trace: describe_traces(&options.traces),
         input: summary.describe(),
+        duration_seconds: clock.measure_duration(),
         unit: if requests.is_sized { Unit::Bytes } else { Unit::Objects },
         sampled: (requests.sample_shift > 0).then(|| 1.0 / requests.scale()),
-        notes: build_notes(&skipped),
+        notes,
         goal: options
             .goal
             .map(|goal| simulation.solve_goal(&hits, goal, total_size))

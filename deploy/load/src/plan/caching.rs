@@ -135,6 +135,8 @@ pub(super) const MIN_UNIX_TIME: f64 = 1e8;
 pub(super) struct TraceClock {
     /// The time of the last row that has one.
     now: Option<f64>,
+    /// The earliest and the latest time.
+    span: Option<(f64, f64)>,
     timed: u64,
     untimed: u64,
     /// The first row without a time, and the cause.
@@ -152,6 +154,8 @@ impl TraceClock {
         match &row.time {
             Ok(time) => {
                 self.now = Some(*time);
+                let (first, last) = self.span.unwrap_or((*time, *time));
+                self.span = Some((first.min(*time), last.max(*time)));
                 self.timed += 1;
             }
             Err(cause) => {
@@ -165,6 +169,11 @@ impl TraceClock {
     /// Whether most rows have a time.
     pub(super) fn has_times(&self) -> bool {
         self.timed > self.untimed
+    }
+
+    /// The seconds that the trace covers, if it has times.
+    pub(super) fn measure_duration(&self) -> Option<f64> {
+        self.span.filter(|_| self.has_times()).map(|(first, last)| last - first)
     }
 
     /// Rejects `--ttl` for a trace without times, where it would have no effect.

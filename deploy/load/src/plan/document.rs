@@ -1,13 +1,17 @@
 //! What a plan says: the hit ratio, which TTL and size to choose, and the chart behind that.
 
-use meridian_config::units::HumanDuration;
+use meridian_config::edge::Cache;
+use meridian_config::units::{ByteSize, HumanDuration};
 
 use crate::document::{Document, Section};
-use crate::format::{format_bytes, format_count, format_share, format_thousands};
+use crate::format::{format_bytes, format_count, format_period, format_share, format_thousands};
 use crate::page::plot::{Colour, Curve, Plot};
 use crate::page::scale::{Scale, format_number};
 use crate::plan::results::{Column, Misses, Plan, Point, Recommendation, Unit};
 use crate::plan::tables::{build_table, list_policy_tables, list_region_tables, list_tier_tables};
+
+/// A shorter log misses the daily peak or the night, and with them many of the objects in use.
+const MIN_SIZING_SECONDS: f64 = 12.0 * 3_600.0;
 
 /// The report of a plan. Without `shows_policies`, eviction policies are among its details.
 pub fn describe_plan(plan: &Plan, shows_policies: bool) -> Document {
@@ -182,8 +186,39 @@ fn has_ttl(plan: &Plan, best: Recommendation) -> bool {
     best.ttl_seconds.is_some() || plan.forecast.models_expiry
 }
 
-fn describe_recommendation(plan: &Plan, best: Recommendation) -> Vec<String> {
+/// Why a log that covers these seconds cannot size a cache; `None` if it can.
+pub(super) fn describe_short_log(seconds: Option<f64>) -> Option<String> {
+    let period = format_period(seconds.filter(|seconds| *seconds < MIN_SIZING_SECONDS)?);
+    Some(format!(
+        "the log covers only {period}, and a whole day needs more memory: plan with a day's log"
+    ))
+}
+
+fn format_recommended_size(plan: &Plan, best: Recommendation) -> String {
     let size = plan.unit.format_memory(best.memory);
+    match describe_short_log(plan.duration_seconds) {
+        Some(_) => format!("at least {size}"),
+        None => size,
+    }
+}
+
+/// How to give edges this much memory. A site file has no such key.
+fn describe_capacity_setting(memory: u64) -> String {
+    let capacity = ByteSize::mib(memory.div_ceil(1 << 20).max(1));
+    if capacity > ByteSize::tib(1) {
+        return "No edge has that much memory: plan with `--edges` or `--disk`.".to_owned();
+    }
+    let mut keys = format!("`cache.capacity = \"{capacity}\"`");
+    // An edge refuses a cache that is smaller than its largest body.
+    if capacity < Cache::default().max_body {
+        keys += &format!(" and `cache.max_body = \"{}\"`", Cache::with_capacity(capacity).max_body);
+    }
+    format!("Use `meridian up --capacity {capacity}`, or {keys} in each edge's file.")
+}
+
+fn describe_recommendation(plan: &Plan, best: Recommendation) -> Vec<String> {
+    let short_log = describe_short_log(plan.duration_seconds);
+    let size = format_recommended_size(plan, best);
     let limit = if plan.forecast.min_hit_ratio.is_some() { "up to " } else { "" };
     let mut settings = size.clone();
     if has_ttl(plan, best) {
@@ -191,21 +226,22 @@ fn describe_recommendation(plan: &Plan, best: Recommendation) -> Vec<String> {
     }
     let hits = format_share(best.ratios.hit_ratio);
     let mut lines = vec![format!("Recommended: {settings}, for {limit}{hits}.")];
-    let mut steps = Vec::new();
-    if plan.unit == Unit::Bytes {
-        steps.push(format!("Set `cache.capacity = \"{}\"`.", size.replace(' ', "")));
-    } else {
-        steps.push("The log has no sizes: for memory in bytes, add `--size 20KiB`.".to_owned());
+    // People paste a setting without reading its caveat, so a short log gets none.
+    if let Some(doubt) = &short_log {
+        lines.push(format!("But {doubt}."));
+    } else if plan.unit == Unit::Bytes {
+        lines.push(describe_capacity_setting(best.memory));
+    }
+    if plan.unit == Unit::Objects {
+        lines.push("The log has no sizes: for memory in bytes, add `--size 20KiB`.".to_owned());
     }
     if let Some(seconds) = best.ttl_seconds {
         // `s-maxage` would forbid stale responses in an outage.
         let header = format!("CDN-Cache-Control: max-age={seconds}");
-        steps.push(format!("Give public pages `{header}`, and purge what changes."));
-    }
-    if !steps.is_empty() {
-        lines.push(steps.join(" "));
+        lines.push(format!("Give public pages `{header}`, and purge what changes."));
     }
     if best.ttl_seconds.is_some()
+        && short_log.is_none()
         && plan.forecast.models_expiry
         && let Some(point) = plan.view.grid.find_column(None).and_then(Column::find_enough_memory)
     {
@@ -231,7 +267,7 @@ fn list_figures(plan: &Plan) -> Vec<(String, String)> {
             figures.push((name_ttl(plan, best.ttl_seconds), "recommended TTL".to_owned()));
         }
         figures.extend([
-            (plan.unit.format_memory(best.memory), "recommended memory".to_owned()),
+            (format_recommended_size(plan, best), "recommended memory".to_owned()),
             (format_share(best.ratios.hit_ratio), "hits as recommended".to_owned()),
         ]);
     }

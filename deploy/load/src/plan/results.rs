@@ -17,6 +17,9 @@ pub struct Plan {
     /// What was understood of it: a heading, the columns, and what is assumed for missing ones.
     #[serde(default)]
     pub input: Vec<String>,
+    /// The time that it covers; absent if it has no times.
+    #[serde(default)]
+    pub duration_seconds: Option<f64>,
     /// Unit of all memory values.
     pub unit: Unit,
     /// The share of objects in the sample; absent if the trace was not sampled.
