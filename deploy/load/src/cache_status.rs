@@ -1,8 +1,8 @@
 //! Parses the `Cache-Status` response header (RFC 9211).
 //!
 //! The last member decides: the list starts at the cache nearest to the origin (§2), and the cache
-//! under test is the one nearest to the client. In a region cache, the member before it may be that
-//! of the URL's owner, which is part of the same cache.
+//! under test is the one nearest to the client. The members before it may be those of the URL's
+//! owner and of a shield, which spare the origin just the same.
 //!
 //! # Invariants
 //! - Parsing never fails: a malformed value yields no claim.
@@ -73,18 +73,21 @@ pub(crate) struct CacheStatus {
     pub(crate) stale: bool,
     /// The response is an error from upstream, so the origin has counted the request.
     pub(crate) relayed: bool,
-    /// The claim of the cache that this one forwarded the request to.
+    /// The claim of the cache behind this one that has produced the response.
     pub(crate) upstream: Option<UpstreamClaim>,
     /// The whole TTL in seconds, if the headers have it.
     pub(crate) ttl: Option<u32>,
 }
 
-/// The claim of the member before the last one.
+/// The claim of the nearest member before the last that did not merely pass on a response, or else
+/// of the one just before the last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct UpstreamClaim {
     /// The cache's name, by [`hash_name`].
     pub(crate) name: u64,
     pub(crate) claim: CacheClaim,
+    /// It got the response from its own upstream.
+    pub(crate) is_relay: bool,
 }
 
 /// Hashes the name of a cache, which may be in quotes.
@@ -99,7 +102,7 @@ impl CacheStatus {
         status: StatusCode,
         values: impl Fn(&'static str) -> I,
     ) -> Self {
-        let [before, member] = Member::parse_last_two(values("cache-status"));
+        let [before, member] = Member::parse_chain(values("cache-status"));
         let mut claim = member.map_or(CacheClaim::Unknown, Member::claim);
         if claim == CacheClaim::Unknown {
             let vendor = values("x-cache-status").next().or_else(|| values("x-cache").next());
@@ -116,7 +119,11 @@ impl CacheStatus {
         // A hit may repeat the members of the response that filled the cache.
         let upstream = before
             .filter(|_| matches!(claim, CacheClaim::Forwarded(_)))
-            .map(|before| UpstreamClaim { name: hash_name(before.name), claim: before.claim() })
+            .map(|before| UpstreamClaim {
+                name: hash_name(before.name),
+                claim: before.claim(),
+                is_relay: before.is_relay(),
+            })
             .filter(|upstream| upstream.claim != CacheClaim::Unknown);
         let age = values("age").next().and_then(|age| age.parse().ok()).unwrap_or(0);
         let claimed = member.and_then(|member| member.ttl?.checked_add(age));
@@ -166,13 +173,14 @@ struct Member<'a> {
 
 impl<'a> Member<'a> {
     fn parse_last(lines: impl Iterator<Item = &'a str>) -> Option<Self> {
-        let [_, last] = Self::parse_last_two(lines);
+        let [_, last] = Self::parse_chain(lines);
         last
     }
 
-    /// Parses in a single pass, because this runs for every response.
-    fn parse_last_two(lines: impl Iterator<Item = &'a str>) -> [Option<Self>; 2] {
-        let mut before = None;
+    /// The member for [`UpstreamClaim`], and the last one. Parses in a single pass, because this runs
+    /// for every response.
+    fn parse_chain(lines: impl Iterator<Item = &'a str>) -> [Option<Self>; 2] {
+        let mut before: Option<Self> = None;
         let mut last = None;
         for mut rest in lines.map(str::as_bytes) {
             let mut member = None;
@@ -182,7 +190,9 @@ impl<'a> Member<'a> {
                 match &mut member {
                     None if ends_member && part.trim_ascii().is_empty() => {}
                     None => {
-                        before = last;
+                        if !last.is_some_and(Self::is_relay) || before.is_none_or(Self::is_relay) {
+                            before = last;
+                        }
                         member = Some(Self { name: part, ..Self::default() });
                     }
                     Some(member) => member.apply_parameter(part),
@@ -211,6 +221,10 @@ impl<'a> Member<'a> {
             }
             _ => {}
         }
+    }
+
+    const fn is_relay(self) -> bool {
+        self.has_fwd_status && matches!(self.claim(), CacheClaim::Forwarded(_))
     }
 
     const fn claim(self) -> CacheClaim {
@@ -318,7 +332,11 @@ mod tests {
     #[test]
     fn names_the_cache_that_a_request_was_forwarded_to() {
         let forwarded = CacheClaim::Forwarded(ForwardReason::Stale);
-        let rows: [(&[&str], _); 6] = [
+        let rows: [(&[&str], _); 7] = [
+            (
+                &["iad-1; hit, fra-2; fwd=uri-miss; fwd-status=200", "fra-1; fwd=uri-miss"],
+                Some(("iad-1", CacheClaim::Hit)),
+            ),
             (&["fra-2; hit, fra-1; fwd=uri-miss"], Some(("fra-2", CacheClaim::Hit))),
             (&["iad; hit", "\"2a\"; fwd=stale", "fra-1; fwd=miss"], Some(("2a", forwarded))),
             (&["fra-2; fwd=uri-miss, fra-1; hit"], None),

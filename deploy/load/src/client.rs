@@ -24,10 +24,12 @@ use meridian_control_node::stream::{BufferedSocket, Stream};
 use meridian_control_node::sys;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
+use url::Url;
 
 use crate::cache_status::{CacheClaim, CacheStatus, UpstreamClaim};
 use crate::endpoint::Endpoint;
 use crate::http1::{Connection, ResponseHead, SendError};
+use crate::redirects::Redirect;
 
 /// Connect timeout; within a region, connecting takes far less.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,6 +70,7 @@ pub(crate) struct ResponseSummary {
     pub(crate) relayed: bool,
     /// The request was retried.
     pub(crate) retried: bool,
+    pub(crate) redirect: Option<Redirect>,
 }
 
 /// Why a request got no complete response.
@@ -129,6 +132,16 @@ impl Client {
         Some(Self { server: server.clone(), timeout, timer: None, transport })
     }
 
+    /// The scheme and host of a request with these headers.
+    pub(crate) fn find_site(&self, headers: Option<&RequestHeaders>) -> Option<Url> {
+        let scheme = if self.server.tls().is_some() { "https" } else { "http" };
+        let host = match (headers.and_then(|headers| headers.host.as_ref()), &self.transport) {
+            (Some(host), _) | (None, Transport::Http2(_, host)) => host.as_str(),
+            (None, Transport::Http1(client)) => client.host.to_str().ok()?,
+        };
+        Url::parse(&format!("{scheme}://{host}/")).ok()
+    }
+
     /// Requests `path` and reads the complete response. Dropping the future cancels the request.
     pub(crate) async fn get(
         &mut self,
@@ -178,9 +191,9 @@ impl Client {
         };
         let sending = client.send_get(&self.server, path, None, collect);
         let sent = tokio::time::timeout(self.timeout, sending).await;
-        let (head, retried) = sent.unwrap_or(Err(RequestError::Timeout))?;
-        let summary = ResponseSummary::new(head.status, head.cache_status, bytes, retried);
-        Ok((summary, *head.headers.unwrap_or_default(), body))
+        let (mut head, retried) = sent.unwrap_or(Err(RequestError::Timeout))?;
+        let headers = *head.headers.take().unwrap_or_default();
+        Ok((ResponseSummary::from_head(head, bytes, retried), headers, body))
     }
 
     async fn exchange(
@@ -196,7 +209,7 @@ impl Client {
                     Ok(())
                 };
                 let (head, retried) = client.send_get(&self.server, path, headers, count).await?;
-                Ok(ResponseSummary::new(head.status, head.cache_status, bytes, retried))
+                Ok(ResponseSummary::from_head(head, bytes, retried))
             }
             Transport::Http2(connection, authority) => {
                 let scheme = if self.server.tls().is_some() { Scheme::HTTPS } else { Scheme::HTTP };
@@ -302,9 +315,18 @@ impl Http1Client {
 const AGENT_NAME: &str = concat!("meridian-load/", env!("CARGO_PKG_VERSION"));
 
 impl ResponseSummary {
-    const fn new(status: StatusCode, claimed: CacheStatus, bytes: u64, retried: bool) -> Self {
+    const fn new(
+        status: StatusCode,
+        claimed: CacheStatus,
+        redirect: Option<Redirect>,
+        bytes: u64,
+    ) -> Self {
         let CacheStatus { claim, stale, relayed, upstream, ttl } = claimed;
-        Self { status, bytes, claim, upstream, ttl, stale, relayed, retried }
+        Self { status, bytes, claim, upstream, ttl, stale, relayed, retried: false, redirect }
+    }
+
+    fn from_head(head: ResponseHead, bytes: u64, retried: bool) -> Self {
+        Self { retried, ..Self::new(head.status, head.cache_status, head.redirect, bytes) }
     }
 }
 
@@ -356,12 +378,9 @@ async fn send_http2(
     }
     let values =
         |name: &str| head.headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    Ok(ResponseSummary::new(
-        head.status,
-        CacheStatus::from_headers(head.status, values),
-        bytes,
-        false,
-    ))
+    let redirect = Redirect::from_response(head.status, || values("location").next());
+    let claimed = CacheStatus::from_headers(head.status, values);
+    Ok(ResponseSummary::new(head.status, claimed, redirect, bytes))
 }
 
 fn is_retryable(error: &h2::Error) -> bool {

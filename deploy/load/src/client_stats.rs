@@ -210,6 +210,7 @@ mod tests {
             stale,
             relayed: false,
             retried: false,
+            redirect: None,
         })
     }
 

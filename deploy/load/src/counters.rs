@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::cache_status::{CacheClaim, ForwardReason};
 use crate::client::{RequestError, ResponseSummary};
+use crate::redirects::Redirect;
 use crate::workload::{Job, ObjectKind};
 
 /// Counters of one edge, or the sum of several.
@@ -29,7 +30,7 @@ pub(crate) struct EdgeCounters {
     pub(crate) responses: u64,
     /// Body bytes of `responses`.
     pub(crate) response_bytes: u64,
-    /// Responses with an error status, which are neither hits nor misses.
+    /// Responses with an error status or in an endless chain of redirects, which are neither hits nor misses.
     pub(crate) error_responses: ResponseCount,
     /// Error responses that came from upstream.
     pub(crate) relayed: ResponseCount,
@@ -43,6 +44,10 @@ pub(crate) struct EdgeCounters {
     pub(crate) unclaimed: u64,
     /// Redirects that did not come from the cache's content or its origin.
     pub(crate) own_redirects: u64,
+    pub(crate) followed_redirects: u64,
+    /// Redirects that leave the site, and the path of the first.
+    pub(crate) outbound_redirects: u64,
+    pub(crate) outbound_example: Option<String>,
     /// Observed sizes by path, where the workload does not state them.
     pub(crate) sizes: HashMap<u64, u64, RandomState>,
     /// The longest observed TTL by path, in a replay.
@@ -104,6 +109,8 @@ pub(crate) struct WindowCounters {
     pub(crate) hits: u64,
     /// Responses that report a cache status.
     pub(crate) claims: u64,
+    /// Responses that report none, without errors.
+    pub(crate) unclaimed: u64,
     pub(crate) bytes: u64,
     pub(crate) latency: Histogram<u64>,
 }
@@ -112,7 +119,16 @@ impl WindowCounters {
     fn new() -> Self {
         // Only two significant digits, because there may be hundreds of windows.
         let latency = Histogram::new_with_bounds(1, MAX_MICROS, 2).expect("as above");
-        Self { requests: 0, failed: 0, relayed: 0, hits: 0, claims: 0, bytes: 0, latency }
+        Self {
+            requests: 0,
+            failed: 0,
+            relayed: 0,
+            hits: 0,
+            claims: 0,
+            unclaimed: 0,
+            bytes: 0,
+            latency,
+        }
     }
 
     /// Adds the counts of `other` to `self`, and resets `other`.
@@ -122,6 +138,7 @@ impl WindowCounters {
         self.relayed += std::mem::take(&mut other.relayed);
         self.hits += std::mem::take(&mut other.hits);
         self.claims += std::mem::take(&mut other.claims);
+        self.unclaimed += std::mem::take(&mut other.unclaimed);
         self.bytes += std::mem::take(&mut other.bytes);
         self.latency.add(&other.latency).expect(SAME_BOUNDS);
         other.latency.reset();
@@ -149,6 +166,30 @@ pub(crate) struct RequestTiming {
     pub(crate) queued: bool,
 }
 
+/// A finished request that is not counted yet.
+#[derive(Debug)]
+pub(crate) struct Exchange {
+    pub(crate) job: Job,
+    pub(crate) timing: RequestTiming,
+    pub(crate) outcome: Result<ResponseSummary, RequestError>,
+}
+
+impl Exchange {
+    /// The `Location` of a redirect that has not been followed.
+    pub(crate) fn find_location(&self) -> Option<&str> {
+        match &self.outcome.as_ref().ok()?.redirect {
+            Some(Redirect::To(location)) => Some(location),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn mark_redirect(&mut self, redirect: Redirect) {
+        if let Ok(response) = &mut self.outcome {
+            response.redirect = Some(redirect);
+        }
+    }
+}
+
 /// A kind of error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ErrorKind {
@@ -160,6 +201,8 @@ pub(crate) enum ErrorKind {
     Timeout,
     /// The body size differs from the size that the workload expects.
     WrongSize,
+    /// The response is part of an endless chain of redirects.
+    RedirectLoop,
     /// A status of 400 or above.
     Status(StatusCode),
 }
@@ -171,6 +214,7 @@ impl fmt::Display for ErrorKind {
             Self::Broken => f.write_str("broken"),
             Self::Timeout => f.write_str("timeout"),
             Self::WrongSize => f.write_str("wrong-size"),
+            Self::RedirectLoop => f.write_str("redirect-loop"),
             Self::Status(status) => write!(f, "status-{}", status.as_u16()),
         }
     }
@@ -207,6 +251,9 @@ impl EdgeCounters {
             forwarded: BTreeMap::new(),
             unclaimed: 0,
             own_redirects: 0,
+            followed_redirects: 0,
+            outbound_redirects: 0,
+            outbound_example: None,
             sizes: HashMap::default(),
             ttls: HashMap::default(),
             private: 0,
@@ -253,13 +300,25 @@ impl EdgeCounters {
         let is_expected =
             job.kind == ObjectKind::Missing && response.status == StatusCode::NOT_FOUND;
         if response.status.as_u16() >= 400 && !is_expected {
-            let count = ResponseCount { responses: 1, bytes: response.bytes };
-            self.error_responses.merge(count);
-            if response.relayed {
-                self.relayed.merge(count);
-                self.window.relayed += 1;
+            let kind = ErrorKind::Status(response.status);
+            return self.record_failure(kind, job, response.bytes, response.relayed);
+        }
+        match response.redirect {
+            Some(Redirect::Endless) => {
+                let is_relayed = matches!(response.claim, CacheClaim::Forwarded(_));
+                return self.record_failure(
+                    ErrorKind::RedirectLoop,
+                    job,
+                    response.bytes,
+                    is_relayed,
+                );
             }
-            return self.record_error(ErrorKind::Status(response.status), job);
+            Some(Redirect::Followed) => self.followed_redirects += 1,
+            Some(Redirect::To(_)) => {
+                self.outbound_redirects += 1;
+                self.outbound_example.get_or_insert_with(|| job.path.to_string());
+            }
+            None => {}
         }
         self.private += u64::from(job.kind == ObjectKind::Private);
         if matches!(
@@ -318,6 +377,7 @@ impl EdgeCounters {
             ReportedOutcome::Unclaimed => self.unclaimed += 1,
         }
         self.window.claims += u64::from(outcome != ReportedOutcome::Unclaimed);
+        self.window.unclaimed += u64::from(outcome == ReportedOutcome::Unclaimed);
         self.window.hits +=
             u64::from(matches!(outcome, ReportedOutcome::Hit | ReportedOutcome::Collapsed));
         outcome
@@ -330,6 +390,17 @@ impl EdgeCounters {
             all.add(latency).expect(SAME_BOUNDS);
         }
         all
+    }
+
+    /// Counts a complete response that is an error. `is_relayed`: it came from the origin.
+    fn record_failure(&mut self, kind: ErrorKind, job: &Job, bytes: u64, is_relayed: bool) {
+        let count = ResponseCount { responses: 1, bytes };
+        self.error_responses.merge(count);
+        if is_relayed {
+            self.relayed.merge(count);
+            self.window.relayed += 1;
+        }
+        self.record_error(kind, job);
     }
 
     fn record_error(&mut self, kind: ErrorKind, job: &Job) {
@@ -358,6 +429,11 @@ impl EdgeCounters {
         self.collapsed += other.collapsed;
         self.unclaimed += other.unclaimed;
         self.own_redirects += other.own_redirects;
+        self.followed_redirects += other.followed_redirects;
+        self.outbound_redirects += other.outbound_redirects;
+        if self.outbound_example.is_none() {
+            self.outbound_example.clone_from(&other.outbound_example);
+        }
         self.private += other.private;
         for (fwd, count) in &other.forwarded {
             *self.forwarded.entry(*fwd).or_default() += count;
@@ -422,6 +498,7 @@ mod tests {
             stale: false,
             relayed: status >= 400 && matches!(claim, CacheClaim::Forwarded(_)),
             retried: false,
+            redirect: None,
         })
     }
 

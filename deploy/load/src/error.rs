@@ -31,6 +31,14 @@ pub enum LoadError {
         /// Error of the operating system.
         source: io::Error,
     },
+    /// The front door refuses connections before the run.
+    #[error("the front door at {url} does not accept connections")]
+    NoFrontDoor {
+        /// Its address.
+        url: Endpoint,
+        /// Error of the operating system.
+        source: io::Error,
+    },
     /// An admin listener sent no usable response.
     #[error("cannot read {what} from {url}: {reason}")]
     Admin {

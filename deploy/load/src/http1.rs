@@ -21,13 +21,14 @@ use meridian_edge_http::http1::limits::HeadLimits;
 use tokio::io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf};
 
 use crate::cache_status::CacheStatus;
+use crate::redirects::Redirect;
 
 /// Size of the read buffer.
 const BUFFER_SIZE: usize = 64 << 10;
 const LIMITS: HeadLimits = HeadLimits { headers: 128, bytes: 64 << 10 };
 
 /// The headers that a visitor's browser reads.
-const BROWSER_HEADERS: [&str; 12] = [
+const BROWSER_HEADERS: [&str; 13] = [
     "age",
     "cache-control",
     "cache-status",
@@ -40,6 +41,7 @@ const BROWSER_HEADERS: [&str; 12] = [
     "location",
     "set-cookie",
     "vary",
+    "via",
 ];
 
 /// An open connection.
@@ -56,6 +58,7 @@ pub(crate) struct Connection {
 pub(crate) struct ResponseHead {
     pub(crate) status: StatusCode,
     pub(crate) cache_status: CacheStatus,
+    pub(crate) redirect: Option<Redirect>,
     pub(crate) headers: Option<Box<HeaderMap>>,
     /// The connection can be reused.
     keep_alive: bool,
@@ -203,16 +206,23 @@ impl ResponseParser {
                 }
                 Box::new(headers)
             });
-            Ok((raw.status, CacheStatus::from_headers(raw.status, values), headers))
+            let redirect = Redirect::from_response(raw.status, || values("location").next());
+            Ok((raw.status, CacheStatus::from_headers(raw.status, values), redirect, headers))
         });
         let Some(head) = head.map_err(malformed)? else { return Ok(None) };
-        let (status, cache_status, headers) = head.response;
+        let (status, cache_status, redirect, headers) = head.response;
         if status == StatusCode::SWITCHING_PROTOCOLS {
             return Err(malformed("unexpected protocol switch"));
         }
         if !status.is_informational() {
             self.head = Some((
-                ResponseHead { status, cache_status, headers, keep_alive: !head.must_close },
+                ResponseHead {
+                    status,
+                    cache_status,
+                    redirect,
+                    headers,
+                    keep_alive: !head.must_close,
+                },
                 head.decoder,
             ));
         }

@@ -161,6 +161,8 @@ mod tests {
         };
         let options = Options {
             regions: vec![region("fra"), region("iad")],
+            other_regions: Vec::new(),
+            entrance: crate::options::Entrance::Edges,
             origins: Vec::new(),
             is_third_party: false,
             caches: None,
@@ -172,6 +174,7 @@ mod tests {
             default_host: None,
             compares_policies: true,
             warm_up: 0,
+            repeats_visits: false,
             pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },
             connections: NonZeroU32::MIN,
             protocol: Protocol::Http1,

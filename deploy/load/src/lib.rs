@@ -9,8 +9,8 @@
 //! - [`catalogue`] the available objects: trace files for origins, and lists from running origins
 //! - `placement` assigns regions and edges; `schedule` sets send times; `workload` creates the
 //!   stream of requests; `job_queue` distributes it to connections
-//! - `client` a connection; [`cache_status`] interprets responses; `counters` counts them;
-//!   [`timeline`] statistics over time
+//! - `client` a connection; [`cache_status`] and `redirects` interpret responses; `counters` counts
+//!   them; [`timeline`] statistics over time
 //! - `workers` runs all connections; `upstream_counts` reads the origin's counters; `origin_series`
 //!   polls them; [`run`](mod@run) a complete run; `summary` computes its report
 //! - `visitors` take the place of the stream and the workers; [`crawl`] finds their URLs, and
@@ -67,6 +67,7 @@ pub mod plan;
 pub mod policies;
 pub mod predict;
 pub mod progress;
+mod redirects;
 mod region_cache;
 pub mod region_shares;
 pub mod report;

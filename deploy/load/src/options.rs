@@ -1,5 +1,6 @@
 //! Parameters of a run.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_wire::peers::MAX_PEERS;
+use tokio::sync::watch;
 
 use crate::endpoint::Endpoint;
 use crate::error::LoadError;
@@ -20,8 +22,12 @@ use crate::sizes::SizeDistribution;
 /// The options of a run.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The regions. At least one, each with at least one edge.
+    /// The regions of the clients. At least one, each with at least one edge.
     pub regions: Vec<RegionTarget>,
+    /// The cluster's other regions. They count only if they have a shield, or serve visitors.
+    pub other_regions: Vec<RegionTarget>,
+    /// How visitors reach the edges. Other workloads go there directly.
+    pub entrance: Entrance,
     /// URLs of the origins' request counters, read before and after the run. If empty, the edges'
     /// counters are used, provided that all have an admin listener.
     pub origins: Vec<OriginStatsUrl>,
@@ -46,6 +52,9 @@ pub struct Options {
     pub compares_policies: bool,
     /// Number of initial requests that only fill the caches and are not measured.
     pub warm_up: u64,
+    /// Visitors make all their visits twice, and only the second time is measured. The result then
+    /// does not depend on what was cached before. Takes the place of `warm_up`.
+    pub repeats_visits: bool,
     /// The schedule of requests.
     pub pacing: Pacing,
     /// Connections per region.
@@ -58,6 +67,27 @@ pub struct Options {
     pub seed: u64,
     /// Timeout for a request and its complete response; a timed-out request is counted as an error.
     pub timeout: Duration,
+}
+
+/// How visitors reach the edges.
+#[derive(Debug, Clone)]
+pub enum Entrance {
+    /// They connect to the edges of their region.
+    Edges,
+    /// Through a front door, which proxies or redirects.
+    FrontDoor(Endpoint),
+    /// Each visit goes to one of the edges that this table has when it starts, as with DNS.
+    Steering(watch::Receiver<SteeringTable>),
+}
+
+/// The edges that serve the clients of each region.
+pub type SteeringTable = BTreeMap<Region, Vec<NodeName>>;
+
+/// The position of an edge in [`Options::list_regions`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct EdgeIndex {
+    pub(crate) region: usize,
+    pub(crate) edge: usize,
 }
 
 /// Size and policy of each edge's cache.
@@ -276,6 +306,31 @@ impl fmt::Display for Alpha {
 }
 
 impl Options {
+    /// The regions of the clients, then the others.
+    pub(crate) fn list_regions(&self) -> impl Iterator<Item = &RegionTarget> {
+        self.regions.iter().chain(&self.other_regions)
+    }
+
+    pub(crate) fn list_edges(&self) -> impl Iterator<Item = (EdgeIndex, &EdgeTarget)> {
+        self.list_regions().enumerate().flat_map(|(region, target)| {
+            let edges = target.edges.iter().enumerate();
+            edges.map(move |(edge, target)| (EdgeIndex { region, edge }, target))
+        })
+    }
+
+    pub(crate) fn find_edge(&self, index: EdgeIndex) -> Option<&EdgeTarget> {
+        self.list_regions().nth(index.region)?.edges.get(index.edge)
+    }
+
+    pub(crate) const fn has_visitors(&self) -> bool {
+        matches!(self.workload, Workload::Visitors { .. })
+    }
+
+    /// Whether the cluster chooses the edges, so that the run works without some of them.
+    pub(crate) const fn is_steered(&self) -> bool {
+        self.has_visitors() && !matches!(self.entrance, Entrance::Edges)
+    }
+
     /// The scheme and host of the site, as clients name it.
     pub(crate) fn find_site(&self) -> (&'static str, &str) {
         let edge =
@@ -332,11 +387,7 @@ impl Options {
 
     /// Edges need different names, because the origin counts by name.
     fn validate_names(&self) -> Result<(), LoadError> {
-        let mut edges: Vec<&str> = self
-            .regions
-            .iter()
-            .flat_map(|region| region.edges.iter().map(|edge| edge.name.as_str()))
-            .collect();
+        let mut edges = Vec::from_iter(self.list_edges().map(|(_, edge)| edge.name.as_str()));
         edges.sort_unstable();
         if let Some([duplicate, _]) = edges.array_windows().find(|[a, b]| a == b) {
             return Err(LoadError::options(format!("two edges are named {duplicate}")));

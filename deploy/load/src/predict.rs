@@ -19,6 +19,7 @@ use crate::plan::results::{HitRatios, SimulationResult};
 use crate::plan::simulation::Simulation;
 use crate::plan::{DEFAULT_SHARES, MemorySize};
 use crate::policies::Policy;
+use crate::region_cache::find_owner;
 use crate::requests::{Arrival, Request, SampledTrace, TraceBuilder, Traffic, limit_sample};
 use crate::simulated_cache::{SimulatedCache, Strategy};
 use crate::workload::{JobSource, ObjectKind, Survey};
@@ -31,6 +32,8 @@ pub(crate) struct Observed {
     /// Only where the workload does not state them.
     pub(crate) sizes: HashMap<u64, u64>,
     pub(crate) ttls: HashMap<u64, u32>,
+    /// The names of the shields that were used.
+    pub(crate) shields: Vec<String>,
 }
 
 /// The simulated result of a trace at its own pace.
@@ -225,6 +228,7 @@ fn collect_requests(
     let mut source = JobSource::from_survey(options, survey)?;
     let shared = options.regions.iter().filter(|region| region.is_one_cache());
     let max_edges = shared.map(|region| region.edges.len()).max().unwrap_or(1);
+    let max_edges = max_edges.max(observed.shields.len());
     let mut builder = TraceBuilder::new(limit_sample(MAX_SAMPLE, max_edges));
     let count_caches =
         |region: &RegionTarget| if region.is_one_cache() { 1 } else { region.edges.len() };
@@ -239,6 +243,11 @@ fn collect_requests(
         let first = first.get(job.region).copied().unwrap_or(0);
         let to_cache = |index| u16::try_from(index).unwrap_or(u16::MAX);
         let arrival = match options.regions.get(job.region) {
+            // Only what the shields lack reaches the origin, so they stand for all caches.
+            _ if !observed.shields.is_empty() => {
+                let owner = find_owner(&observed.shields, job.path.as_str());
+                Arrival::in_region(0, observed.shields.len(), owner, owner)
+            }
             Some(region) if region.is_one_cache() => {
                 let owner = source.find_owner(&job);
                 Arrival::in_region(to_cache(first), region.edges.len(), job.edge, owner)

@@ -59,6 +59,9 @@ pub struct Report {
     pub pace: String,
     /// Description of the protocol.
     pub protocol: String,
+    /// The shields through which the edges have fetched.
+    #[serde(default)]
+    pub shields: Vec<String>,
     /// Requests that filled the caches before the measurement.
     pub warm_up: u64,
     /// Connections per region.
@@ -187,18 +190,19 @@ pub struct TrafficStats {
     pub origin_requests: Option<u64>,
     /// Body bytes that the origin sent.
     pub origin_bytes: Option<u64>,
-    /// Responses with an error status, which are neither hits nor misses.
+    /// Responses with an error status or in an endless chain of redirects, which are neither hits nor misses.
     #[serde(default)]
     pub refused: u64,
     /// Error responses that came from upstream.
     #[serde(default)]
     pub relayed: u64,
-    /// Measured: 1 - (requests to the origin - `relayed`) / (`answered` - `refused`).
+    /// Measured: 1 - (requests to the origin - `relayed`) / (`answered` - `refused`). Absent for
+    /// edges and regions that fetch for each other.
     pub hit_ratio: Option<f64>,
     /// The measured hit ratio by body bytes.
     pub byte_hit_ratio: Option<f64>,
-    /// Claimed: hits and collapsed responses, as a share of the successful responses that report a
-    /// cache status.
+    /// Claimed: hits and collapsed responses, as a share of all successful responses. Absent if none
+    /// reports a cache status.
     pub claimed_hit_ratio: Option<f64>,
     /// The claimed outcomes.
     pub claimed: ClaimedCounts,
@@ -206,7 +210,8 @@ pub struct TrafficStats {
     pub requests_per_second: f64,
     /// Time from sending a request to the last byte of its response, for successful responses.
     pub latency_seconds: Option<Latency>,
-    /// Errors by kind: `connect`, `broken`, `timeout`, `wrong-size`, `status-404` and so on.
+    /// Errors by kind: `connect`, `broken`, `timeout`, `wrong-size`, `redirect-loop`, `status-404`
+    /// and so on.
     pub errors: BTreeMap<String, u64>,
     /// An example path for each kind of error.
     #[serde(default)]
@@ -216,7 +221,7 @@ pub struct TrafficStats {
 /// Claimed outcomes by `Cache-Status` (RFC 9211).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimedCounts {
-    /// `hit`, in a region cache also at the owner.
+    /// `hit`, also at the owner in a region cache, or at a shield.
     pub hit: u64,
     /// `fwd` with `collapsed`: served by another request's fetch.
     pub collapsed: u64,
@@ -260,6 +265,12 @@ pub struct VisitorStats {
     pub external_asset: Option<String>,
     /// Where the start page redirects to, if no page was reached.
     pub redirect: Option<String>,
+    /// Requests that another region than the visitor's has served.
+    #[serde(default)]
+    pub moved_requests: u64,
+    /// The same visits were made once before, to fill the caches.
+    #[serde(default)]
+    pub were_repeated: bool,
 }
 
 /// Successful responses of one kind.
@@ -275,7 +286,7 @@ pub struct HitCounts {
 
 impl HitCounts {
     pub(crate) fn compute_hit_ratio(self) -> Option<f64> {
-        fraction(self.hits, self.hits + self.misses)
+        fraction(self.hits, self.responses)
     }
 }
 
@@ -307,6 +318,11 @@ impl TrafficStats {
     /// The measured hit ratio, or else the claimed one. Zero if the origin got more requests than the cache.
     pub(crate) fn find_hit_ratio(&self) -> Option<f64> {
         Some(self.hit_ratio.or(self.claimed_hit_ratio)?.max(0.0))
+    }
+
+    /// For a part of a cluster whose requests to the origin are not those of its own clients.
+    pub(crate) fn without_measured_ratios(self) -> Self {
+        Self { hit_ratio: None, byte_hit_ratio: None, ..self }
     }
 
     /// Computes the statistics; `origin` is absent if requests were not counted there.
@@ -347,10 +363,9 @@ impl TrafficStats {
             hit_ratio: origin.and_then(|count| saved_fraction(cost(count), successful.0)),
             byte_hit_ratio: origin
                 .and_then(|count| saved_fraction(cost_bytes(count)?, successful.1)),
-            claimed_hit_ratio: fraction(
-                claimed.hit + claimed.collapsed,
-                successful.0.saturating_sub(counters.unclaimed),
-            ),
+            // Caches leave the header out where they do not cache, so such a response is no hit.
+            claimed_hit_ratio: fraction(claimed.hit + claimed.collapsed, successful.0)
+                .filter(|_| counters.unclaimed < successful.0),
             claimed,
             requests_per_second: if seconds > 0.0 {
                 counters.requests as f64 / seconds
@@ -445,6 +460,7 @@ mod tests {
                 stale: false,
                 relayed: false,
                 retried: false,
+                redirect: None,
             };
             tally.record(&job, times(Duration::from_millis(at)), Ok(answer));
         }

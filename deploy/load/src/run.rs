@@ -14,7 +14,7 @@ use crate::client::{HttpVersion, connect};
 use crate::error::LoadError;
 use crate::estimate::fetch_estimates;
 use crate::job_queue::JobQueue;
-use crate::options::{CacheSettings, Options, Workload};
+use crate::options::{CacheSettings, Entrance, Options, Workload};
 use crate::origin_series::OriginSeries;
 use crate::predict::{Observed, RealPace, SimulatedRun, simulate, simulate_real_pace};
 use crate::progress::Progress;
@@ -31,15 +31,17 @@ use crate::workload::{JobSource, Survey, plan_requests, scan_trace};
 /// the results so far. Fails only if the run is impossible; failed requests are just counted.
 /// Dropping the future cancels everything immediately.
 pub async fn run(
-    options: Options,
+    mut options: Options,
     progress: &dyn Progress,
     stop: CancellationToken,
 ) -> Result<Report, LoadError> {
     options.validate()?;
+    upstream_counts::select_counted_edges(&mut options).await;
     let options = Arc::new(options);
     let survey = survey_workload(&options).await?;
     let planned = survey.requests;
-    let warm_up = options.warm_up;
+    let is_repeated = options.repeats_visits && options.has_visitors();
+    let mut warm_up = if is_repeated { 0 } else { options.warm_up };
     if warm_up >= planned {
         let rule = format!("{warm_up} of {planned} requests are warm-up: none is left to measure");
         return Err(LoadError::Options { rule });
@@ -51,10 +53,19 @@ pub async fn run(
 
     let mut clients = Clients::new(&options, &survey)?;
     let mut observed = Observed::default();
-    if warm_up > 0 {
-        let unmeasured = RunCounters::new(&options.regions);
-        let length = RunLength { requests: warm_up, duration: None };
-        clients.send_requests(&unmeasured, length, progress, &stop).await?;
+    let requests = if planned == u64::MAX { planned } else { planned - warm_up };
+    let length = RunLength { requests, duration: options.duration };
+    if warm_up > 0 || is_repeated {
+        let unmeasured = RunCounters::new(&options);
+        if is_repeated {
+            clients.send_requests(&unmeasured, length, 0, progress, &stop).await?;
+            warm_up = unmeasured.progress().0;
+        } else {
+            let length = RunLength { requests: warm_up, duration: None };
+            clients
+                .send_requests(&unmeasured, length, FIRST_WARM_UP_VISIT, progress, &stop)
+                .await?;
+        }
         if stop.is_cancelled() {
             return Err(LoadError::options("stopped during warm-up: nothing was measured"));
         }
@@ -62,16 +73,14 @@ pub async fn run(
     }
     let before = if warm_up > 0 { source.read_settled().await? } else { source.read().await? };
 
-    let counters = RunCounters::new(&options.regions);
+    let counters = RunCounters::new(&options);
     let purges = upstream_counts::fetch_purge_count(&options).await;
     let causes = upstream_counts::read_miss_causes(&options).await;
     let started_at = SystemTime::now();
     let started = Instant::now();
     let cpu_time = processor_time();
     let cpu_wait = read_cpu_wait();
-    let requests = if planned == u64::MAX { planned } else { planned - warm_up };
-    let length = RunLength { requests, duration: options.duration };
-    let running = clients.send_requests(&counters, length, progress, &stop);
+    let running = clients.send_requests(&counters, length, 0, progress, &stop);
     let (result, series) = OriginSeries::record_during(running, &source, &before).await;
     let timeline = result?;
     let duration = started.elapsed();
@@ -80,15 +89,19 @@ pub async fn run(
     let counted = UpstreamTotals::finish(source, before, duration, series).await;
     observed.sent = warm_up + counters.progress().0;
     let visitors = match &clients {
-        Clients::Visitors(crowd) => Some(crowd.counters.lock().build_stats()),
+        Clients::Visitors(crowd) => Some(crowd.counters.lock().build_stats(is_repeated)),
         Clients::Workers(..) => None,
     };
-    // The requests of visitors cannot be generated again for a simulation.
-    let caches =
-        options.caches.or(reported.map(|(caches, _)| caches)).filter(|_| visitors.is_none());
+    let shields = list_used_shields(&options, &counters).await;
+    observed.shields.clone_from(&shields);
     counters.collect_objects(&mut observed);
-    let (simulated, real_pace) =
-        run_predictions(&options, caches, survey.clone(), observed).await?;
+    // Requests that depend on responses cannot be generated again for a simulation.
+    let (simulated, real_pace) = if visitors.is_some() || counters.has_followed_redirects() {
+        (None, None)
+    } else {
+        let caches = options.caches.or(reported.map(|(caches, _)| caches));
+        run_predictions(&options, caches, survey.clone(), observed).await?
+    };
     let measured = Measurements {
         estimated: fetch_estimates(&options).await,
         counters: &counters,
@@ -102,7 +115,9 @@ pub async fn run(
         stopped: stop.is_cancelled(),
         was_warm: warm_up == 0
             && reported.is_some_and(|(_, is_warm)| is_warm)
-            && counters.has_earlier_content(),
+            && counters.has_earlier_content(!shields.is_empty()),
+        warm_up,
+        shields,
     };
     let mut report = build_report(&options, &measured, counted, simulated);
     report.misses_by_cause = upstream_counts::count_causes_since(&options, causes).await;
@@ -111,6 +126,17 @@ pub async fn run(
     report.real_pace = real_pace;
     report.visitors = visitors;
     Ok(report)
+}
+
+/// The visits of `--warm-up` start at this number, so that they differ from the measured ones.
+const FIRST_WARM_UP_VISIT: u64 = 1 << 62;
+
+/// The shields that the serving edges have sent requests to.
+async fn list_used_shields(options: &Options, counters: &RunCounters) -> Vec<String> {
+    let edges = options.list_edges().filter(|(index, _)| counters.has_served(*index));
+    let edges = Vec::from_iter(edges.map(|(_, edge)| edge));
+    let shields = upstream_counts::fetch_shields(&edges).await;
+    shields.into_iter().filter(|(_, attempts)| *attempts > 0).map(|(name, _)| name).collect()
 }
 
 /// Who sends the requests.
@@ -134,12 +160,13 @@ impl Clients {
         &mut self,
         counters: &RunCounters,
         length: RunLength,
+        first_visit: u64,
         progress: &dyn Progress,
         stop: &CancellationToken,
     ) -> Result<Timeline, LoadError> {
         match self {
             Self::Visitors(crowd) => {
-                let spawn = |context: &_| spawn_visitors(crowd, context);
+                let spawn = |context: &_| spawn_visitors(crowd, context, first_visit);
                 Ok(run_workers(spawn, counters, length, progress, stop).await?.1)
             }
             Self::Workers(pool, queue) => {
@@ -155,8 +182,16 @@ impl Clients {
     }
 }
 
-/// Checks that every edge accepts connections.
+/// Checks that the front door accepts connections, or else every edge that must get requests.
 async fn check_reachable(options: &Options) -> Result<(), LoadError> {
+    if options.is_steered() {
+        if let Entrance::FrontDoor(url) = &options.entrance
+            && let Err(source) = connect(url, HttpVersion::Http1).await
+        {
+            return Err(LoadError::NoFrontDoor { url: url.clone(), source });
+        }
+        return Ok(());
+    }
     for edge in options.regions.iter().flat_map(|region| &region.edges) {
         if let Err(source) = connect(&edge.url, HttpVersion::Http1).await {
             let (edge, url) = (edge.name.clone(), edge.url.clone());

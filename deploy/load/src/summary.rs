@@ -5,8 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use crate::counters::EdgeCounters;
 use crate::estimate::Estimate;
+use crate::format::{format_count, format_thousands};
 use crate::machine::Machine;
-use crate::options::{Objects, Options, Pacing, Protocol, Workload};
+use crate::options::{
+    EdgeIndex, EdgeTarget, Objects, Options, Pacing, Protocol, RegionTarget, Workload,
+};
 use crate::origin_series::OriginSeries;
 use crate::predict::SimulatedRun;
 use crate::report::{
@@ -57,10 +60,19 @@ impl UpstreamTotals {
         Self { counted_by, snapshots, series, notes }
     }
 
-    fn for_edge(&self, options: &Options, edge: &str) -> Option<UpstreamCount> {
+    /// `is_used`: the edge has served requests of the run, or is a shield.
+    fn for_edge(
+        &self,
+        options: &Options,
+        edge: &EdgeTarget,
+        is_used: bool,
+    ) -> Option<UpstreamCount> {
         let (before, after) = self.snapshots.as_ref()?;
+        if is_used && self.counted_by == CountedBy::Edges && edge.admin.is_none() {
+            return None;
+        }
         if !options.is_third_party {
-            return after.edge_since(before, edge);
+            return after.edge_since(before, edge.name.as_str());
         }
         // Only a total was counted, so it can be attributed only if there is a single edge.
         let edges: usize = options.regions.iter().map(|region| region.edges.len()).sum();
@@ -97,6 +109,25 @@ pub(crate) struct Measurements<'a> {
     pub(crate) estimated: [Option<Estimate>; 2],
     /// The caches had URLs of this run at its start.
     pub(crate) was_warm: bool,
+    /// The number of requests before the measurement.
+    pub(crate) warm_up: u64,
+    /// The names of the shields that were used.
+    pub(crate) shields: Vec<String>,
+}
+
+impl Measurements<'_> {
+    fn is_used(&self, index: EdgeIndex, edge: &EdgeTarget) -> bool {
+        self.counters.has_served(index)
+            || self.shields.iter().any(|name| name == edge.name.as_str())
+    }
+
+    /// The regions of the clients, and the others that took part, each with its index.
+    fn list_regions<'o>(&self, options: &'o Options) -> Vec<(usize, &'o RegionTarget)> {
+        let used = options.list_edges().filter(|(index, edge)| self.is_used(*index, edge));
+        let used: HashSet<usize> = used.map(|(index, _)| index.region).collect();
+        let all = options.list_regions().enumerate();
+        all.filter(|(index, _)| *index < options.regions.len() || used.contains(index)).collect()
+    }
 }
 
 pub(crate) fn build_report(
@@ -117,16 +148,21 @@ pub(crate) fn build_report(
     let mut total = EdgeSum::new();
     let mut regions = Vec::new();
     let mut urls = HashSet::<u64>::new();
-    for (region_index, region) in options.regions.iter().enumerate() {
+    let has_shields = !measured.shields.is_empty();
+    for (region_index, region) in measured.list_regions(options) {
         let mut sum = EdgeSum::new();
         let mut edges = Vec::new();
         let mut region_paths = HashSet::new();
         for (edge_index, edge) in region.edges.iter().enumerate() {
-            let origin = upstream.for_edge(options, edge.name.as_str());
+            let index = EdgeIndex { region: region_index, edge: edge_index };
+            let origin = upstream.for_edge(options, edge, measured.is_used(index, edge));
             measured.counters.with_edge(region_index, edge_index, |counters| {
                 urls.extend(&counters.paths);
                 let distinct = counters.paths.len() as u64;
-                let stats = TrafficStats::new(counters, distinct, origin, seconds);
+                let mut stats = TrafficStats::new(counters, distinct, origin, seconds);
+                if has_shields || region.is_one_cache() {
+                    stats = stats.without_measured_ratios();
+                }
                 edges.push(EdgeStats { edge: edge.name.clone(), figures: stats });
                 let added = if region.is_one_cache() {
                     counters.paths.iter().filter(|path| region_paths.insert(**path)).count() as u64
@@ -139,7 +175,10 @@ pub(crate) fn build_report(
             });
         }
         let region = region.name.clone();
-        let stats = sum.stats(seconds);
+        let mut stats = sum.stats(seconds);
+        if has_shields {
+            stats = stats.without_measured_ratios();
+        }
         regions.push(RegionStats { region, figures: stats, edges });
     }
     if options.is_third_party {
@@ -169,7 +208,8 @@ pub(crate) fn build_report(
         seed: options.seed,
         pace: describe_pacing(options.pacing),
         protocol: describe_protocol(options.protocol),
-        warm_up: options.warm_up,
+        shields: measured.shields.clone(),
+        warm_up: measured.warm_up,
         connections: options.connections.get(),
         stopped: measured.stopped,
         duration_seconds: seconds,
@@ -193,13 +233,11 @@ pub(crate) fn build_report(
 
 fn has_only_own_redirects(options: &Options, counters: &RunCounters) -> bool {
     let (mut responses, mut redirects) = (0, 0);
-    for (region_index, region) in options.regions.iter().enumerate() {
-        for edge_index in 0..region.edges.len() {
-            counters.with_edge(region_index, edge_index, |counters| {
-                responses += counters.responses;
-                redirects += counters.own_redirects;
-            });
-        }
+    for (index, _) in options.list_edges() {
+        counters.with_edge(index.region, index.edge, |counters| {
+            responses += counters.responses;
+            redirects += counters.own_redirects;
+        });
     }
     responses > 0 && redirects == responses
 }
@@ -266,11 +304,8 @@ fn build_notes(
     measured: &Measurements<'_>,
     generator: &GeneratorLoad,
 ) -> Vec<String> {
-    let edges: Vec<&str> = options
-        .regions
-        .iter()
-        .flat_map(|region| region.edges.iter().map(|edge| edge.name.as_str()))
-        .collect();
+    let edges = measured.list_regions(options).into_iter().flat_map(|(_, region)| &region.edges);
+    let edges = Vec::from_iter(edges.map(|edge| edge.name.as_str()));
     let others = if options.is_third_party { 0 } else { upstream.count_others(&edges) };
     let lost = upstream.snapshots.is_some() && total.origin.is_none();
     let counters = &total.counters;
@@ -280,7 +315,7 @@ fn build_notes(
     let excess = stats.hit_ratio.zip(stats.claimed_hit_ratio).map(|(hit, claimed)| hit - claimed);
     let reported = [
         (
-            options.is_third_party && excess.is_some_and(|more| more > 0.05),
+            options.is_third_party && counters.unclaimed == 0 && excess.is_some_and(|more| more > 0.05),
             "the responses claim fewer hits than were measured: perhaps --origin-stats does not \
              belong to the origin of this cache"
                 .to_owned(),
@@ -310,7 +345,7 @@ fn build_notes(
             stats.errors.get("status-421").is_some_and(|count| count * 2 > stats.requests),
             "no site has the host of these requests: name one with --host".to_owned(),
         ),
-        (lost, "some hit ratios are not measured: counters were reset during the run".to_owned()),
+        (lost, "some hit ratios are not measured: an edge was down, or restarted".to_owned()),
         (
             others > 0,
             format!("{others} more requests reached the origin by other ways than these edges"),
@@ -328,7 +363,43 @@ fn build_notes(
     ];
     let all = list_generator_notes(options, total, measured, generator).into_iter().chain(reported);
     let reported = all.filter(|(applies, _)| *applies).map(|(_, text)| text);
-    upstream.notes.into_iter().chain(reported).chain(explain_missing(options, &stats)).collect()
+    let notes = upstream.notes.into_iter().chain(reported);
+    let notes = notes.chain(list_response_notes(options, counters, &stats));
+    notes.chain(explain_missing(options, &stats)).collect()
+}
+
+/// Remarks on responses whose share of the hit ratio is not obvious.
+fn list_response_notes(
+    options: &Options,
+    counters: &EdgeCounters,
+    stats: &TrafficStats,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    let is_frequent = |count: u64| count * 100 > counters.responses;
+    let format_part = |count| {
+        format!("{} of {}", format_thousands(count), format_count(counters.responses, "response"))
+    };
+    if is_frequent(counters.unclaimed)
+        && stats.hit_ratio.is_none()
+        && stats.claimed_hit_ratio.is_some()
+    {
+        let part = format_part(counters.unclaimed);
+        notes.push(format!("{part} had no cache header, and count as misses"));
+    }
+    if is_frequent(counters.followed_redirects) && !options.has_visitors() {
+        let part = format_part(counters.followed_redirects);
+        notes.push(format!("{part} were redirects, each of which added a request to the run"));
+    }
+    if is_frequent(counters.outbound_redirects)
+        && let Some(path) = &counters.outbound_example
+    {
+        notes.push(format!(
+            "{} were redirects to another host or to HTTPS, such as that for {path}: their targets \
+             were not measured",
+            format_part(counters.outbound_redirects)
+        ));
+    }
+    notes
 }
 
 /// Says how to serve the objects of the workload, if most of them were not found.

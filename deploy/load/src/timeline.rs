@@ -52,7 +52,7 @@ impl Step {
             hit_ratio: origin_count
                 .map(|origin_count| (1.0 - origin_count / served as f64).clamp(0.0, 1.0)),
             claimed_hit_ratio: (window.claims > 0)
-                .then(|| window.hits as f64 / window.claims as f64),
+                .then(|| window.hits as f64 / (window.claims + window.unclaimed) as f64),
             p50_seconds: value_at(0.5),
             p99_seconds: value_at(0.99),
         }

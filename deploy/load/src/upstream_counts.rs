@@ -4,6 +4,7 @@
 //! counters are used, and the report notes this.
 //!
 //! # Invariants
+//! - A request to a shield is not one to the origin: the shield counts what it passes on.
 //! - Only differences are used, so requests before the run are excluded.
 //! - Other traffic through the same edges during the run cannot be separated; requests that reach
 //!   the origin in other ways are counted separately.
@@ -12,16 +13,17 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use http::uri::PathAndQuery;
 use meridian_control_wire::edge_admin::StoreView;
-use meridian_control_wire::edge_status::EdgeStatus;
+use meridian_control_wire::edge_status::{EdgeStatus, OriginStatus};
 use serde::Deserialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::client::fetch_admin;
 use crate::endpoint::Endpoint;
 use crate::error::LoadError;
-use crate::options::{CacheSettings, Options, OriginStatsUrl};
+use crate::options::{CacheSettings, EdgeTarget, Options, OriginStatsUrl};
 
 /// Max size of an admin response: the status of an edge with thousands of sites.
 const MAX_RESPONSE_SIZE: usize = 16 << 20;
@@ -86,11 +88,11 @@ impl CounterSource {
         if !options.origins.is_empty() {
             return Self::Origins(options.origins.clone(), AtomicU64::new(0));
         }
-        let edges = options.regions.iter().flat_map(|region| &region.edges);
-        let admins: Option<Vec<_>> = edges
-            .map(|edge| edge.admin.clone().map(|admin| (edge.name.to_string(), admin)))
-            .collect();
-        admins.map_or(Self::Unavailable, Self::Edges)
+        let edges = options.list_edges();
+        let admins =
+            edges.filter_map(|(_, edge)| Some((edge.name.to_string(), edge.admin.clone()?)));
+        let admins = Vec::from_iter(admins);
+        if admins.is_empty() { Self::Unavailable } else { Self::Edges(admins) }
     }
 
     /// Reads all counters.
@@ -223,6 +225,44 @@ fn parse_stub_status(body: &[u8]) -> Option<u64> {
     counts.split_whitespace().nth(2)?.parse().ok()
 }
 
+/// Leaves out the other regions that cannot take part in the run, and the admin listeners of edges
+/// that are down, if the run can do without them.
+pub(crate) async fn select_counted_edges(options: &mut Options) {
+    let is_steered = options.is_steered();
+    if !is_steered && !options.other_regions.is_empty() {
+        let edges = Vec::from_iter(options.regions.iter().flat_map(|region| &region.edges));
+        let shields = fetch_shields(&edges).await;
+        let is_shield = |edge: &EdgeTarget| shields.contains_key(edge.name.as_str());
+        options.other_regions.retain(|region| region.edges.iter().any(is_shield));
+    }
+    let own = options.regions.iter_mut().filter(|_| is_steered);
+    let optional = own.chain(&mut options.other_regions).flat_map(|region| &mut region.edges);
+    let optional = Vec::from_iter(optional);
+    let statuses = join_all(optional.iter().map(|edge| find_edge_status(edge))).await;
+    // If none responds, the first read reports why.
+    if is_steered && statuses.iter().all(Option::is_none) {
+        return;
+    }
+    for (edge, _) in optional.into_iter().zip(statuses).filter(|(_, status)| status.is_none()) {
+        edge.admin = None;
+    }
+}
+
+async fn find_edge_status(edge: &EdgeTarget) -> Option<EdgeStatus> {
+    fetch_edge_status(edge.admin.as_ref()?).await.ok()
+}
+
+/// The shields of `edges` by name, each with the attempts that it has got from them so far.
+pub(crate) async fn fetch_shields(edges: &[&EdgeTarget]) -> BTreeMap<String, u64> {
+    let statuses = join_all(edges.iter().map(|edge| find_edge_status(edge))).await;
+    let upstreams = statuses.into_iter().flatten().flat_map(|status| status.origins);
+    let mut shields = BTreeMap::new();
+    for shield in upstreams.filter(|upstream| upstream.shield) {
+        *shields.entry(shield.name).or_default() += shield.attempts;
+    }
+    shields
+}
+
 /// The size of the edges' caches, and whether they already have content, if all edges report it.
 /// The smallest cache is used.
 pub(crate) async fn fetch_cache_settings(options: &Options) -> Option<(CacheSettings, bool)> {
@@ -295,25 +335,34 @@ fn subtract_causes(
 }
 
 async fn fetch_edge_counts(admin: &Endpoint) -> Result<UpstreamCount, LoadError> {
-    let EdgeStatus { origins, .. } = fetch_edge_status(admin).await?;
+    let upstreams = fetch_edge_status(admin).await?.origins;
+    let (shields, origins): (Vec<_>, Vec<_>) =
+        upstreams.into_iter().partition(|upstream| upstream.shield);
     // A replay follows an attempt on a connection that the origin had closed.
     let attempts =
         origins.iter().map(|origin| origin.attempts.saturating_sub(origin.replays)).sum();
     let bytes = origins.iter().map(|origin| origin.body_bytes).sum();
     let has_failures = origins.iter().any(|origin| origin.failures > 0);
-    let unsent = if has_failures { fetch_connect_errors(admin).await? } else { 0 };
+    let unsent = if has_failures { fetch_connect_errors(admin, &shields).await? } else { 0 };
     Ok(UpstreamCount { requests: attempts, bytes: Some(bytes), unsent })
 }
 
 /// Only the metrics have the failures of an edge by their cause.
-async fn fetch_connect_errors(admin: &Endpoint) -> Result<u64, LoadError> {
+async fn fetch_connect_errors(
+    admin: &Endpoint,
+    shields: &[OriginStatus],
+) -> Result<u64, LoadError> {
     let to_error =
         |reason| LoadError::Admin { what: "the edge's metrics", url: admin.clone(), reason };
     let path = PathAndQuery::from_static("/metrics");
     let body =
         fetch_admin(admin, &path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
     let parse_line = |line: &str| {
-        let (_, error) = line.strip_prefix("edge_fetch_errors_total{")?.split_once(",error=\"")?;
+        let labels = line.strip_prefix("edge_fetch_errors_total{upstream=\"")?;
+        let (upstream, error) = labels.split_once("\",error=\"")?;
+        if shields.iter().any(|shield| shield.name == upstream) {
+            return None;
+        }
         CONNECT_ERRORS.iter().find(|start| error.starts_with(**start))?;
         error.rsplit(' ').next()?.parse::<u64>().ok()
     };

@@ -1,7 +1,7 @@
 //! Visitors who browse a site: each starts at `/`, loads pages with their assets, and follows links.
 //!
 //! # Invariants
-//! - They send only GETs, and only to the edges of their region.
+//! - They send only GETs, and only to the front door and the edges.
 //! - They share no cookies, cached responses or connections.
 //!
 //! Absent on purpose: running scripts, and layout.
@@ -10,6 +10,7 @@ mod browser_cache;
 mod cookies;
 mod counters;
 pub(crate) mod crowd;
+mod route;
 pub(crate) mod visit;
 
 use std::sync::Arc;
@@ -28,8 +29,12 @@ use crate::workers::RunContext;
 const ARRIVAL_TIME: Duration = Duration::from_secs(1);
 
 /// Starts the visitors, with new counters. If the run has a length, a new visitor replaces each
-/// one who leaves.
-pub(crate) fn spawn_visitors(crowd: &Arc<Crowd>, context: &RunContext) -> JoinSet<()> {
+/// one who leaves. Equal values of `first_visit` give equal visits from equal regions.
+pub(crate) fn spawn_visitors(
+    crowd: &Arc<Crowd>,
+    context: &RunContext,
+    first_visit: u64,
+) -> JoinSet<()> {
     let length = context.length;
     let is_endless = length.duration.is_some() || length.requests < u64::MAX;
     crowd.remaining_requests.store(length.requests, Ordering::Relaxed);
@@ -44,9 +49,10 @@ pub(crate) fn spawn_visitors(crowd: &Arc<Crowd>, context: &RunContext) -> JoinSe
             // Spread by the golden ratio, so that the regions do not arrive one after the other.
             let delay = ARRIVAL_TIME.mul_f64((f64::from(index) * 0.618).fract());
             context.stop.run_until_cancelled(sleep(delay)).await;
+            let mut number = first_visit + u64::from(index);
             while !context.stop.is_cancelled() && crowd.has_requests_left() {
-                let number = crowd.visits.fetch_add(1, Ordering::Relaxed);
                 Visit::new(&crowd, &context, region, number).browse().await;
+                number += u64::from(size);
                 if !is_endless {
                     return;
                 }

@@ -17,15 +17,18 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::cache_status::hash_name;
+use crate::cache_status::{CacheClaim, hash_name};
 use crate::client::{Client, RequestError, ResponseSummary, SharedHttp2};
-use crate::counters::{EdgeCounters, RequestTiming, WindowCounters};
+use crate::counters::{EdgeCounters, Exchange, RequestTiming, WindowCounters};
 use crate::error::LoadError;
+use crate::hash::hash;
 use crate::job_queue::JobQueue;
-use crate::options::{Options, Pacing, Protocol, RegionTarget};
+use crate::options::{EdgeIndex, Options, Pacing, Protocol, RegionTarget};
 use crate::predict::Observed;
 use crate::progress::Progress;
+use crate::redirects::{MAX_REDIRECTS, Redirect, resolve_redirect};
 use crate::timeline::{Step, Timeline};
+use crate::workload::Job;
 
 /// Interval of progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,11 +48,11 @@ pub(crate) const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct RunCounters(Arc<Vec<Vec<Mutex<EdgeCounters>>>>);
 
 impl RunCounters {
-    pub(crate) fn new(regions: &[RegionTarget]) -> Self {
+    pub(crate) fn new(options: &Options) -> Self {
         let for_region = |region: &RegionTarget| {
             region.edges.iter().map(|_| Mutex::new(EdgeCounters::new())).collect()
         };
-        Self(Arc::new(regions.iter().map(for_region).collect()))
+        Self(Arc::new(options.list_regions().map(for_region).collect()))
     }
 
     /// Locks the counters of one edge while `action` runs.
@@ -61,6 +64,19 @@ impl RunCounters {
     ) -> Option<T> {
         let edge_counters = self.0.get(region)?.get(edge)?;
         Some(action(&mut edge_counters.lock()))
+    }
+
+    pub(crate) fn record(&self, exchange: Exchange) {
+        let Exchange { job, timing, outcome } = exchange;
+        self.with_edge(job.region, job.edge, |edge| edge.record(&job, timing, outcome));
+    }
+
+    pub(crate) fn has_served(&self, index: EdgeIndex) -> bool {
+        self.with_edge(index.region, index.edge, |edge| edge.served > 0).unwrap_or_default()
+    }
+
+    pub(crate) fn has_followed_redirects(&self) -> bool {
+        self.0.iter().flatten().any(|edge| edge.lock().followed_redirects > 0)
     }
 
     fn for_each_edge(&self, mut action: impl FnMut(&mut EdgeCounters)) {
@@ -89,9 +105,11 @@ impl RunCounters {
     }
 
     /// Whether a response came from a cache that no request of this run had filled.
-    pub(crate) fn has_earlier_content(&self) -> bool {
-        self.0.iter().any(|region| {
-            let edges = Vec::from_iter(region.iter().map(Mutex::lock));
+    pub(crate) fn has_earlier_content(&self, has_shields: bool) -> bool {
+        // With a shield, a request in one region fills a cache for all.
+        let regions_per_cache = if has_shields { self.0.len() } else { 1 };
+        self.0.chunks(regions_per_cache.max(1)).any(|regions| {
+            let edges = Vec::from_iter(regions.iter().flatten().map(Mutex::lock));
             let mut found = edges.iter().flat_map(|edge| &edge.found);
             found.any(|key| !edges.iter().any(|edge| edge.fetched_at.contains_key(key)))
         })
@@ -121,30 +139,40 @@ pub(crate) struct Worker {
     random: ChaCha8Rng,
 }
 
-/// The caches whose hits count as those of the client's edge.
+/// The caches behind the client's edge whose hits count as its own.
 pub(crate) enum Members {
-    /// The hashed names of the members of the region cache.
+    /// The hashed names of the cluster's edges: each may be an owner or a shield.
     Named(Vec<u64>),
-    /// The cache behind the client's edge, whatever its name: those of external targets are unknown.
+    /// Any, because the names of external targets are unknown.
     Any,
+    None,
 }
 
 impl Members {
     pub(crate) fn new(options: &Options, region: &RegionTarget) -> Self {
-        if options.is_third_party && region.is_one_cache() {
-            return Self::Any;
+        if options.is_third_party {
+            return if region.is_one_cache() { Self::Any } else { Self::None };
         }
-        let members = region.edges.iter().filter(|edge| edge.is_member);
-        Self::Named(members.map(|edge| hash_name(edge.name.as_str().as_bytes())).collect())
+        let names = options.list_edges().map(|(_, edge)| edge.name.as_str().as_bytes());
+        Self::Named(names.map(hash_name).collect())
     }
 
-    /// Replaces the claim of the client's edge by that of the owner, if the response is from there.
-    pub(crate) fn apply_owner_claim(&self, response: ResponseSummary) -> ResponseSummary {
-        let owner = response.upstream.filter(|upstream| match self {
+    /// Replaces the claim of the client's edge by that of the member that the response is from.
+    pub(crate) fn apply_source_claim(&self, mut response: ResponseSummary) -> ResponseSummary {
+        let source = response.upstream.filter(|upstream| match self {
             Self::Named(names) => names.contains(&upstream.name),
             Self::Any => true,
+            Self::None => false,
         });
-        ResponseSummary { claim: owner.map_or(response.claim, |owner| owner.claim), ..response }
+        if let Some(source) = source {
+            response.claim = source.claim;
+            response.relayed &= source.is_relay;
+        }
+        // In a cluster, an error without a cache status is that of a rule or of the front door.
+        if matches!(self, Self::Named(_)) && response.claim == CacheClaim::Unknown {
+            response.relayed = false;
+        }
+        response
     }
 }
 
@@ -228,22 +256,14 @@ impl Worker {
             {
                 break;
             }
-            let Some(client) = self.clients.get_mut(job.edge) else { break };
-            let sent_at = if due.is_some() { Instant::now() } else { dequeued_at };
-            let headers = job.logged.as_ref().map(|logged| &logged.headers);
-            let outcome = client.get_since(&job.path, headers, sent_at).await;
-            let outcome = outcome.map(|response| self.members.apply_owner_claim(response));
-            let from = due.unwrap_or(sent_at);
-            let ended = Instant::now();
-            let times = RequestTiming {
-                sent_at,
-                response_time: ended - sent_at,
-                latency: ended.saturating_duration_since(from),
-                lag: sent_at.saturating_duration_since(from.max(dequeued_at)),
-                queued: due.is_some_and(|due| due < dequeued_at),
-            };
-            let refused = matches!(outcome, Err(RequestError::Connect(_)));
-            counters.with_edge(self.region, job.edge, |edge| edge.record(&job, times, outcome));
+            let Some(exchange) = self.send_job(job, dequeued_at, due).await else { break };
+            let refused = matches!(exchange.outcome, Err(RequestError::Connect(_)));
+            if exchange.find_location().is_some() {
+                let chain = self.follow_redirects(exchange).await;
+                chain.into_iter().for_each(|exchange| counters.record(exchange));
+            } else {
+                counters.record(exchange);
+            }
             // Scheduled requests need no extra pause after a refused connection.
             let pause = if refused && due.is_none() {
                 REFUSED_PAUSE
@@ -263,6 +283,61 @@ impl Worker {
             }
         }
         self
+    }
+
+    /// `None` if the job names no edge of the region.
+    async fn send_job(
+        &mut self,
+        job: Job,
+        dequeued_at: Instant,
+        due: Option<Instant>,
+    ) -> Option<Exchange> {
+        let client = self.clients.get_mut(job.edge)?;
+        let sent_at = if due.is_some() { Instant::now() } else { dequeued_at };
+        let headers = job.logged.as_ref().map(|logged| &logged.headers);
+        let outcome = client.get_since(&job.path, headers, sent_at).await;
+        let outcome = outcome.map(|response| self.members.apply_source_claim(response));
+        let from = due.unwrap_or(sent_at);
+        let ended = Instant::now();
+        let timing = RequestTiming {
+            sent_at,
+            response_time: ended - sent_at,
+            latency: ended.saturating_duration_since(from),
+            lag: sent_at.saturating_duration_since(from.max(dequeued_at)),
+            queued: due.is_some_and(|due| due < dequeued_at),
+        };
+        Some(Exchange { job, timing, outcome })
+    }
+
+    /// Returns the whole chain, which starts with `first`.
+    async fn follow_redirects(&mut self, first: Exchange) -> Vec<Exchange> {
+        let mut chain = vec![first];
+        while let Some(last) = chain.last_mut()
+            && let Some(next) = self.build_next_job(last)
+        {
+            last.mark_redirect(Redirect::Followed);
+            // Without cookies, a URL that comes again will redirect again.
+            if chain.len() > MAX_REDIRECTS || chain.iter().any(|hop| hop.job.path == next.path) {
+                chain.iter_mut().for_each(|hop| hop.mark_redirect(Redirect::Endless));
+                break;
+            }
+            chain.extend(self.send_job(next, Instant::now(), None).await);
+        }
+        chain
+    }
+
+    /// The request that a redirect on the site leads to. It goes to the same edge.
+    fn build_next_job(&self, redirect: &Exchange) -> Option<Job> {
+        let job = &redirect.job;
+        let location = redirect.find_location()?;
+        let headers = job.logged.as_ref().map(|logged| &logged.headers);
+        let site = self.clients.get(job.edge)?.find_site(headers)?;
+        let path = resolve_redirect(&site, job.path.as_str(), location)?;
+        let key = match headers.and_then(|headers| headers.host.as_ref()) {
+            Some(host) => hash(&(host.as_str(), path.as_str())),
+            None => hash(path.as_str()),
+        };
+        Some(Job { path: path.parse().ok()?, size: None, key, due: None, ..job.clone() })
     }
 }
 

@@ -397,8 +397,8 @@ pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<Survey, LoadE
 
 /// Max requests of a run without a trace.
 pub(crate) fn plan_requests(options: &Options) -> u64 {
-    let has_visitors = matches!(options.workload, Workload::Visitors { .. });
-    let default = if options.duration.is_some() || has_visitors { u64::MAX } else { ZIPF_REQUESTS };
+    let is_open = options.duration.is_some() || options.has_visitors();
+    let default = if is_open { u64::MAX } else { ZIPF_REQUESTS };
     options.requests.map_or(default, std::num::NonZeroU64::get)
 }
 
@@ -441,6 +441,8 @@ mod tests {
         };
         Options {
             regions: vec![region("fra"), region("iad")],
+            other_regions: Vec::new(),
+            entrance: crate::options::Entrance::Edges,
             origins: Vec::new(),
             is_third_party: false,
             caches: None,
@@ -452,6 +454,7 @@ mod tests {
             default_host: None,
             compares_policies: true,
             warm_up: 0,
+            repeats_visits: false,
             pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },
             connections: NonZeroU32::MIN,
             protocol: Protocol::Http1,

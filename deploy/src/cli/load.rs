@@ -34,8 +34,8 @@ The hit ratio is measured by comparing the responses that clients received with 
 sent. --details compares it with the Cache-Status headers and a simulation of the same requests.
 
 With --visitors, each visitor starts at /, loads 5 pages with their styles, scripts and images, and
-keeps its own cookies and browser cache. With --duration or --requests, a new visitor replaces each
-one who leaves.
+keeps its own cookies and browser cache. Visitors come through the front door. With --duration or
+--requests, a new visitor replaces each one who leaves.
 
 Without --visitors, --trace, --objects, --paths or --sitemap, the command requests all files that a
 Meridian origin lists. In front of another server it requests the URLs that the edges have cached, or
@@ -96,15 +96,16 @@ pub(crate) struct LoadRunArgs {
     /// Expected sizes of the numbered objects, as in `load objects`; other sizes count as errors
     #[arg(long, value_name = "SIZES", requires = "objects")]
     pub(crate) sizes: Option<SizeDistribution>,
-    /// Number of requests [default: 100000, the whole trace, or one visit by each visitor]
+    /// Number of requests; redirects add to those of a list [default: 100000, the whole trace, or one visit by each visitor]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) requests: Option<NonZeroU64>,
     /// Run for this time instead of a number of requests; a trace may end earlier
     #[arg(long, value_name = "TIME", conflicts_with_all = ["requests", "flash_crowd"])]
     pub(crate) duration: Option<HumanDuration>,
-    /// Number of initial requests that warm the cache and are not measured
-    #[arg(long, value_name = "N", default_value = "0")]
-    pub(crate) warm_up: u64,
+    /// Number of initial requests that warm the cache and are not measured [default: 0; for
+    /// visitors with --min-hits or --max-p99, the whole run once]
+    #[arg(long, value_name = "N")]
+    pub(crate) warm_up: Option<u64>,
     #[command(flatten)]
     pub(crate) pace: PaceArgs,
     #[command(flatten)]

@@ -2,6 +2,7 @@
 
 pub(crate) mod paths;
 mod plan;
+mod steering;
 
 use std::fs::Metadata;
 use std::io;
@@ -23,8 +24,8 @@ use meridian_load::endpoint::Endpoint;
 use meridian_load::error::LoadError;
 use meridian_load::mix::{PRIVATE_PATHS, RequestMix};
 use meridian_load::options::{
-    CacheSettings, EdgeTarget, ListedObject, Objects, Options, OriginStatsUrl, Pacing, Protocol,
-    RegionTarget, Workload,
+    CacheSettings, EdgeTarget, Entrance, ListedObject, Objects, Options, OriginStatsUrl, Pacing,
+    Protocol, RegionTarget, Workload,
 };
 use meridian_load::plan::document::describe_plan;
 use meridian_load::policies::Policy;
@@ -37,6 +38,7 @@ use meridian_load::timeline::Step;
 use meridian_report::client::{Client, load_cluster_ca};
 use parking_lot::Mutex;
 use serde::Serialize;
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::load::{
@@ -44,6 +46,7 @@ use crate::cli::load::{
     LoadRunArgs, MixArgs, PaceArgs, ThresholdArgs, parse_region_shares,
 };
 use crate::commands::load::paths::{HostPaths, discover_paths, read_sitemap};
+use crate::commands::load::steering::find_entrance;
 use crate::commands::run::{Signals, on_stdin_closed, runtime};
 use crate::error::CommandError;
 use crate::output::{
@@ -137,7 +140,8 @@ fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
     open_files::raise_limit(); // each client needs a connection
     let workers = args.threads.or_else(|| thread::available_parallelism().ok());
     let mut report = runtime(workers.map_or(1, NonZeroUsize::get))?.block_on(async {
-        let options = build_options(args).await?;
+        let mut tasks = JoinSet::new();
+        let options = build_options(args, &mut tasks).await?;
         if !args.steps {
             warn_of_debug_build(); // the console shows this stream as the cause of a failure
         }
@@ -162,6 +166,7 @@ fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
             }
         };
         bar.0.finish_and_clear();
+        tasks.shutdown().await;
         Ok::<_, CommandError>(report?)
     })?;
     let ThresholdArgs { min_hits, max_errors, max_p99 } = args.thresholds;
@@ -196,10 +201,16 @@ fn check_report(report: &Report) -> Result<(), CommandError> {
     Ok(())
 }
 
-async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
+/// `tasks` gets those that must run as long as the load.
+async fn build_options(
+    args: &LoadRunArgs,
+    tasks: &mut JoinSet<()>,
+) -> Result<Options, CommandError> {
     let external = &args.foreign;
     let is_third_party = !external.target.is_empty();
     let mut site_host = None;
+    let mut other_regions = Vec::new();
+    let mut cluster = None;
     let (regions, origins, listing, admins) = if is_third_party {
         let mut regions = external_regions(&external.target, external.region_cache)?;
         let mut origins = external.origin_stats.clone();
@@ -221,17 +232,29 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         let origins: Vec<Endpoint> = origins.map(parse_endpoint).collect::<Result<_, _>>()?;
         let edges = target.edges_in(None).await?;
         let admins = edges.iter().map(|edge| target.edge_reader(edge)).collect::<Result<_, _>>()?;
-        let mut regions = select_regions(edges, args.regions.as_deref())?;
-        authorize_admins(&target, &mut regions).await?;
-        mark_members(&target, &mut regions).await;
+        let mut regions = group_edges(edges)?;
+        other_regions = split_off_others(&mut regions, args.regions.as_deref())?;
+        for regions in [&mut regions, &mut other_regions] {
+            authorize_admins(&target, regions).await?;
+            mark_members(&target, regions).await;
+        }
+        cluster = Some(target);
         let listing = origins.first().cloned();
         (regions, origins.into_iter().map(OriginStatsUrl::for_origin).collect(), listing, admins)
     };
     let shares = args.regions.as_deref().map(parse_region_shares).transpose();
     let (workload, host) =
         build_workload(args, listing.as_ref(), &admins, &regions, site_host.as_deref()).await?;
+    let entrance = match (&cluster, &workload) {
+        (Some(target), Workload::Visitors { .. }) => find_entrance(target, &regions, tasks).await?,
+        _ => Entrance::Edges,
+    };
+    // These two would pass or fail depending on what earlier traffic has cached.
+    let needs_warm_cache = args.thresholds.min_hits.is_some() || args.thresholds.max_p99.is_some();
     Ok(Options {
         regions,
+        other_regions,
+        entrance,
         workload,
         origins,
         is_third_party,
@@ -242,7 +265,8 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         requests: args.requests,
         duration: args.duration.map(HumanDuration::get),
         compares_policies: args.target.json,
-        warm_up: args.warm_up,
+        warm_up: args.warm_up.unwrap_or_default(),
+        repeats_visits: needs_warm_cache && args.warm_up.is_none(),
         pacing: build_pace(&args.pace),
         connections: args.connections,
         protocol: args.http2.map_or(Protocol::Http1, |streams| Protocol::Http2 { streams }),
@@ -313,18 +337,9 @@ fn add_edge(regions: &mut Vec<RegionTarget>, name: Region, edge: EdgeTarget) {
     }
 }
 
-/// The regions to use, with their edges.
-fn select_regions(
-    edges: Vec<EdgeAddress>,
-    wanted: Option<&str>,
-) -> Result<Vec<RegionTarget>, CommandError> {
-    let wanted: Option<Vec<&str>> = wanted
-        .map(|text| text.split(',').map(|part| part.split('=').next().unwrap_or(part)).collect());
-    let mut regions: Vec<RegionTarget> = Vec::new();
+fn group_edges(edges: Vec<EdgeAddress>) -> Result<Vec<RegionTarget>, CommandError> {
+    let mut regions = Vec::new();
     for edge in edges {
-        if wanted.as_ref().is_some_and(|wanted| !wanted.contains(&edge.region.as_str())) {
-            continue;
-        }
         let target = EdgeTarget {
             name: edge.name,
             url: parse_endpoint(&edge.url)?,
@@ -333,12 +348,21 @@ fn select_regions(
         };
         add_edge(&mut regions, edge.region, target);
     }
-    let is_known = |name: &&str| regions.iter().any(|region| region.name.as_str() == *name);
-    let unknown = wanted.iter().flatten().find(|name| !is_known(name));
-    match unknown {
-        Some(name) => Err(CommandError::Usage(format!("--regions: no edge in {name:?}"))),
-        None => Ok(regions),
+    Ok(regions)
+}
+
+/// Removes the regions that `--regions` does not name, and returns them.
+fn split_off_others(
+    regions: &mut Vec<RegionTarget>,
+    wanted: Option<&str>,
+) -> Result<Vec<RegionTarget>, CommandError> {
+    let Some(wanted) = wanted else { return Ok(Vec::new()) };
+    let wanted = Vec::from_iter(wanted.split(',').filter_map(|part| part.split('=').next()));
+    let is_known = |name: &str| regions.iter().any(|region| region.name.as_str() == name);
+    if let Some(name) = wanted.iter().find(|name| !is_known(name)) {
+        return Err(CommandError::Usage(format!("--regions: no edge in {name:?}")));
     }
+    Ok(regions.extract_if(.., |region| !wanted.contains(&region.name.as_str())).collect())
 }
 
 /// Gives the admin listener of each edge its token, and the CA of the cluster.
@@ -489,7 +513,7 @@ impl Progress for JsonProgress {
 
 #[cfg(test)]
 mod tests {
-    use super::{external_regions, select_regions};
+    use super::{external_regions, group_edges, split_off_others};
     use crate::target::EdgeAddress;
 
     fn edge(name: &str, region: &str) -> EdgeAddress {
@@ -529,13 +553,16 @@ mod tests {
     fn selects_edges_by_region() {
         let edges = || vec![edge("fra-1", "fra"), edge("iad-1", "iad"), edge("fra-2", "fra")];
         let summary = |named| {
-            let regions = select_regions(edges(), named).unwrap();
+            let mut regions = group_edges(edges()).unwrap();
+            let others = split_off_others(&mut regions, named).unwrap();
+            assert_eq!(regions.len() + others.len(), 2);
             let summary = regions.iter().map(|r| format!("{}:{}", r.name, r.edges.len()));
             summary.collect::<Vec<_>>().join(" ")
         };
         assert_eq!(summary(None), "fra:2 iad:1");
         assert_eq!(summary(Some("fra=2")), "fra:2");
-        let error = select_regions(edges(), Some("fra,nrt")).unwrap_err();
+        let mut regions = group_edges(edges()).unwrap();
+        let error = split_off_others(&mut regions, Some("fra,nrt")).unwrap_err();
         assert!(error.to_string().contains("\"nrt\""), "{error}");
         assert_eq!(error.exit_code(), 2.into());
     }

@@ -67,10 +67,13 @@ fn state_answer(report: &Report) -> String {
         ""
     };
     let hits = total.find_hit_ratio().map(format_share);
-    let caches = match report.regions.len() {
-        1 => "one cache".to_owned(),
+    let mut caches = match list_serving_regions(report).len() {
+        0 | 1 => "one cache".to_owned(),
         regions => format!("a cache in each of {regions} regions"),
     };
+    if !report.shields.is_empty() {
+        caches += " and a shield";
+    }
     if total.failed() > 0 {
         let others = hits.map(|hits| format!("; {hits} of the others were hits{assumption}"));
         let failed = format_thousands(total.failed());
@@ -87,6 +90,11 @@ fn state_answer(report: &Report) -> String {
     }
 }
 
+fn list_serving_regions(report: &Report) -> Vec<&str> {
+    let serving = report.regions.iter().filter(|region| region.figures.requests > 0);
+    serving.map(|region| region.region.as_str()).collect()
+}
+
 fn format_real_pace(report: &Report) -> Option<String> {
     report.find_paced_hit_ratio().map(format_share)
 }
@@ -94,7 +102,7 @@ fn format_real_pace(report: &Report) -> Option<String> {
 fn describe_visits(visitors: &VisitorStats, total: &TrafficStats) -> Vec<String> {
     let kinds = [("Pages", visitors.pages), ("Assets", visitors.assets)];
     let kinds = kinds.iter().filter_map(|(kind, counts)| {
-        let hits = format_share(counts.compute_hit_ratio()?);
+        let hits = format_share(total.claimed_hit_ratio.and(counts.compute_hit_ratio())?);
         Some(format!("{kind}: {hits} of {} were hits.", format_thousands(counts.responses)))
     });
     let mut lines = vec![Vec::from_iter(kinds).join(" ")];
@@ -103,6 +111,15 @@ fn describe_visits(visitors: &VisitorStats, total: &TrafficStats) -> Vec<String>
         lines.push(
             "The total is lower: the cache also sent requests of its own to the origin.".to_owned(),
         );
+    }
+    if visitors.were_repeated {
+        let text =
+            "The cache was warm: the same visits came once before. `--warm-up 0` skips that.";
+        lines.push(text.to_owned());
+    }
+    if visitors.moved_requests > 0 {
+        let moved = format_count(visitors.moved_requests, "request");
+        lines.push(format!("Another region than the visitor's served {moved}."));
     }
     if visitors.page_seconds.is_some() {
         let [p50, _, p99, ..] = format_latency(visitors.page_seconds);
@@ -134,8 +151,11 @@ fn list_advice(report: &Report) -> Vec<String> {
                 "Expect {paced}, not the {hits} measured below: less expires in a fast replay."
             ));
         }
-        let regions = Vec::from_iter(report.regions.iter().map(|region| region.region.as_str()));
-        lines.push(match regions.as_slice() {
+        lines.push(match list_serving_regions(report).as_slice() {
+            all if !report.shields.is_empty() => format!(
+                "To try other TTLs and sizes: `meridian load plan LOG --regions {} --shield SIZE`",
+                all.join(",")
+            ),
             [_] => "To try other TTLs and sizes: `meridian load plan LOG`".to_owned(),
             all => format!(
                 "To try other TTLs and sizes: `meridian load plan LOG --regions {}`. Without that option it plans one cache, which hits more often.",

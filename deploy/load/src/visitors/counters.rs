@@ -11,6 +11,7 @@ use crate::cache_status::{CacheClaim, ForwardReason};
 use crate::client::ResponseSummary;
 use crate::counters::{micros, new_histogram};
 use crate::crawl::References;
+use crate::redirects::Redirect;
 use crate::report::{HitCounts, Latency, MissGroup, VisitorStats};
 use crate::visitors::browser_cache::{Content, FAVICON};
 use crate::visitors::cookies::strip_query;
@@ -19,10 +20,13 @@ use crate::visitors::cookies::strip_query;
 const MAX_GROUPS: usize = 10_000;
 const REPORTED_GROUPS: usize = 3;
 
+const NO_HEADER: &str = "no cache header";
+
 #[derive(Default)]
 pub(crate) struct VisitorCounters {
     pub(super) visits: u64,
     pub(super) last_redirect: Option<String>,
+    pub(super) moved_requests: u64,
     page_views: u64,
     pages: HitCounts,
     assets: HitCounts,
@@ -50,15 +54,18 @@ impl VisitorCounters {
         is_page: bool,
         summary: &ResponseSummary,
         content: &Content,
+        is_third_party: bool,
     ) {
         let has_no_icon = target == FAVICON && summary.status == StatusCode::NOT_FOUND;
-        if summary.status.as_u16() >= 400 && !has_no_icon {
+        let is_error = summary.status.as_u16() >= 400 && !has_no_icon;
+        if is_error || summary.redirect == Some(Redirect::Endless) {
             return;
         }
         let counts = if is_page { &mut self.pages } else { &mut self.assets };
         counts.responses += 1;
         let cause = match summary.claim {
-            CacheClaim::Unknown => return,
+            CacheClaim::Unknown if !is_third_party => return, // the edge has answered by itself
+            CacheClaim::Unknown => Some(NO_HEADER.to_owned()),
             CacheClaim::Hit | CacheClaim::Collapsed(_) => None,
             CacheClaim::Forwarded(reason) => explain_miss(reason, summary.stale, content),
         };
@@ -66,7 +73,7 @@ impl VisitorCounters {
             counts.hits += 1;
             return;
         };
-        counts.misses += 1;
+        counts.misses += u64::from(summary.claim != CacheClaim::Unknown);
         let path = strip_query(target);
         let key = (path.split_inclusive('/').take(2).collect(), cause.clone());
         if self.misses.len() >= MAX_GROUPS && !self.misses.contains_key(&key) {
@@ -82,8 +89,12 @@ impl VisitorCounters {
         }
     }
 
-    pub(crate) fn build_stats(&self) -> VisitorStats {
+    pub(crate) fn build_stats(&self, were_repeated: bool) -> VisitorStats {
         let mut groups = Vec::from_iter(self.misses.values());
+        // If no response has a cache header, its absence means nothing.
+        if [self.pages, self.assets].iter().all(|counts| counts.hits + counts.misses == 0) {
+            groups.clear();
+        }
         groups.sort_by_key(|group| Reverse(group.requests));
         VisitorStats {
             visits: self.visits,
@@ -94,6 +105,8 @@ impl VisitorCounters {
             top_misses: groups.into_iter().take(REPORTED_GROUPS).cloned().collect(),
             external_asset: self.external_asset.clone(),
             redirect: self.last_redirect.clone().filter(|_| self.page_views == 0),
+            moved_requests: self.moved_requests,
+            were_repeated,
         }
     }
 }

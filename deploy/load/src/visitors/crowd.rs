@@ -14,6 +14,7 @@ use crate::error::LoadError;
 use crate::options::Options;
 use crate::placement::Placement;
 use crate::visitors::counters::VisitorCounters;
+use crate::workers::Members;
 
 pub(crate) struct Crowd {
     pub(super) options: Arc<Options>,
@@ -23,8 +24,8 @@ pub(crate) struct Crowd {
     pub(super) host: HeaderValue,
     /// References by the hash of a path and its body: parsing costs more than a request.
     pub(super) parsed: Mutex<HashMap<u64, Arc<References>>>,
-    /// Visits so far, whose number seeds the next one.
-    pub(super) visits: AtomicU64,
+    /// By the region of the visitor.
+    pub(super) members: Vec<Members>,
     pub(super) remaining_requests: AtomicU64,
     pub(crate) counters: Mutex<VisitorCounters>,
 }
@@ -40,7 +41,7 @@ impl Crowd {
             site: Url::parse(&format!("{scheme}://{host}/")).ok().ok_or_else(bad_host)?,
             host: HeaderValue::try_from(host).ok().ok_or_else(bad_host)?,
             parsed: Mutex::default(),
-            visits: AtomicU64::new(0),
+            members: options.regions.iter().map(|region| Members::new(options, region)).collect(),
             remaining_requests: AtomicU64::new(0),
             counters: Mutex::default(),
         })

@@ -16,14 +16,16 @@ use rand::rngs::ChaCha8Rng;
 use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Client, MAX_KEPT_BODY, RequestError};
-use crate::counters::RequestTiming;
-use crate::crawl::{MAX_REDIRECTS, References, find_references, resolve_url};
+use crate::client::{MAX_KEPT_BODY, RequestError};
+use crate::counters::{Exchange, RequestTiming};
+use crate::crawl::{References, find_references};
 use crate::hash::hash;
+use crate::redirects::{MAX_REDIRECTS, Redirect, resolve_redirect};
 use crate::visitors::browser_cache::{CachedContent, Content, FAVICON};
 use crate::visitors::cookies::{CookieJar, strip_query};
 use crate::visitors::crowd::Crowd;
-use crate::workers::{Members, REFUSED_PAUSE, RunContext, draw_pause};
+use crate::visitors::route::Route;
+use crate::workers::{REFUSED_PAUSE, RunContext, draw_pause};
 use crate::workload::{Job, ObjectKind};
 
 /// Pages that a visitor opens before leaving.
@@ -51,9 +53,11 @@ pub(super) struct Visit<'a> {
     cache: Mutex<HashMap<String, CachedContent>>,
     /// The current page did not come from `cache`.
     has_requested_page: AtomicBool,
-    /// Clients without a request, each with the index of its edge.
-    idle: Mutex<Vec<(usize, Client)>>,
+    route: Route<'a>,
 }
+
+/// The requests for one URL and its redirects, each with what it has returned.
+type Chain = Vec<(Exchange, Option<Content>)>;
 
 impl<'a> Visit<'a> {
     pub(super) fn new(
@@ -70,7 +74,7 @@ impl<'a> Visit<'a> {
             cookies: Mutex::default(),
             cache: Mutex::default(),
             has_requested_page: AtomicBool::new(false),
-            idle: Mutex::default(),
+            route: Route::new(crowd, region, number),
         }
     }
 
@@ -127,20 +131,42 @@ impl<'a> Visit<'a> {
 
     /// Returns the last path on the site, with its content.
     async fn follow_redirects(&self, mut path: String, is_page: bool) -> Option<(String, Content)> {
-        for _ in 0..=MAX_REDIRECTS {
-            let content = self.load_content(&path, is_page).await?;
+        let mut chain = Chain::new();
+        let mut found = None;
+        for redirects in 0..=MAX_REDIRECTS {
+            let Some(content) = self.load_content(&path, is_page, &mut chain).await else { break };
             let location = content.read_header("location");
             if !content.status.is_redirection() || location.is_empty() {
-                return Some((path, content));
+                found = Some((path, content));
+                break;
             }
             self.crowd.counters.lock().last_redirect = Some(location.to_owned());
-            path = resolve_url(&self.crowd.site, &path, location)?;
+            let Some(next) = resolve_redirect(&self.crowd.site, &path, location) else { break };
+            path = next;
+            let state =
+                if redirects < MAX_REDIRECTS { Redirect::Followed } else { Redirect::Endless };
+            chain.iter_mut().for_each(|(exchange, _)| exchange.mark_redirect(state.clone()));
         }
-        None
+        self.record_chain(chain, is_page);
+        found
+    }
+
+    /// Counts the requests of a chain. Only its end shows whether they have failed.
+    fn record_chain(&self, chain: Chain, is_page: bool) {
+        let is_third_party = self.crowd.options.is_third_party;
+        for (exchange, content) in chain {
+            if let (Ok(summary), Some(content)) = (&exchange.outcome, &content) {
+                let path = exchange.job.path.as_str();
+                let mut counters = self.crowd.counters.lock();
+                counters.record_response(path, is_page, summary, content, is_third_party);
+                counters.moved_requests += u64::from(exchange.job.region != self.region);
+            }
+            self.context.counters.record(exchange);
+        }
     }
 
     /// Takes a response from the browser's cache, or else requests it.
-    async fn load_content(&self, path: &str, is_page: bool) -> Option<Content> {
+    async fn load_content(&self, path: &str, is_page: bool, chain: &mut Chain) -> Option<Content> {
         let now = SystemTime::now();
         let cookie = self.cookies.lock().format_header(path, now);
         let cached = match self.cache.lock().get(path) {
@@ -152,7 +178,9 @@ impl<'a> Visit<'a> {
             cached => cached.map(|cached| cached.content.clone()),
         };
         let lines = format_headers(is_page, &cookie, cached.as_ref());
-        let mut content = self.send_request(path, &lines, is_page).await?;
+        let (exchange, content) = self.send_request(path, &lines, is_page).await?;
+        chain.push((exchange, content.clone()));
+        let mut content = content?;
         let received = SystemTime::now();
         let headers = content.headers.get_all("set-cookie");
         for header in headers.iter().filter_map(|header| header.to_str().ok()) {
@@ -168,52 +196,45 @@ impl<'a> Visit<'a> {
         Some(content)
     }
 
-    /// Sends and counts one request. `None` if there is no response, or the run is over.
-    async fn send_request(&self, path: &str, lines: &str, is_page: bool) -> Option<Content> {
-        let Crowd { options, placement, host, .. } = self.crowd;
-        let region = options.regions.get(self.region)?;
-        let edge = placement.select_edge(self.region, path, options.seed, self.number);
+    /// Sends one request. `None` if the run is over.
+    async fn send_request(
+        &self,
+        path: &str,
+        lines: &str,
+        is_page: bool,
+    ) -> Option<(Exchange, Option<Content>)> {
+        let target = path.parse().ok()?;
+        let members = self.crowd.members.get(self.region)?;
+        if self.context.stop.is_cancelled() || !self.crowd.take_request() {
+            return None;
+        }
+        self.has_requested_page.fetch_or(is_page, Ordering::Relaxed);
+        let sent_at = Instant::now();
+        let (sender, outcome) = self.route.fetch(&target, lines).await;
+        let latency = sent_at.elapsed();
+
+        let mut content = None;
+        let outcome = outcome.map(|(summary, headers, body)| {
+            let references = self.parse_body(path, summary.status, &headers, &body);
+            content = Some(Content { status: summary.status, headers, references });
+            members.apply_source_claim(summary)
+        });
+        if matches!(outcome, Err(RequestError::Connect(_))) {
+            sleep(REFUSED_PAUSE).await;
+        }
         let job = Job {
-            region: self.region,
-            edge,
-            path: path.parse().ok()?,
+            region: sender.region,
+            edge: sender.edge,
+            path: target,
             size: None,
             key: hash(path),
             due: None,
             kind: if path == FAVICON { ObjectKind::Missing } else { ObjectKind::Cacheable },
             logged: None,
         };
-        if self.context.stop.is_cancelled() || !self.crowd.take_request() {
-            return None;
-        }
-        self.has_requested_page.fetch_or(is_page, Ordering::Relaxed);
-        let url = &region.edges.get(edge)?.url;
-        let idle = self.idle.lock().extract_if(.., |(index, _)| *index == edge).next();
-        let mut client =
-            idle.map_or_else(|| Client::new(url, host, options.timeout), |idle| idle.1);
-        let sent_at = Instant::now();
-        let outcome = client.fetch(&job.path, lines).await;
-        let latency = sent_at.elapsed();
-        self.idle.lock().push((edge, client));
-
-        let mut content = None;
-        let outcome = outcome.map(|(summary, headers, body)| {
-            let summary = Members::new(options, region).apply_owner_claim(summary);
-            let references = self.parse_body(path, summary.status, &headers, &body);
-            let content = content.insert(Content { status: summary.status, headers, references });
-            self.crowd.counters.lock().record_response(path, is_page, &summary, content);
-            summary
-        });
-        let is_refused = matches!(outcome, Err(RequestError::Connect(_)));
         let lag = Duration::ZERO;
         let timing = RequestTiming { sent_at, response_time: latency, latency, lag, queued: false };
-        self.context
-            .counters
-            .with_edge(self.region, edge, |edge| edge.record(&job, timing, outcome));
-        if is_refused {
-            sleep(REFUSED_PAUSE).await;
-        }
-        content
+        Some((Exchange { job, timing, outcome }, content))
     }
 
     fn parse_body(

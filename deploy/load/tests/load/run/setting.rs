@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use meridian_load::mix::RequestMix;
 use meridian_load::options::{
-    EdgeTarget, Objects, Options, Pacing, Protocol, RegionTarget, Workload,
+    EdgeTarget, Entrance, Objects, Options, Pacing, Protocol, RegionTarget, Workload,
 };
 use meridian_load::progress::NoProgress;
 use meridian_load::region_shares::RegionShares;
@@ -32,6 +32,8 @@ pub(crate) fn region(name: &str, edges: &[&Server]) -> RegionTarget {
 pub(crate) fn options(regions: Vec<RegionTarget>, workload: Workload) -> Options {
     Options {
         regions,
+        other_regions: Vec::new(),
+        entrance: Entrance::Edges,
         origins: Vec::new(),
         is_third_party: false,
         caches: None,
@@ -43,6 +45,7 @@ pub(crate) fn options(regions: Vec<RegionTarget>, workload: Workload) -> Options
         default_host: None,
         compares_policies: true,
         warm_up: 0,
+        repeats_visits: false,
         pacing: Pacing::ClosedLoop { think_time: Duration::ZERO },
         protocol: Protocol::Http1,
         connections: NonZeroU32::new(4).unwrap(),
