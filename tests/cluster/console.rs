@@ -26,7 +26,7 @@ pub(crate) struct Console {
 }
 
 /// A live stream.
-struct Stream {
+pub(crate) struct Stream {
     _client: Client,
     body: Incoming,
     read: String,
@@ -84,7 +84,7 @@ impl Console {
     }
 
     /// Opens a stream; `None` if the console does not answer.
-    async fn stream(&self, last: &str) -> Option<Stream> {
+    pub(crate) async fn stream(&self, last: &str) -> Option<Stream> {
         self.stream_with("", last).await
     }
 
@@ -118,7 +118,7 @@ impl Stream {
     }
 
     /// The first event from now on with this name that fits.
-    async fn until(&mut self, name: &str, fits: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) async fn until(&mut self, name: &str, fits: impl Fn(&Value) -> bool) -> Value {
         let found = async {
             loop {
                 let (event, data) = self.next().await.expect("the stream goes on");

@@ -22,6 +22,7 @@ mod demos;
 mod eviction;
 mod external_origin;
 mod fail_closed;
+mod figures;
 mod front_door;
 mod front_downloads;
 mod front_posts;

@@ -60,7 +60,7 @@ test_seed() { # SEED
     test_targets=(--test http)
     MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$1 run_tests reports::explain:: outage::report:: hostile::fuzzing:: matrix:: privacy::
     test_targets=(--test cluster)
-    MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$1 run_tests outage_steps::generated
+    MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$1 run_tests outage_steps::generated figures::generated
 }
 
 run_clippy() {
