@@ -64,3 +64,4 @@ mod slowloris;
 mod swapped_addresses;
 mod tune;
 mod user_files;
+mod visitor_loads;

@@ -14,7 +14,8 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use meridian_config::units::ByteSize;
 use meridian_control_wire::seed::MAX_URL;
-use meridian_origin_release::references::{Syntax, list_references};
+use meridian_origin_release::browser::{Document, list_requests};
+use meridian_origin_release::references::{Reference, Syntax, list_references};
 use url::{Position, Url};
 
 /// A crawl skips larger responses.
@@ -244,11 +245,22 @@ pub struct References {
     pub external: BTreeSet<String>,
 }
 
-/// Reads the response for `path`. `site` is any URL with the scheme and host that visitors use.
-pub fn find_references(site: &Url, path: &str, syntax: Syntax, text: &str) -> References {
-    let mut found = References::default();
+/// All that any browser may need for the response at `path`. `site` is any URL with the scheme and
+/// host that visitors use.
+fn find_references(site: &Url, path: &str, syntax: Syntax, text: &str) -> References {
     let base = path.split('?').next().unwrap_or_default();
-    for reference in list_references(syntax, base, text).into_iter().take(MAX_REFERENCES) {
+    resolve_references(site, list_references(syntax, base, text))
+}
+
+/// Like `find_references`, but only what one desktop browser requests.
+pub(crate) fn find_requests(site: &Url, path: &str, document: Document, text: &str) -> References {
+    let base = path.split('?').next().unwrap_or_default();
+    resolve_references(site, list_requests(document, base, text))
+}
+
+fn resolve_references(site: &Url, references: Vec<Reference>) -> References {
+    let mut found = References::default();
+    for reference in references.into_iter().take(MAX_REFERENCES) {
         let path = resolve_url(site, &reference.base, &reference.url);
         if reference.is_link {
             found.links.extend(path);

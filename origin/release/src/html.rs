@@ -187,12 +187,7 @@ impl Rewriter<'_, '_> {
     fn set_base(&mut self, href: Option<&str>) {
         let Some(href) = href else { return };
         self.has_base = true;
-        let href = href.split(['?', '#']).next().unwrap_or_default();
-        if is_external(href) || href.starts_with('/') {
-            href.clone_into(&mut self.base);
-        } else if let Some((dir, _)) = self.base.rsplit_once('/') {
-            self.base = format!("{dir}/{href}");
-        }
+        self.base = join_base(&self.base, href);
     }
 
     fn visit_url(&mut self, url: &str, span: &Range<usize>, role: UrlRole) -> Option<Replacement> {
@@ -252,6 +247,15 @@ impl Rewriter<'_, '_> {
             }
         }
     }
+}
+
+/// The base of a page at `path` that has `<base href>`.
+pub(crate) fn join_base(path: &str, href: &str) -> String {
+    let href = href.split(['?', '#']).next().unwrap_or_default();
+    if is_external(href) || href.starts_with('/') {
+        return href.to_owned();
+    }
+    path.rsplit_once('/').map_or_else(|| path.to_owned(), |(dir, _)| format!("{dir}/{href}"))
 }
 
 /// The language of a script with this type, if it can contain references.

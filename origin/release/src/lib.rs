@@ -6,6 +6,7 @@
 //! still work with the original name.
 //!
 //! - [`site`]: input and output; [`references`]: the URLs in a response, for crawlers
+//! - [`browser`]: those of them that a browser loads; `screen`: its media queries and image sizes
 //! - `site_url`: resolves URLs to files; `url_ref`: URLs in texts, and their replacement
 //! - `html`, `srcset`, `css`, `script`, `json`: one language each
 //! - `components`: cyclic references; `naming`: hashes and names
@@ -19,6 +20,7 @@
 //!
 //! This crate does no I/O and reads no clock.
 
+pub mod browser;
 mod components;
 mod css;
 mod html;
@@ -26,6 +28,7 @@ mod json;
 mod naming;
 pub mod references;
 pub mod report;
+mod screen;
 mod script;
 pub mod site;
 mod site_url;

@@ -2,40 +2,57 @@
 
 use crate::url_ref::{Edits, UrlRef, UrlRole, Visitor};
 
+/// One image of a `srcset`.
+pub(crate) struct Candidate<'t> {
+    /// The offset of `url`.
+    start: usize,
+    pub(crate) url: &'t str,
+    /// Such as `2x` or `640w`; may be empty.
+    pub(crate) descriptor: &'t str,
+}
+
 /// Passes the URL of each candidate to `visit`.
 pub(crate) fn rewrite(base: &str, text: &str, visit: &mut Visitor<'_>) -> Option<String> {
     let mut edits = Edits::default();
-    let is_blank = |character: char| character.is_ascii_whitespace();
-    let mut offset = 0;
-    loop {
-        let rest = text.get(offset..).unwrap_or_default();
-        let start =
-            offset + rest.len() - rest.trim_start_matches(|c| is_blank(c) || c == ',').len();
-        let rest = text.get(start..).unwrap_or_default();
-        if rest.is_empty() {
-            return edits.apply(text);
-        }
-        let word = rest.split(is_blank).next().unwrap_or_default();
-        let url = word.trim_end_matches(',');
+    for Candidate { start, url, .. } in list_candidates(text) {
         if let Some(replacement) = visit(UrlRef { base, url, role: UrlRole::Load }) {
             edits.replace(start..start + url.len(), replacement.url);
         }
-        offset = start + word.len();
-        if url.len() == word.len() {
-            // Skips the descriptor, up to the next comma outside parentheses.
-            let mut depth = 0_u32;
-            let tail = text.get(offset..).unwrap_or_default();
-            let end = tail.find(|character| {
-                match character {
-                    '(' => depth += 1,
-                    ')' => depth = depth.saturating_sub(1),
-                    _ => {}
-                }
-                character == ',' && depth == 0
-            });
-            offset += end.unwrap_or(tail.len());
-        }
     }
+    edits.apply(text)
+}
+
+pub(crate) fn list_candidates(text: &str) -> Vec<Candidate<'_>> {
+    let is_blank = |character: char| character.is_ascii_whitespace();
+    let mut candidates = Vec::new();
+    let mut rest = text;
+    loop {
+        rest = rest.trim_start_matches(|c| is_blank(c) || c == ',');
+        if rest.is_empty() {
+            return candidates;
+        }
+        let start = text.len() - rest.len();
+        let (word, after) = rest.split_at(rest.find(is_blank).unwrap_or(rest.len()));
+        let url = word.trim_end_matches(',');
+        let (descriptor, after) =
+            if url.len() == word.len() { split_at_comma(after) } else { ("", after) };
+        candidates.push(Candidate { start, url, descriptor: descriptor.trim() });
+        rest = after;
+    }
+}
+
+/// The text before and after the first comma outside parentheses.
+pub(crate) fn split_at_comma(text: &str) -> (&str, &str) {
+    let mut depth = 0_u32;
+    let is_end = |character| {
+        match character {
+            '(' => depth += 1,
+            ')' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        character == ',' && depth == 0
+    };
+    text.split_once(is_end).unwrap_or((text, ""))
 }
 
 #[cfg(test)]

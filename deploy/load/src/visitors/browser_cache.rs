@@ -7,9 +7,6 @@ use http::{HeaderMap, StatusCode};
 
 use crate::crawl::References;
 
-/// Browsers request it unasked, so a 404 is no error.
-pub(super) const FAVICON: &str = "/favicon.ico";
-
 /// What a visitor needs to know of a response.
 #[derive(Clone)]
 pub(super) struct Content {

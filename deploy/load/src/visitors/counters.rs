@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use http::StatusCode;
+use meridian_origin_release::browser::FAVICON;
 
 use crate::cache_status::{CacheClaim, ForwardReason};
 use crate::client::ResponseSummary;
@@ -13,7 +14,7 @@ use crate::counters::{micros, new_histogram};
 use crate::crawl::References;
 use crate::redirects::Redirect;
 use crate::report::{HitCounts, Latency, MissGroup, VisitorStats};
-use crate::visitors::browser_cache::{Content, FAVICON};
+use crate::visitors::browser_cache::Content;
 use crate::visitors::cookies::strip_query;
 
 /// Max pairs of a folder and a cause that are counted.

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use flate2::read::GzDecoder;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::{HeaderMap, StatusCode};
+use meridian_origin_release::browser::{Document, FAVICON};
 use meridian_origin_release::references::Syntax;
 use parking_lot::Mutex;
 use rand::SeedableRng;
@@ -18,11 +19,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::{MAX_KEPT_BODY, RequestError};
 use crate::counters::{Exchange, RequestTiming};
-use crate::crawl::{References, find_references};
+use crate::crawl::{References, find_requests};
 use crate::hash::hash;
 use crate::redirects::{MAX_REDIRECTS, Redirect, resolve_redirect};
-use crate::visitors::browser_cache::{CachedContent, Content, FAVICON};
-use crate::visitors::cookies::{CookieJar, strip_query};
+use crate::visitors::browser_cache::{CachedContent, Content};
+use crate::visitors::cookies::CookieJar;
 use crate::visitors::crowd::Crowd;
 use crate::visitors::route::Route;
 use crate::workers::{REFUSED_PAUSE, RunContext, draw_pause};
@@ -35,14 +36,6 @@ const MAX_CONNECTIONS: usize = 6;
 /// Max assets of one page.
 const MAX_ASSETS: usize = 500;
 const MAX_PARSED_BODIES: usize = 1_000;
-
-/// The parser finds every file that a page could need. These marks hide from it what a desktop
-/// browser does not load: other sizes of an image, source maps, and icons for other devices.
-const UNUSED_MARKS: [&str; 4] =
-    ["srcset=", "sourceMappingURL=", "rel=\"apple-touch-", "rel=\"mask-icon"];
-/// Browsers request [`FAVICON`] for a page that has none of these.
-const ICON_MARKS: [&str; 4] = ["rel=\"icon", "rel='icon", "rel=icon", "shortcut icon"];
-const FONT_ENDINGS: [&str; 5] = [".woff2", ".woff", ".ttf", ".otf", ".eot"];
 
 pub(super) struct Visit<'a> {
     crowd: &'a Crowd,
@@ -215,7 +208,7 @@ impl<'a> Visit<'a> {
 
         let mut content = None;
         let outcome = outcome.map(|(summary, headers, body)| {
-            let references = self.parse_body(path, summary.status, &headers, &body);
+            let references = self.parse_body(path, is_page, summary.status, &headers, &body);
             content = Some(Content { status: summary.status, headers, references });
             members.apply_source_claim(summary)
         });
@@ -240,16 +233,21 @@ impl<'a> Visit<'a> {
     fn parse_body(
         &self,
         path: &str,
+        is_page: bool,
         status: StatusCode,
         headers: &HeaderMap,
         body: &[u8],
     ) -> Arc<References> {
         let content_type = headers.get("content-type").and_then(|value| value.to_str().ok());
         let syntax = content_type.and_then(Syntax::from_content_type);
-        // Which of its imports a script loads shows only when it runs.
-        let syntax = syntax.filter(|syntax| *syntax != Syntax::JavaScript && status.is_success());
-        let Some(syntax) = syntax else { return Arc::default() };
-        let key = hash(&(path, body));
+        let document = match syntax.filter(|_| status.is_success()) {
+            Some(Syntax::Html) if is_page => Document::Page,
+            Some(Syntax::Html) => Document::Frame,
+            Some(Syntax::Css) => Document::Styles,
+            // Which of its imports a script loads shows only when it runs.
+            Some(Syntax::JavaScript) | None => return Arc::default(),
+        };
+        let key = hash(&(path, document, body));
         if let Some(known) = self.crowd.parsed.lock().get(&key) {
             return Arc::clone(known);
         }
@@ -260,31 +258,15 @@ impl<'a> Visit<'a> {
             let _incomplete =
                 GzDecoder::new(body).take(MAX_KEPT_BODY as u64).read_to_end(&mut decoded);
         }
-        let mut text = String::from_utf8_lossy(if is_gzip { &decoded } else { body }).into_owned();
-        for mark in UNUSED_MARKS {
-            text = text.replace(mark, &mark.replace('=', "-unused="));
-        }
-        let mut references = find_references(&self.crowd.site, path, syntax, &text);
-        let assets = references.assets.into_iter().filter(|asset| is_always_loaded(syntax, asset));
-        references.assets = assets.take(MAX_ASSETS).collect();
-        if syntax == Syntax::Html && !ICON_MARKS.iter().any(|mark| text.contains(mark)) {
-            references.assets.insert(FAVICON.to_owned());
-        }
+        let text = String::from_utf8_lossy(if is_gzip { &decoded } else { body });
+        let mut references = find_requests(&self.crowd.site, path, document, &text);
+        references.assets = references.assets.into_iter().take(MAX_ASSETS).collect();
         let references = Arc::new(references);
         let mut parsed = self.crowd.parsed.lock();
         if parsed.len() < MAX_PARSED_BODIES {
             parsed.insert(key, Arc::clone(&references));
         }
         references
-    }
-}
-
-/// Styles name many more fonts and images than a page uses, and only a layout would show which.
-fn is_always_loaded(syntax: Syntax, asset: &str) -> bool {
-    let path = strip_query(asset);
-    match syntax {
-        Syntax::Html => !FONT_ENDINGS.iter().any(|ending| path.ends_with(ending)),
-        Syntax::Css | Syntax::JavaScript => path.ends_with(".css"),
     }
 }
 

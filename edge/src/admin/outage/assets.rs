@@ -84,8 +84,16 @@ fn parse_assets(html: &[u8], mut base: Url) -> BTreeSet<Url> {
     // Otherwise the content of `<script>` and `<style>` would be tokenized as markup.
     emitter.naively_switch_states(true);
     let mut urls = BTreeSet::new();
+    let mut open_templates = 0_usize;
     for token in Tokenizer::new_with_emitter(html, emitter).flatten() {
-        let Token::StartTag(tag) = token else { continue };
+        match &token {
+            Token::StartTag(tag) if tag.name.as_slice() == b"template" => open_templates += 1,
+            Token::EndTag(tag) if tag.name.as_slice() == b"template" => {
+                open_templates = open_templates.saturating_sub(1);
+            }
+            _ => {}
+        }
+        let (Token::StartTag(tag), 0) = (token, open_templates) else { continue };
         let read = |name: &str| str::from_utf8(tag.attributes.get(name.as_bytes())?).ok();
         let resolve = |name| base.join(read(name).filter(|url| !url.is_empty())?).ok();
         let is_loaded = |rel: &str| {
@@ -121,6 +129,7 @@ mod tests {
     fn finds_what_a_browser_loads() {
         let html = br#"<LINK REL='Stylesheet' href=a.css?v=1&amp;w=2><link rel=icon href=/i.png>
             <!-- <script src=/old.js></script> --><script nomodule src=/legacy.js></script>
+            <template><script src=/inert.js></script></template>
             <script>"<script src=/text.js>"</script><base href=/b/><script src=c.js></script>"#;
         let found = parse_assets(html, Url::parse("http://h/x/page").unwrap());
         let found: Vec<_> = found.iter().map(Url::as_str).collect();
