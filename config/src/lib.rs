@@ -18,7 +18,8 @@
 //! - [`shared`]: tables of all roles; [`units`], [`network`], [`network_set`], [`pattern`],
 //!   [`regex_pattern`], [`host_pattern`], [`origin_url`],
 //!   [`media`], [`query`]: values
-//! - [`text`]: text files as people save them, for every reader of such a file; [`rows`]: tables
+//! - [`text`]: text files as people save them, for every reader of such a file; [`rows`]: tables;
+//!   [`network_table`]: the heading of a GeoIP table
 //! - [`places`]: points of presence and the round-trip times between them; [`countries`]
 //! - [`tracking`]: the cookies and parameters of analytics services
 //! - [`atomic_file`]: replaces files; [`hex`], [`timestamp`]: bytes and times as text
@@ -66,6 +67,7 @@ pub mod loopback;
 pub mod media;
 pub mod network;
 pub mod network_set;
+pub mod network_table;
 pub mod origin_url;
 pub mod pattern;
 pub mod places;

@@ -6,6 +6,7 @@
 //! # Invariants
 //! - A stray quote never hides rows: it is an error, or it stays in its cell.
 //! - Errors name the line and quote nothing, because a table may contain secrets.
+//! - An oversized row is refused before it is split, since its cells take many times its size.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -14,6 +15,12 @@ use crate::text::{is_blank, list_lines, trim_blank};
 
 /// The characters that can separate columns.
 pub const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
+
+/// Max bytes of a row, in any table or log.
+pub const MAX_ROW_SIZE: usize = 1 << 20;
+
+/// Max columns with text. Spreadsheets may append many more empty ones.
+const MAX_COLUMNS: usize = 1_000;
 
 /// Max lines that are examined to find the separator.
 const MAX_PROBE_LINES: usize = 100;
@@ -52,12 +59,15 @@ impl Row {
     }
 }
 
-/// A row with a quote that is never closed.
+/// An unreadable row, with its first line, counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: a quote (\") is not closed")]
-pub struct RowError {
-    /// The first line of the row, counted from 1.
-    pub line: usize,
+pub enum RowError {
+    /// A quote is never closed.
+    #[error("line {0}: a quote (\") is not closed")]
+    OpenQuote(usize),
+    /// It is too long, or has too many columns.
+    #[error("line {0}: a row must have at most 1MiB and {MAX_COLUMNS} columns")]
+    TooLarge(usize),
 }
 
 impl From<RowError> for String {
@@ -96,7 +106,7 @@ pub fn detect_separator(text: &str) -> Option<u8> {
     }
     let list_separators = |(_, line): (usize, &str)| -> Vec<u8> {
         let unquoted = line.split('"').step_by(2).flat_map(str::bytes);
-        unquoted.filter(|byte| SEPARATORS.contains(byte)).collect()
+        unquoted.filter(|byte| SEPARATORS.contains(byte)).take(MAX_COLUMNS).collect()
     };
     let lines = list_lines(text).filter(|(_, line)| !is_comment(line));
     let lines: Vec<Vec<u8>> = lines.take(MAX_PROBE_LINES).map(list_separators).collect();
@@ -181,7 +191,7 @@ impl Rows<'_> {
     /// Takes the titles and the heading: the rows above the first for which `is_data` is true.
     ///
     /// # Errors
-    /// If one of them, or that row, has an unclosed quote.
+    /// If one of them, or that row, is unreadable.
     pub fn take_head(&mut self, is_data: impl Fn(&Row) -> bool) -> Result<Vec<Row>, RowError> {
         let mut head = Vec::new();
         let mut ahead = self.clone();
@@ -204,11 +214,14 @@ impl Iterator for Rows<'_> {
             let text = std::mem::take(&mut self.rest);
             let (first, below) = text.split_once('\n').unwrap_or((text, ""));
             let split = if is_comment(first) {
-                Some((Vec::new(), below))
+                Ok((Vec::new(), below))
             } else {
-                split_row(text, self.separator)
+                split_limited_row(text, self.separator, line)
             };
-            let Some((cells, rest)) = split else { return Some(Err(RowError { line })) };
+            let (cells, rest) = match split {
+                Ok(split) => split,
+                Err(error) => return Some(Err(error)),
+            };
             self.line += text.get(..text.len() - rest.len())?.matches('\n').count();
             self.rest = rest;
             if cells.iter().any(|cell| !cell.is_empty()) {
@@ -218,6 +231,23 @@ impl Iterator for Rows<'_> {
         }
         None
     }
+}
+
+/// Like [`split_row`], within the limits of a row. `line` is its number.
+fn split_limited_row(
+    text: &str,
+    separator: Option<u8>,
+    line: usize,
+) -> Result<(Vec<Cow<'_, str>>, &str), RowError> {
+    let (window, beyond) = text.split_at(text.floor_char_boundary(MAX_ROW_SIZE));
+    let (mut cells, rest) = split_row(window, separator).ok_or(RowError::OpenQuote(line))?;
+    let is_cut_off = rest.is_empty() && !beyond.is_empty();
+    if is_cut_off || cells.iter().skip(MAX_COLUMNS).any(|cell| !cell.is_empty()) {
+        return Err(RowError::TooLarge(line));
+    }
+    cells.truncate(MAX_COLUMNS);
+    cells.shrink_to_fit();
+    Ok((cells, text.split_at(window.len() - rest.len()).1))
 }
 
 #[cfg(test)]
@@ -288,6 +318,15 @@ mod tests {
         for text in ["a,b\nc,\"d\ne,f", "a,b\nc,\"d\ne,\"f\"\ng,h"] {
             assert_eq!(read(text).unwrap_err(), "line 2: a quote (\") is not closed", "{text}");
         }
+    }
+
+    #[test]
+    fn oversized_rows_are_refused() {
+        let want = "line 2: a row must have at most 1MiB and 1000 columns";
+        for row in ["x".repeat(2 << 20), "x,".repeat(1_001)] {
+            assert_eq!(read(&format!("a,b\n{row}\nc,d")).unwrap_err(), want);
+        }
+        assert_eq!(read(&format!("a{}\nb", ",".repeat(16_383))).unwrap().len(), 2);
     }
 
     proptest! {

@@ -17,6 +17,7 @@ use std::path::Path;
 
 use meridian_config::control::Prefix;
 use meridian_config::countries::country_location;
+use meridian_config::network_table::{NetworkHeading, check_network_count};
 use meridian_config::places::parse_place;
 use meridian_config::rows::{Row, detect_separator, parse_rows};
 use meridian_config::shared::Location;
@@ -25,10 +26,8 @@ use meridian_control_node::error::NodeError;
 
 use crate::geo::MAX_FILE_SIZE;
 
-const NETWORKS: [&str; 7] = ["network", "net", "prefix", "cidr", "subnet", "range", "ip"];
 const PLACES: [&str; 9] =
     ["from", "place", "pop", "region", "code", "iata", "city", "location", "site"];
-const COUNTRIES: [&str; 4] = ["countryisocode", "countrycode", "country", "isocode"];
 const LATITUDES: [&str; 2] = ["latitude", "lat"];
 const LONGITUDES: [&str; 4] = ["longitude", "lon", "lng", "long"];
 
@@ -55,29 +54,28 @@ pub(crate) fn read_prefix_table(file: &Path) -> Result<Vec<Prefix>, NodeError> {
 }
 
 fn parse_table(text: &str) -> Result<Vec<Prefix>, String> {
-    let mut header = None;
-    let mut columns = None;
+    let mut rows = parse_rows(text, detect_separator(text));
+    let head = rows.take_head(|row| {
+        let is_value =
+            |cell: &String| is_network(cell) || cell.starts_with(|c: char| c.is_ascii_digit());
+        split_at_space(row.clone()).cells.iter().any(is_value)
+    })?;
+    let Some(first) = rows.clone().next().transpose()? else {
+        let Some(row) = head.last() else { return Ok(Vec::new()) };
+        return Err(format!("line {}: {}", row.line, describe_bad_row(row)));
+    };
+    let columns = Columns::detect(&NetworkHeading::find(&head), &split_at_space(first));
     let mut found = Vec::new();
-    for row in parse_rows(text, detect_separator(text)) {
+    for row in rows {
         let row = split_at_space(row?);
+        check_network_count(found.len())?;
         let line = row.line;
-        if columns.is_none() && row.cells.iter().any(|cell| is_network(cell)) {
-            columns = Some(Columns::detect(header.as_ref(), &row));
-        }
-        let Some(columns) = &columns else {
-            if row.cells.iter().any(|cell| cell.starts_with(|c: char| c.is_ascii_digit())) {
-                return Err(format!("line {line}: {}", describe_bad_row(&row)));
-            }
-            header = Some(row);
-            continue;
-        };
         found.extend(columns.parse_row(&row).map_err(|rule| format!("line {line}: {rule}"))?);
     }
-    match (&columns, header, found.is_empty()) {
-        (None, Some(row), _) => Err(format!("line {}: {}", row.line, describe_bad_row(&row))),
-        (Some(_), _, true) => Err("no network has a location".to_owned()),
-        _ => Ok(found),
+    if found.is_empty() {
+        return Err("no network has a location".to_owned());
     }
+    Ok(found)
 }
 
 fn is_network(cell: &str) -> bool {
@@ -103,10 +101,10 @@ fn describe_bad_row(row: &Row) -> String {
 
 impl Columns {
     /// Detects the columns from the header row, if there is one, and the first data row.
-    fn detect(header: Option<&Row>, first: &Row) -> Self {
-        let find_column = |all: &[&str]| header.and_then(|header| header.find_column(all));
-        let network = find_column(&NETWORKS)
-            .filter(|column| is_network(first.cell(*column)))
+    fn detect(heading: &NetworkHeading<'_>, first: &Row) -> Self {
+        let find_column = |names: &[&str]| heading.row?.find_column(names);
+        let network = heading
+            .network
             .or_else(|| first.cells.iter().position(|cell| is_network(cell)))
             .unwrap_or(0);
         let columns = Self {
@@ -114,7 +112,7 @@ impl Columns {
             latitude: find_column(&LATITUDES),
             longitude: find_column(&LONGITUDES),
             place: find_column(&PLACES),
-            country: find_column(&COUNTRIES),
+            country: heading.country,
             has_header: true,
         };
         if columns.place.or(columns.country).or(columns.latitude.and(columns.longitude)).is_some() {
@@ -203,6 +201,7 @@ mod tests {
             "\"192.0.2.0/24\",\"fra\"\n\"198.51.100.0/24\",\"1.5,-2\"\n",
             "network,region\n192.0.2.0/24,fra\n198.51.100.0/24,\"1.5,-2\"\n",
             "Offices in 2026\n\nCity;Network;Since\nfra;192.0.2.0/24;7\n1.5,-2;198.51.100.0/24;8\n",
+            "network,note,place\n(CIDR),,\n192.0.2.0/24,nrt,fra\n198.51.100.0/24,nrt,\"1.5,-2\"\n",
             "sep=;\nNetz;Ort\n192.0.2.0/24;fra\n198.51.100.0/24;1.5,-2\n",
             "network,geoname_id,postal_code,latitude,longitude,accuracy_radius\n\
              192.0.2.0/24,7,60311,50.03,8.57,20\n198.51.100.0/24,8,,1.5,-2,1\n203.0.113.0/24,,,,,\n",

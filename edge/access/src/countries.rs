@@ -1,5 +1,6 @@
 //! GeoIP lookup in a user-supplied table with rows like `192.0.2.0/24,DE` or
-//! `192.0.2.0,192.0.2.255,DE`, or with other columns first: `DE,192.0.2.0/24`.
+//! `192.0.2.0,192.0.2.255,DE`, or with other columns first: `DE,192.0.2.0/24`. Only
+//! without a heading do the values show which column has the country.
 //!
 //! # Invariants
 //! - Networks may be nested: the smallest one that contains an address wins.
@@ -10,7 +11,8 @@ use std::net::IpAddr;
 
 use meridian_config::countries::country_location;
 use meridian_config::network::Network;
-use meridian_config::rows::{Row, Rows, parse_table};
+use meridian_config::network_table::{NetworkHeading, check_network_count};
+use meridian_config::rows::{Row, Rows, normalize_name, parse_table};
 
 /// How many columns are searched for countries.
 const MAX_COLUMNS: usize = 8;
@@ -66,14 +68,16 @@ impl GeoIpTable {
     /// another column.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut rows = parse_table(text);
-        rows.take_head(|row| find_network(row).is_some())?;
-        let columns = Columns::detect(rows.clone())?;
+        let head = rows.take_head(|row| find_network(row).is_some())?;
+        let heading = NetworkHeading::find(&head);
+        let columns = Columns::detect(&heading, rows.clone())?;
         let mut ranges = Vec::new();
         let mut per_column = [0_usize; MAX_COLUMNS];
         for row in rows {
             let row = row?;
             let (range, column) =
                 parse_row(&row, columns).map_err(|why| format!("line {}: {why}", row.line))?;
+            check_network_count(ranges.len())?;
             ranges.push(range);
             count_countries(&row, column, &mut per_column);
         }
@@ -82,8 +86,10 @@ impl GeoIpTable {
         }
         // `deny_countries` admits clients of unknown countries, so such a table would switch it off.
         let [expected, later @ ..] = per_column;
-        if expected == 0 || later.iter().any(|count| *count > expected) {
-            let rule = "must have the country right after the network, such as 192.0.2.0/24,DE";
+        let is_in_doubt = heading.country.is_none() && later.iter().any(|count| *count > expected);
+        if expected == 0 || is_in_doubt {
+            let rule = "must have the country right after the network, such as 192.0.2.0/24,DE, or \
+                        in a column named country";
             return Err(format!("{rule}: {expected} of {} lines do", ranges.len()));
         }
         Ok(Self::from_ranges(ranges))
@@ -136,18 +142,36 @@ impl GeoIpTable {
 #[derive(Clone, Copy)]
 struct Columns {
     network: usize,
+    /// `None`: a range ends in the column after `network`.
+    last_address: Option<usize>,
     /// `None`: right after the network.
     country: Option<usize>,
 }
 
 impl Columns {
-    /// Unless the network comes first, the country is in the column that has the most codes.
-    fn detect(rows: Rows<'_>) -> Result<Self, String> {
+    fn detect(heading: &NetworkHeading<'_>, rows: Rows<'_>) -> Result<Self, String> {
         let first = rows.clone().next().transpose()?;
-        let network = first.as_ref().and_then(find_network).unwrap_or(0);
-        if network == 0 {
-            return Ok(Self { network, country: None });
+        let network = heading.network.or_else(|| find_network(first.as_ref()?)).unwrap_or(0);
+        let mut columns =
+            Self { network, last_address: heading.last_address, country: heading.country };
+        if columns.country.is_some() {
+            return Ok(columns);
         }
+        if network > 0 {
+            columns.country = Self::guess_country(rows)?;
+        }
+        // AF, AS, NA and SA are also countries.
+        let guessed = first.and_then(|row| parse_row(&row, columns).ok());
+        if let Some((row, (_, column))) = heading.row.zip(guessed)
+            && normalize_name(row.cell(column)).starts_with("continent")
+        {
+            return Err(format!("line {}: has continents, but no column named country", row.line));
+        }
+        Ok(columns)
+    }
+
+    /// The column that has the most codes.
+    fn guess_country(rows: Rows<'_>) -> Result<Option<usize>, String> {
         let mut counts = [0; MAX_COLUMNS];
         for row in rows {
             count_countries(&row?, 0, &mut counts);
@@ -158,7 +182,7 @@ impl Columns {
         if best.next().is_some() {
             return Err("must have one column of country codes, such as DE,192.0.2.0/24".to_owned());
         }
-        Ok(Self { network, country })
+        Ok(country)
     }
 }
 
@@ -169,11 +193,10 @@ fn count_countries(row: &Row, first: usize, counts: &mut [usize; MAX_COLUMNS]) {
     }
 }
 
-/// Parses the address range in the first cells of a row. Also returns the number of cells used.
-fn parse_range<'c>(mut cells: impl Iterator<Item = &'c str>) -> Option<(u128, u128, usize)> {
-    let first = cells.next()?;
+/// Parses a network, or a range from `first` to `last`. Also returns the number of cells used.
+fn parse_range(first: &str, last: &str) -> Option<(u128, u128, usize)> {
     if let Ok(start) = first.parse::<IpAddr>()
-        && let Some(end) = cells.next().and_then(|cell| cell.parse::<IpAddr>().ok())
+        && let Ok(end) = last.parse::<IpAddr>()
     {
         return (start.is_ipv4() == end.is_ipv4())
             .then(|| (address_bits(start), address_bits(end), 2));
@@ -199,8 +222,8 @@ fn find_network(row: &Row) -> Option<usize> {
 /// Parses the range in a row, and returns it with the column of its country.
 fn parse_row(row: &Row, columns: Columns) -> Result<(IpRange, usize), String> {
     let expected = "must be a network and a country, such as 192.0.2.0/24,DE";
-    let cells = row.cells.iter().skip(columns.network).map(String::as_str);
-    let (first, last, width) = parse_range(cells).ok_or(expected)?;
+    let end = row.cell(columns.last_address.unwrap_or(columns.network + 1));
+    let (first, last, width) = parse_range(row.cell(columns.network), end).ok_or(expected)?;
     let column = columns.country.unwrap_or(width);
     if last < first {
         return Err("the last address must not be before the first one".to_owned());
@@ -259,6 +282,11 @@ mod tests {
             "DE,Germany,10.0.0.0,10.0.0.9\nUS,USA,11.0.0.0,11.0.0.9",
             "EU,DE,10.0.0.0/8\nNA,US,11.0.0.0/8",
             "1,10.0.0.0/8,DE\n2,11.0.0.0/8,US",
+            "network,registered_country,country\n10.0.0.0/8,FR,DE\n11.0.0.0/8,FR,US",
+            "network,country,country_code\n,name,ISO\n10.0.0.0/8,Germany,DE\n11.0.0.0/8,USA,US",
+            "continent,country,network\nAS,DE,10.0.0.0/8\nNA,US,11.0.0.0/8",
+            "gateway,network,country\n11.0.0.1,10.0.0.0/8,DE\n10.0.0.1,11.0.0.0/8,US",
+            "End IP;Country;Start IP\n10.0.0.9;DE;10.0.0.0\n11.0.0.9;US;11.0.0.0",
         ];
         for text in tables {
             let table = GeoIpTable::parse(text).unwrap();
@@ -271,6 +299,7 @@ mod tests {
     fn errors_name_the_line() {
         let rows = [
             ("", "has no network"),
+            ("network,continent\n10.0.0.0/8,NA", "line 1: has continents, but no column named"),
             ("NA,US,11.0.0.0/8", "must have one column of country codes"),
             ("Germany,10.0.0.0/8", "must have one column of country codes"),
             ("DE,300.0.0.0/8\nFR,11.0.0.0/8", "line 1: must be a network and a country"),
