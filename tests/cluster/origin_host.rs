@@ -50,17 +50,61 @@ async fn up_sends_the_clients_host_with_every_method() {
     }
 }
 
-#[tokio::test]
-async fn up_sends_the_host_of_its_https_address() {
-    let origin = start_origin().await;
-    let cluster = Cluster::start(&[&origin.url()]).await;
+/// A connection to `https://localhost` at the site's port, and that host.
+async fn connect_over_https(cluster: &Cluster) -> (Client, String) {
     let https = cluster.file().https.unwrap();
     let host = name_localhost(&https);
     let ca = fs::read(cluster.home().join(".local/share/meridian/ca/ca.pem")).unwrap();
     let config = for_origins(roots::from_pem(&ca).unwrap(), None, false).unwrap();
     let stream = TcpStream::connect(address(&https)).await.unwrap();
     let stream = tls_handshake(stream, "localhost", config).await.unwrap();
-    let mut client = Client::http1_over("https", &host, stream).await.unwrap();
+    (Client::http1_over("https", &host, stream).await.unwrap(), host)
+}
+
+#[tokio::test]
+async fn seeds_and_outage_checks_mean_the_page_that_a_visitor_of_their_url_gets() {
+    let origin = start_origin().await;
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--shield", "iad"]).await;
+    let site = cluster.file().site;
+    let host = name_localhost(&cluster.file().https.unwrap());
+    let url = format!("https://{host}/p");
+    let seed = async |url: &str| {
+        let ended = cluster.run(&["seed", url]).await;
+        assert!(ended.status.success(), "{ended:?}");
+        ended.stderr
+    };
+    let is_served = async |url: &str| {
+        cluster.run(&["outage", "--url", url, "--min", "100%"]).await.status.success()
+    };
+
+    // The origin's own address, as in its sitemap, stands for that of the site.
+    for url in ["/p", &format!("{}/q", origin.url())] {
+        assert!(!seed(url).await.contains("Nobody"), "a new site has no visitors at any host");
+    }
+    assert!(Client::get(&format!("{site}/q")).await.is_hit());
+    assert!(is_served(&format!("{site}/p")).await);
+    for other in [&url, "http://localhost:1/p", &format!("https://{}/p", address(&site))] {
+        assert!(!is_served(other).await, "{other}");
+    }
+
+    let warning = format!("Nobody has visited https://{host}. Visitors use {site}, ");
+    assert!(seed(&url).await.contains(&warning));
+    assert!(is_served(&url).await);
+    let report = cluster.run_ok(&["outage", "--url", &url]).await;
+    assert!(report.contains(&warning), "{report}");
+
+    drop(origin);
+    let (mut visitor, _) = connect_over_https(&cluster).await;
+    let reply = visitor.send(Request::get("/p").body(Bytes::new()).unwrap()).await.unwrap();
+    assert_eq!(reply.text(), format!("{host} {host}"), "{reply:?}");
+    assert!(!cluster.run_ok(&["outage", "--url", &url]).await.contains("Nobody"));
+}
+
+#[tokio::test]
+async fn up_sends_the_host_of_its_https_address() {
+    let origin = start_origin().await;
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    let (mut client, host) = connect_over_https(&cluster).await;
     for method in [Method::POST, Method::GET] {
         let request = Request::builder().method(&method).uri("/page").body(Bytes::new()).unwrap();
         assert_eq!(

@@ -151,7 +151,7 @@ pub struct Site {
     /// The `Host` header for requests whose response may be shared. All others (forms, logins,
     /// WebSockets) then keep the client's. Use it for applications that compare `Host` with
     /// `Origin`, or write it into links. With `preserve_host`, it is the host that seeds and
-    /// `meridian explain` assume for a path or an IP address.
+    /// `meridian explain` assume for a path.
     /// Example: `"127.0.0.1:8080"`
     #[serde(default)]
     pub default_host: Option<Address>,

@@ -159,6 +159,24 @@ pub struct OutageQuery {
 pub struct OutageVerdicts {
     /// In the order of the query.
     pub urls: Vec<Verdict>,
+    /// Each scheme and host under which they were looked up. Empty with `any_query`, and if
+    /// visitors have used too many hosts to record them.
+    #[serde(default)]
+    pub hosts: Vec<HostVisits>,
+}
+
+/// Whether the visitors of an edge use the cached responses of one scheme and host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct HostVisits {
+    /// Such as `https://shop.example`; `https://*` if all hosts of the site share their responses.
+    pub address: String,
+    /// Whether a visitor has used it since the edge started.
+    pub is_visited: bool,
+    /// Whether the configuration names it, so that visitors are to be expected.
+    pub is_configured: bool,
+    /// The scheme and host with the most requests for the same site, if it has had any.
+    pub most_visited: Option<String>,
 }
 
 /// What a GET for one URL receives from this edge alone while the origins are unreachable.

@@ -2,7 +2,8 @@
 //!
 //! - `survey` queries the edges, owners and shields · [`report`] adds up the verdicts · [`advice`]
 //!   describes the failures and their fixes · `steering` assigns URLs to the edges of a region
-//! - [`tiers`] combines the verdicts of the edges that one request passes
+//! - [`tiers`] combines the verdicts of the edges that one request passes · [`hosts`] finds those
+//!   that nobody visits
 //!
 //! # Invariants
 //! - An unknown result never counts as served, and is reported as unknown. An edge with any failed call is omitted and listed
@@ -11,6 +12,7 @@
 //! Text in a report comes from clients and origins: escape it before showing it.
 
 pub mod advice;
+pub mod hosts;
 pub mod report;
 pub(crate) mod steering;
 mod survey;
@@ -125,6 +127,8 @@ pub struct Report {
     pub unreachable: Vec<Unreachable>,
     /// Shields and owners of URLs that were not queried. More may survive than is reported.
     pub unchecked_shields: Vec<String>,
+    /// A sentence for each scheme and host of the given URLs that no visitor has used.
+    pub unvisited_hosts: Vec<String>,
     /// The drained edges. Their requests are checked at the edges that now get them.
     pub drained_edges: Vec<String>,
     /// The number of different URLs. In a top list, each set of parameter names counts as one.

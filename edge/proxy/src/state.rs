@@ -11,6 +11,7 @@ pub mod problems;
 pub mod purge_relay;
 pub(crate) mod request_context;
 pub mod seed_queue;
+pub mod visitor_url;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,8 +21,8 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
 use http::uri::Authority;
-use http::{HeaderMap, Response, StatusCode, Uri};
-use meridian_config::tls::{CertificateSource, ClearText};
+use http::{HeaderMap, Response, StatusCode};
+use meridian_config::tls::CertificateSource;
 use meridian_control_client::liveness::{HUNG_EDGE, Liveness};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::reached_limits::ReachedLimits;
@@ -317,23 +318,6 @@ impl Edge {
                 || port.trim_start_matches(':').parse() == Ok(self.https_port)
                     && self.https_port != 443;
         if is_known { authority } else { host }
-    }
-
-    /// The address of `site` that `authority` stands for, if that is one of this edge.
-    pub fn find_site_alias(&self, site: &Site, authority: &str) -> Option<&Authority> {
-        let (_, alias) = self.site_aliases.iter().find(|(own, _)| own == authority)?;
-        (site.preserve_host && site.config.default).then_some(alias)
-    }
-
-    /// The scheme that clients use for an operator's `url`, which may be a bare path. Always
-    /// `https` for a site that requires it.
-    pub fn client_scheme(&self, site: &Site, url: &Uri) -> &'static str {
-        let is_explicit = self.tls.is_some() && url.scheme_str() == Some("https");
-        if is_explicit || self.is_https || site.https != ClearText::Allow {
-            "https"
-        } else {
-            "http"
-        }
     }
 
     pub fn replace_sites(&self, sites: Sites) {

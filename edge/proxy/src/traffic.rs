@@ -10,6 +10,7 @@
 //! - [`top_lists`], [`tails`]: URLs and clients, aggregated and live
 //! - [`targets`]: the requests behind a row of the top list, for outage reports
 //! - [`queries`]: which queries of a path are pages, and which are old versions
+//! - [`visited_hosts`]: the schemes and hosts that visitors use
 //!
 //! # Invariants
 //! - Nothing here affects a response.
@@ -32,6 +33,7 @@ pub(crate) mod tails;
 pub mod targets;
 pub mod top_lists;
 pub mod tracking;
+pub mod visited_hosts;
 pub(crate) mod waiting;
 
 use std::sync::Arc;
@@ -45,6 +47,7 @@ use crate::traffic::recent_paths::RecentPaths;
 use crate::traffic::tails::Tails;
 use crate::traffic::targets::Targets;
 use crate::traffic::top_lists::TopLists;
+use crate::traffic::visited_hosts::VisitedHosts;
 
 /// Requests per core and second that the top lists count without sampling, so that the lists of a
 /// quiet edge are exact.
@@ -61,6 +64,7 @@ pub struct TrafficAnalytics {
     pub top_lists: TopLists,
     pub targets: Targets,
     pub tails: Tails,
+    pub visited_hosts: VisitedHosts,
     /// Of all sites together. It stays complete however many sites share the memory.
     pub history: Mutex<TrafficHistory>,
     /// Two samplers per core: one for all requests and one for misses.
@@ -91,6 +95,7 @@ impl TrafficAnalytics {
             top_lists: TopLists::new(config.top),
             targets: Targets::new(config.top),
             tails: Tails::new(config.max_tails),
+            visited_hosts: VisitedHosts::default(),
             history: Mutex::default(),
             samplers: (0..cores).map(|_| [(); 2].map(sampler)).collect(),
         })

@@ -3,7 +3,6 @@
 
 use http::{HeaderMap, Method, Uri};
 use meridian_config::control_loss::ControlLoss;
-use meridian_config::loopback::is_address;
 use meridian_edge_access::target::RequestUrl;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::store::CacheObject;
@@ -69,25 +68,6 @@ pub fn find_rewrite(
     let rewritten = target.replace_target(&text)?;
     let has_changed = Destination::resolve(&rewritten).format_target() != target.format_target();
     has_changed.then_some(rewritten)
-}
-
-/// The host for a seed URL with `authority`. An IP address or a bare path names no host, and stands
-/// for the one that most visitors use. `site_host` is the host of the edge's `site_url`.
-pub fn resolve_seed_host<'h>(
-    site: &'h CompiledSite,
-    authority: Option<&'h str>,
-    site_host: Option<&'h str>,
-) -> Option<&'h str> {
-    let default = site.default_host.as_deref().or(site_host).or_else(|| site.first_host());
-    // A local CDN has other responses at `localhost` than at its IP address.
-    let site_port = site_host.and_then(|host| host.strip_prefix("127.0.0.1:"));
-    let is_local_site =
-        |name: &str| site_port.is_some() && name.strip_prefix("localhost:") == site_port;
-    let explicit = authority.filter(|authority| !is_address(authority) || is_local_site(authority));
-    explicit
-        .or(default
-            .filter(|_| site.preserve_host && (site.config.default || site.default_host.is_some())))
-        .or(authority)
 }
 
 /// The cache decision for a request, given the stored response and the age of the purge state.

@@ -5,15 +5,17 @@
 //! - [`verdict`] judges one cached URL
 //! - [`tiers`] names the edges that may have other copies
 //! - [`assets`] lists the styles and scripts of a page
+//! - [`hosts`] finds out whether visitors use the host of a URL
 //! - [`paths`] finds cached responses for URLs without their query
 
 mod assets;
+mod hosts;
 mod parts;
 mod paths;
 mod tiers;
 pub(super) mod verdict;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
@@ -37,6 +39,7 @@ use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::{Admin, AsyncCall, add_header, auth_error_response, parse_target};
 use crate::admin::outage::assets::list_assets;
+use crate::admin::outage::hosts::{KeyAddress, list_visits};
 use crate::admin::outage::parts::{PathRequests, judge_parts};
 use crate::admin::outage::paths::CachedPaths;
 use crate::admin::outage::verdict::{blame_tracking, failure_verdict, judge_url, resolve_get};
@@ -120,13 +123,14 @@ async fn judge_urls(edge: &Arc<Edge>, query: &OutageQuery) -> Result<OutageVerdi
     let report =
         OutageContext { edge, query, sites, site, headers, paths, targets, notes, queries };
     let mut urls = Vec::with_capacity(query.urls.len());
+    let mut addresses = BTreeSet::new();
     for url in &query.urls {
         consume_budget().await; // yield, since health checks share this thread
-        let verdict =
-            report.find_verdict(url).await.unwrap_or_else(|reason| failure_verdict(reason, None));
+        let verdict = report.find_verdict(url, &mut addresses).await;
+        let verdict = verdict.unwrap_or_else(|reason| failure_verdict(reason, None));
         urls.push(Verdict { url: url.clone(), ..verdict });
     }
-    Ok(OutageVerdicts { urls })
+    Ok(OutageVerdicts { urls, hosts: list_visits(edge, &report.sites, &addresses) })
 }
 
 async fn read_targets(edge: &Arc<Edge>, query: &OutageQuery) -> HashMap<String, PathTargets> {
@@ -162,7 +166,12 @@ struct OutageContext<'a> {
 }
 
 impl OutageContext<'_> {
-    async fn find_verdict(&self, url: &str) -> Result<Verdict, Reason> {
+    /// Adds the scheme and host under which `url` is cached to `addresses`.
+    async fn find_verdict(
+        &self,
+        url: &str,
+        addresses: &mut BTreeSet<KeyAddress>,
+    ) -> Result<Verdict, Reason> {
         let Self { edge, query, sites, headers, .. } = self;
         let mut target = parse_target(url).map_err(|_invalid| Reason::InvalidUrl)?;
         let routed = || sites.route(|| host::host(&target, headers));
@@ -179,6 +188,10 @@ impl OutageContext<'_> {
         target = full.unwrap_or(target);
         let (mut resolved, probe) =
             resolve_get(edge, sites, site, target.clone(), headers.clone()).await?;
+        // Visitors have sent the URLs of a top list, and a function chooses the host of its fetch.
+        if !query.any_query && resolved.function.is_none() {
+            addresses.insert(KeyAddress::new(site, &resolved.key));
+        }
         let mut by_query = false;
         if resolved.variants.is_empty()
             && let Some(key) = self.paths.find_key(&site.name, &target)

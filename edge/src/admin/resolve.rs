@@ -82,9 +82,9 @@ pub(super) async fn resolve_url<'s>(
         probe.url = target.to_string();
         probe.target = target;
     }
+    let scheme = edge.resolve_visit(site, &mut probe.target, &mut probe.headers);
     let mut plan = Plan::EMPTY;
     apply_rules(edge, site, probe, &mut plan);
-    let scheme = edge.client_scheme(site, &probe.target);
     let mut routing = Routing {
         client_url: probe.target.clone(),
         client_rules: plan.rules(),
@@ -174,9 +174,7 @@ fn apply_rewrite(edge: &Edge, site: &Site, probe: &mut ProbeRequest, plan: &mut 
 
 fn apply_header_rules(edge: &Edge, site: &Site, probe: &mut ProbeRequest, plan: &Plan) {
     let visitor = find_visitor(edge, &probe.headers);
-    let authority = host::authority(&probe.target, &probe.headers);
-    let host =
-        evaluate::resolve_seed_host(site, authority, edge.site_host.as_deref()).map(str::to_owned);
+    let host = host::authority(&probe.target, &probe.headers).map(str::to_owned);
     let values = VariableValues {
         visitor: &visitor,
         scheme: edge.client_scheme(site, &probe.target),
@@ -263,8 +261,8 @@ fn may_be_on_disk(disk: &Disk, site: &Site, key: &str) -> bool {
     site.may_use_disk() && disk.may_contain(key)
 }
 
-/// The cache key of the request and its variants. Tries several hosts and schemes, and picks the
-/// first with a cached response.
+/// The cache key of the request and its variants. A path names no scheme, and perhaps no host: for it,
+/// this picks the first that has a cached response.
 fn find_key_and_variants(
     edge: &Edge,
     site: &Site,
@@ -272,9 +270,7 @@ fn find_key_and_variants(
     plan: &Plan,
 ) -> (String, Vec<CacheObject>) {
     let ProbeRequest { target, headers, function_key, .. } = probe;
-    let authority = host::authority(target, headers)
-        .map(|own| edge.find_site_alias(site, own).map_or(own, |alias| alias.as_str()));
-    let default_host = evaluate::resolve_seed_host(site, authority, edge.site_host.as_deref());
+    let authority = host::authority(target, headers);
     let scheme = edge.client_scheme(site, target);
     let other_scheme = if scheme == "https" { "http" } else { "https" };
     let destination = &Destination::resolve(target);
@@ -287,22 +283,17 @@ fn find_key_and_variants(
         let variants = edge.store.variants(&key);
         (key, variants)
     };
-    let candidates = [
-        (scheme, authority),
-        (scheme, default_host),
-        (other_scheme, authority),
-        (other_scheme, default_host),
-    ];
+    let for_path = target.scheme().is_none().then_some((other_scheme, authority));
     // If the edge knows no host for a bare path, clients may have used its address.
-    let addresses = edge.authorities.iter().filter(|_| default_host.is_none());
-    let candidates =
-        candidates.into_iter().chain(addresses.map(|own| (scheme, Some(own.as_str()))));
+    let addresses = edge.authorities.iter().filter(|_| authority.is_none());
+    let candidates = [(scheme, authority)].into_iter().chain(for_path);
+    let candidates = candidates.chain(addresses.map(|own| (scheme, Some(own.as_str()))));
     let found = || candidates.clone().map(|(scheme, host)| lookup(scheme, host));
     let is_on_disk =
         |key: &str| edge.disk.as_ref().is_some_and(|disk| may_be_on_disk(disk, site, key));
     let in_memory = found().find(|(_, variants)| !variants.is_empty());
     let on_disk = || found().find(|(key, _)| is_on_disk(key));
-    in_memory.or_else(on_disk).unwrap_or_else(|| lookup(scheme, default_host))
+    in_memory.or_else(on_disk).unwrap_or_else(|| lookup(scheme, authority))
 }
 
 /// The shields that are tried before the origins.

@@ -10,7 +10,7 @@ use meridian_control_wire::cursor::Cursor;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::purge::cursors::Cursors;
 
-pub(crate) const SITE: HeaderName = HeaderName::from_static("meridian-site");
+pub const SITE: HeaderName = HeaderName::from_static("meridian-site");
 const FINGERPRINT: HeaderName = HeaderName::from_static("meridian-fingerprint");
 const ROLLOUT: HeaderName = HeaderName::from_static("meridian-rollout");
 pub(crate) const NEED_CURSOR: HeaderName = HeaderName::from_static("meridian-need-cursor");

@@ -214,6 +214,7 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
         edges: findings.edges.len(),
         unreachable: findings.unreachable,
         unchecked_shields: findings.unchecked_shields.into_iter().collect(),
+        unvisited_hosts: findings.unvisited_hosts,
         checked_urls: totals.checked_urls.len(),
         drained_edges: drained.map(|edge| edge.name.to_string()).collect(),
         coverage: compute_share(checked, requests.max(checked)), // top lists are sampled

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::client::encode_query;
 use crate::edges::{Edge, Unreachable};
+use crate::outage::hosts::describe_unvisited_hosts;
 use crate::outage::steering::{Steering, select_edge, split_assets, split_urls};
 use crate::outage::tiers::combine_verdicts;
 use crate::outage::{EdgeApi, Options, UrlList, WeightedUrl};
@@ -37,6 +38,7 @@ pub(super) struct Findings {
     pub(super) edges: Vec<EdgeFindings>,
     pub(super) unreachable: Vec<Unreachable>,
     pub(super) unchecked_shields: BTreeSet<String>,
+    pub(super) unvisited_hosts: Vec<String>,
 }
 
 /// The verdicts of one edge, combined with those of owners, shields and siblings.
@@ -103,6 +105,10 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
 
     let mut findings =
         Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
+    if let Some(list) = options.urls.as_ref().filter(|_| survey.errors.is_empty()) {
+        let urls = Vec::from_iter(list.urls.iter().map(|entry| entry.url.as_str()));
+        findings.unvisited_hosts = describe_unvisited_hosts(edges, &urls, query).await;
+    }
     let results = lists.into_iter().zip(verdicts).zip(pages.into_iter().zip(assets));
     for ((index, edge), ((list, verdicts), (pages, assets))) in
         edges.iter().enumerate().zip(results)

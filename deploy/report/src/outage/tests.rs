@@ -30,7 +30,10 @@ impl EdgeApi for Scripted {
     async fn post_query(&self, query: &OutageQuery) -> Result<OutageVerdicts, String> {
         assert!(query.urls.len() <= MAX_URLS && query.urls.concat().len() < 300_000);
         let judge = |url: &String| Some(Verdict { url: url.clone(), ..(self.judge)(url)? });
-        Ok(OutageVerdicts { urls: query.urls.iter().filter_map(judge).collect() })
+        Ok(OutageVerdicts {
+            urls: query.urls.iter().filter_map(judge).collect(),
+            hosts: Vec::new(),
+        })
     }
 }
 

@@ -34,7 +34,8 @@ pub(super) fn format_page(
     let mut advice = list_fixes(report);
     advice.extend(tune);
     advice.extend(describe_outlook(report, forecast, args));
-    let mut doubts = list_caveats(report, args);
+    let mut doubts = report.unvisited_hosts.clone();
+    doubts.extend(list_caveats(report, args));
     let edges = report.unreachable.iter().map(|failed| &failed.edge);
     doubts.extend(
         edges.chain(&report.unchecked_shields).map(|name| format!("{name} was not checked.")),

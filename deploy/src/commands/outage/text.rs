@@ -31,6 +31,7 @@ pub(super) fn format_report(
     }
     let mut text = ReportText::new(args.details);
     text.add_prose(&format_headline(report, forecast, args));
+    report.unvisited_hosts.iter().for_each(|sentence| text.add_prose(sentence));
     if let Some(outlook) = describe_outlook(report, forecast, args) {
         text.add_prose(&outlook);
     }
@@ -79,7 +80,9 @@ pub(super) fn describe_outlook(
     if let Some(loss) = forecast.describe_first_loss().filter(|_| args.after.is_none()) {
         return Some(format!("{loss} For advice on a long outage, add --after {LONG_OUTAGE}."));
     }
-    let is_complete = report.failures.is_empty() && report.incomplete_pages.is_empty();
+    let is_complete = report.failures.is_empty()
+        && report.incomplete_pages.is_empty()
+        && report.unvisited_hosts.is_empty();
     is_complete.then(|| "Nothing to fix.".to_owned())
 }
 

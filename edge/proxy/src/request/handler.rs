@@ -11,6 +11,7 @@ use meridian_control_client::traces::span::Span;
 use meridian_control_node::boxed::pin_in_place;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::message::event_stream::is_event_stream;
+use meridian_edge_base::message::host;
 use meridian_edge_base::message::proxy_headers::remove_untrusted_claims;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::client_body::{ClientBody, detect_body, needs_body_detection};
@@ -22,6 +23,7 @@ use meridian_edge_http::server::handler::FastPathResult;
 use meridian_edge_http::server::handler::Handler;
 use meridian_edge_http::server::http1_response::{is_small, write_small};
 use meridian_edge_http::server::limits::{Limits, TimeoutKind};
+use meridian_edge_upstream::hop_request;
 
 use crate::access_rules::decision::client_address;
 use crate::downstream::access_log::line::{ClientInfo, PendingLine};
@@ -146,6 +148,15 @@ impl ClientHandler {
             scheme: state.scheme(request.headers()),
             tls: state.peer.connection.tls().map(|tls| tls.version),
         };
+        // The fetch of another edge may be a seed.
+        if let Some(sample) = targets.sample.as_ref().filter(|sample| sample.weight > 0)
+            && request.method() == Method::GET
+            && !request.headers().contains_key(hop_request::SITE)
+            && let Some(authority) = host::authority(request.uri(), request.headers())
+        {
+            let requests = sample.weight.into();
+            edge.traffic.visited_hosts.add_requests(client_info.scheme, authority, requests);
+        }
         Some(PendingLine::begin(targets, request, &client_info, edge.clock.now().wall))
     }
 }

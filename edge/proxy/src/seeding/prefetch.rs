@@ -26,7 +26,6 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_http::server::connection::Connection;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
-use meridian_edge_site::evaluate;
 use meridian_edge_site::plan::{Plan, PlanInput};
 use meridian_edge_site::signatures::without_signature;
 use meridian_edge_upstream::body::UpstreamBody;
@@ -80,28 +79,16 @@ pub(crate) fn resolve_seed_url(
     if Destination::resolve(&target).is_ambiguous() {
         return Err(permanent_failure("ambiguous path: never cached"));
     }
-    let mut headers = HeaderMap::new();
-    let host = target.authority().map(|host| HeaderValue::from_str(host.as_str()));
-    if let Some(Ok(host)) = host {
-        headers.insert(header::HOST, host);
-    }
     let sites = core.edge.sites.load_full();
-    let Some(site) = sites.route(|| host::host(&target, &headers)) else {
+    let Some(site) = sites.route(|| target.host()) else {
         return Err(permanent_failure("no site here has this host"));
     };
-    let target = without_signature(site, &target).unwrap_or_else(|| target.clone());
-    if core.edge.client_scheme(site, &target) == "https" {
+    let mut target = without_signature(site, &target).unwrap_or(target);
+    let mut headers = HeaderMap::new();
+    if core.edge.resolve_visit(site, &mut target, &mut headers) == "https" {
         headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
     }
     site.languages.negotiate(&mut headers);
-    let host = evaluate::resolve_seed_host(
-        site,
-        host::authority(&target, &headers),
-        core.edge.site_host.as_deref(),
-    );
-    if let Some(Ok(host)) = host.map(HeaderValue::from_str) {
-        headers.insert(header::HOST, host);
-    }
     Ok((target, headers, Arc::clone(site)))
 }
 
