@@ -9,8 +9,10 @@ use std::path::Path;
 use http::header::HeaderValue;
 use meridian_config::hex;
 use meridian_config::units::ByteSize;
+use meridian_control_node::memory::find_process_limit;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_semantics::validate::{EntityTag, Validators};
+use meridian_origin_trace::budget::ObjectBudget;
 use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::part::ObjectSize;
 use meridian_origin_trace::reader::{Reader, SkippedLines};
@@ -76,12 +78,18 @@ impl Trace {
         let mut objects = HashMap::<Box<str>, Object>::new();
         let mut by_url = HashMap::new();
         let mut resized = 0_u64;
+        let mut budget = ObjectBudget::new(find_process_limit());
         while let Some(row) = reader.next_row().map_err(to_error)? {
+            let known = objects.len() + by_url.len();
             let mut is_resized = add_row(&mut objects, row.path.as_str(), &row);
             if row.host.is_some() {
                 is_resized = add_row(&mut by_url, &row.format_url(), &row);
             }
             resized += u64::from(is_resized);
+            for _ in known..objects.len() + by_url.len() {
+                let added = budget.add_object(row.format_url().len());
+                added.map_err(|rule| to_error(reader.row_error(rule)))?;
+            }
         }
         if !reader.has_several_hosts() {
             by_url = HashMap::new();

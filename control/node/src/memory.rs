@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use meridian_config::edge::memory::Memory;
+use rustix::process::{Resource, getrlimit};
 
 use crate::sys::platform::{Cgroups, HeapReader, read_machine_memory};
 
@@ -10,6 +11,12 @@ use crate::sys::platform::{Cgroups, HeapReader, read_machine_memory};
 pub const INTERVAL: Duration = Duration::from_millis(100);
 /// What changes rarely is read only once per this many intervals, because that opens files.
 pub const SLOW_EVERY: u32 = 10;
+
+/// The bytes that a command can allocate: the lowest limit of the machine, its cgroup and `ulimit -v`.
+pub fn find_process_limit() -> u64 {
+    let address_space = getrlimit(Resource::As).current.unwrap_or(u64::MAX);
+    MemoryMeter::new(&Memory::default()).limit().min(address_space)
+}
 
 #[derive(Debug)]
 pub struct MemoryMeter {

@@ -11,7 +11,7 @@ use crate::path::key_to_path;
 use crate::table::{Table, parse_log_header, parse_trace_header, split_line};
 use crate::time::parse_datetime;
 use crate::w3c::{self, W3cParser};
-use crate::{alb, clf, haproxy, json, local_log};
+use crate::{alb, caddy, clf, haproxy, json, local_log, proxy_manager};
 
 /// The format of a file, with the parser state from its lines so far.
 #[derive(Clone)]
@@ -21,9 +21,11 @@ pub(crate) enum Format {
     Clf,
     Extended(W3cParser),
     Json(ColumnNames),
+    Caddy(ColumnNames),
     Local,
     Alb,
     Haproxy,
+    ProxyManager,
 }
 
 impl Format {
@@ -34,7 +36,9 @@ impl Format {
             Self::Clf => clf::parse_line(line),
             Self::Extended(extended) => extended.parse_line(line),
             Self::Json(names) => json::parse_line(line, names),
-            Self::Local | Self::Alb | Self::Haproxy if line.trim().is_empty() => ParsedLine::Empty,
+            _ if line.trim().is_empty() => ParsedLine::Empty,
+            Self::Caddy(names) => caddy::parse_line(line, names),
+            Self::ProxyManager => self.classify_entry(proxy_manager::parse_entry(line)),
             Self::Local => self.classify_entry(local_log::parse_entry(line)),
             Self::Alb => self.classify_entry(alb::parse_entry(line)),
             Self::Haproxy => self.classify_entry(haproxy::parse_entry(line)),
@@ -42,9 +46,9 @@ impl Format {
     }
 
     /// Whether one of `lines` is a request in this format.
-    pub(crate) fn can_read(&self, lines: &str) -> bool {
+    pub(crate) fn can_read(&self, lines: &[&str]) -> bool {
         let mut format = self.clone();
-        lines.lines().any(|line| matches!(format.parse_line(line), ParsedLine::Row(_)))
+        lines.iter().any(|line| matches!(format.parse_line(line), ParsedLine::Row(_)))
     }
 
     fn classify_entry(&self, entry: Option<LogEntry<'_>>) -> ParsedLine {
@@ -60,6 +64,8 @@ impl Format {
             Self::Json(_) => "JSON lines",
             Self::Local => "an access log of `meridian up`",
             Self::Alb => "an AWS load balancer log",
+            Self::Caddy(_) => "Caddy's console format",
+            Self::ProxyManager => "a log of Nginx Proxy Manager",
             Self::Haproxy => "an HAProxy log",
         }
     }
@@ -70,7 +76,8 @@ impl Format {
             Self::Table(table) => table.names.clone(),
             Self::Clf => ColumnNames::from_list(clf::COLUMNS),
             Self::Extended(extended) => extended.names.clone(),
-            Self::Json(names) => names.clone(),
+            Self::Json(names) | Self::Caddy(names) => names.clone(),
+            Self::ProxyManager => ColumnNames::from_list(proxy_manager::COLUMNS),
             Self::Local => ColumnNames::from_list(local_log::COLUMNS),
             Self::Alb => ColumnNames::from_list(alb::COLUMNS),
             Self::Haproxy => ColumnNames::from_list(haproxy::COLUMNS),
@@ -88,60 +95,100 @@ impl Format {
     }
 }
 
-/// Max lines that are examined to find a header or a log entry.
-const MAX_PROBE_LINES: usize = 100;
+/// Lines that are examined for what only the values of a table show.
+const SAMPLE_LINES: usize = 100;
 
-/// Detects the format of a file that starts with `head`, and the number of lines to skip. An error
-/// has the line number and the violated rule.
-pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> {
-    if let Some(rule) = compression_error(head) {
-        return Err((1, rule));
+/// The format of a file.
+pub(crate) struct Detection {
+    pub(crate) format: Format,
+    /// The number of titles and headings at the start.
+    pub(crate) head_lines: usize,
+    /// The index of the line that proves the format. `None`: later lines may still prove another.
+    pub(crate) proof: Option<usize>,
+}
+
+impl Detection {
+    pub(crate) fn new(format: Format, proof: Option<usize>) -> Self {
+        Self { format, head_lines: 0, proof }
     }
-    let lines: Vec<&str> = head.lines().take(MAX_PROBE_LINES).collect();
+}
+
+/// Detects the format of a file that starts with `lines`. An error has the index of a line and the
+/// violated rule.
+pub(crate) fn detect_format(lines: &[&str]) -> Result<Detection, (usize, String)> {
+    if let Some(rule) = lines.first().and_then(|first| compression_error(first)) {
+        return Err((0, rule));
+    }
     for (index, line) in lines.iter().enumerate() {
-        let format = if w3c::is_header(line) {
-            Format::Extended(W3cParser::default())
-        } else if is_json(line) {
-            Format::Json(ColumnNames::default())
-        } else if haproxy::parse_entry(line).is_some() {
-            Format::Haproxy
-        } else if alb::parse_entry(line).is_some() {
-            Format::Alb
-        } else if clf::parse_entry(line).is_some() {
-            Format::Clf
-        } else if local_log::parse_entry(line).is_some() {
-            Format::Local
-        } else if let Some(table) = parse_trace_header(line) {
-            return Ok(start_table(table, &lines, index));
-        } else if let Some((table, _)) = parse_log_header(line)
-            && lines.get(index + 1).is_some_and(|next| table.has_request(next))
+        if let Some(format) = detect_entry(line) {
+            return Ok(Detection::new(format, Some(index)));
+        }
+        let table = parse_trace_header(line).or_else(|| Some(parse_log_header(line)?.0));
+        let find_next = || lines.iter().skip(index + 1).find(|line| is_row(line));
+        if let Some(table) = table.filter(|table| find_next().is_some_and(|it| table.has_entry(it)))
         {
-            return Ok(start_table(table, &lines, index));
-        } else {
-            continue;
-        };
-        return Ok((format, 0));
+            return Ok(Detection { proof: Some(0), ..start_table(table, lines, index) });
+        }
     }
+    guess_format(lines.get(..SAMPLE_LINES).unwrap_or(lines))
+}
+
+/// The format of which `line` is an entry.
+fn detect_entry(line: &str) -> Option<Format> {
+    Some(if w3c::is_header(line) {
+        Format::Extended(W3cParser::default())
+    } else if caddy::is_entry(line) {
+        Format::Caddy(ColumnNames::default())
+    } else if is_json_entry(line) {
+        Format::Json(ColumnNames::default())
+    } else if proxy_manager::parse_entry(line).is_some() {
+        Format::ProxyManager
+    } else if haproxy::parse_entry(line).is_some() {
+        Format::Haproxy
+    } else if alb::parse_entry(line).is_some() {
+        Format::Alb
+    } else if clf::parse_entry(line).is_some() {
+        Format::Clf
+    } else {
+        local_log::parse_entry(line)?;
+        Format::Local
+    })
+}
+
+/// The most likely format of `lines`, none of which is an entry of a log or follows a heading.
+fn guess_format(lines: &[&str]) -> Result<Detection, (usize, String)> {
+    let json = Detection::new(Format::Json(ColumnNames::default()), None);
+    if lines.iter().map(|line| line.trim()).any(|it| it.starts_with('{') || it.starts_with("[{")) {
+        return Ok(json);
+    }
+    let mut numbered = lines.iter().enumerate();
+    let trace = numbered.find_map(|(index, line)| Some((index, parse_trace_header(line)?)));
     // A title line may also contain a column name, so choose the line with the most of them.
     let headers = lines.iter().enumerate().filter_map(|(index, line)| {
         parse_log_header(line).map(|(table, names)| (names, index, table))
     });
-    if let Some((_, index, table)) = headers.rev().max_by_key(|(names, ..)| *names) {
-        return Ok(start_table(table, &lines, index));
+    let log = headers.rev().max_by_key(|(names, ..)| *names);
+    if let Some((index, table)) = trace.or(log.map(|(_, index, table)| (index, table))) {
+        return Ok(start_table(table, lines, index));
     }
-    let headerless = detect_headerless(&lines);
-    // The first request may follow many other events.
-    if headerless.is_err() && lines.iter().any(|line| json::strip_prefix(line).starts_with("{\"")) {
-        return Ok((Format::Json(ColumnNames::default()), 0));
+    match detect_headerless(lines) {
+        Ok(format) => Ok(Detection::new(format, Some(0))),
+        // The first request may follow many other events.
+        Err(_) if lines.iter().any(|line| json::strip_prefix(line).starts_with("{\"")) => Ok(json),
+        Err(error) => Err(error),
     }
-    headerless
 }
 
-/// The format for the header at `index`, and the lines to skip. After a `sort`, rows are above it.
-fn start_table(mut table: Table, lines: &[&str], index: usize) -> (Format, u64) {
-    table.probe_times(lines);
+/// The format for the header at `index`. After a `sort`, rows are above it.
+fn start_table(mut table: Table, lines: &[&str], index: usize) -> Detection {
+    table.probe_times(lines.get(..index + SAMPLE_LINES).unwrap_or(lines));
     let first = lines.iter().take(index).position(|line| table.has_request(line));
-    (Format::Table(Box::new(table)), first.unwrap_or(index + 1) as u64)
+    let format = Format::Table(Box::new(table));
+    Detection { format, head_lines: first.unwrap_or(index + 1), proof: None }
+}
+
+fn is_row(line: &str) -> bool {
+    !line.trim().is_empty() && !is_comment(line)
 }
 
 /// An error message if the file is compressed. (Gzip is supported, and is decompressed before
@@ -162,20 +209,21 @@ fn compression_error(head: &str) -> Option<String> {
     found.map(|(_, description)| format!("the file is {description}"))
 }
 
-fn is_json(line: &str) -> bool {
-    let line = line.trim();
-    if line.starts_with('{') || line.starts_with("[{") || line == "[" {
-        return true;
+/// A start-up message may have a `path` too, but then no method or status.
+fn is_json_entry(line: &str) -> bool {
+    if !line.contains('{') {
+        return false;
     }
-    // Behind a prefix, it may be the message of another service.
-    matches!(json::parse_line(line, &mut ColumnNames::default()), ParsedLine::Row(_))
+    match json::parse_line(line, &mut ColumnNames::default()) {
+        ParsedLine::Row(row) => !row.lacks_method || !row.lacks_status,
+        parsed => parsed == ParsedLine::Ignored,
+    }
 }
 
 /// Detects a table without a header, if its values identify the columns unambiguously.
-fn detect_headerless(lines: &[&str]) -> Result<(Format, u64), (u64, String)> {
-    let is_row = |line: &str| !line.trim().is_empty() && !is_comment(line);
-    let Some((first, number)) = lines.iter().zip(1..).find(|(line, _)| is_row(line)) else {
-        return Ok((Format::Empty, 0));
+fn detect_headerless(lines: &[&str]) -> Result<Format, (usize, String)> {
+    let Some((number, first)) = lines.iter().enumerate().find(|(_, line)| is_row(line)) else {
+        return Ok(Format::Empty);
     };
     let separator = detect_separator(first).unwrap_or(b',');
     let rows: Vec<Vec<Cow<'_, str>>> =
@@ -187,7 +235,7 @@ fn detect_headerless(lines: &[&str]) -> Result<(Format, u64), (u64, String)> {
     let is_key = |value: &str| key_to_path(value).is_ok();
     if width == 1 && column(0).all(is_key) {
         let columns = vec![Some((Field::Key, 0))];
-        return Ok((Format::Table(Box::new(Table::new(separator, columns, &[]))), 0));
+        return Ok(Format::Table(Box::new(Table::new(separator, columns, &[]))));
     }
     let columns: Vec<Option<Column>> =
         (0..width).map(|index| infer_column(column(index))).collect();
@@ -204,7 +252,7 @@ fn detect_headerless(lines: &[&str]) -> Result<(Format, u64), (u64, String)> {
         return Err((number, format!("{excerpt:?} {rule}")));
     }
     if columns.iter().all(Option::is_some) && count(Field::Client) < 2 && count(Field::Time) < 2 {
-        return Ok((Format::Table(Box::new(Table::new(separator, columns, &[]))), 0));
+        return Ok(Format::Table(Box::new(Table::new(separator, columns, &[]))));
     }
     let header = suggest_header(&columns, char::from(separator));
     let rule = format!(

@@ -68,6 +68,9 @@ pub(crate) type Column = (Field, u8);
 /// Cloudflare's cache status, whose `stale` differs from ours.
 const CLOUDFLARE_OUTCOME: Column = (Field::Outcome, 1);
 
+/// A column named just `host`.
+const BARE_HOST: Column = (Field::Host, 2);
+
 /// Max column names that are kept for the report, and their max length.
 const MAX_NAMES: usize = 200;
 const MAX_NAME_LEN: usize = 64;
@@ -98,7 +101,7 @@ impl ColumnNames {
 pub(crate) fn trace_column(name: &str) -> Option<Column> {
     Some(match normalize_name(name).as_str() {
         "key" => (Field::Key, 0),
-        "host" => (Field::Host, 2),
+        "host" => BARE_HOST,
         "size" => (Field::Size, 0),
         "sizebytes" | "sizeinbytes" | "bytes" => (Field::Size, 1),
         "lifetime" => (Field::Ttl, 0),
@@ -127,7 +130,7 @@ pub(crate) fn log_column(name: &str) -> Option<Column> {
             (Field::Host, 0)
         }
         "cshost" | "serveraddress" | "vhost" | "virtualhost" | "urldomain" => (Field::Host, 1),
-        "host" => (Field::Host, 2),
+        "host" => BARE_HOST,
         "servername" | "domain" | "domainname" | "authority" => (Field::Host, 3),
         "contentrange" | "senthttpcontentrange" | "sccontentrange" => (Field::Range, 0),
         "range" | "httprange" | "csrange" | "scrangestart" => (Field::Range, 1),
@@ -213,11 +216,11 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Some logs call the client `host`, as the Common Log Format does.
+    /// Some logs call the client `host`, as the Common Log Format does. No other name is ambiguous.
     fn get_host(&self) -> Option<&str> {
-        let is_client =
-            |host: &str| self.get(Field::Client).is_none() && host.parse::<IpAddr>().is_ok();
-        self.get(Field::Host).filter(|host| !is_client(host))
+        let (column, host) = self.find(Field::Host)?;
+        let may_be_client = column == BARE_HOST && self.get(Field::Client).is_none();
+        (!may_be_client || host.parse::<IpAddr>().is_err()).then_some(host)
     }
 
     /// Parses these values as a row of a trace.

@@ -6,7 +6,7 @@
 
 use http::uri::Authority;
 
-use crate::detect::detect_format;
+use crate::detect::Format;
 use crate::log_entry::ParsedLine;
 use crate::row::Row;
 
@@ -19,11 +19,12 @@ pub(crate) enum UrlHosts {
 
 impl UrlHosts {
     /// Decides from `head`, the first lines of a file, unless an earlier file has decided.
-    pub(crate) fn or_detect(self, head: &str) -> Self {
-        let (Self::Used(None), Ok((mut format, _))) = (&self, detect_format(head)) else {
+    pub(crate) fn or_detect(self, format: &Format, head: &[&str]) -> Self {
+        if !matches!(self, Self::Used(None)) {
             return self;
-        };
-        let mut hosts = head.lines().filter_map(|line| match format.parse_line(line) {
+        }
+        let mut format = format.clone();
+        let mut hosts = head.iter().filter_map(|line| match format.parse_line(line) {
             ParsedLine::Row(row) if row.lacks_host_column => Some(row.host),
             _ => None,
         });

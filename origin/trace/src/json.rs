@@ -35,9 +35,10 @@ pub(crate) fn parse_line(line: &str, names: &mut ColumnNames) -> ParsedLine {
             return ParsedLine::Invalid(format!("{rule}: {error}"));
         }
     };
-    // With `debug`, Caddy's handlers log each request again, as does its error log.
+    // With `debug`, Caddy's handlers log each request again, as does its error log. Its admin
+    // API is no part of the site.
     let logger = object.get("logger").and_then(Value::as_str).unwrap_or_default();
-    if logger.starts_with("http.") && !logger.contains("access") {
+    if logger.starts_with("http.") && !logger.contains("access") || logger == "admin.api" {
         return ParsedLine::NoPath;
     }
     let mut fields = Fields::default();

@@ -3,8 +3,10 @@
 //!
 //! Modules in reading order:
 //! - [`reader`] reads a file row by row; [`row`] one request; [`error`] why a file is unreadable
-//! - `detect` finds the format from the first lines; `docker` unwraps the lines of a container
-//! - `table`, `clf`, `w3c`, `json`, `local_log`, `alb`, `haproxy`: one format each
+//! - [`budget`] limits what callers keep of it
+//! - `lines` splits it; `docker` unwraps the lines of a container; `detect` finds their format
+//! - `table`, `clf`, `w3c`, `json`, `caddy`, `local_log`, `alb`, `haproxy`, `proxy_manager`: one
+//!   format each
 //! - `fields` the names of columns and keys, and their values; `log_entry` which log entries are
 //!   used; `hosts` logs with both paths and URLs
 //! - [`part`] ranges, and the sizes of objects; [`summary`] what was read, and what was assumed
@@ -16,6 +18,8 @@
 //! - Ambiguous input is rejected with its line, the value and a remedy.
 
 mod alb;
+pub mod budget;
+mod caddy;
 mod clf;
 mod detect;
 mod docker;
@@ -24,11 +28,13 @@ mod fields;
 mod haproxy;
 mod hosts;
 mod json;
+mod lines;
 mod local_log;
 mod log_entry;
 pub mod outcome;
 pub mod part;
 pub mod path;
+mod proxy_manager;
 pub mod reader;
 pub mod row;
 pub mod summary;

@@ -1,28 +1,30 @@
 //! Reads a trace or log row by row.
 //!
 //! # Invariants
-//! - Only one row is in memory, whatever the length of the trace.
+//! - After the first lines, only one row is in memory, whatever the length of the trace.
 //! - A few unreadable lines are skipped and counted; if there are too many, reading fails with the
 //!   first of them.
 
 use std::borrow::Cow;
 use std::fs::File;
-use std::io::{self, BufRead, Cursor, Read};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use meridian_config::text::{Input, decode_utf8};
+use meridian_config::text::decode_utf8;
 
-use crate::detect::{Format, detect_format};
-use crate::docker::unwrap_line;
+use crate::detect::{Detection, Format, detect_format};
 use crate::error::TraceError;
 use crate::hosts::UrlHosts;
+use crate::lines::{Line, Lines, OVERSIZED};
 use crate::log_entry::ParsedLine;
 use crate::part::Downloads;
 use crate::row::Row;
 use crate::summary::Summary;
 
 /// Bytes that are read to detect the format.
-const PROBE_LEN: u64 = 1 << 16;
+const PROBE_SIZE: usize = 128 << 10;
+/// The same if those do not prove it, as when a container's start-up messages come first.
+const MAX_PROBE_SIZE: usize = 4 << 20;
 
 /// From this many unreadable lines on, the error rate is checked immediately instead of only at the
 /// end of the file.
@@ -67,6 +69,12 @@ impl SkippedLines {
 /// Reads a trace row by row.
 pub struct Reader {
     lines: Lines,
+    /// The number of the last line that was parsed.
+    line_number: u64,
+    /// The number of the line that proves the format.
+    first_entry: u64,
+    /// How many of the unreadable lines come before that. They do not put the format in doubt.
+    preamble: u64,
     format: Format,
     file: PathBuf,
     summary: Summary,
@@ -108,36 +116,34 @@ impl Reader {
         previous: Option<Self>,
     ) -> Result<Self, TraceError> {
         let to_error = |source| TraceError::Read { file: file.into(), source };
-        let mut input = decode_utf8(reader).map_err(to_error)?;
-        let mut head = Vec::new();
-        input.by_ref().take(PROBE_LEN).read_to_end(&mut head).map_err(to_error)?;
-        let text = String::from_utf8_lossy(&head);
-        let is_old_mac = !text.contains('\n');
-        let text = if is_old_mac { text.replace('\r', "\n").into() } else { text };
-        let is_truncated = head.len() as u64 == PROBE_LEN;
-        let lines =
-            text.rsplit_once('\n').filter(|_| is_truncated).map_or(&*text, |(lines, _)| lines);
-        let lines = Vec::from_iter(lines.lines().map(|line| unwrap_line(line).text)).join("\n");
-        let (format, downloads, hosts) = previous.map_or_else(
+        let mut lines = decode_utf8(reader).and_then(Lines::new).map_err(to_error)?;
+        let (earlier, downloads, hosts) = previous.map_or_else(
             || (Format::Empty, Downloads::default(), UrlHosts::Used(None)),
             |previous| (previous.format, previous.downloads, previous.hosts),
         );
-        // `split` leaves the heading in the first part.
-        let (format, header_lines) = detect_format(&lines)
-            .or_else(|error| if format.can_read(&lines) { Ok((format, 0)) } else { Err(error) })
-            .map_err(|(line, rule)| TraceError::Row { file: file.into(), line, rule })?;
-        let hosts = hosts.or_detect(&lines);
-        // Put the probed bytes back in front, because standard input cannot be rewound.
-        let chained: Input<'static> = Box::new(Cursor::new(head.clone()).chain(input));
-        let mut lines = Lines::new(chained, &head);
-        for _ in 0..header_lines {
-            lines.advance().map_err(to_error)?;
+        let mut head = lines.peek(PROBE_SIZE).map_err(to_error)?;
+        let mut detected = detect_after(&earlier, head);
+        if !detected.as_ref().is_ok_and(|detected| detected.proof.is_some()) {
+            head = lines.peek(MAX_PROBE_SIZE).map_err(to_error)?;
+            detected = detect_after(&earlier, head);
+        }
+        let find_number = |index: usize| head.get(index).map_or(1, |line| line.number);
+        let Detection { format, head_lines, proof } = detected.map_err(|(index, rule)| {
+            TraceError::Row { file: file.into(), line: find_number(index), rule }
+        })?;
+        let first_entry = find_number(proof.unwrap_or(0));
+        let hosts = hosts.or_detect(&format, &list_texts(head));
+        for _ in 0..head_lines {
+            lines.next_line().map_err(to_error)?;
         }
 
         let skipped = SkippedLines::default();
         let first_error = None;
         Ok(Self {
             lines,
+            line_number: 0,
+            first_entry,
+            preamble: 0,
             format,
             file: file.into(),
             summary: Summary::default(),
@@ -168,10 +174,13 @@ impl Reader {
     /// As `next_row`.
     pub fn next_row_or_write(&mut self) -> Result<Option<Row>, TraceError> {
         loop {
-            let has_line = self.lines.advance();
-            let has_line =
-                has_line.map_err(|source| TraceError::Read { file: self.file.clone(), source })?;
-            let parsed = if has_line { self.parse_line() } else { self.format.finish() };
+            let line = self.lines.next_line();
+            let line =
+                line.map_err(|source| TraceError::Read { file: self.file.clone(), source })?;
+            let parsed = match &line {
+                Some(line) => self.parse_line(line),
+                None => self.format.finish(),
+            };
             match parsed {
                 ParsedLine::Row(mut row) => {
                     self.hosts.unify_host(&mut row);
@@ -191,25 +200,28 @@ impl Reader {
                 ParsedLine::Empty => {}
                 ParsedLine::Invalid(rule) => self.skip(rule)?,
             }
-            if !has_line {
+            if line.is_none() {
                 return self.check_error_rate().map(|()| None);
             }
         }
     }
 
-    fn parse_line(&mut self) -> ParsedLine {
-        let line = String::from_utf8_lossy(self.lines.line());
-        let line = unwrap_line(&line);
+    fn parse_line(&mut self, line: &Line) -> ParsedLine {
+        self.line_number = line.number;
+        if line.is_oversized {
+            return ParsedLine::Invalid(OVERSIZED.to_owned());
+        }
         match self.format.parse_line(&line.text) {
-            ParsedLine::Invalid(_) if line.is_stderr => ParsedLine::NoPath, // nginx's error log
+            ParsedLine::Invalid(_) if line.is_wrapped => ParsedLine::NoPath, // such as an error log
             parsed => parsed,
         }
     }
 
     fn skip(&mut self, rule: String) -> Result<(), TraceError> {
         self.skipped.unreadable += 1;
+        self.preamble += u64::from(self.line_number < self.first_entry);
         if self.first_error.is_none() {
-            let line = self.lines.number;
+            let line = self.line_number;
             self.skipped.first = Some(self.row_error(rule.clone()).to_string());
             self.first_error = Some((line, rule));
         }
@@ -222,7 +234,9 @@ impl Reader {
         let unreadable = self.skipped.unreadable;
         let readable = self.summary.requests + self.skipped.ignored;
         let max = if self.format.is_trace() { readable / 100 } else { readable };
-        let Some((line, rule)) = self.first_error.as_ref().filter(|_| unreadable > max) else {
+        let Some((line, rule)) =
+            self.first_error.as_ref().filter(|_| unreadable - self.preamble > max)
+        else {
             return Ok(());
         };
         let suffix = if unreadable > 1 {
@@ -259,7 +273,7 @@ impl Reader {
 
     /// The error for the last row.
     pub fn row_error(&self, rule: String) -> TraceError {
-        TraceError::Row { file: self.file.clone(), line: self.lines.number, rule }
+        TraceError::Row { file: self.file.clone(), line: self.line_number, rule }
     }
 
     /// The error for a file without any request.
@@ -277,47 +291,17 @@ impl Reader {
     }
 }
 
-/// Max line length: no server accepts longer requests. The rest of a longer line is skipped.
-const MAX_LINE_LEN: u64 = 1 << 20;
-
-/// Reads lines that end with LF, CRLF or, if the file has no other, CR.
-struct Lines {
-    input: Input<'static>,
-    /// The last byte of each line.
-    terminator: u8,
-    line: Vec<u8>,
-    /// Number of lines read.
-    number: u64,
+fn list_texts(lines: &[Line]) -> Vec<&str> {
+    lines.iter().map(|line| line.text.as_str()).collect()
 }
 
-impl Lines {
-    /// Reads `input`, which begins with `head`.
-    fn new(input: Input<'static>, head: &[u8]) -> Self {
-        let is_old_mac = head.contains(&b'\r') && !head.contains(&b'\n');
-        let terminator = if is_old_mac { b'\r' } else { b'\n' };
-        Self { input, terminator, line: Vec::new(), number: 0 }
-    }
-
-    /// Reads the next line; `false` at the end.
-    fn advance(&mut self) -> io::Result<bool> {
-        self.line.clear();
-        let read =
-            self.input.by_ref().take(MAX_LINE_LEN).read_until(self.terminator, &mut self.line)?;
-        if read == 0 {
-            return Ok(false);
-        }
-        self.number += 1;
-        if self.line.last() != Some(&self.terminator) {
-            self.input.skip_until(self.terminator)?;
-        }
-        Ok(true)
-    }
-
-    /// The current line, without its end and the byte order mark of a concatenated file.
-    fn line(&self) -> &[u8] {
-        let line = self.line.strip_suffix(&[self.terminator]).unwrap_or(&self.line);
-        let line = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line);
-        line.strip_suffix(b"\r").unwrap_or(line)
+/// Like `detect_format`, after a file in the `earlier` format: `split` leaves the heading in the
+/// first part.
+fn detect_after(earlier: &Format, head: &[Line]) -> Result<Detection, (usize, String)> {
+    let texts = list_texts(head);
+    match detect_format(&texts) {
+        Err(_) if earlier.can_read(&texts) => Ok(Detection::new(earlier.clone(), Some(0))),
+        detected => detected,
     }
 }
 

@@ -100,6 +100,12 @@ impl Table {
             && matches!(self.clone().parse_line(line), ParsedLine::Row(_))
     }
 
+    /// Like `has_request`, but also for a request that no cache could serve.
+    pub(crate) fn has_entry(&self, line: &str) -> bool {
+        split_line(line, self.separator).len() == self.columns.len()
+            && matches!(self.clone().parse_line(line), ParsedLine::Row(_) | ParsedLine::Ignored)
+    }
+
     pub(crate) fn parse_line(&mut self, line: &str) -> ParsedLine {
         let mut pending = std::mem::take(&mut self.pending);
         let text = if !pending.is_empty() {

@@ -292,6 +292,69 @@ const QUOTED_W3C: &str = r#"#Fields: date time c-ip cs(User-Agent) cs-method cs-
 2000-10-10 20:55:38 10.0.0.2 "a \" b" "GET" /b?c=d 304 "0"
 "#;
 
+const PROXY_MANAGER: &str = r#"[10/Oct/2000:13:55:36 -0700] - 502, 200 200 - GET https shop.example "/a" [Client 10.0.0.1] [Length 9] [Gzip -] [Sent-to 10.0.0.9] "a [b] c" "-"
+[10/Oct/2000:13:55:37 -0700] - - 400 - - http shop.example "-" [Client 10.0.0.1] [Length 0] [Gzip -] [Sent-to app] "-" "-"
+[10/Oct/2000:13:55:38 -0700] 304 - GET http shop.example "/b?c=d" [Client 10.0.0.2] [Length 0] [Gzip -] "curl" "-"
+"#;
+
+const CADDY_CONSOLE: &str = "2000/10/10 20:55:36.000\t\u{1b}[34mINFO\u{1b}[0m\thttp.log.access.log0\thandled request\t\
+    {\"request\": {\"remote_ip\": \"10.0.0.1\", \"method\": \"GET\", \"host\": \"shop.example\", \"uri\": \"/a\"}, \"size\": 9, \"status\": 200}\n\
+    2000/10/10 20:55:37.000\tDEBUG\thttp.handlers.reverse_proxy\tupstream roundtrip\t\
+    {\"request\": {\"method\": \"GET\", \"uri\": \"/a\"}, \"status\": 200}\n\
+    971211338.0\tinfo\thttp.log.access\thandled request\t\
+    {\"request\": {\"remote_ip\": \"10.0.0.2\", \"method\": \"GET\", \"host\": \"shop.example\", \"uri\": \"/b?c=d\"}, \"size\": 0, \"status\": 304}\n";
+
+fn wrap_in_docker(stream: &str, text: &str) -> String {
+    format!("{{\"log\":{},\"stream\":\"{stream}\"}}\n", serde_json::Value::from(text))
+}
+
+#[test]
+fn any_start_up_messages_may_precede_a_log() {
+    let messages = "{\"msg\":\"started\"}\n| Key | Value |\n".to_owned()
+        + &"waiting for the database\n".repeat(2_000);
+    for log in [CLF, NGINX, PROXY_MANAGER, CADDY_CONSOLE] {
+        let plain = messages.clone() + log;
+        assert_eq!(rows(plain.clone()), rows(log));
+        let lines = plain.split_inclusive('\n').chain(["stopping\n"; 9]);
+        let (found, skipped) =
+            all(lines.map(|line| wrap_in_docker("stdout", line)).collect::<String>()).unwrap();
+        assert_eq!((found, skipped.unreadable), (rows(log), 0));
+    }
+}
+
+#[test]
+fn lines_that_a_container_runtime_has_split_are_joined() {
+    let line = format!("{{\"agent\":\"{}\",\"url\":\"/a\",\"status\":200}}\n", "x".repeat(40_000));
+    let parts =
+        Vec::from_iter(line.as_bytes().chunks(16 << 10).map(|it| str::from_utf8(it).unwrap()));
+    let docker = parts
+        .iter()
+        .map(|part| wrap_in_docker("stdout", part) + &wrap_in_docker("stderr", "other\n"));
+    let kubernetes = parts
+        .iter()
+        .zip(["P", "P", "F"])
+        .map(|(part, tag)| format!("2000-10-10T20:55:36.0Z stdout {tag} {}\n", part.trim_end()));
+    for log in [docker.collect::<String>(), kubernetes.collect()] {
+        assert_eq!(brief(&rows(log.repeat(2))), ["/a - -"; 2]);
+    }
+}
+
+#[test]
+fn a_heading_decides_what_a_column_is() {
+    assert_eq!(rows("http_host,url\n10.0.0.1,/a\n")[0].format_url(), "http://10.0.0.1/a");
+    let (entry, _) = CLF.split_once('\n').unwrap();
+    let table = format!("url\tstatus\tmessage\n/x\t404\t{entry}\n/b\t200\t{entry}\n");
+    assert_eq!(brief(&rows(table)), ["/b - -"]);
+}
+
+#[test]
+fn an_oversized_row_is_not_read_in_part() {
+    let log = format!("url,note,status\n/a,{},404\n", "x".repeat(3 << 20));
+    assert!(error(log).starts_with("t.csv:2: is longer than 1MiB"));
+    let endless = Reader::new(std::io::repeat(b'x'), Path::new("t.log"), None).err().unwrap();
+    assert!(format!("{endless:?}").contains("line 1 is longer than 1MiB"), "{endless:?}");
+}
+
 #[test]
 fn only_a_virtual_host_is_taken_for_the_host() {
     let prefixes = [
@@ -353,16 +416,21 @@ fn logs_of_all_servers_read_alike() {
         ("haproxy", HAPROXY),
         ("fastly", FASTLY),
         ("quoted", QUOTED_W3C),
+        ("proxy manager", PROXY_MANAGER),
+        ("caddy console", CADDY_CONSOLE),
     ];
     for (server, log) in logs {
         let host = match server {
             "caddy" => "localhost".parse().ok(),
             "cloudfront" => "d1.cloudfront.net".parse().ok(),
-            "exported" | "alb" | "fastly" => "shop.example".parse().ok(),
+            "exported" | "alb" | "fastly" | "proxy manager" | "caddy console" => {
+                "shop.example".parse().ok()
+            }
             _ => None,
         };
         let outcome = (server == "cloudfront").then_some(crate::outcome::Outcome::Hit);
-        let lacks_host_column = !["caddy", "cloudfront", "fastly"].contains(&server);
+        let lacks_host_column =
+            !["caddy", "cloudfront", "fastly", "proxy manager", "caddy console"].contains(&server);
         let want: Vec<Row> = want
             .iter()
             .map(|row| Row { host: host.clone(), outcome, lacks_host_column, ..row.clone() })
@@ -391,7 +459,9 @@ fn prefixes_of_other_programs_change_nothing() {
         "2000-10-10T20:55:36.0Z stdout F ",
         "Oct 10 20:55:36 web nginx: ",
     ];
-    for log in [CLF, NGINX, CADDY, TRAEFIK, ALB, HAPROXY, FASTLY, local] {
+    for log in
+        [CLF, NGINX, CADDY, TRAEFIK, ALB, HAPROXY, FASTLY, PROXY_MANAGER, CADDY_CONSOLE, local]
+    {
         for prefix in prefixes {
             let lines = [r#"{"msg":"started"}"#].into_iter().chain(log.lines());
             let text = lines.map(|line| [prefix, line, "\n"].concat()).collect::<String>();
@@ -477,7 +547,7 @@ fn an_endless_line_is_one_unreadable_line() {
     let input = line.as_bytes().chain(long).chain(&b"\n"[..]).chain(line.as_bytes());
     let mut reader = Reader::new(input, Path::new("t.log"), None).unwrap();
     assert!(reader.next_row().unwrap().is_some() && reader.next_row().unwrap().is_some());
-    assert_eq!((reader.lines.number, reader.skipped().unreadable), (3, 1));
+    assert_eq!((reader.line_number, reader.skipped().unreadable), (3, 1));
     assert!(reader.next_row().unwrap().is_none());
 }
 
