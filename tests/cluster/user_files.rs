@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use meridian_tests::binary::meridian_binary;
+use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
@@ -155,9 +156,10 @@ async fn stale_is_a_hit_at_cloudflare_and_a_revalidation_at_an_edge() {
 }
 
 #[tokio::test]
-async fn a_geoip_table_may_have_the_country_first() {
+async fn the_heading_of_a_geoip_table_names_the_country() {
     let home = tempdir().unwrap();
-    let table = save(&home, "geo.csv", "country,network\nDE,192.0.2.0/25\nFR,192.0.2.128/25");
+    let text = "network,registered_country,country\n192.0.2.0/25,FR,DE\n192.0.2.128/25,DE,FR";
+    let table = save(&home, "geo.csv", text);
     let origin = ScriptedOrigin::start().await;
     origin.script_default(ok("page"));
     let edge = EdgeProcess::start(&origin, |edge| {
@@ -224,10 +226,12 @@ async fn huge_files_name_their_limit_within_a_gibibyte() {
     let check = |name: &str, text: String| format!("check {}", save(&home, name, &text));
     let list = save(&home, "list.txt", &"/a\n".repeat(16_000_000));
     let nested = save(&home, "map.xml", &"<a>".repeat(16_000_000));
+    let wide = save(&home, "wide.csv", &format!("192.0.2.0/24,DE{}", ",".repeat(48_000_000)));
     let rows = [
         (format!("seed --manifest {list} --control http://127.0.0.1:1"), "2000000 lines"),
         (format!("seed --sitemap {nested} --control http://127.0.0.1:1"), "10000 nested"),
-        (format!("load --paths {list} --target http://127.0.0.1:1"), "5000000 paths"),
+        (format!("load --paths {list} --target http://127.0.0.1:1"), "2000000 lines"),
+        (check("e", format!("{EDGE}geoip.file = '{wide}'")), "1MiB and 1000 columns"),
         (check("a", SITE.to_owned() + &"[[rule]]\nttl='1s'\n".repeat(900_000)), "100000 tables"),
         (check("b", format!("{SITE}hosts=[{}]", "'a',".repeat(4_000_000))), "2000000 keys"),
         (check("c", format!("{EDGE}geoip.file = 'geo.csv'")), "256MiB"),
@@ -282,5 +286,55 @@ async fn a_redirects_file_may_have_spaces_between_its_columns() {
         let ended = Process::run(&["check", &site]).await;
         assert_eq!(ended.status.success(), last.is_empty(), "{ended:?}");
         assert!(ended.stdout.contains(want) || ended.stderr.contains(want), "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn every_command_reads_the_same_lists() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
+    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra", "--replicas", "1"]).await;
+    let home = tempdir().unwrap();
+    let export = "Report\nClicks;Top pages\n7;/a\n5;/b\n";
+    let sitemap = "<urlset><url><loc>/a</loc></url><url><loc>/b</loc></url></urlset>";
+    let load = ["load", "--requests", "50", "--alpha", "0", "--paths"];
+    let purge = ["purge", "--wait", "effective", "--timeout", "60s", "--list"];
+    let outage = ["outage", "--min", "100%", "--sitemap"];
+    let seed = ["seed", "--manifest"];
+    let run = async |command: &[&str], file: &str| cluster.run(&[command, &[file]].concat()).await;
+    for (text, round) in [export, sitemap].into_iter().zip(1..) {
+        let file = save(&home, "list", text);
+        for command in [&seed[..], &outage, &purge, &load, &purge] {
+            let ended = run(command, &file).await;
+            assert!(ended.status.success(), "{command:?} {text}: {ended:?}");
+        }
+        assert_eq!([origin.count("/a"), origin.count("/b")], [2 * round; 2], "{text}");
+    }
+    let file = save(&home, "list", "/a,5\n/b,7\n");
+    for command in [&seed[..], &outage, &purge, &load] {
+        let ended = run(command, &file).await;
+        assert!(
+            ended.stderr.contains("does not say what its columns are"),
+            "{command:?}: {ended:?}"
+        );
+        assert_eq!(ended.status.code(), Some(2), "{command:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_plan_reads_the_logs_of_proxy_managers_and_long_lines_of_containers() {
+    let manager = r#"[10/Oct/2000:13:55:36 +0000] MISS 200 200 - GET https shop.example "/a" [Client 10.0.0.1] [Length 9] [Gzip -] [Sent-to app] "AGENT" "-""#;
+    let fields = r#"{"request": {"method": "GET", "uri": "/a", "headers": {"User-Agent": ["AGENT"]}}, "size": 9, "status": 200}"#;
+    let caddy =
+        format!("2000/10/10 13:55:36.000\tINFO\thttp.log.access\thandled request\t{fields}");
+    let wrap = |text: &str| format!("{{\"log\":{},\"stream\":\"stdout\"}}\n", Value::from(text));
+    for entry in [manager, &caddy] {
+        let line = entry.replace("AGENT", &"x".repeat(20_000)) + "\n";
+        let (first, second) = line.split_at(16 << 10);
+        let docker = wrap("starting\n").repeat(150) + &(wrap(first) + &wrap(second)).repeat(4);
+        for log in [line.repeat(4), docker] {
+            let total = &read_plan(&[&log]).await["total"];
+            assert_eq!([&total["requests"], &total["working_set"]], [4, 9], "{entry}");
+        }
     }
 }

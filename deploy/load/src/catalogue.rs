@@ -3,8 +3,7 @@
 //! There are three sources. A running origin lists its paths ([`list_origin`]); this is the
 //! default. Objects with a given number and sizes can be written to a trace file ([`write_trace`]),
 //! which an origin serves as `/o/1` to `/o/N`; the run then needs the same number and sizes.
-//! Objects of other traces, such as logs, are written in the same way ([`write_trace_objects`]). For
-//! any other server a text file can list the paths ([`read_paths`]).
+//! Objects of other traces, such as logs, are written in the same way ([`write_trace_objects`]).
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -14,7 +13,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use meridian_config::text::{TextError, read_text_file};
+use meridian_control_node::memory::find_process_limit;
+use meridian_origin_trace::budget::ObjectBudget;
 use meridian_origin_trace::part::ObjectSize;
 use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::Reader;
@@ -61,8 +61,13 @@ pub fn write_trace(
 pub fn write_trace_objects(trace: &Path, file: &Path) -> Result<(u64, Summary), LoadError> {
     let mut reader = Reader::open(trace)?;
     let mut sizes: HashMap<String, ObjectSize> = HashMap::new();
+    let mut budget = ObjectBudget::new(find_process_limit());
     while let Some(row) = reader.next_row()? {
-        sizes.entry(row.format_url().into_owned()).or_default().merge(row.measure_object());
+        let url = row.format_url();
+        if !sizes.contains_key(&*url) {
+            budget.add_object(url.len()).map_err(|rule| reader.row_error(rule))?;
+        }
+        sizes.entry(url.into_owned()).or_default().merge(row.measure_object());
     }
     let known = sizes.values().filter_map(|size| size.estimate());
     let (count, sum) = known.fold((0_u64, 0_u64), |(count, sum), size| (count + 1, sum + size));
@@ -102,33 +107,6 @@ fn write_rows(file: &Path, objects: impl Iterator<Item = Object>) -> Result<(), 
         out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()
     };
     write().map_err(to_error)
-}
-
-/// Reads a list of paths: one per line, without sizes. Skips empty lines and those that begin with
-/// `#`.
-pub fn read_paths(file: &Path) -> Result<Vec<ListedObject>, LoadError> {
-    const MAX_SIZE: u64 = 256 << 20;
-    const MAX_PATHS: usize = 5_000_000;
-    let text = read_text_file(file, MAX_SIZE).map_err(|error| {
-        let source = match error {
-            TextError::Read(source) => source,
-            other => io::Error::other(other),
-        };
-        LoadError::File { verb: "read", file: file.into(), source }
-    })?;
-    let lines = (1..).zip(text.lines().map(str::trim));
-    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    if let Some((line, _)) = lines.clone().nth(MAX_PATHS) {
-        let rule = format!("a list must have at most {MAX_PATHS} paths: replay it with --trace");
-        return Err(LoadError::Paths { file: file.into(), line, rule });
-    }
-    let mut paths = Vec::new();
-    for (number, line) in lines {
-        let path = key_to_path(line);
-        let line_error = |rule| LoadError::Paths { file: file.into(), line: number, rule };
-        paths.push(ListedObject { path: path.map_err(line_error)?, size: None });
-    }
-    Ok(paths)
 }
 
 /// A page of `GET /v1/paths`.
@@ -173,12 +151,11 @@ pub async fn list_origin(origin: &Endpoint) -> Result<Vec<ListedObject>, LoadErr
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
     use std::num::NonZeroU64;
 
     use meridian_origin_trace::reader::Reader;
 
-    use super::{read_paths, write_trace, write_trace_objects};
+    use super::{write_trace, write_trace_objects};
     use crate::sizes::SizeDistribution;
 
     #[test]
@@ -211,18 +188,5 @@ mod tests {
         assert_eq!(write_trace_objects(&log, &file).unwrap().0, 3);
         let text = std::fs::read_to_string(&file).unwrap();
         assert_eq!(text, "key,size,lifetime\n\"/a,1\",30,\n/b,20,\n/c,25,\n");
-    }
-
-    #[test]
-    fn path_lists_have_one_path_per_line() {
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        write!(file, "# pages\n/\n\n  /a?b=1\n7\n").unwrap();
-        let found: Vec<String> =
-            read_paths(file.path()).unwrap().into_iter().map(|one| one.path.to_string()).collect();
-        assert_eq!(found, ["/", "/a?b=1", "/o/7"]);
-
-        writeln!(file, "index.html").unwrap();
-        let error = read_paths(file.path()).unwrap_err().to_string();
-        assert!(error.ends_with(":6: key \"index.html\" must be a number or begin with '/'"));
     }
 }

@@ -59,16 +59,6 @@ pub enum LoadError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// Invalid line in a list of paths.
-    #[error("{}:{line}: {rule}", file.display())]
-    Paths {
-        /// The file.
-        file: PathBuf,
-        /// Line number, counted from 1.
-        line: u64,
-        /// The violated rule, with the value.
-        rule: String,
-    },
     /// A timer could not be created.
     #[error("cannot create a timer for each connection")]
     Timer(#[source] io::Error),

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use meridian_config::rows::{Row, parse_table};
 use meridian_config::text::read_text_file;
 use meridian_config::units::ByteSize;
+use meridian_control_node::memory::find_process_limit;
+use meridian_origin_trace::budget::ObjectBudget;
 use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::part::ObjectSize;
 use meridian_origin_trace::reader::Reader;
@@ -198,8 +200,13 @@ fn read_trace_sizes(file: &Path) -> Result<Vec<(f64, f64)>, String> {
     let to_error = |error: TraceError| error.to_string();
     let mut reader = Reader::open(file).map_err(to_error)?;
     let mut objects: HashMap<u64, ObjectSize> = HashMap::new();
+    let mut budget = ObjectBudget::new(find_process_limit());
     while let Some(row) = reader.next_row().map_err(to_error)? {
-        objects.entry(hash(&*row.format_url())).or_default().merge(row.measure_object());
+        let key = hash(&*row.format_url());
+        if !objects.contains_key(&key) {
+            budget.add_object(0).map_err(|rule| to_error(reader.row_error(rule)))?;
+        }
+        objects.entry(key).or_default().merge(row.measure_object());
     }
     let mut sizes: Vec<u64> = objects.into_values().filter_map(ObjectSize::estimate).collect();
     sizes.sort_unstable();

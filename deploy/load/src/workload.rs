@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
+use meridian_control_node::memory::find_process_limit;
+use meridian_origin_trace::budget::ObjectBudget;
 use meridian_origin_trace::part::{ObjectSize, Part};
 use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::{Reader, SkippedLines};
@@ -346,14 +348,19 @@ pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<Survey, LoadE
     let mut replay = Replay::open(file, options)?;
     let mut count = 0;
     let mut sizes = HashMap::<u64, ObjectSize>::new();
+    let mut budget = ObjectBudget::new(find_process_limit());
     let mut first = f64::INFINITY;
     let mut last = f64::NEG_INFINITY;
     while count < max {
         let Some((row, key)) = replay.read_row()? else { break };
+        if !sizes.contains_key(&key) {
+            budget.add_object(0).map_err(|rule| replay.reader.row_error(rule))?;
+        }
+        let size = sizes.entry(key).or_default();
         if row.is_write {
             continue;
         }
-        sizes.entry(key).or_default().merge(row.measure_object());
+        size.merge(row.measure_object());
         if let Ok(time) = row.time {
             first = first.min(time);
             last = last.max(time);

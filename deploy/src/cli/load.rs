@@ -84,7 +84,7 @@ pub(crate) struct LoadRunArgs {
     /// Request the numbered objects /o/1 to /o/N, with Zipf-distributed popularity
     #[arg(long, value_name = "N", conflicts_with = "paths", allow_negative_numbers = true)]
     pub(crate) objects: Option<NonZeroU64>,
-    /// Request the paths in this file, one per line, the most popular first
+    /// Request the paths in this list, table or sitemap, the most popular first
     #[arg(long, value_name = "FILE")]
     pub(crate) paths: Option<PathBuf>,
     /// Request the pages of this sitemap, whose order is taken as their popularity

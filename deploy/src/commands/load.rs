@@ -17,7 +17,7 @@ use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_control_node::open_files;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::Edges;
-use meridian_load::catalogue::{list_origin, read_paths, write_trace, write_trace_objects};
+use meridian_load::catalogue::{list_origin, write_trace, write_trace_objects};
 use meridian_load::compare::{compare, describe_comparison};
 use meridian_load::document::{Document, wrap_lines};
 use meridian_load::endpoint::Endpoint;
@@ -45,7 +45,7 @@ use crate::cli::load::{
     ExternalArgs, ExternalTarget, LoadArgs, LoadCommand, LoadObjectsArgs, LoadPlanArgs,
     LoadRunArgs, MixArgs, PaceArgs, ThresholdArgs, parse_region_shares,
 };
-use crate::commands::load::paths::{HostPaths, discover_paths, read_sitemap};
+use crate::commands::load::paths::{HostPaths, discover_paths, read_paths, read_sitemap};
 use crate::commands::load::steering::find_entrance;
 use crate::commands::run::{Signals, on_stdin_closed, runtime};
 use crate::error::CommandError;
@@ -426,7 +426,7 @@ async fn build_workload(
     let with_host = |found: HostPaths| (Objects::Listed(found.paths), found.host);
     let (objects, host) = match (args.objects, &args.paths, &args.sitemap, origin) {
         (Some(count), ..) => (Objects::Numbered { count, sizes: args.sizes.clone() }, None),
-        (_, Some(file), ..) => (Objects::Listed(read_paths(file)?), None),
+        (_, Some(file), ..) => (Objects::Listed(read_paths(args, file).await?), None),
         (_, _, Some(source), _) => with_host(read_sitemap(args, source).await?),
         (.., Some(origin)) => (Objects::Listed(fetch_listing(origin).await?), None),
         (None, None, None, None) => {

@@ -4,38 +4,42 @@
 //! - It succeeds only if every edge has all responses with the same content.
 
 mod crawl;
-pub(crate) mod manifest;
 mod orders;
 mod push;
 pub(crate) mod retry;
-pub(crate) mod sitemap;
 
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use meridian_config::shared::Scope;
 use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_control_wire::outage::OutageQuery;
 use meridian_control_wire::seed::{
     SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds, Timestamp,
 };
 use meridian_load::catalogue::list_origin;
+use meridian_report::outage::hosts::describe_unvisited_hosts;
 use tokio::task::LocalSet;
+use tokio::time::timeout;
 
 use crate::cli::seed::SeedArgs;
 use crate::commands::run::runtime;
-use crate::commands::seed::manifest::read_manifest;
 use crate::commands::seed::orders::{
     cancel_orders, fetch_orders, merge_views, submit_orders, wait_for_orders,
 };
+use crate::commands::traffic::text::escape_text;
 use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
 use crate::target::Target;
-use crate::url_input;
+use crate::{url_input, url_list};
 
 /// Max failures and differences in the text output.
 const MAX_LISTED: usize = 10;
+
+const HOST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts, shows, lists or cancels seeds.
 pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
@@ -64,7 +68,10 @@ pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
             None => {
                 let random = || format!("meridian-{:032x}", rand::random::<u128>());
                 let key = args.idempotency_key.clone().unwrap_or_else(random);
-                submit_orders(control, build_order(args, &target).await?, &key).await?
+                let order = build_order(args, &target).await?;
+                let urls = Vec::from_iter(order.urls.iter().map(|entry| entry.url.as_str()));
+                warn_of_unvisited_hosts(&target, &urls).await;
+                submit_orders(control, order, &key).await?
             }
         };
         if args.no_wait {
@@ -74,6 +81,17 @@ pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
         write_result(&view, format, format_seed)?;
         check_seed(&view)
     })
+}
+
+/// Only the edges know their visitors. A seed needs no access to them, so this may find nothing.
+async fn warn_of_unvisited_hosts(target: &Target, urls: &[&str]) {
+    let check = async {
+        let edges = target.connect_edges(&target.edges().await.ok()?, Scope::Operate).ok()?;
+        Some(describe_unvisited_hosts(&edges, urls, OutageQuery::default()).await)
+    };
+    for sentence in timeout(HOST_CHECK_TIMEOUT, check).await.ok().flatten().unwrap_or_default() {
+        print_notice(&format!("warning: {}", escape_text(&sentence)));
+    }
 }
 
 fn merge_or_fail(views: Vec<SeedView>) -> Result<SeedView, CommandError> {
@@ -96,6 +114,7 @@ async fn run_push(
     if args.regions.is_empty() {
         edges = target.edges_in(None).await?;
     }
+    warn_of_unvisited_hosts(target, &["/"]).await;
     let bar = progress_bar();
     let options = push::PushOptions { ttl: args.ttl, pin_until };
     let upload = push::push_dir(target, edges, dir, options, &bar);
@@ -122,10 +141,10 @@ async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, Comm
     let plain = plain.into_iter().map(|url| SeedUrl::new(url_input::parse_url(url)?));
     let mut urls: Vec<SeedUrl> = plain.collect::<Result<_, _>>().map_err(CommandError::Usage)?;
     if let Some(file) = &args.manifest {
-        urls.extend(read_manifest(file)?);
+        urls.extend(url_list::read_urls(&file.to_string_lossy(), args.ca.as_deref()).await?);
     }
     if let Some(source) = &args.sitemap {
-        urls.extend(sitemap::read_pages(source, args.ca.as_deref()).await?);
+        urls.extend(url_list::read_pages(source, args.ca.as_deref()).await?);
     }
     for prefix in prefixes.into_iter().chain(&args.prefix) {
         let start = prefix.trim().trim_end_matches('*');

@@ -3,17 +3,19 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use http::Uri;
 use meridian_control_wire::seed::SeedUrl;
 use meridian_load::options::ListedObject;
+use meridian_origin_trace::path::key_to_path;
 use meridian_report::client::Client;
 use meridian_report::client::error::ClientError;
 
 use crate::cli::load::LoadRunArgs;
-use crate::commands::seed::sitemap;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
+use crate::url_list;
 
 /// Default sitemap paths: the conventional one, that of Yoast and Rank Math, and that of WordPress.
 pub(crate) const SITEMAPS: [&str; 3] = ["/sitemap.xml", "/sitemap_index.xml", "/wp-sitemap.xml"];
@@ -56,7 +58,7 @@ pub(super) async fn discover_paths(
         cache = cache.with_host(host);
     }
     for path in list_sitemap_paths(&cache).await {
-        match sitemap::read_pages_at(&cache, &path).await {
+        match url_list::read_pages_at(&cache, &path).await {
             Ok(pages) => return select_pages(&pages, host, &path).map(Some),
             Err(error) => tried.push(format!("{path}: {}", describe_failure(&error))),
         }
@@ -80,8 +82,19 @@ pub(super) async fn read_sitemap(
     args: &LoadRunArgs,
     source: &str,
 ) -> Result<HostPaths, CommandError> {
-    let pages = sitemap::read_pages(source, args.foreign.ca.as_deref()).await?;
+    let pages = url_list::read_pages(source, args.foreign.ca.as_deref()).await?;
     select_pages(&pages, args.foreign.host.as_deref(), source)
+}
+
+/// The paths of the list in `file`, whatever hosts it names.
+pub(super) async fn read_paths(
+    args: &LoadRunArgs,
+    file: &Path,
+) -> Result<Vec<ListedObject>, CommandError> {
+    let listed = url_list::read_pages(&file.to_string_lossy(), args.foreign.ca.as_deref()).await?;
+    let to_object =
+        |entry: SeedUrl| Ok(ListedObject { path: key_to_path(&entry.url)?, size: None });
+    listed.into_iter().map(to_object).collect::<Result<_, String>>().map_err(CommandError::Usage)
 }
 
 /// Lists the URLs that the edges have cached. Adds the errors of edges that do not respond to
@@ -134,7 +147,7 @@ pub(crate) fn parse_robots(text: &str) -> Vec<String> {
 fn describe_failure(error: &CommandError) -> String {
     match error {
         CommandError::Client(ClientError::Rejected { status, .. }) => status.to_string(),
-        other => error_chain(other).trim_start_matches("--sitemap ").to_owned(),
+        other => error_chain(other),
     }
 }
 

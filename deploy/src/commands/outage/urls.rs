@@ -4,18 +4,19 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use meridian_control_node::memory::find_process_limit;
 use meridian_load::document::wrap_lines;
+use meridian_origin_trace::budget::ObjectBudget;
 use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::path::key_to_path;
 use meridian_origin_trace::reader::Reader;
 use meridian_report::outage::{UrlList, WeightedUrl};
 
 use crate::cli::outage::OutageArgs;
-use crate::commands::seed::sitemap;
 use crate::commands::traffic::text::escape_text;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
-use crate::url_input;
+use crate::{url_input, url_list};
 
 /// Max URLs in one report.
 const MAX_CHECKED: usize = 100_000;
@@ -29,7 +30,7 @@ pub(super) async fn read_urls(args: &OutageArgs) -> Result<Option<UrlList>, Comm
     let mut list = if let Some(file) = &args.trace {
         read_trace(file).map_err(|error| CommandError::Usage(escape_text(&error_chain(&error))))?
     } else if let Some(source) = &args.sitemap {
-        let pages = sitemap::read_pages(source, args.ca.as_deref()).await?;
+        let pages = url_list::read_pages(source, args.ca.as_deref()).await?;
         weigh_equally(pages.into_iter().map(|page| page.url).collect())
     } else if args.urls.is_empty() {
         return Ok(None);
@@ -60,12 +61,14 @@ fn read_trace(file: &Path) -> Result<UrlList, TraceError> {
     let mut reader = Reader::open(file)?;
     let mut counts = BTreeMap::<String, u64>::new();
     let mut requests = 0;
+    let mut budget = ObjectBudget::new(find_process_limit());
     while let Some(row) = reader.next_row()? {
         requests += 1;
         let url = row.format_url();
         if let Some(count) = counts.get_mut(&*url) {
             *count += 1;
         } else if counts.len() < MAX_COUNTED {
+            budget.add_object(url.len()).map_err(|rule| reader.row_error(rule))?;
             counts.insert(url.into_owned(), 1);
         }
     }

@@ -8,10 +8,9 @@ use meridian_control_wire::selector::{MAX_SELECTORS, MAX_TEXT, Selector};
 use meridian_control_wire::typed_selector::{SelectorKind, is_web_extension, read_typed_selector};
 
 use crate::cli::purge::PurgeRequestArgs;
-use crate::commands::seed::manifest::read_manifest;
-use crate::commands::seed::sitemap::read_pages;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
+use crate::url_list::read_pages;
 
 /// Reads and checks all selectors, so that an invalid one stops the command before the first purge.
 pub(super) async fn read_batches(args: &PurgeRequestArgs) -> Result<Vec<PurgeSpec>, CommandError> {
@@ -67,12 +66,7 @@ fn may_be_list(path: &Path) -> bool {
 }
 
 async fn read_list(file: &Path) -> Result<Vec<String>, CommandError> {
-    let name = file.to_string_lossy();
-    let is_sitemap = Path::new(name.trim_end_matches(".gz")).extension() == Some(OsStr::new("xml"));
-    let urls = if is_sitemap { read_pages(&name, None).await? } else { read_manifest(file)? };
-    if urls.is_empty() {
-        return Err(CommandError::Usage(format!("{name}: has no URLs to purge")));
-    }
+    let urls = read_pages(&file.to_string_lossy(), None).await?;
     Ok(urls.into_iter().map(|listed| listed.url).collect())
 }
 

@@ -21,9 +21,9 @@ use crate::commands::demo::own_site::cdn::Cdn;
 use crate::commands::demo::own_site::robots::Robots;
 use crate::commands::demo::own_site::target::Target;
 use crate::commands::load::paths::{SITEMAPS, parse_robots};
-use crate::commands::seed::sitemap;
 use crate::error::CommandError;
 use crate::output::print_notice;
+use crate::url_list;
 
 /// Max total size of the crawled bodies: half of the edge's cache, so that nothing is evicted.
 const MAX_BYTES: ByteSize = ByteSize::mib(128);
@@ -175,11 +175,11 @@ impl Fetcher {
                 continue;
             }
             let text = self.fetch_text(cdn, site, &path).await.ok().flatten();
-            match text.and_then(|text| sitemap::parse_sitemap(&text).ok()) {
+            match text.and_then(|text| url_list::parse_list(&text).ok()) {
                 Some(map) => {
                     guesses.clear();
                     maps.extend(map.nested.into_iter().take(MAX_REQUESTS));
-                    for page in &map.pages {
+                    for page in &map.urls {
                         if let Some(path) = crawl.resolve_or_skip(&page.url) {
                             crawl.queue_page(path);
                         }

@@ -1,12 +1,18 @@
-//! Sitemaps (sitemaps.org): finds their pages, and those of nested sitemaps.
+//! The one reader for lists of URLs, behind `--manifest`, `--sitemap`, `--paths` and `--list`. A list
+//! is a file, standard input or a URL, gzipped or not. Its content decides between the parsers:
 //!
-//! They may be XML in any declared encoding, or lists of URLs, gzipped or not.
+//! - [`sitemap`] XML · [`table`] lines and CSV · [`parsed`] their result
 //!
 //! # Invariants
 //! - At most [`MAX_SITEMAPS`] sitemaps are read, each once, so cycles end.
 //! - A sitemap from a server cannot refer to a local file.
 
+mod parsed;
+mod sitemap;
+mod table;
+
 use std::collections::{BTreeSet, VecDeque};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,38 +20,22 @@ use meridian_config::text::{read_all_text, read_text_file};
 use meridian_control_wire::seed::SeedUrl;
 use meridian_report::client::error::ClientError;
 use meridian_report::client::{Client, Document};
-use quick_xml::Reader;
-use quick_xml::escape::resolve_predefined_entity;
-use quick_xml::events::Event;
 use url::Position;
 
-use crate::commands::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
 use crate::error::CommandError;
 use crate::output::print_notice;
-use crate::url_input;
+use crate::url_list::parsed::{MAX_URLS, UrlList};
+
+/// Max decompressed size of a list: the limit of the sitemap protocol.
+const MAX_LIST_SIZE: u64 = 50 << 20;
 
 /// Limit of nested sitemaps.
 const MAX_SITEMAPS: usize = 1_000;
 
 const MAX_REDIRECTS: usize = 10;
 
-/// Max open elements of XML. High enough to recognise a web page with unclosed ones.
-const MAX_DEPTH: usize = 10_000;
-
-/// Max pages: what the control plane accepts by default.
-const MAX_PAGES: usize = 500_000;
-
 /// Timeout for one sitemap. Generous, because many sites generate their sitemap on each request.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The links in one document.
-#[derive(Debug, Default)]
-pub(crate) struct Sitemap {
-    pub(crate) pages: Vec<SeedUrl>,
-    pub(crate) nested: Vec<String>,
-    /// Warnings about ambiguous lines.
-    warnings: Vec<String>,
-}
 
 /// A sitemap to read, and the server of the sitemap that refers to it.
 #[derive(Debug)]
@@ -54,13 +44,37 @@ struct SitemapRef {
     server: Option<Client>,
 }
 
-/// The pages of the sitemap at `source`: a file or a URL. `ca` is a file with the CAs for `https`
-/// servers.
+/// The URLs of the list at `source`: a file, `-` or a URL. `ca` is a file with the CAs for `https`
+/// servers. Prints the list's warnings.
+pub(crate) async fn read_urls(
+    source: &str,
+    ca: Option<&Path>,
+) -> Result<Vec<SeedUrl>, CommandError> {
+    collect_urls(source, None, ca).await
+}
+
+/// Like [`read_urls`], for a list that must not be empty.
 pub(crate) async fn read_pages(
     source: &str,
     ca: Option<&Path>,
 ) -> Result<Vec<SeedUrl>, CommandError> {
-    collect_pages(source, None, ca).await
+    require_urls(source, read_urls(source, ca).await?)
+}
+
+fn require_urls(source: &str, urls: Vec<SeedUrl>) -> Result<Vec<SeedUrl>, CommandError> {
+    if urls.is_empty() {
+        return Err(CommandError::Usage(format!("{source}: has no URLs")));
+    }
+    Ok(urls)
+}
+
+/// Parses one document.
+pub(crate) fn parse_list(text: &str) -> Result<UrlList, String> {
+    if text.trim_start().starts_with('<') {
+        sitemap::parse_sitemap(text)
+    } else {
+        table::parse_lines(text)
+    }
 }
 
 /// The pages of the sitemap at `path` of `server`. Nested sitemaps come from that server too, whatever host they name.
@@ -72,10 +86,10 @@ pub(crate) async fn read_pages_at(
         .clone()
         .with_timeout(FETCH_TIMEOUT)
         .with_max_size(usize::try_from(MAX_LIST_SIZE).unwrap_or(usize::MAX));
-    collect_pages(path, Some(&server), None).await
+    require_urls(path, collect_urls(path, Some(&server), None).await?)
 }
 
-async fn collect_pages(
+async fn collect_urls(
     source: &str,
     only_server: Option<&Client>,
     ca: Option<&Path>,
@@ -87,16 +101,14 @@ async fn collect_pages(
         if !seen.insert(name.clone()) {
             continue;
         }
-        let invalid = |rule: String| CommandError::Usage(format!("--sitemap {name}: {rule}"));
+        let invalid = |rule: String| CommandError::Usage(format!("{name}: {rule}"));
         let (text, server) = match only_server {
             Some(server) => (fetch_from(server, &name).await?, Some(server.clone())),
-            None => load_sitemap(&name, server, ca).await?,
+            None => load_text(&name, server, ca).await?,
         };
-        let map = parse_sitemap(&text).map_err(invalid)?;
-        map.warnings
-            .iter()
-            .for_each(|warning| print_notice(&format!("--sitemap {name}: {warning}")));
-        pages.extend(map.pages);
+        let map = parse_list(&text).map_err(invalid)?;
+        map.warnings.iter().for_each(|warning| print_notice(&format!("{name}: {warning}")));
+        pages.extend(map.urls);
         for link in map.nested {
             let name = if link.contains("://") {
                 link
@@ -107,13 +119,10 @@ async fn collect_pages(
             };
             queue.push_back(SitemapRef { name, server: server.clone() });
         }
-        if seen.len() + queue.len() > MAX_SITEMAPS || pages.len() > MAX_PAGES {
-            let rule = format!("has more than {MAX_SITEMAPS} nested sitemaps or {MAX_PAGES} pages");
-            return Err(CommandError::Usage(format!("--sitemap {source}: {rule}")));
+        if seen.len() + queue.len() > MAX_SITEMAPS || pages.len() > MAX_URLS {
+            let rule = format!("has more than {MAX_SITEMAPS} nested sitemaps or {MAX_URLS} URLs");
+            return Err(CommandError::Usage(format!("{source}: {rule}")));
         }
-    }
-    if pages.is_empty() {
-        return Err(CommandError::Usage(format!("--sitemap {source}: lists no page")));
     }
     Ok(pages)
 }
@@ -135,7 +144,7 @@ async fn follow_redirects(
     path: &str,
     connect: impl Fn(&str) -> Result<Client, ClientError>,
 ) -> Result<(String, Client), CommandError> {
-    let invalid = |rule: String| CommandError::Usage(format!("--sitemap {source}: {rule}"));
+    let invalid = |rule: String| CommandError::Usage(format!("{source}: {rule}"));
     let mut path = path.to_owned();
     for _ in 0..=MAX_REDIRECTS {
         let document = client.get_document(&path).await.map_err(|error| match error {
@@ -168,17 +177,18 @@ async fn follow_redirects(
 /// Loads the text at `source`, and returns it with its server, if it has one. An `https://` sitemap
 /// that an `http://` sitemap refers to is fetched from the latter's server, because one site serves
 /// all of its sitemaps.
-async fn load_sitemap(
+async fn load_text(
     source: &str,
     server: Option<Client>,
     ca: Option<&Path>,
 ) -> Result<(String, Option<Client>), CommandError> {
-    let invalid =
-        |error: &dyn std::fmt::Display| CommandError::Usage(format!("--sitemap {source}: {error}"));
+    let invalid = |error: &dyn std::fmt::Display| CommandError::Usage(format!("{source}: {error}"));
     let Some((scheme, rest)) = source.split_once("://") else {
-        let read =
-            read_text_file(Path::new(source), MAX_LIST_SIZE).map_err(|error| invalid(&error))?;
-        return Ok((read, None));
+        let read = match source {
+            "-" => read_all_text(io::stdin(), MAX_LIST_SIZE),
+            file => read_text_file(Path::new(file), MAX_LIST_SIZE),
+        };
+        return Ok((read.map_err(|error| invalid(&error))?, None));
     };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let connect = |url: &str| -> Result<Client, ClientError> {
@@ -194,114 +204,6 @@ async fn load_sitemap(
     Ok((text, Some(client)))
 }
 
-/// Reads the `<loc>` of every `<url>` and `<sitemap>`, or the lines of a plain list.
-pub(crate) fn parse_sitemap(text: &str) -> Result<Sitemap, String> {
-    if !text.trim_start().starts_with('<') {
-        let list = parse_manifest(text)?;
-        return Ok(Sitemap { pages: list.urls, nested: Vec::new(), warnings: list.warnings });
-    }
-    let mut reader = Reader::from_str(text);
-    reader.config_mut().allow_dangling_amp = true; // `&` in a URL is often not escaped
-    reader.config_mut().expand_empty_elements = true;
-    let mut parser = SitemapParser::default();
-    loop {
-        let event = reader.read_event().map_err(|error| match parser.root.as_str() {
-            "html" | "HTML" => "is a web page, not a sitemap".to_owned(),
-            _ => format!("line {}: is not XML: {error}", line_at(text, reader.error_position())),
-        })?;
-        match event {
-            Event::Eof => return parser.finish(),
-            event => parser.on_event(&event, reader.buffer_position()).map_err(|(at, rule)| {
-                format!("line {}: {rule}", line_at(text, at)) // lines are only counted on errors, for speed
-            })?,
-        }
-    }
-}
-
-/// The line of a position in `text`.
-fn line_at(text: &str, position: u64) -> usize {
-    let before = usize::try_from(position).ok().and_then(|end| text.as_bytes().get(..end));
-    before.unwrap_or_default().iter().filter(|byte| **byte == b'\n').count() + 1
-}
-
-/// The state of parsing one XML document.
-#[derive(Debug, Default)]
-struct SitemapParser {
-    map: Sitemap,
-    root: String,
-    /// The open elements.
-    stack: Vec<String>,
-    /// The content of an open `<loc>`, and where it begins.
-    link: Option<(u64, String)>,
-}
-
-impl SitemapParser {
-    /// Handles an XML event that ends at `position`.
-    ///
-    /// # Errors
-    /// The position of an invalid URL, and the reason.
-    fn on_event(&mut self, event: &Event<'_>, position: u64) -> Result<(), (u64, String)> {
-        match (event, &mut self.link) {
-            (Event::Start(_), _) if self.stack.len() >= MAX_DEPTH => {
-                return Err((position, format!("must have at most {MAX_DEPTH} nested elements")));
-            }
-            (Event::Start(element), _) => {
-                let name = element.local_name().as_ref().to_owned();
-                if name == "loc" {
-                    self.link = Some((position, String::new()));
-                }
-                if self.stack.is_empty() {
-                    self.root.clone_from(&name);
-                }
-                self.stack.push(name);
-            }
-            (Event::Text(part), Some((_, url))) => url.push_str(part),
-            (Event::CData(part), Some((_, url))) => url.push_str(part),
-            (Event::GeneralRef(name), Some((_, url))) => match name.resolve_char_ref() {
-                Ok(Some(c)) => url.push(c),
-                _ => match resolve_predefined_entity(name) {
-                    Some(c) => url.push_str(c),
-                    None => url.push_str(&format!("&{};", &**name)),
-                },
-            },
-            (Event::End(_), _) => {
-                self.stack.pop();
-                if let Some((at, url)) = self.link.take() {
-                    self.add_loc(url.trim()).map_err(|rule| (at, rule))?;
-                }
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Adds the `<loc>` of the innermost element. Those of images and videos are ignored.
-    fn add_loc(&mut self, url: &str) -> Result<(), String> {
-        match self.stack.last().map(String::as_str) {
-            Some("url") => {
-                let is_path = url.starts_with('/') && !url.starts_with("//");
-                if !is_path && !url.contains("://") {
-                    return Err(format!("{url:?} must begin with http:// or https://"));
-                }
-                self.map.pages.push(SeedUrl::new(url_input::parse_url(url)?)?);
-            }
-            Some("sitemap") => self.map.nested.push(url.to_owned()),
-            _ => {}
-        }
-        Ok(())
-    }
-
-    fn finish(self) -> Result<Sitemap, String> {
-        let Self { map, root, stack, .. } = self;
-        let is_known = matches!(root.as_str(), "urlset" | "sitemapindex");
-        match stack.last() {
-            Some(name) => Err(format!("ends within <{name}>: a part is missing")),
-            None if is_known || !map.pages.is_empty() || !map.nested.is_empty() => Ok(map),
-            None => Err(format!("is <{root}>, but a sitemap is <urlset> or <sitemapindex>")),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write;
@@ -309,7 +211,7 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
 
-    use super::{parse_sitemap, read_pages};
+    use super::{parse_list, read_pages};
     use crate::scripted::{Reaction, Scripted};
 
     fn gzipped(bytes: &[u8]) -> Vec<u8> {
@@ -344,9 +246,9 @@ mod tests {
               <url><loc>http://h.example/b</loc></url>
             </urlset>"#;
         let urls: Vec<String> =
-            parse_sitemap(text).unwrap().pages.into_iter().map(|page| page.url).collect();
+            parse_list(text).unwrap().urls.into_iter().map(|page| page.url).collect();
         assert_eq!(urls, ["http://h.example/a?b=1&c=2", "http://h.example/b"]);
-        assert_eq!(parse_sitemap(&index(&["http://h/1.xml"])).unwrap().nested, ["http://h/1.xml"]);
+        assert_eq!(parse_list(&index(&["http://h/1.xml"])).unwrap().nested, ["http://h/1.xml"]);
     }
 
     #[tokio::test]
@@ -388,7 +290,7 @@ mod tests {
         let place = |name: &str| folder.path().join(name).display().to_string();
         assert_eq!(found(&place("index.xml")).await, Ok(vec!["/a".to_owned()]));
         let error = found(&place("none.xml")).await.unwrap_err();
-        assert!(error.ends_with("none.xml: lists no page"), "{error}");
+        assert!(error.ends_with("none.xml: has no URLs"), "{error}");
     }
 
     #[tokio::test]
@@ -421,7 +323,7 @@ mod tests {
             ("not found".to_owned(), "line 1: \"not found\" is not a URL"),
         ];
         for (text, want) in rows {
-            let error = parse_sitemap(&text).unwrap_err();
+            let error = parse_list(&text).unwrap_err();
             assert!(error.contains(want), "{text}: {error}");
         }
     }

@@ -9,31 +9,40 @@
 //! | `"/a","7"` | a table without a header row |
 //!
 //! # Invariants
-//! - Without a header row or quotes, a comma or semicolon is part of the URL, where it is legal.
+//! - A header row decides what the columns are. Without one, a comma or semicolon is part of the
+//!   URL, and a list is refused if it looks like a table.
 //! - Only lines above the first URL are headers or titles. Any other line without a URL is an
 //!   error.
 
-use std::io;
-use std::path::Path;
-
-use meridian_config::rows::{Row, detect_separator, is_comment, parse_rows};
-use meridian_config::text::{list_lines, read_all_text, read_text_file};
+use meridian_config::rows::{MAX_ROW_SIZE, Row, detect_separator, is_comment, parse_rows};
+use meridian_config::text::list_lines;
 use meridian_control_wire::seed::{Digest, SeedUrl};
 
-use crate::error::CommandError;
-use crate::output::print_notice;
 use crate::url_input;
-
-/// Max decompressed size of lists and sitemaps: the limit of the sitemap protocol.
-pub(super) const MAX_LIST_SIZE: u64 = 50 << 20;
-
-/// Max lines of a list. Short lines take many times their size in memory.
-const MAX_LINES: usize = 2_000_000;
+use crate::url_list::parsed::{MAX_URLS, UrlList};
 
 /// Names of the column with URLs, the most precise first.
-const URL_COLUMNS: [&str; 14] = [
-    "url", "urls", "pageurl", "fullurl", "loc", "link", "href", "address", "path", "pagepath",
-    "uri", "page", "pages", "toppages",
+const URL_COLUMNS: [&str; 20] = [
+    "url",
+    "urls",
+    "pageurl",
+    "fullurl",
+    "requesturl",
+    "requesturi",
+    "clientrequesturi",
+    "loc",
+    "link",
+    "href",
+    "address",
+    "path",
+    "pagepath",
+    "requestpath",
+    "uri",
+    "csuristem",
+    "page",
+    "pages",
+    "toppages",
+    "landingpage",
 ];
 const HASH_COLUMNS: [&str; 3] = ["sha256", "sha256sum", "digest"];
 const SIZE_COLUMNS: [&str; 4] = ["size", "bytes", "sizebytes", "length"];
@@ -41,35 +50,15 @@ const SIZE_COLUMNS: [&str; 4] = ["size", "bytes", "sizebytes", "length"];
 /// Length limit of values in errors, in characters.
 const MAX_QUOTED: usize = 60;
 
-/// The URLs of a list.
-#[derive(Debug, Default)]
-pub(super) struct UrlList {
-    pub(super) urls: Vec<SeedUrl>,
-    /// Warnings about ambiguous lines.
-    pub(super) warnings: Vec<String>,
-}
-
-/// Reads the list in `file`, or on standard input for `-`, and prints its warnings.
-pub(crate) fn read_manifest(file: &Path) -> Result<Vec<SeedUrl>, CommandError> {
-    let invalid = |rule: String| CommandError::Usage(format!("{}: {rule}", file.display()));
-    let text = match file.to_str() {
-        Some("-") => read_all_text(io::stdin(), MAX_LIST_SIZE),
-        _ => read_text_file(file, MAX_LIST_SIZE),
-    };
-    let text = text.map_err(|error| invalid(error.to_string()))?;
-    let list = parse_manifest(&text).map_err(invalid)?;
-    for warning in &list.warnings {
-        print_notice(&format!("{}: {warning}", file.display()));
-    }
-    Ok(list.urls)
-}
-
 /// Parses a list. Ignores empty lines and lines that start with `#`.
-pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
+pub(super) fn parse_lines(text: &str) -> Result<UrlList, String> {
     let lines: Vec<(usize, &str)> =
-        list_lines(text).filter(|(_, line)| !is_comment(line)).take(MAX_LINES + 1).collect();
-    if lines.len() > MAX_LINES {
-        return Err(format!("must have at most {MAX_LINES} lines: split it"));
+        list_lines(text).filter(|(_, line)| !is_comment(line)).take(MAX_URLS + 1).collect();
+    if lines.len() > MAX_URLS {
+        return Err(format!("must have at most {MAX_URLS} lines: split it"));
+    }
+    if let Some((number, _)) = lines.iter().find(|(_, line)| line.len() > MAX_ROW_SIZE) {
+        return Err(format!("line {number}: must have at most 1MiB"));
     }
     let Some((above, entries @ [(_, first), ..])) = lines
         .iter()
@@ -82,11 +71,18 @@ pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
     };
     // A row of units may follow the names.
     let header = above.iter().rfind(|(_, line)| names_urls(line)).or(above.last()).copied();
-    let splits_first = |delimiter: &u8| {
+    let is_used = |delimiter: &u8| {
         // An unclosed quote is reported when the table is read.
-        parse_rows(first, Some(*delimiter)).any(|row| row.map_or(true, |row| row.cells.len() > 1))
+        let splits = |line: &str| {
+            parse_rows(line, Some(*delimiter))
+                .any(|row| row.map_or(true, |row| row.cells.len() > 1))
+        };
+        // A title such as `Pages, May` is no heading.
+        let splits_most =
+            || entries.iter().filter(|(_, line)| splits(line)).count() * 2 >= entries.len();
+        splits(first) || header.is_some_and(|(_, line)| names_urls(line)) && splits_most()
     };
-    let delimiter = header.and_then(|(_, header)| detect_separator(header)).filter(splits_first);
+    let delimiter = header.and_then(|(_, header)| detect_separator(header)).filter(is_used);
     if delimiter.is_some() || !is_entry(first) {
         let delimiter = delimiter.or_else(|| detect_separator(first));
         return parse_table(text, delimiter, header.map_or(0, |(number, _)| number), entries);
@@ -94,8 +90,9 @@ pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
     let read = |(number, line): &(usize, &str)| {
         parse_entry(line).map_err(|rule| format!("line {number}: {rule}"))
     };
+    let warnings = check_single_column(header, entries)?;
     let urls = entries.iter().map(read).collect::<Result<_, _>>()?;
-    Ok(UrlList { urls, warnings: list_warnings(header, entries) })
+    Ok(UrlList { urls, nested: Vec::new(), warnings })
 }
 
 fn names_urls(line: &str) -> bool {
@@ -140,29 +137,49 @@ fn parse_url(text: &str) -> Result<SeedUrl, String> {
     if is_url(text) { SeedUrl::new(url_input::parse_url(text)?) } else { Err(not_a_url(text)) }
 }
 
-/// Warnings for a list without a header row that may have been meant as a table.
-fn list_warnings(header: Option<(usize, &str)>, entries: &[(usize, &str)]) -> Vec<String> {
+/// Refuses a list that was probably meant as a table, and returns warnings if that is only possible.
+fn check_single_column(
+    header: Option<(usize, &str)>,
+    entries: &[(usize, &str)],
+) -> Result<Vec<String>, String> {
     let is_name = |line: &str| {
         parse_rows(line, None).flatten().any(|row| row.find_column(&URL_COLUMNS).is_some())
     };
-    let skipped = header.filter(|(_, line)| !is_name(line));
+    if header.is_some_and(|(_, line)| is_name(line)) {
+        return Ok(Vec::new());
+    }
     let skipped =
-        skipped.map(|(number, line)| format!("line {number} is read as a heading: {line}"));
-    let delimiter = entries
-        .first()
-        .and_then(|(_, line)| detect_separator(line))
-        .filter(|delimiter| *delimiter != b'\t');
-    let is_in_all =
-        |delimiter: &u8| entries.iter().all(|(_, line)| line.as_bytes().contains(delimiter));
-    let delimiter = delimiter.filter(|delimiter| entries.len() > 1 && is_in_all(delimiter));
-    let joined = delimiter.zip(entries.first()).map(|(delimiter, (number, line))| {
-        let delimiter = char::from(delimiter);
-        format!(
-            "line {number} is read as one URL: {line}; if '{delimiter}' separates columns, write their \
-             names above: url{delimiter}clicks"
-        )
-    });
-    skipped.into_iter().chain(joined).collect()
+        header.map(|(number, line)| format!("line {number} is read as a heading: {line}"));
+    let mut warnings = Vec::from_iter(skipped);
+    let Some((number, first)) = entries.first() else { return Ok(warnings) };
+    let is_in_all = |delimiter: &char| {
+        *delimiter != '\t' && entries.iter().all(|(_, line)| line.contains(*delimiter))
+    };
+    let Some(delimiter) = detect_separator(first).map(char::from).filter(is_in_all) else {
+        return Ok(warnings);
+    };
+    let remedy = format!(
+        "if '{delimiter}' separates columns, write their names above: url{delimiter}clicks"
+    );
+    if let Some((number, line)) = entries.iter().find(|(_, line)| has_value_column(line, delimiter))
+    {
+        let line: String = line.chars().take(MAX_QUOTED).collect();
+        return Err(format!(
+            "line {number}: {line:?} does not say what its columns are: {remedy}; if it is one URL, \
+             write the heading url"
+        ));
+    }
+    if entries.len() > 1 {
+        warnings.push(format!("line {number} is read as one URL: {first}; {remedy}"));
+    }
+    Ok(warnings)
+}
+
+/// Whether `line` is like `/a,5` or `/a;Home`, and unlike `/a?b=1,2`, `/a;id=1` or `/w_1,h_2/a.png`.
+fn has_value_column(line: &str, delimiter: char) -> bool {
+    let Some((url, rest)) = line.split_once(delimiter) else { return false };
+    let is_value = |cell: &str| !cell.contains('=') && !is_url(cell.trim());
+    !url.contains('?') && rest.rsplit(delimiter).next().is_some_and(is_value)
 }
 
 /// Parses a table whose header row, if it has one, is at the line number `names`.
@@ -187,10 +204,16 @@ fn parse_table(
         let invalid = |rule: String| format!("line {}: {rule}", row.line);
         let named = |names: &[&str]| header.as_ref().and_then(|row: &Row| row.find_column(names));
         let column = *columns.get_or_insert_with(|| {
+            // Of several such names, one may have a title or an IP address.
             let has_url_cell =
                 |column: &usize| row.cell(*column).is_empty() || is_url(row.cell(*column));
-            let first = row.cells.iter().position(|cell| is_absolute(cell));
-            named(&URL_COLUMNS).filter(has_url_cell).or(first).unwrap_or(0)
+            let mut candidates = URL_COLUMNS.iter().filter_map(|name| named(&[*name]));
+            let first = || row.cells.iter().position(|cell| is_absolute(cell));
+            candidates
+                .find(has_url_cell)
+                .or_else(|| named(&URL_COLUMNS))
+                .or_else(first)
+                .unwrap_or(0)
         });
         let width = row.width();
         if let Some(header) = header.as_ref().filter(|header| header.cells.len() < width) {
@@ -222,7 +245,8 @@ fn parse_table(
     }
     let title = header.filter(|header| header.find_column(&URL_COLUMNS).is_none());
     let title = title.map(|row| format!("line {} is read as names of columns", row.line));
-    Ok(UrlList { urls, warnings: title.into_iter().chain(bad_hash).chain(bad_size).collect() })
+    let warnings = title.into_iter().chain(bad_hash).chain(bad_size).collect();
+    Ok(UrlList { urls, nested: Vec::new(), warnings })
 }
 
 fn parse_entry(line: &str) -> Result<SeedUrl, String> {
@@ -266,10 +290,10 @@ fn encode_path(path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::parse_manifest;
+    use super::parse_lines;
 
     fn urls(text: &str) -> Vec<String> {
-        let list = parse_manifest(text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
+        let list = parse_lines(text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
         list.urls.into_iter().map(|url| url.url).collect()
     }
 
@@ -287,11 +311,11 @@ mod tests {
         ];
         for (line, url, hashed, size) in rows {
             let text = format!("# a comment\n\n{line}\n");
-            let found = parse_manifest(&text).unwrap().urls.remove(0);
+            let found = parse_lines(&text).unwrap().urls.remove(0);
             assert_eq!((found.url.as_str(), found.size), (url, size), "{line}");
             assert_eq!(found.sha256.is_some(), hashed, "{line}");
         }
-        assert!(parse_manifest("# nothing\n").unwrap().urls.is_empty());
+        assert!(parse_lines("# nothing\n").unwrap().urls.is_empty());
     }
 
     #[test]
@@ -310,6 +334,8 @@ mod tests {
             "Report 2026\n\nClicks\tSeite\n7\t/a?b=1,2\n8\thttp://h/b\n",
             "\"/a?b=1,2\";\"7\"\n\"http://h/b\";\"8\"\n",
             "referrer;url\n/r;\n/r;/a?b=1,2\n/r;http://h/b\n",
+            "url;clicks\n/a?b=1,2\nhttp://h/b;8\n",
+            "referer;request_uri\nhttp://r/;/a?b=1,2\n-;http://h/b\n",
             "Home;/a?b=1,2\nB;http://h/b\n",
         ];
         for text in texts {
@@ -321,7 +347,7 @@ mod tests {
         assert_eq!(typed[3], "http://www.shop.example");
         let sum = "ab".repeat(32);
         let full =
-            parse_manifest(&format!("path,size,sha256\n/a b,7,{sum}\n/c,7 KB,\n")).unwrap().urls;
+            parse_lines(&format!("path,size,sha256\n/a b,7,{sum}\n/c,7 KB,\n")).unwrap().urls;
         assert_eq!((full[0].url.as_str(), full[0].size), ("/a%20b", Some(7)));
         assert!(full[0].sha256.is_some() && full[1].size.is_none());
     }
@@ -329,7 +355,9 @@ mod tests {
     #[test]
     fn tells_what_may_have_been_meant_otherwise() {
         let rows = [
-            ("/a;1\n/b;2", Some("line 1 is read as one URL: /a;1; if ';' separates columns")),
+            ("/a;b=1\n/b;b=2", Some("line 1 is read as one URL: /a;b=1; if ';' separates")),
+            ("url\n/a,1\n/b,2", None),
+            ("/w_1,h_2/a.png", None),
             ("/a;1\n/b", None),
             ("url;clicks\n/a;1", None),
             ("Seite;Klicks\n/a;1", Some("line 1 is read as names of columns")),
@@ -338,7 +366,7 @@ mod tests {
             ("about\n/contact", Some("line 1 is read as a heading: about")),
         ];
         for (text, want) in rows {
-            let remarks = parse_manifest(text).unwrap().warnings.join("\n");
+            let remarks = parse_lines(text).unwrap().warnings.join("\n");
             assert_eq!(want.is_some(), !remarks.is_empty(), "{text}: {remarks}");
             assert!(remarks.contains(want.unwrap_or_default()), "{text}: {remarks}");
         }
@@ -349,6 +377,9 @@ mod tests {
         let rows = [
             ("/x\n\na", "line 3: \"a\" is not a URL: write http://host/path or /path"),
             ("/x\n\n/a 1z", "line 3: \"1z\": a sha256 is 64 hexadecimal digits; a space"),
+            ("/a,5", "line 1: \"/a,5\" does not say what its columns are: if ',' separates"),
+            ("/a?b=1;5\n/b;Home", "line 2: \"/b;Home\" does not say what its columns are"),
+            ("referrer,url\n/r,none", "line 2: \"none\" is not a URL"),
             ("a\nb", "line 1: \"a\" is not a URL"),
             ("url;clicks\n/a;7\nTotal;7", "line 3: \"Total\" is not a URL"),
             ("url,clicks\n/a,b,7", "line 2: has 3 columns, but line 1 names 2: put a URL"),
@@ -357,7 +388,7 @@ mod tests {
             ("/a\n/b#c", "line 2: url \"/b#c\" must be"),
         ];
         for (text, want) in rows {
-            let error = parse_manifest(text).unwrap_err();
+            let error = parse_lines(text).unwrap_err();
             assert!(error.contains(want), "{text:?}: {error}");
         }
     }
