@@ -29,7 +29,7 @@ async function checkLoad (place) {
 
 async function checkPages (place) {
   await visitPages(place, {
-    map: 'Tokyo', sites: new URL(place.origin.url).port, traffic: 'Live requests', edges: 'fra-2', origins: 'Breaker closed', outage: 'survive', purges: 'Soft purge', control: '1 of 1 replica', load: '50 requests', lab: 'Start'
+    map: 'Tokyo', sites: '1 site', traffic: 'Live requests', edges: 'fra-2', origins: 'Breaker closed', outage: 'survive', purges: 'Soft purge', control: '1 of 1 replica', load: '50 requests', lab: 'Start'
   })
   const { press, sees } = await openPage(place, 'map')
   await press('Request a new page')
